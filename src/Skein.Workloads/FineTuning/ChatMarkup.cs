@@ -6,6 +6,7 @@ namespace Skein.Workloads.FineTuning;
 internal static class ChatMarkup
 {
     // It has no instructions in prose, which a small model could not follow, and which would fill its context.
+    // It takes arguments only as a mapping, so training spells them as serving does, whatever escapes and spaces their file has.
     private const string Source = """
         {%- if tools -%}
             {{- '<|im_start|>tools' -}}
@@ -23,7 +24,7 @@ internal static class ChatMarkup
             {%- for call in message.tool_calls or [] -%}
                 {%- set function = call.function or call -%}
                 {{- '<tool_call>\n{"name": "' + function.name + '", "arguments": ' -}}
-                {{- function.arguments if function.arguments is string else (function.arguments | tojson) -}}
+                {{- function.arguments | tojson -}}
                 {{- '}\n</tool_call>' -}}
             {%- endfor -%}
             {{- '<|im_end|>\n' -}}

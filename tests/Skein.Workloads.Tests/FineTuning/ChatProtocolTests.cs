@@ -1,8 +1,11 @@
 using System.Text;
 using System.Text.Json;
 using System.Text.Json.Nodes;
+using System.Text.Json.Serialization;
 using Microsoft.Extensions.AI;
 using Skein.Workloads.Language;
+using ChatMarkup = Skein.Workloads.FineTuning.ChatMarkup;
+using LanguageData = Skein.Workloads.FineTuning.LanguageData;
 
 namespace Skein.Workloads.Tests.FineTuning;
 
@@ -73,6 +76,7 @@ public sealed class ChatProtocolTests : IDisposable
     [Theory]
     [InlineData(Hermes, """a <tool_call>{"name": "look", "arguments": {"city": """)]
     [InlineData(Hermes, """<tool_call>{"name": "look", "arguments": {"city"}}</tool_call>""")]
+    [InlineData(Hermes, """<tool_call>{"name": "look", "arguments": {"zip": 94103-1234}}</tool_call>""")]
     [InlineData("{{ f | tojson }}", """{"name": "Tom", "arguments": {}} """)]
     public async Task Text_that_only_resembles_a_call_stays_text(string call, string script)
     {
@@ -83,13 +87,52 @@ public sealed class ChatProtocolTests : IDisposable
     [Fact]
     public async Task The_tool_mode_forces_limits_or_forbids_calls()
     {
-        string template = Template("<{{ f.name }}{{ f.arguments | tojson }}>");
+        string template = Template("<{{ f.name }}{{ f.arguments }}>");
         ChatOptions options = WithTool;
         options.AllowMultipleToolCalls = false;
         options.ToolMode = ChatToolMode.RequireSpecific("look");
         Assert.Equal("look", Contents<FunctionCallContent>(await RespondAsync(template, "<nope{}><look{}>", options)).Single().Name);
         options.ToolMode = ChatToolMode.None;
         Assert.Equal("<look{}>", (await RespondAsync(template, "<look{}>", options)).Text);
+    }
+
+    // Each ~ is a token that the grammar must replace.
+    [Theory]
+    [InlineData("<set{~~~~:t~~~}~", """set{"on":true}""")]
+    [InlineData("""<ping{"><set{"on":true}>""", """ping{}set{"on":true}""")]
+    public async Task Required_calls_follow_the_schemas_of_their_functions(string script, string expected)
+    {
+        var options = new ChatOptions
+        {
+            Tools = [AIFunctionFactory.Create(static (bool on) => on, "set"), AIFunctionFactory.Create(static () => 1, "ping")],
+            ToolMode = ChatToolMode.RequireAny,
+        };
+
+        ChatResponse response = await RespondAsync(Template("<{{ f.name }}{{ f.arguments | tojson }}>"), script, options);
+
+        FunctionCallContent[] calls = Contents<FunctionCallContent>(response);
+        Assert.Equal(expected, string.Concat(calls.Select(static call => call.Name + JsonSerializer.Serialize(call.Arguments))));
+    }
+
+    [Fact]
+    public async Task The_template_of_a_new_model_does_not_make_it_a_reasoning_model()
+    {
+        string template = ChatMarkup.Write(folder.Create().Tokenizer);
+        var options = new ChatOptions { Reasoning = new() { Effort = ReasoningEffort.None } };
+        Assert.Equal("a", (await RespondAsync(template, "a", options)).Text);
+    }
+
+    [Fact]
+    public void The_template_of_a_new_model_trains_arguments_as_the_client_spells_them()
+    {
+        string template = ChatMarkup.Write(folder.Create().Tokenizer);
+        string chats = folder.Write("chats.json", """
+            [{"messages": [{"role": "user", "content": "q"},
+                           {"role": "assistant", "tool_calls": [{"name": "f", "arguments": "{\"a\":\"\\u0062\"}"}]}]}]
+            """);
+
+        var data = new LanguageData(chats) { TestData = chats };
+        Assert.Contains("""{"a": "b"}""", CharacterModel.Read(folder.Create(template), data).Texts.Single());
     }
 
     [Fact]
@@ -125,12 +168,24 @@ public sealed class ChatProtocolTests : IDisposable
         Assert.Equal("", Assert.IsType<TextContent>(Contents<AIContent>(response).Single()).Text);
     }
 
+    [Theory]
+    [InlineData("x}", "{}", 0)]
+    [InlineData("<think>y</think>\nx}", "{}", 0)]
+    [InlineData($"<look{Arguments}>", "", 1)]
+    public async Task A_request_for_json_allows_a_call_but_never_forces_one(string script, string text, int calls)
+    {
+        ChatOptions options = WithTool;
+        options.ResponseFormat = ChatResponseFormat.Json;
+        ChatResponse response = await RespondAsync(Template("<{{ f.name }}{{ f.arguments | tojson }}>", Thought), script, options);
+        Assert.Equal((text, calls), (response.Text, Contents<FunctionCallContent>(response).Length));
+    }
+
     [Fact]
     public async Task Json_may_follow_reasoning_and_ends_the_answer()
     {
         var options = new ChatOptions { ResponseFormat = ChatResponseFormat.Json };
         Assert.Equal("{}", (await RespondAsync(Template(thought: Thought), "<think>x</think>\n\n{} Done.", options)).Text);
-        Assert.Equal("{}", (await RespondAsync(Template(), "x}", options)).Text);
+        Assert.Equal("{}", (await RespondAsync(Template(thought: Thought), "x}", options)).Text);
     }
 
     [Theory]
@@ -147,6 +202,23 @@ public sealed class ChatProtocolTests : IDisposable
     [InlineData("""{"a": 1, "f": "four"}""", false)]
     public void The_grammar_has_the_values_of_its_schema(string json, bool isValid) =>
         Assert.Equal(isValid, new JsonGrammar(JsonNode.Parse(Schema)).Build().Read(Encoding.UTF8.GetBytes(json))?.MayEnd == true);
+
+    [Theory]
+    [InlineData(typeof(DateOnly), "\"2024-02-29\"")]
+    [InlineData(typeof(DateOnly), "\"1900-02-29\"")]
+    [InlineData(typeof(DateTime), "\"2024-04-31\"")]
+    [InlineData(typeof(DateTime), "\"0000-01-01\"")]
+    [InlineData(typeof(TimeSpan), "\"-2.01:30:00.5\"")]
+    [InlineData(typeof(TimeSpan), "\"90 minutes\"")]
+    [InlineData(typeof(Pet), """{"$type": "cat", "lives": 9}""")]
+    [InlineData(typeof(Pet), """{"lives": 9, "$type": "cat"}""")]
+    [InlineData(typeof(Pet), """{"lives": 9}""")]
+    public void The_grammar_of_a_type_agrees_with_the_deserializer(Type type, string json)
+    {
+        Grammar grammar = new JsonGrammar(JsonObject.Create(AIJsonUtilities.CreateJsonSchema(type))).Build();
+        Exception? refusal = Record.Exception(() => JsonSerializer.Deserialize(json, type, AIJsonUtilities.DefaultOptions));
+        Assert.Equal(refusal is null, grammar.Read(Encoding.UTF8.GetBytes(json))?.MayEnd == true);
+    }
 
     private static T[] Contents<T>(ChatResponse response) => [.. response.Messages.Single().Contents.OfType<T>()];
 
@@ -171,4 +243,9 @@ public sealed class ChatProtocolTests : IDisposable
         List<AIContent> contents = await request.ReadAsync().ToListAsync(TestContext.Current.CancellationToken);
         return new(new ChatMessage(ChatRole.Assistant, contents)) { FinishReason = request.FinishReason };
     }
+
+    [JsonDerivedType(typeof(Cat), "cat")]
+    private abstract record Pet;
+
+    private sealed record Cat(int Lives) : Pet;
 }

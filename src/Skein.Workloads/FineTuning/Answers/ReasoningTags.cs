@@ -21,6 +21,8 @@ internal sealed partial record ReasoningTags(string Open, string Close)
     /// <param name="isLearned">Whether its training data had reasoning.</param>
     public static ReasoningTags? Find(PretrainedModel model, string? source, bool isLearned)
     {
+        // Skein's own template has the tags, whether or not the model has ever seen them.
+        if (!isLearned && source == ChatMarkup.Write(model.Tokenizer)) return null;
         return Array.Find([Usual, Mistral], IsInTemplate) ?? Probe(model, source) ?? (isLearned ? Usual : null);
 
         bool IsInTemplate(ReasoningTags tags) => source is not null

@@ -8,7 +8,8 @@ namespace Skein.Workloads.Language;
 /// </summary>
 /// <param name="read">Returns the remainders after a byte; null if no text starts with it.</param>
 /// <param name="mayEnd">Whether the set has the empty text.</param>
-internal sealed class Grammar(Func<byte, Grammar?> read, bool mayEnd = false)
+/// <param name="dropVoluntary">Implements <see cref="DropVoluntary"/>; null if nothing is voluntary.</param>
+internal sealed class Grammar(Func<byte, Grammar?> read, bool mayEnd = false, Func<Grammar>? dropVoluntary = null)
 {
     /// <summary>The empty text alone.</summary>
     public static Grammar End { get; } = new(static _ => null, mayEnd: true);
@@ -39,7 +40,9 @@ internal sealed class Grammar(Func<byte, Grammar?> read, bool mayEnd = false)
     public static Grammar Either(params IEnumerable<Grammar?> choices)
     {
         Grammar[] all = [.. choices.OfType<Grammar>().Distinct()];
-        return all is [var only] ? only : new(ReadAll, all.Any(static choice => choice.MayEnd));
+        return all is [var only] ? only : new(ReadAll, all.Any(static choice => choice.MayEnd), DropFromAll);
+
+        Grammar DropFromAll() => Either(all.Select(static choice => choice.DropVoluntary()));
 
         Grammar? ReadAll(byte value)
         {
@@ -55,6 +58,9 @@ internal sealed class Grammar(Func<byte, Grammar?> read, bool mayEnd = false)
             return several is null ? first : Either(several);
         }
     }
+
+    /// <summary>A choice that a model may make itself, but that never replaces a refused token.</summary>
+    public static Grammar Voluntary(Grammar choice) => new(value => choice.Read(value), choice.MayEnd, static () => Either());
 
     /// <summary>A grammar without the empty text that is built on first use, so that it can be recursive.</summary>
     public static Grammar Defer(Func<Grammar> create)
@@ -77,6 +83,9 @@ internal sealed class Grammar(Func<byte, Grammar?> read, bool mayEnd = false)
             return value == bytes[0] ? 1 : 0;
         }
     }
+
+    /// <summary>Returns the texts that do not start with a <see cref="Voluntary"/> choice.</summary>
+    public Grammar DropVoluntary() => dropVoluntary?.Invoke() ?? this;
 
     /// <summary>Returns the remainders of the texts that start with some bytes; null if none does.</summary>
     public Grammar? Read(ReadOnlySpan<byte> bytes)

@@ -14,11 +14,14 @@ namespace Skein.Workloads.Language;
 /// <param name="root">The schema.</param>
 internal sealed class JsonGrammar(JsonNode? root)
 {
+    // .NET describes a TimeSpan by this pattern, as no format fits it.
+    private const string TimeSpanPattern = @"^-?(\d+\.)?\d{2}:\d{2}:\d{2}(\.\d{1,7})?$";
+
     private static readonly string[] AllTypes = ["object", "array", "string", "number", "boolean", "null"];
     private static readonly JsonSerializerOptions Unescaped = new() { Encoder = JavaScriptEncoder.UnsafeRelaxedJsonEscaping };
 
-    /// <summary>Returns the grammar of one whole value.</summary>
-    public Grammar Build() => Value(root, End);
+    /// <summary>Returns the grammar of one whole value, and of any text that follows it.</summary>
+    public Grammar Build(Grammar? next = null) => Value(root, next ?? End);
 
     private static Grammar Constant(JsonNode? value, Grammar next) => Literal(value?.ToJsonString(Unescaped) ?? "null", next);
 
@@ -58,6 +61,7 @@ internal sealed class JsonGrammar(JsonNode? root)
     {
         "object" => Separator("{", Members(schema, written: [], isFirst: true, next)),
         "array" => Separator("[", Items(schema, written: 0, next)),
+        "string" when schema["pattern"]?.ToString() == TimeSpanPattern => Duration(next),
         "string" => Text(schema["format"]?.ToString(), ReadCount(schema["minLength"]) ?? 0, ReadCount(schema["maxLength"]), next),
         "integer" => Integer(next),
         "number" => Number(next),
@@ -69,11 +73,18 @@ internal sealed class JsonGrammar(JsonNode? root)
     private Grammar Members(JsonObject schema, string[] written, bool isFirst, Grammar next) => Defer(() =>
     {
         JsonObject properties = schema["properties"] as JsonObject ?? [];
+        // System.Text.Json reads a derived type only if its discriminator comes first.
+        if (isFirst && properties.FirstOrDefault() is (var discriminator, JsonObject kind) && kind.ContainsKey("const"))
+        {
+            return Constant(discriminator, AfterName(kind, [discriminator]));
+        }
+
         JsonNode? others = schema["additionalProperties"];
         string[] missing = [.. ReadTexts(schema["required"]).Except(written)];
         IEnumerable<string> names = properties.Select(static property => property.Key).Except(written).Union(missing);
         List<Grammar> members = [.. names.Select(name => Constant(name, AfterName(properties[name] ?? others, [.. written, name])))];
-        bool isDictionary = properties.Count == 0 && others?.GetValueKind() != JsonValueKind.False;
+        bool takesOthers = others is null ? schema["properties"] is null : others.GetValueKind() != JsonValueKind.False;
+        bool isDictionary = properties.Count == 0 && takesOthers;
         if (isDictionary && missing is []) members.Add(Text(format: null, least: 0, most: null, AfterName(others, written)));
 
         Grammar another = isFirst ? Either(members) : Separator(",", Either(members));

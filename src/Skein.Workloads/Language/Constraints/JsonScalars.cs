@@ -34,6 +34,14 @@ internal static class JsonScalars
         });
     }
 
+    /// <summary>A string in the format of a <see cref="TimeSpan"/>.</summary>
+    public static Grammar Duration(Grammar next)
+    {
+        Grammar time = Time(Literal("\"", next));
+        Grammar withDays = Repeat(Decimal, 1, 7, Literal(".", time));
+        return Literal("\"", Repeat("-", 0, 1, Either(time, withDays)));
+    }
+
     private static Grammar Characters(int least, int? most, Grammar closing)
     {
         if (most <= 0) return closing;
@@ -69,7 +77,14 @@ internal static class JsonScalars
         return Either(OneOf("0123456789abcefABCEF", Hex(3, next)), OneOf("dD", afterD));
     }
 
-    private static Grammar Date(Grammar next) => Repeat(Decimal, 4, 4, Field("-", 1, 12, Field("-", 1, 31, next)));
+    private static Grammar Date(Grammar next)
+    {
+        return Field("", 0, 99, Year);
+
+        Grammar Year(int century) => Field("", century == 0 ? 1 : 0, 99, year => Month((100 * century) + year));
+
+        Grammar Month(int year) => Field("-", 1, 12, month => Field("-", 1, DateTime.DaysInMonth(year, month), next));
+    }
 
     private static Grammar Time(Grammar next)
     {
@@ -77,10 +92,19 @@ internal static class JsonScalars
         return Field("", 0, 23, Field(":", 0, 59, Field(":", 0, 59, fraction)));
     }
 
-    private static Grammar Zone(Grammar next) => Either(next, Literal("Z", next), OneOf("+-", Field("", 0, 14, Field(":", 0, 59, next))));
+    private static Grammar Zone(Grammar next)
+    {
+        Grammar offset = Either(Field("", 0, 13, Field(":", 0, 59, next)), Literal("14:00", next));
+        return Either(next, Literal("Z", next), OneOf("+-", offset));
+    }
 
-    private static Grammar Field(string separator, int first, int last, Grammar next) =>
-        Literal(separator, Either(Enumerable.Range(first, last - first + 1).Select(value => Literal($"{value:00}", next))));
+    private static Grammar Field(string separator, int first, int last, Grammar next) => Field(separator, first, last, _ => next);
+
+    private static Grammar Field(string separator, int first, int last, Func<int, Grammar> createNext)
+    {
+        IEnumerable<int> values = Enumerable.Range(first, last - first + 1);
+        return Literal(separator, Defer(() => Either(values.Select(value => Literal($"{value:00}", createNext(value))))));
+    }
 
     private static Grammar Hex(int digits, Grammar next) => Repeat(Hexadecimal, digits, digits, next);
 }

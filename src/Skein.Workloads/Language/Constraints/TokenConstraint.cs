@@ -16,6 +16,7 @@ internal sealed class TokenConstraint(Grammar grammar, byte[][] spellings, IRead
     /// <summary>Gives the tokens that are not allowed a probability of 0. Returns whether any token is left.</summary>
     public bool Mask(Span<float> logits)
     {
+        rest = rest.DropVoluntary();
         for (int token = 0; token < logits.Length; token++)
         {
             if (!Allows(token)) logits[token] = float.NegativeInfinity;

@@ -46,7 +46,7 @@ internal sealed class ChatProtocol
         var output = new ChatOutput(reasoning, tools, ChatInput.ReadStops(options), options.Reasoning?.Output != ReasoningOutput.None);
         Decoding decoding = tools is null ? withoutTools : withTools.Value;
         TokenConstraint? constraint = ChooseGrammar(options, tools) is { } answer
-            ? new(AllowReasoning(JsonScalars.Space(answer), reasoning), decoding.Spellings.Value, settings.StopTokens)
+            ? new(AllowReasoning(answer, reasoning), decoding.Spellings.Value, settings.StopTokens)
             : null;
         return new(folder.StartAnswer(prompt, settings, decoding.Decoder, stream: 0, constraint), output, cancellationToken);
     }
@@ -54,18 +54,22 @@ internal sealed class ChatProtocol
     // The schema stays out of the prompt, which a fine-tuned model must get as in training.
     private static Grammar? ChooseGrammar(ChatOptions options, ChatTools? tools)
     {
-        if (options.ToolMode is RequiredChatToolMode) return tools!.BuildGrammar();
+        if (options.ToolMode is RequiredChatToolMode) return JsonScalars.Space(tools!.BuildGrammar());
         if (options.ResponseFormat is not ChatResponseFormatJson json) return null;
         string text = json.Schema?.GetRawText() ?? AnyObject;
         JsonNode? schema = JsonNode.Parse(text, documentOptions: new() { AllowDuplicateProperties = false });
-        return Grammar.Either(new JsonGrammar(schema).Build(), tools?.BuildGrammar());
+        Grammar answer = JsonScalars.Space(new JsonGrammar(schema).Build());
+        return tools is null ? answer : Grammar.Either(answer, Offer(tools.BuildGrammar()));
     }
+
+    // A model that wanted to write prose must not be pushed into a call or into reasoning, before or after any whitespace.
+    private static Grammar Offer(Grammar choice) => Grammar.Voluntary(JsonScalars.Space(Grammar.Voluntary(choice)));
 
     private Grammar AllowReasoning(Grammar answer, ReasoningReader reader)
     {
         if (format.Reasoning is not { } tags) return answer;
         Grammar reasoned = Grammar.Through(tags.Close, answer);
-        return reader.StartsInReasoning ? reasoned : Grammar.Either(answer, JsonScalars.Space(Grammar.Literal(tags.Open, reasoned)));
+        return reader.StartsInReasoning ? reasoned : Grammar.Either(answer, Offer(Grammar.Literal(tags.Open, reasoned)));
     }
 
     private IReadOnlyList<int> Tokenize(IEnumerable<ChatMessage> messages, ChatOptions options, ChatTools? tools)

@@ -1,5 +1,6 @@
 using System.Security.Cryptography;
 using System.Text.Json;
+using System.Text.Json.Nodes;
 using Microsoft.Extensions.AI;
 using Skein.Workloads.FineTuning;
 using Skein.Workloads.FineTuning.Jinja;
@@ -41,7 +42,11 @@ internal sealed class ChatTools
     public MarkerScanner CreateScanner() => new(syntax.ListMarkers(callable));
 
     /// <summary>Returns the grammar of the answers that start with a call.</summary>
-    public Grammar BuildGrammar() => syntax.BuildGrammar(callable);
+    public Grammar BuildGrammar()
+    {
+        IEnumerable<AIFunctionDeclaration> allowed = functions.Where(function => callable.Contains(function.Name));
+        return syntax.BuildGrammar(allowed.ToDictionary(static function => function.Name, ReadParameters), takesSeveral);
+    }
 
     /// <summary>Returns the calls in a text, and the rest of it.</summary>
     public (FunctionCallContent[] Calls, string Text) Parse(string text)
@@ -63,6 +68,14 @@ internal sealed class ChatTools
             ["parameters"] = JinjaJson.ValueOf(function.JsonSchema),
         },
     };
+
+    // Arguments are an object even if their schema does not say so.
+    private static JsonGrammar ReadParameters(AIFunctionDeclaration function)
+    {
+        JsonObject schema = JsonNode.Parse(function.JsonSchema.GetRawText()) as JsonObject ?? [];
+        schema["type"] = "object";
+        return new(schema);
+    }
 
     private static string[] ListStrings(AIFunctionDeclaration function)
     {

@@ -20,13 +20,19 @@ internal sealed partial class ToolCallSyntax
     private const string Nested = @"[{\[](?>(?:" + Quoted + @"|[^{}\[\]""']+|(?<depth>[{\[])|(?<-depth>[}\]]))*)(?(depth)(?!))[}\]]";
 
     private readonly Regex pattern;
+    private readonly string sample;
+
+    // The text from one call's arguments to the next call's name; null if it is unknown.
+    private readonly string? separator;
 
     // The text before and after a string that is a single argument.
     private readonly string[] quotes;
 
-    private ToolCallSyntax(string sample, string expression, string[] quotes, bool takesSeveral)
+    private ToolCallSyntax(string sample, string expression, string[] quotes, string? separator, bool takesSeveral)
     {
         pattern = new(expression, RegexOptions.Singleline | RegexOptions.ExplicitCapture, TimeSpan.FromSeconds(5));
+        this.sample = sample;
+        this.separator = separator;
         this.quotes = quotes;
         Head = sample.Split(Name)[0];
         Markup = sample + string.Concat(quotes);
@@ -50,8 +56,10 @@ internal sealed partial class ToolCallSyntax
 
         string? pair = writer.Write(probe, probe);
         Match between = Regex.Match(pair ?? "", $"^{Loosen(head)}{call}(?<between>.*?)(?={Name}){call}", RegexOptions.Singleline);
-        string further = between.Success ? $"(?:{Loosen(between.Groups["between"].Value)}{call})*" : "";
-        var syntax = new ToolCallSyntax(sample, Loosen(head) + call + further + Loosen(tail), quotes, takesSeveral: pair is not null);
+        string? separator = between.Success ? between.Groups["between"].Value : null;
+        string further = separator is null ? "" : $"(?:{Loosen(separator)}{call})*";
+        string expression = Loosen(head) + call + further + Loosen(tail);
+        var syntax = new ToolCallSyntax(sample, expression, quotes, separator, takesSeveral: pair is not null);
 
         var arguments = new Mapping { ["city"] = "New York", ["days"] = 2L };
         List<ToolCall> read = syntax.Parse(writer.Write(new ToolCall("f", arguments, Id)) ?? "", new() { ["f"] = [] }).Calls;
@@ -61,11 +69,29 @@ internal sealed partial class ToolCallSyntax
     /// <summary>Returns the texts with which a call of some tools may start.</summary>
     public string[] ListMarkers(IEnumerable<string> tools) => Head.Length > 0 ? [FirstTag().Match(Head).Value] : [.. tools];
 
-    /// <summary>Returns the grammar of the answers that start with a call of one of some tools.</summary>
-    public Grammar BuildGrammar(IEnumerable<string> tools)
+    /// <summary>Returns the grammar of the answers that call some tools. Without JSON arguments, it covers only the first name.</summary>
+    /// <param name="tools">The tools, each with the grammar of its arguments.</param>
+    /// <param name="allowsSeveral">Whether an answer may have more than one call.</param>
+    public Grammar BuildGrammar(Dictionary<string, JsonGrammar> tools, bool allowsSeveral)
     {
-        Grammar afterName = Grammar.Literal(FirstTag().Match(Markup[(Head.Length + Name.Length)..]).Value, Grammar.Anything);
-        return Grammar.Literal(Head, Grammar.Either(tools.Select(tool => Grammar.Literal(tool, afterName))));
+        string rest = sample[(Head.Length + Name.Length)..];
+        bool isJson = rest.Contains($"\"{FirstKey}\"", StringComparison.Ordinal);
+        if (!isJson || ProbedMapping().Split(rest) is not [var before, var after])
+        {
+            Grammar afterName = Grammar.Literal(FirstTag().Match(rest).Value, Grammar.Anything);
+            return Grammar.Literal(Head, Grammar.Either(tools.Keys.Select(tool => Grammar.Literal(tool, afterName))));
+        }
+
+        return Grammar.Literal(Head, BuildAnyCall());
+
+        Grammar BuildAnyCall() => Grammar.Defer(() => Grammar.Either(tools.Keys.Select(BuildCall)));
+
+        Grammar BuildCall(string tool)
+        {
+            Grammar? another = allowsSeveral && separator is not null ? Grammar.Literal(separator, BuildAnyCall()) : null;
+            Grammar ending = Grammar.Either(Grammar.Literal(after.Replace(Name, tool), Grammar.End), another);
+            return Grammar.Literal(tool + before.Replace(Name, tool), tools[tool].Build(ending));
+        }
     }
 
     /// <summary>Returns the calls in a text, and the rest of it. A malformed or unfinished call remains text.</summary>
@@ -132,6 +158,12 @@ internal sealed partial class ToolCallSyntax
         return string.Join(@"(?>\s*)", ["", .. parts, ""]);
     }
 
+    // Python's syntax is read as a Jinja expression, which would turn an unquoted 2024-12-10 into 2002.
+    private static object? ParseLiteral(string text) => OnlyLiterals().IsMatch(text) ? JinjaJson.Parse(text) : null;
+
+    [GeneratedRegex(@"^(?>[\s{}\[\],:]|(?:" + Quoted + @"|-?[0-9.]+(?:[eE][-+]?[0-9]+)?|[A-Za-z]+)(?=\s*[,:}\]]))*$")]
+    private static partial Regex OnlyLiterals();
+
     [GeneratedRegex($@"{Id}|{Name}|[0-9]+|[A-Za-z]+|\S")]
     private static partial Regex Part();
 
@@ -146,7 +178,7 @@ internal sealed partial class ToolCallSyntax
         string name = Within("name")[0];
         // Without a tag, as in Llama 3's format, only the name tells a call from other JSON.
         if (!tools.TryGetValue(name, out string[]? strings) && FirstTag().Match(Head).Length <= 1) return null;
-        if (Within("mapping") is [var json]) return JinjaJson.Parse(json) is Mapping parsed ? new(name, parsed, Id: null) : null;
+        if (Within("mapping") is [var json]) return ParseLiteral(json) is Mapping parsed ? new(name, parsed, Id: null) : null;
 
         Mapping arguments = [];
         foreach ((string key, string value) in Within("key").Zip(Within("value")))
@@ -167,7 +199,7 @@ internal sealed partial class ToolCallSyntax
     private object? ReadValue(string text, bool isString)
     {
         if (isString && quotes[0].Length == 0) return text;
-        if (JinjaJson.Parse($"[{text}]") is List<object?> and [var value]) return value;
+        if (ParseLiteral($"[{text}]") is List<object?> and [var value]) return value;
         bool isQuoted = text.StartsWith(quotes[0], StringComparison.Ordinal) && text.AsSpan(quotes[0].Length).EndsWith(quotes[1]);
         return isQuoted ? text[quotes[0].Length..^quotes[1].Length] : text;
     }
