@@ -10,10 +10,15 @@ namespace Skein.Data.Segmentation;
 /// </summary>
 internal sealed partial class MaskLayout
 {
-    private readonly bool hasMaskFolders;
+    private readonly Func<string, bool>? isMask;
 
     /// <param name="names">The files relative to the set's folder, joined by '/'.</param>
-    public MaskLayout(string[] names) => hasMaskFolders = names.Any(IsInMaskFolder) && !names.All(IsInMaskFolder);
+    public MaskLayout(string[] names)
+    {
+        // A sign that all files have, such as the prefix of seg_1.png and seg_1_mask.png, tells none apart.
+        Func<string, bool>[] signs = [IsInMaskFolder, static name => NamesMasks(Path.GetFileName(name)), ImageMasks.HasSuffix];
+        isMask = Array.Find(signs, sign => names.Any(sign) && !names.All(sign));
+    }
 
     /// <summary>Returns the text that an image shares with its mask.</summary>
     public static string FindSubject(string name)
@@ -29,7 +34,7 @@ internal sealed partial class MaskLayout
     public static string? FindSubfolder(string name) =>
         Array.Find(ListFolders(name), static folder => RemoveKind(folder) != "" && ParseSplit(folder) is null);
 
-    public bool IsMask(string name) => hasMaskFolders ? IsInMaskFolder(name) : NamesMasks(Path.GetFileName(name));
+    public bool IsMask(string name) => isMask?.Invoke(name) == true;
 
     private static string[] ListFolders(string name) => name.Split('/')[..^1];
 

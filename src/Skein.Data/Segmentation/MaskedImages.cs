@@ -42,8 +42,8 @@ internal static class MaskedImages
         MaskedImage[] masked = Array.FindAll(folder.Images, HasMask);
         if (masked is [])
         {
-            string example = folder.Images is [var first, ..] ? $", such as {folder.FindUnmasked(first.Image).Path}," : "";
-            throw new InvalidDataException($"no image in {path}{example} has a mask: {Layouts}, and pass the folder that holds both");
+            string first = folder.FindUnmasked(folder.Images[0].Image).Path;
+            throw new InvalidDataException($"no image in {path}, such as {first}, has a mask: {Layouts}, and pass the folder with both");
         }
 
         if (masked.GroupBy(static image => image.Masks[0]).FirstOrDefault(static users => users.Count() > 1) is { } shared)

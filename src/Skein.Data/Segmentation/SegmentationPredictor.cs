@@ -109,7 +109,7 @@ internal sealed class SegmentationPredictor(SegmenterSpec spec, Func<byte[], flo
         group.Together(() => writer.Check(listed));
         ImageEntry[] share = ImageShares.ShareOf(listed, chunk: 1, data, group);
         if (options.Table.SkipBadRows) share = ImageShares.SkipBad(share, needsLabels: false, group, options.Notify);
-        if (group.Rank == 0 && DeepRange.Compare(listed, Shape, data, ReadingGroup.Alone) is { } unlike) options.Notify(unlike);
+        if (DeepRange.CompareShare(share, Shape, data, group) is { } unlike) options.Notify(unlike);
         long written = group.Together(() => RunEach(share, options, WriteOne).Sum());
         return group.Total(written);
 

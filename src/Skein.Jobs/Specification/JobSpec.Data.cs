@@ -10,8 +10,8 @@ public sealed partial record JobSpec
     /// <summary>The task: classification, regression, anomaly, forecast, recommend, detection, segmentation or language-model.</summary>
     [JobOption(
         HelpGroup.Data, "--task", "TASK",
-        "What to learn: classification, regression, anomaly, forecast, recommend, detection for annotated images, segmentation for "
-        + "images with masks, or language-model for a text file [default: inferred from the target]",
+        "What to learn: classification, regression, anomaly, forecast, recommend, detection, segmentation or language-model "
+        + "[default: inferred from the target]",
         For = Strategies.Train,
         FederatedHelp = "What to learn: classification, regression, segmentation or anomaly [default: inferred from the target]")]
     public string? Task { get; init; }

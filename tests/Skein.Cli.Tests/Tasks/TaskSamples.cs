@@ -54,6 +54,11 @@ internal static class TaskSamples
             {
                 Training = (25, null),
             },
+        ["SegmentationTask"] =
+            new(static folder => SegmentationTests.WriteSquares(folder, 30), new() { Task = "segmentation", BatchSize = 6 })
+            {
+                Training = (12, null),
+            },
         ["TextClassificationTask"] = new(Texts, new() { Target = "topic", Model = Pretrained("bert"), BatchSize = 6 })
         {
             Training = (12, 1e-2),

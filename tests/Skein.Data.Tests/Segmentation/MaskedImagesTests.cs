@@ -16,6 +16,7 @@ public sealed class MaskedImagesTests : IDisposable
     [Theory]
     [InlineData("images/#.jpg", "masks/#.png")]
     [InlineData("#.png", "#_mask.png")]
+    [InlineData("label_#.jpg", "label_#_mask.png")]
     [InlineData("images/a #.JPG", "images/a #_mask.png")]
     [InlineData("imagesTr/liver_#.nii.gz", "labelsTr/liver_#.nii.gz")]
     [InlineData("imagesTr/case_#_0000.nii.gz", "labelsTr/case_#.nii")]

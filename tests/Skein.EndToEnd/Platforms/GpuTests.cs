@@ -34,6 +34,10 @@ public sealed class GpuTests : IDisposable
             using SKData png = bitmap.Encode(SKEncodedImageFormat.Png, 100);
             File.WriteAllBytes($"{Directory.CreateDirectory(PathOf($"images/class{index % 2}")).FullName}/{index}.png", png.ToArray());
             File.WriteAllText(PathOf($"images/class{index % 2}/{index}.txt"), $"{index % 2} 0.4 0.5 0.5 0.6");
+            File.WriteAllBytes($"{Directory.CreateDirectory(PathOf("masked")).FullName}/{index}.png", png.ToArray());
+            bitmap.Erase(index % 2 == 0 ? SKColors.Black : SKColors.White);
+            using SKData mask = bitmap.Encode(SKEncodedImageFormat.Png, 100);
+            File.WriteAllBytes(PathOf($"masked/{index}_mask.png"), mask.ToArray());
         }
     }
 
@@ -66,6 +70,7 @@ public sealed class GpuTests : IDisposable
     [InlineData("{penguins}", "--task anomaly")]
     [InlineData("{images}", "")]
     [InlineData("{images}", "--task detection --image-size 32")]
+    [InlineData("{masked}", "--task segmentation")]
     [InlineData("{topics}", "--target topic --model {bert} --lora 2")]
     [InlineData("{texts}", "--model {gpt2} --lora 2")]
     public async Task Task_resumes_and_its_model_scores_the_same_on_both_devices(string data, string options)
