@@ -12,7 +12,7 @@ internal static class FederatedSyntax
         + "[default: digits; for a client, the coordinator's]");
 
     private static readonly Option<string?> Algorithm =
-        NewOption.Text("--strategy", "S", $"Aggregation algorithm: {FederatedJob.StrategyNames} [default: fedavg]");
+        NewOption.Text("--strategy", "S", $"Aggregation algorithm: {FederatedJob.StrategyNames} [default: fedavg; fedavgm to segment]");
 
     /// <summary>Returns the flags of every option that simulations or coordinators accept. They count rounds, not epochs.</summary>
     public static IEnumerable<Option> Flags(Strategies accepting)

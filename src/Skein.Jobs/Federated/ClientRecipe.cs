@@ -35,7 +35,7 @@ internal static class ClientRecipe
         return new(epochs, batchSize, optimizer, rate.Choose("learning-rate", usual.LearningRate))
         {
             WeightDecay = recipe.Choose("weight-decay", decay),
-            MaxGradientNorm = recipe.Choose("max-gradient-norm", custom?.MaxGradientNorm),
+            MaxGradientNorm = recipe.Choose("max-gradient-norm", custom?.MaxGradientNorm ?? usual.MaxGradientNorm),
         };
     }
 }

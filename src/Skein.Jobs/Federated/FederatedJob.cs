@@ -46,7 +46,7 @@ public abstract record FederatedJob
     /// </summary>
     public LoraOptions? Lora { get; init; }
 
-    /// <summary>The algorithm, such as <c>fedprox:0.1</c>. Default: <c>fedavg</c>.</summary>
+    /// <summary>The algorithm, such as <c>fedprox:0.1</c>. Default: <c>fedavg</c>, but <c>fedavgm</c> for a segmenter.</summary>
     public string Strategy { get => givenStrategy ?? Defaults.Strategy; init => givenStrategy = value; }
 
     /// <summary>The number of rounds. 0 trains nothing, and scores the model of <c>InitFrom</c> at all sites. Default 20.</summary>
@@ -57,7 +57,7 @@ public abstract record FederatedJob
 
     /// <summary>
     /// The epochs that a client trains in a round, 1 or more. Default null: 5 for a workload, 2 for a table, 4 for images, and 1 for a
-    /// pretrained model.
+    /// pretrained model. A segmenter has 2 for volumes and 8 for photos.
     /// </summary>
     public int? LocalEpochs { get => Spec.LocalEpochs; init => Spec = Spec with { LocalEpochs = value }; }
 
@@ -200,7 +200,8 @@ public abstract record FederatedJob
         }
 
         if (following.GrowsTrees) return following;
-        return following with { Defaults = FederationDefaults.Choose(following.OpenFederation(), job.givenStrategy) };
+        string? preferred = job.CreateTask().PreferredStrategy;
+        return following with { Defaults = FederationDefaults.Choose(following.OpenFederation(), job.givenStrategy, preferred) };
     });
 
     /// <summary>Opens the values that depend only on the kind of data.</summary>

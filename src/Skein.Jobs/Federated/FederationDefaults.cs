@@ -13,12 +13,13 @@ internal sealed record FederationDefaults(int Rounds, string Strategy, double? P
     /// <summary>Returns the stored defaults or else the usual ones, and records them.</summary>
     /// <param name="resolved">The federation's values.</param>
     /// <param name="strategy">The algorithm that the user has chosen, or null.</param>
+    /// <param name="preferred">The task's default algorithm, or null.</param>
     /// <exception cref="ArgumentException">A stored value is invalid.</exception>
-    public static FederationDefaults Choose(ResolvedGroup resolved, string? strategy)
+    public static FederationDefaults Choose(ResolvedGroup resolved, string? strategy, string? preferred = null)
     {
         int rounds = resolved.Choose("rounds", Usual.Rounds);
         if (rounds == 0) throw new ArgumentException("--resolved has rounds=0: remove it, and pass --rounds 0 to score a model");
-        string usualStrategy = resolved.Choose("aggregation", Usual.Strategy);
+        string usualStrategy = resolved.Choose("aggregation", preferred ?? Usual.Strategy);
         return new(rounds, usualStrategy, AlgorithmChoice.ChooseParameter(strategy ?? usualStrategy, resolved));
     }
 }

@@ -22,7 +22,8 @@ public sealed partial record JobSpec
     /// <summary>The epochs that a client trains in a round, 1 or more.</summary>
     [JobOption(
         HelpGroup.Federated, "--local-epochs", "E",
-        "Number of epochs that each client trains per round [default: 5; 2 for your tables; 4 for your images; 1 if pretrained]",
+        "Number of epochs that each client trains per round [default: 5; 2 for your tables; 4 for your images; 1 if pretrained; to "
+        + "segment, 2 for volumes and 8 for photos]",
         AtLeast = 1)]
     public int? LocalEpochs { get; init; }
 

@@ -48,6 +48,12 @@ internal sealed record FederatedRecipe(
     /// <summary>The default weight decay of AdamW without differential privacy; null for that of the optimizer.</summary>
     public double? AdamWDecay { get; init; }
 
+    /// <summary>The default norm to which gradients are clipped without differential privacy; null for none.</summary>
+    public double? MaxGradientNorm { get; init; }
+
+    /// <summary>The default algorithm without differential privacy; null for the usual one.</summary>
+    public string? Strategy { get; init; }
+
     /// <summary>The default learning rate of Adam with LoRA adapters, if it differs.</summary>
     public double? LoraRate { get; init; }
 

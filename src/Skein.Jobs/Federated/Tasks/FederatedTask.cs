@@ -46,6 +46,9 @@ internal abstract class FederatedTask
     /// <summary>The clients' optimizer, unless the user or the strategy requires another.</summary>
     public virtual string DefaultOptimizer => LocalTraining.Sgd;
 
+    /// <summary>The default algorithm; null for the usual one.</summary>
+    public virtual string? PreferredStrategy => null;
+
     /// <summary>Maps outputs and labels to the mean loss over the batch.</summary>
     public abstract Func<Tensor, Tensor, Tensor> Loss { get; }
 

@@ -63,6 +63,8 @@ internal sealed class SchemaFederation : FederatedTask
 
     public override string DefaultOptimizer => Defaults.Optimizer;
 
+    public override string? PreferredStrategy => Privacy is null ? recipe.Strategy : null;
+
     /// <summary>The loss, which is final after <see cref="Adopt"/>.</summary>
     public override Func<Tensor, Tensor, Tensor> Loss => loss ?? recipe.Loss;
 
@@ -335,6 +337,7 @@ internal sealed class SchemaFederation : FederatedTask
     })
     {
         WeightDecay = optimizer == "adamw" && Privacy is null ? recipe.AdamWDecay : null,
+        MaxGradientNorm = Privacy is null ? recipe.MaxGradientNorm : null,
     };
 
     /// <exception cref="UsageException">The job has a pretrained image model whose weights some party would lack.</exception>

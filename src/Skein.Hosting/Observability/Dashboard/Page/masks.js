@@ -81,7 +81,7 @@ function maskFigure({ name, dice, slice, slices, width, height, jpeg, truth, pre
     svgNode('image', { href: `data:image/jpeg;base64,${jpeg}`, width, height, preserveAspectRatio: 'none' }),
     ...shapes(decodeMask(predicted), 'predicted', traceArea), ...shapes(decodeMask(truth), 'true', traceOutline));
   return htmlNode('figure', '', picture, htmlNode('figcaption', '',
-    htmlNode('div', '', 'Dice ', htmlNode('b', '', numberText(dice))),
+    htmlNode('div', '', 'Dice ', htmlNode('b', '', dice.toFixed(3))),
     htmlNode('div', 'hint', slices > 1 ? `${name}, slice ${slice + 1} of ${slices}` : name)));
 }
 
