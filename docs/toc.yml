@@ -52,6 +52,7 @@
     - href: federate/simulate.md
     - href: federate/coordinate.md
     - href: federate/join.md
+    - href: federate/segmentation.md
     - href: federate/privacy.md
 - name: Reference
   items:

@@ -1,0 +1,105 @@
+using System.Text.Json;
+using Microsoft.Extensions.DependencyInjection;
+using Skein.Data.Images;
+using Skein.Data.Tests.Images;
+using Skein.Edge;
+using SkiaSharp;
+using static Skein.Cli.Tests.Phantom;
+
+namespace Skein.Cli.Tests;
+
+/// <summary>A segmenter's export, <see cref="EdgeSegmenter"/> and the report all have the masks of <c>skein predict</c>.</summary>
+[Trait("Tier", "Full")]
+[Trait("Platform", "x64")]
+public sealed class ExportedMaskTests : IDisposable
+{
+    private static readonly Phantom[] Series = [.. Enumerable.Range(0, 10).Select(static number => new Phantom(number, Gain: 1 + number))];
+
+    private readonly string folder = Directory.CreateTempSubdirectory("skein-masks-").FullName;
+
+    private string Data => Path.Combine(folder, "data");
+
+    private string Run => Path.Combine(folder, "run");
+
+    private string Onnx => Path.Combine(folder, "model.onnx");
+
+    private string Predicted => Path.Combine(folder, "predicted");
+
+    public void Dispose() => Directory.Delete(folder, recursive: true);
+
+    [Fact]
+    public async Task Volumes_get_the_same_masks_everywhere()
+    {
+        Write(Data, Series);
+        JsonElement charts = (await TrainAndExportAsync()).GetProperty("task_charts").GetProperty("segmentation");
+        await InProcess.SucceedsAsync("predict", Onnx, $"{Data}/images", "--output", $"{folder}/exported");
+        using var edge = EdgeSegmenter.Open(Onnx, threads: 1);
+        using ServiceProvider services = new ServiceCollection().AddLogging().AddSkeinModel(Onnx).BuildServiceProvider();
+        float[] values = [.. Series[3].Values];
+
+        byte[] classes = edge.Segment(values, Slices, Height, Width);
+
+        int[] expected = Series[3].ReadPrediction(Predicted);
+        Assert.Equal([0, 1, 7], expected.Distinct().Order());
+        Assert.Equal(expected, classes.Select(label => edge.MaskValues[label]));
+        Assert.Equal(expected, Series[3].ReadPrediction($"{folder}/exported"));
+        Assert.Equal(classes, services.GetRequiredService<ServedModel>().Segment(values, Slices, Height, Width));
+        Assert.Throws<ArgumentException>(() => edge.Segment(values, Slices + 1, Height, Width));
+        Assert.True(CheckOverlay(charts.GetProperty("worst")[0], edge) < CheckOverlay(charts.GetProperty("best")[0], edge));
+        string[] shared = [Onnx, .. Directory.GetFiles($"{Run}/model")];
+        Assert.All(shared, static file => Assert.DoesNotMatch("planted|\"jpeg", File.ReadAllText(file)));
+    }
+
+    [Fact]
+    public async Task Photos_get_the_same_colored_masks_and_other_options_are_refused()
+    {
+        foreach (Phantom one in Series)
+        {
+            SKColor[] colors = Paint(one);
+            int[] mask = [.. one.Mask.Take(Area).Select(static label => label == 0 ? 0 : MaskLabels.Color | 0xFF0000)];
+            TestImages.Save($"{Data}/images/{one.Name}.png", TestImages.Encode(Height, Width, (y, x) => colors[(y * Width) + x]));
+            TestImages.Save($"{Data}/masks/{one.Name}.png", MaskLabels.EncodePng(mask, Height, Width));
+        }
+
+        await TrainAndExportAsync();
+        using var edge = EdgeSegmenter.Open(Onnx, threads: 1);
+        byte[] pixels = [.. Paint(Series[3]).SelectMany(static color => new[] { color.Red, color.Green, color.Blue })];
+
+        int[] found = [.. edge.Segment(pixels, Height, Width).Select(label => edge.MaskValues[label])];
+
+        Assert.Equal([0, 0xFF0000], found.Distinct().Order());
+        Assert.Equal(ReadSlice($"{Predicted}/{Series[3].Name}.png").Select(static value => value & ~MaskLabels.Color), found);
+        foreach (string[] option in (string[][])[["--quantize", "int8"], ["--prune", "0.5"], ["--threshold", "0.3"], ["--max-boxes", "3"]])
+        {
+            await InProcess.RefusesAsync($"{option[0]} …", ["export", Run, "--output", Onnx, .. option]);
+        }
+
+        static SKColor[] Paint(Phantom one) =>
+            [.. (one with { Gain = 1 }).Values.Take(Area).Select(static value => new SKColor((byte)value, (byte)(200 - value), 30))];
+    }
+
+    /// <summary>Checks an overlay of the report, and returns its volume's Dice.</summary>
+    private double CheckOverlay(JsonElement shown, EdgeSegmenter edge)
+    {
+        Phantom volume = Series.Single(one => shown.GetProperty("name").GetString() == $"images/{one.Name}");
+        int[] predicted = volume.ReadPrediction(Predicted);
+        int slice = shown.GetProperty("slice").GetInt32();
+        double dice = volume.Compare(predicted).Average(static one => one.Dice);
+        Assert.Equal(volume.Mask.Chunk(Area).ElementAt(slice), Decode("truth"));
+        Assert.Equal(predicted.Chunk(Area).ElementAt(slice), Decode("predicted"));
+        Assert.Equal(dice, shown.GetProperty("dice").GetDouble(), 1e-3);
+        return dice;
+
+        IEnumerable<int> Decode(string mask) =>
+            shown.GetProperty(mask).GetBytesFromBase64().Chunk(2).SelectMany(run => Enumerable.Repeat(edge.MaskValues[run[0]], run[1]));
+    }
+
+    private async Task<JsonElement> TrainAndExportAsync()
+    {
+        JsonElement result =
+            await NewTaskTests.JsonAsync("train", Data, "--task", "segmentation", "--image-size", "16", "--epochs", "25", "--run-dir", Run);
+        await InProcess.SucceedsAsync("export", Run, "--output", Onnx);
+        await InProcess.SucceedsAsync("predict", Run, $"{Data}/images", "--output", Predicted);
+        return result;
+    }
+}
