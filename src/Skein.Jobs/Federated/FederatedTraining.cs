@@ -98,8 +98,8 @@ internal static class FederatedTraining
 
     private static DataSchema DraftSchema(SimulationJob job)
     {
-        // A segmenter finds its own splits, and the names of its classes beside them.
-        if (job.Spec.Task == ModelTasks.Segmentation) return SchemaFiles.Draft(job.Spec with { GroupColumn = null }, job.Data!);
+        // Such a task finds its own splits, and the names of its classes beside them.
+        if (SchemaFiles.FindDraftingTask(job.Spec) is not null) return SchemaFiles.Draft(job.Spec with { GroupColumn = null }, job.Data!);
         string data = OwnFiles.Find(job.Data!, null).Train;
         // The groups of images have no part in their schema, but they do split the simulation's data.
         JobSpec spec = Usage.OfData(() => ImageSet.Holds(data)) ? job.Spec with { GroupColumn = null } : job.Spec;

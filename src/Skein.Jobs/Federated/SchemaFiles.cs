@@ -15,12 +15,16 @@ internal static class SchemaFiles
     /// <exception cref="UsageException">The file is missing or invalid.</exception>
     public static DataSchema Load(string path) => Usage.Refusing(IsOfInput, () => DataSchema.Load(path));
 
+    /// <summary>Returns the task of <c>--task</c> if it drafts its own schema; otherwise null.</summary>
+    public static LearningTask? FindDraftingTask(JobSpec spec) =>
+        TaskRegistry.All.FirstOrDefault(task => task.Traits.DraftsSchema && task.Name == spec.Task);
+
     /// <summary>Drafts the schema of a table or of images.</summary>
     /// <exception cref="UsageException">The data is bad, or an option does not suit it.</exception>
     public static DataSchema Draft(JobSpec spec, string data) => Usage.Refusing(IsOfInput, () =>
     {
         TaskOptions options = (spec with { Workload = data, TestData = null }).ToTaskOptions();
-        DataSchema? own = TaskRegistry.All.FirstOrDefault(task => task.Name == spec.Task)?.DraftSchema(options, NoticeLog.Raise);
+        DataSchema? own = FindDraftingTask(spec)?.DraftSchema(options, NoticeLog.Raise);
         bool hasImages = own is null ? ImageSet.Holds(data) : own.Image is not null;
         string[] unused = hasImages ? ["--target", "--ignore", "--column", "--group-column"] : ["--image-size", "--pixel-range"];
         foreach (string option in unused.Where(spec.Has))

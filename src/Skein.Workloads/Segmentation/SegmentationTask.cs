@@ -20,6 +20,7 @@ internal sealed class SegmentationTask : LearningTask
         Metrics = [new(MaskOverlap.DiceName, Maximizes: true), new(MaskOverlap.IouName, Maximizes: true)],
         Partition = "slices",
         DividesData = true,
+        DraftsSchema = true,
         PreprocessingKind = ImagePreprocessing.Kind,
         SuggestedOutput = "masks",
     };

@@ -73,10 +73,10 @@ internal abstract class LearningTask
     /// <summary>Returns how a federation trains a schema; null if the schema and the model are another task's.</summary>
     public virtual FederatedRecipe? Federate(DataSchema schema, TaskOptions options) => null;
 
-    /// <summary>Drafts a schema from one party's data; null if its data is a plain table or images in class folders.</summary>
-    public virtual DataSchema? DraftSchema(TaskOptions options, Action<Notice> notify) => null;
+    /// <summary>Drafts a schema from one party's data.</summary>
+    public virtual DataSchema DraftSchema(TaskOptions options, Action<Notice> notify) => throw new NotSupportedException();
 
-    /// <summary>Returns the schema that one of its models implies; null likewise.</summary>
+    /// <summary>Returns the schema that one of its models implies; null without <see cref="TaskTraits.DraftsSchema"/>.</summary>
     public virtual DataSchema? DeriveSchema(ModelDescription description) => null;
 
     /// <summary>Builds the model of a description, with any parameters drawn from LibTorch's generator.</summary>

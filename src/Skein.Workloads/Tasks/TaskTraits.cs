@@ -51,6 +51,9 @@ internal sealed record TaskTraits(string Name, string Summary)
     /// <summary>A name for the <c>--output</c> of its predictions, which is a folder unless it has an extension.</summary>
     public string SuggestedOutput { get; init; } = "predictions.csv";
 
+    /// <summary>Whether it implements <see cref="LearningTask.DraftSchema"/>, as its data is neither a table nor class folders.</summary>
+    public bool DraftsSchema { get; init; }
+
     /// <summary>Whether it reads no data before it loads them, so that no default depends on them.</summary>
     public bool HasFixedDefaults { get; init; }
 

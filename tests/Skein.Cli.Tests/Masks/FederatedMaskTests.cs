@@ -95,6 +95,16 @@ public sealed class FederatedMaskTests : IDisposable
     }
 
     [Fact]
+    public async Task A_site_with_one_volume_trains_and_scores_nothing()
+    {
+        (TrainSummary shared, DeviceResult[] sites) = await federation.RunAsync(
+            Job with { MinimumClients = 2 }, site => federation.Device($"site{site}", Write($"own{site}", series: 1 + (9 * site))));
+
+        Assert.Equal([Phantom.Slices, 8 * Phantom.Slices], sites.Select(static site => site.Samples));
+        Assert.Equal(2, shared.TestRows);
+    }
+
+    [Fact]
     public void A_simulation_gives_each_patient_to_one_client()
     {
         var job = new SimulationJob { Schema = Schema, Data = Write("data", 16), Clients = 3 };
@@ -160,18 +170,22 @@ public sealed class FederatedMaskTests : IDisposable
 
     [Theory]
     [InlineData("--model cnn", "--model cnn cannot segment images: choose unet")]
-    [InlineData("--data-rules 4", "--data-rules 4 predates…")]
-    [InlineData("--group-column ward", "--group-column ward does not apply…")]
-    [InlineData("--partition dirichlet:1", "--partition dirichlet:1 needs classes…")]
-    [InlineData("--refit", "--refit needs…")]
-    [InlineData("--lora", "…LoRA…")]
-    [InlineData("--seed 1", "the mask …0.png has the value 9, but the schema's…", 9)]
-    public Task What_cannot_work_is_refused(string options, string message, int value = 7)
+    [InlineData("--data-rules 4", "--data-rules 4 predates")]
+    [InlineData("--group-column ward", "--group-column ward does not apply")]
+    [InlineData("--partition dirichlet:1", "--partition dirichlet:1 needs classes")]
+    [InlineData("--refit", "--refit needs")]
+    [InlineData("--lora 2", "LoRA")]
+    [InlineData("--seed 1", "0.png…value 9…schema", 9)]
+    public async Task What_cannot_work_is_refused(string options, string message, int value = 7)
     {
         string data = Phantom.Write(Write("data", 8), [new(8, SecondValue: value)]), schema = federation.PathOf("schema.json");
         Schema.Save(schema);
         string[] command = ["federated", "simulate", data, "--schema", schema, "--clients", "2", "--run-dir", federation.PathOf("run")];
-        return InProcess.RefusesAsync(message, [.. command, .. options.Split(' ')]);
+
+        (int exitCode, _, string[] errors) = await InProcess.RunAsync([.. command, .. options.Split(' ')]);
+
+        MessageAssert.Names(message, errors[^1]);
+        Assert.Equal(2, exitCode);
     }
 
     private static DataSchema Edit(string written, string edited) =>

@@ -59,7 +59,7 @@ internal static class SiteOverlap
         MaskClasses classes = GetStore(rows).Spec.Classes;
         return from one in ListImages(rows)
                let mask = one.Image.Open(classes).Classes
-               from label in Enumerable.Range(0, classes.Count)
+               from label in Enumerable.Range(1, classes.Count - 1)
                where mask.AsSpan().Contains((byte)label)
                select (one.FirstRow, label);
     }
