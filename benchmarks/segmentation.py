@@ -4,8 +4,8 @@
     python3 benchmarks/segmentation.py cracks CrackForest-dataset
     python3 benchmarks/segmentation.py memory
 
-`hippocampus` trains on the first 24 volumes of the Medical Segmentation Decathlon's task, and tests on the next six. `cracks` tests on every
-fourth photo of CrackForest, and gives the training loop of a plain U-Net in PyTorch the CPU time of Skein's whole command. `memory` compares
+`hippocampus` trains on the first 24 volumes of the Medical Segmentation Decathlon, and tests on the next six. `cracks` tests on every
+fourth photo of CrackForest, and gives a plain PyTorch U-Net's training loop the CPU time of Skein's whole command. `memory` compares
 the peak memory for 12 and 120 synthetic volumes. It needs NumPy, Pillow, SciPy and PyTorch.
 """
 
