@@ -21,10 +21,10 @@ internal static class PretrainingRecipe
     private const int LargeCorpus = 250_000;
 
     public static Hyperparameters Classic { get; } =
-        new(Epochs: 1, BatchSize: 24, Optimizer: "adamw", LearningRate: 6e-3, WeightDecay: 0.1) { MaxGradientNorm = 1 };
+        new(Epochs: 1, BatchSize: 24, Optimizer: "adamw", LearningRate: 4e-3, WeightDecay: 0.1) { MaxGradientNorm = 1 };
 
     public static Recipe Preferred { get; } = new(
-        Classic with { Optimizer = "muon", LearningRate = 0.022, WarmupSteps = 5, WeightDecay = 0.05 },
+        Classic with { Optimizer = "muon", LearningRate = 0.026, WarmupSteps = 5, WeightDecay = 0.05 },
         Recipe.TaperedTrapezoid,
         Patience: null);
 

@@ -123,7 +123,8 @@ internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
     {
         if (!shape.ScalesInitialWeights) return InitialDeviation;
         // A tied table is also the head, whose logits must start small.
-        return shape.TiesEmbeddings ? ScaledEmbeddingDeviation / Math.Sqrt(shape.Width) : ScaledEmbeddingDeviation / shape.EmbeddingScale;
+        if (shape.TiesEmbeddings) return ScaledEmbeddingDeviation / Math.Sqrt(shape.Width);
+        return shape.InitialGains.Body * ScaledEmbeddingDeviation / shape.EmbeddingScale;
     }
 
     // One for each block. Blocks with the same scheme share their table.
@@ -143,7 +144,13 @@ internal sealed class Gpt : nn.Module<Tensor, Tensor>, ILayeredModel
     }
 
     internal static Linear Linear(GptConfiguration shape, int inputs, int outputs, bool hasBias) =>
-        Linear(shape, inputs, outputs, hasBias, shape.ScalesInitialWeights ? 1 / Math.Sqrt(inputs) : InitialDeviation);
+        Linear(shape, inputs, outputs, hasBias, ChooseDeviation(shape, inputs, shape.InitialGains.Body));
+
+    internal static Linear Head(GptConfiguration shape) =>
+        Linear(shape, shape.Width, shape.Vocabulary, hasBias: false, ChooseDeviation(shape, shape.Width, shape.InitialGains.Head));
+
+    private static double ChooseDeviation(GptConfiguration shape, int inputs, double gain) =>
+        shape.ScalesInitialWeights ? gain / Math.Sqrt(inputs) : InitialDeviation;
 
     private static Linear Linear(GptConfiguration shape, int inputs, int outputs, bool hasBias, double deviation)
     {
@@ -225,7 +232,7 @@ internal sealed class OutputLayer : nn.Module<Tensor, Tensor>
         // Not tokens.weight: TorchSharp makes a new object for each call, and optimizers tell parameters apart by object.
         projection = shape.TiesEmbeddings
             ? nn.Linear(tokens.parameters().Single())
-            : Gpt.Linear(shape, shape.Width, shape.Vocabulary, hasBias: false);
+            : Gpt.Head(shape);
         RegisterComponents();
     }
 

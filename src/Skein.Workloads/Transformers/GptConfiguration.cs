@@ -145,6 +145,9 @@ internal sealed record GptConfiguration
     /// </summary>
     public bool ScalesInitialWeights { get; init; }
 
+    /// <summary>Further factors on the weights of <see cref="ScalesInitialWeights"/>: on an untied head, and on the others.</summary>
+    public (double Body, double Head) InitialGains { get; init; } = (1, 1);
+
     /// <summary>Whether new matrices are <c>DeferredWeights</c>, which each rank initializes only as far as it needs them.</summary>
     public bool DefersWeights { get; init; }
 
