@@ -100,7 +100,7 @@ def write_corpus(folder: Path, extension: str, content: bytes, megabytes: int) -
 
 def scale(skein: str, folder: Path, corpus: Path, test: Path) -> None:
     size = corpus.stat().st_size
-    job = [str(corpus), "--task", "language-model", "--test-data", str(test), "--workers", "4", "--max-steps", "10"]
+    job = [str(corpus), "--task", "language-model", "--model", "gpt-tiny", "--test-data", str(test), "--workers", "4", "--max-steps", "10"]
     for run in ("first", "second"):
         seconds, read, held = train(skein, folder, *job)
         print(f"| {size / 1e6:,.0f} MB | {run} | {seconds:.1f} s | {read / size:.3f} | {held / 2**20:.0f} MiB |", flush=True)

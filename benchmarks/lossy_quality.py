@@ -64,7 +64,7 @@ def list_data(claims: Path, folder: Path) -> dict[str, list[str]]:
     return {
         "table": [str(claims), "--target", "FraudFound_P", "--model", "mlp"],
         "images": ["digits"],
-        "corpus": [str(corpus), "--task", "language-model", "--context", "16"],
+        "corpus": [str(corpus), "--task", "language-model", "--model", "gpt-tiny", "--context", "16"],
     }
 
 

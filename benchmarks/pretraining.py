@@ -18,7 +18,7 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-SHARES = (0.55, 0.6, 0.7, 0.8)
+SHARES = (0.6, 0.65, 0.7, 0.8)
 CHATS, TEST_CHATS = 3000, 500
 
 # It takes the architecture, the tokenizer, the context, the batch and the steps from Skein's run.

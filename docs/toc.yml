@@ -14,6 +14,7 @@
     - href: tasks/holding-out.md
     - href: tasks/models.md
     - href: tasks/text.md
+    - href: tasks/pretraining.md
     - href: tasks/prompts.md
     - href: tasks/images.md
     - href: tasks/scans.md

@@ -62,8 +62,10 @@ JOBS = {
     "resnet": Job(data.photos, 24, "images a batch", f"--model resnet18 --batch-size {{size}} {STEPS}", fixed=400),
     "detection": Job(data.squares, 12, "images a batch", f"--task detection --image-size 256 --batch-size {{size}} {STEPS}", fixed=200),
     "detection-images": Job(data.squares, 200, "images", f"--task detection --image-size 256 --batch-size 4 {STEPS}"),
-    "language": Job(data.prose, 6000, "kB", f"--task language-model {STEPS}"),
-    "language-batch": Job(data.prose, 100, "windows a batch", f"--task language-model --batch-size {{size}} {STEPS}", fixed=250),
+    "language": Job(data.prose, 6000, "kB", f"--task language-model --model gpt-tiny {STEPS}"),
+    "language-batch": Job(
+        data.prose, 100, "windows a batch", f"--task language-model --model gpt-tiny --batch-size {{size}} {STEPS}", fixed=250
+    ),
     "fine-tuning": Job(data.documents, 20_000, "texts", f"--model {LLAMA} --validation-split 0.01 {STEPS}"),
     "bert": Job(data.texts, 20_000, "rows", f"--target y --model {BERT} --validation-split 0.01 {STEPS}"),
     "predict": Job(data.numeric, 1_000_000, "rows", TREES, then="predict {run} {data} --output {run}/predictions.csv"),

@@ -286,7 +286,7 @@ public sealed class PretrainedModel
         }
     }
 
-    // With these gains, a Llama needs a fifth fewer tokens for the same loss.
+    // With these gains, a Llama needs 10 to 20% fewer tokens for the same loss.
     private static Gpt CreateRandom(GptConfiguration shape, bool deferWeights) => LanguageModel.Build(
         shape with { IsPretrained = false, ScalesInitialWeights = true, InitialGains = (0.33, 0.04), DefersWeights = deferWeights });
 }
