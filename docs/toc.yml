@@ -18,6 +18,7 @@
     - href: tasks/prompts.md
     - href: tasks/images.md
     - href: tasks/scans.md
+    - href: tasks/segmentation.md
     - href: tasks/forecasts.md
     - href: tasks/anomalies.md
     - href: tasks/recommendations.md
