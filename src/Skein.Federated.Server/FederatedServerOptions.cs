@@ -189,6 +189,12 @@ public sealed record FederatedServerOptions
     /// <summary>An option of this run that sites of release d7e8ddf9 cannot follow either; null for none.</summary>
     internal string? OptionOfLatestSites { get; init; }
 
+    /// <summary>The pixel range of all sites, which those of release 347dc2e8 and earlier ignore; null for none.</summary>
+    internal string? PixelRange { get; init; }
+
+    /// <summary>Whether such sites are refused. Otherwise they are named in a warning, because 8-bit images need no range.</summary>
+    internal bool RequiresPixelRange { get; init; }
+
     /// <summary>Whether to start another training for the enrolled devices, instead of resuming the state's.</summary>
     internal bool StartsNewRun { get; init; }
 

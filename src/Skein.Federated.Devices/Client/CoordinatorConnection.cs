@@ -18,7 +18,7 @@ internal sealed class CoordinatorConnection : IDisposable
     public const string RevisionHeader = "skein-revision", RunHeader = "skein-run";
 
     /// <summary>The value of <see cref="RevisionHeader"/>.</summary>
-    public const int Revision = 2;
+    public const int Revision = 3;
 
     /// <summary>The header with <see cref="FederatedClientOptions.HasGroups"/>.</summary>
     public const string GroupsHeader = "skein-groups";

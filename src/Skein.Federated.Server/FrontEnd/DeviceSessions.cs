@@ -19,11 +19,13 @@ internal sealed class DeviceSessions(
     /// <summary>The header with the ID of a session.</summary>
     public const string SessionHeader = "skein-session";
 
+    private const int PixelRangeRevision = 3;
+
     // The time for this process to start training after another has seen the column statistics complete.
     private static readonly TimeSpan StartTime = TimeSpan.FromSeconds(15);
 
     private readonly FederatedStrategy strategy = options.CreateStrategy();
-    private readonly ConcurrentDictionary<int, bool> earlierSites = new();
+    private readonly ConcurrentDictionary<int, bool> earlierSites = new(), sitesWithOwnRange = new();
     private int hasReportedOldDevice;
 
     private string Optimizer => strategy.Configure(options.Local).Optimizer;
@@ -133,6 +135,7 @@ internal sealed class DeviceSessions(
                 await runs.CheckCallAsync(client, context).ConfigureAwait(false);
                 CheckRevision(context);
                 await NameEarlierSiteAsync(client, context).ConfigureAwait(false);
+                await NameSiteWithOwnRangeAsync(client, context).ConfigureAwait(false);
                 await groups.CheckAsync(client, context).ConfigureAwait(false);
                 return client;
             }
@@ -162,12 +165,26 @@ internal sealed class DeviceSessions(
             1 => options.OptionOfLatestSites,
             _ => null,
         };
+        if (options.RequiresPixelRange && IgnoresPixelRange(context)) option ??= $"the pixel_range {options.PixelRange}";
         if (option is null) return;
         throw new RpcException(new Status(
             StatusCode.FailedPrecondition, $"this site runs an older version of Skein, which cannot follow {option}: upgrade it"));
     }
 
     private static bool IsOfEarlierRelease(ServerCallContext context) => RunGuard.RevisionOf(context) == 0;
+
+    private bool IgnoresPixelRange(ServerCallContext context) =>
+        options.PixelRange is not null && RunGuard.RevisionOf(context) < PixelRangeRevision;
+
+    private async Task NameSiteWithOwnRangeAsync(int client, ServerCallContext context)
+    {
+        if (!IgnoresPixelRange(context) || !sitesWithOwnRange.TryAdd(client, true)) return;
+        await WarnAsync(
+            client,
+            $"runs an older version of Skein, which ignores the pixel range {options.PixelRange}. 8-bit images are not affected, but it "
+            + "scales 16-bit images differently from the shared model: if the site has any, ask it to upgrade")
+            .ConfigureAwait(false);
+    }
 
     private async Task NameEarlierSiteAsync(int client, ServerCallContext context)
     {

@@ -12,6 +12,8 @@ namespace Skein.Federated.Server.FrontEnd;
 /// </summary>
 internal sealed class RunGuard(IGrainFactory grains, ModelSlot model, FederatedServerOptions options)
 {
+    private const int RejoiningRevision = 2;
+
     private readonly ConcurrentDictionary<int, bool> named = new();
 
     /// <summary>Returns the caller's revision of the protocol; 0 for release 331e1596 and earlier.</summary>
@@ -53,7 +55,7 @@ internal sealed class RunGuard(IGrainFactory grains, ModelSlot model, FederatedS
 
     private async Task RefuseAsync(int client, ServerCallContext context, RunRefusal reason)
     {
-        bool joinsByItself = reason == RunRefusal.MissedRun && RevisionOf(context) >= CoordinatorConnection.Revision;
+        bool joinsByItself = reason == RunRefusal.MissedRun && RevisionOf(context) >= RejoiningRevision;
         if (!joinsByItself && named.TryAdd(client, true))
         {
             options.Logger.LogWarning(

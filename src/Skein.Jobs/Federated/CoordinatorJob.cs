@@ -270,6 +270,8 @@ public sealed record CoordinatorJob : FederatedJob
             Refits = Refit,
             OptionOfCurrentSites = Refit ? "--refit" : GrowsTrees && InitFrom is not null ? "--init-from" : null,
             OptionOfLatestSites = OnlyScores ? "--rounds 0" : null,
+            PixelRange = task.PixelRange?.Bounds,
+            RequiresPixelRange = Schema?.Image?.Range is not null || task.PixelRange is { IncludesBytes: true },
             // Every release that has trees or anomaly detectors also has logarithmic scales.
             NeedsPlainScales = !LogScales && !GrowsTrees && Schema is { HasTarget: true },
             State = State,

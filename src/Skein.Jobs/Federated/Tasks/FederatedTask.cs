@@ -64,6 +64,9 @@ internal abstract class FederatedTask
     /// <summary>Whether edge devices can train it. They have no tokenizer, need labels, and cannot weight the loss by the batch.</summary>
     public abstract bool SuitsEdgeDevices { get; }
 
+    /// <summary>The range by which all parties read their images, or null.</summary>
+    public virtual Skein.Data.Images.PixelRange? PixelRange => null;
+
     /// <inheritdoc cref="FederatedRecipe.Learner"/>
     public virtual IFederatedLearner? Learner => null;
 

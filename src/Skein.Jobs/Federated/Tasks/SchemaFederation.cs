@@ -92,13 +92,15 @@ internal sealed class SchemaFederation : FederatedTask
     /// <summary>The images that the model takes, which are in color for a pretrained one; null for a table.</summary>
     public ImageShape? Images => Schema.Image is null ? null : InitialSchema.FindImageShape(recipe.Describe(null));
 
+    public override PixelRange? PixelRange => SharedPixelRange.Apply(Schema, sites).Image?.Range;
+
     public override bool SuitsEdgeDevices => !IsPretrained && OwnScore is null && !MapsBytes;
 
     protected override PublishedTask Published =>
         new(null, IsPretrained ? Agree(null).Architecture.Model : Model, Schema.ToJson()) { Tokenizer = recipe.Tokenizer, Sites = sites };
 
     // An edge device would train on its pixels as they are.
-    private bool MapsBytes => SharedPixelRange.Apply(Schema, sites).Image?.Range is { IncludesBytes: true };
+    private bool MapsBytes => PixelRange is { IncludesBytes: true };
 
     private Hyperparameters Defaults => (Privacy is null ? null : recipe.PrivateDefaults) ?? recipe.Defaults;
 
@@ -191,7 +193,9 @@ internal sealed class SchemaFederation : FederatedTask
     {
         string? column = job.GroupColumn ?? Options.GroupColumn;
         if (column is not null || Schema.Image is null) return column;
-        return new SiteSources(this, OwnFiles.Find(job.Data!, job.TestData), job.TableOptions, Rules).FindUnit();
+        SiteHistory history = Usage.OfData(() => SiteHistory.Read(job.Options.StateDirectory));
+        DataRuleSet rules = history.FindRules(job.Options.Run ?? 0);
+        return new SiteSources(this, OwnFiles.Find(job.Data!, job.TestData), job.TableOptions, rules).FindUnit();
     }
 
     public override FederatedTask ForDevice(DeviceJob job)
