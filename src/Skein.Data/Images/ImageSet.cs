@@ -49,12 +49,12 @@ public static partial class ImageSet
     public static IReadOnlyList<ImageEntry> Open(string path) => Open(path, groupColumn: null);
 
     /// <summary>Lists images with their <see cref="ImageEntry.Group"/>.</summary>
-    internal static IReadOnlyList<ImageEntry> Open(string path, string? groupColumn)
+    internal static IReadOnlyList<ImageEntry> Open(string path, string? groupColumn, DataRuleSet? rules = null)
     {
         ArgumentNullException.ThrowIfNull(path);
         var images = new List<ImageEntry>();
         var unpacked = new StrongBox<long>();
-        foreach (ImageEntry file in ListFiles(path, groupColumn))
+        foreach (ImageEntry file in ListFiles(path, groupColumn, rules))
         {
             if (TarShard.IsShard(file.File)) images.AddRange(TarShard.Read(file, unpacked, groupColumn));
             else images.Add(file);
@@ -93,8 +93,8 @@ public static partial class ImageSet
     }
 
     /// <summary>Lists the files of a path in order, with their splits. A shard is one entry, and is not opened.</summary>
-    internal static IEnumerable<ImageEntry> ListFiles(string path, string? groupColumn = null) =>
-        Expand(path).Select(List).SelectMany(part => ListFiles(part.Remote, part.Root, part.Names, groupColumn));
+    internal static IEnumerable<ImageEntry> ListFiles(string path, string? groupColumn = null, DataRuleSet? rules = null) =>
+        Expand(path).Select(part => List(part, rules)).SelectMany(part => ListFiles(part.Remote, part.Root, part.Names, groupColumn));
 
     /// <summary>Returns the same for the result of <see cref="List"/>.</summary>
     internal static IEnumerable<ImageEntry> ListFiles(RemoteFiles? remote, string root, string[] names, string? groupColumn = null)
@@ -149,13 +149,14 @@ public static partial class ImageSet
         return images + bare.Count >= needed && ScanNames.FindBareDicom(remote, root, probed).Any();
     }
 
-    internal static (RemoteFiles? Remote, string Root, string[] Names) List(string path)
+    internal static (RemoteFiles? Remote, string Root, string[] Names) List(string path, DataRuleSet? rules = null)
     {
         var remote = RemoteFiles.Of(path);
         (string root, string[] names) = remote?.List(IsHidden) ?? (File.Exists(path) ? (path, [""]) : LocalFiles.List(path, IsHidden));
         if (names is not [""]) names = PinnedFiles.List(PinKind, path, () => names);
         HashSet<string> bare = [.. ScanNames.FindBareDicom(remote, root, names)];
-        return (remote, root, Array.FindAll(names, name => bare.Contains(name) || IsListed(name == "" ? root : name)));
+        string[] listed = Array.FindAll(names, name => bare.Contains(name) || IsListed(name == "" ? root : name));
+        return (remote, root, [.. ReleasedImageNames.Filter(listed, rules)]);
     }
 
     /// <summary>Returns whether <see cref="List"/> would keep to the names that an earlier part of the job has found.</summary>

@@ -9,6 +9,9 @@ internal sealed partial class ImageSplits
 {
     public const string Unlabeled = "it has no labels; skein predict classifies such images";
 
+    // Fewer pictures among DICOM files are previews.
+    private const int MostSlicesPerExport = 2;
+
     /// <exception cref="InvalidDataException">There is nothing to train on, or the images are for segmentation.</exception>
     public ImageSplits(string path, ImageTask task, List<Notice> notices)
     {
@@ -40,7 +43,7 @@ internal sealed partial class ImageSplits
         {
             if (task.Table is not { } table || !ImageTable.IsOne(data))
             {
-                return RemoveSources(ImageSet.Open(data, task.GroupColumn), notices.Add);
+                return RemoveSources(ImageSet.Open(data, task.GroupColumn, task.Rules), notices.Add);
             }
 
             ImageTable listing = table with { MayLackGroups = isTest };
@@ -115,23 +118,33 @@ internal sealed partial class ImageSplits
         }
     }
 
+    /// <summary>Leaves out the scans that the other images of their class seem to have been exported from.</summary>
+    public static IReadOnlyList<ImageEntry> RemoveSources(IReadOnlyList<ImageEntry> images, Action<Notice> notify)
+    {
+        if (images.All(static image => ScanNames.IsNifti(image.Path))) return images;
+        ImageEntry[] sources = [.. images.GroupBy(static image => image.Label).SelectMany(FindSources)];
+        if (sources is []) return images;
+        string kind = sources[0].IsDicom ? "DICOM file" : "NIfTI file";
+        string remedy = sources[0].IsDicom ? ": to use them too, name them .dcm" : "";
+        notify.Invoke(NoticeCode.UnusedRows,
+            $"left out {Plural.Count(sources.Length, kind)} beside the other images, such as {sources[0].Path}{remedy}");
+        return [.. images.Except(sources)];
+    }
+
+    private static IEnumerable<ImageEntry> FindSources(IGrouping<string?, ImageEntry> ofClass)
+    {
+        int pictures = ofClass.Count(static image => !ScanNames.IsScan(image.Path));
+        int slices = ofClass.Count(static image => image.IsDicom);
+        bool hasExports = pictures * MostSlicesPerExport >= slices;
+        bool hasOthers = ofClass.Key is null || pictures + slices > 0;
+        return ofClass.Where(image => ReleasedImageNames.Ignores(image.Path) && (image.IsDicom ? hasExports : hasOthers));
+    }
+
     private static SplitSources<ImageEntry> CreateSources(Action<Notice> notify) =>
         new(static image => image.Split, static images => SplitNames.Describe(images[0].Path, images.Length, "image"), notify)
         {
             FindDefect = static images => images.Any(static image => image.Label is not null) ? null : Unlabeled,
         };
-
-    // Slices are often exported into the folder of the NIfTI volumes that they were cut from.
-    private static IReadOnlyList<ImageEntry> RemoveSources(IReadOnlyList<ImageEntry> images, Action<Notice> notify)
-    {
-        ILookup<bool, ImageEntry> byNifti = images.ToLookup(static image => ScanNames.IsNifti(image.Path));
-        HashSet<string?> classes = [.. byNifti[false].Select(static image => image.Label)];
-        ImageEntry[] sources = [.. byNifti[true].Where(image => image.Label is null || classes.Contains(image.Label))];
-        if (sources is [] || classes.Count == 0) return images;
-        notify.Invoke(NoticeCode.UnusedRows,
-            $"left out {Plural.Count(sources.Length, "NIfTI file")} beside the other images, such as {sources[0].Path}");
-        return [.. images.Except(sources)];
-    }
 
     // Competitions ship their test images in a flat folder, or in a single one such as "unknown".
     private static bool IsForPrediction(ImageEntry[] heldOut, IReadOnlyList<ImageEntry> all)

@@ -29,7 +29,7 @@ internal static class TarShard
     public static bool IsCompressed(string path) =>
         path.EndsWith(".tar.gz", StringComparison.OrdinalIgnoreCase) || path.EndsWith(".tgz", StringComparison.OrdinalIgnoreCase);
 
-    /// <summary>Lists the images of a shard from <see cref="ImageSet.ListFiles(string, string)"/>.</summary>
+    /// <summary>Lists the images of a shard from <see cref="ImageSet.ListFiles(string, string, DataRuleSet)"/>.</summary>
     /// <exception cref="InvalidDataException">The shard is truncated or damaged.</exception>
     public static List<ImageEntry> Read(ImageEntry shard, StrongBox<long> unpacked, string? groupColumn)
     {
@@ -63,6 +63,7 @@ internal static class TarShard
         ShardLabels? groups = groupColumn is null ? null : new();
         using Stream stream = IsCompressed(path) ? new GZipStream(file, CompressionMode.Decompress) : file;
         string name = "";
+        bool hasBareDicom = false;
         try
         {
             using var tar = new TarReader(stream, leaveOpen: true);
@@ -87,7 +88,8 @@ internal static class TarShard
 
                 if (ScanNames.MayBeBareDicom(name) && entry.DataStream is { } bare && ScanFormats.HasPreamble(ScanFormats.ReadHead(bare)))
                 {
-                    throw new InvalidDataException("a DICOM member needs the extension .dcm: rename it, or unpack the shard");
+                    hasBareDicom = true;
+                    continue;
                 }
 
                 (string? label, string? group) = ReadMetadata(name, entry, groupColumn);
@@ -97,6 +99,11 @@ internal static class TarShard
 
             CheckEnd(stream);
             name = "";
+            if (hasBareDicom && images is [])
+            {
+                throw new InvalidDataException("its DICOM members need the extension .dcm: rename them, or unpack the shard");
+            }
+
             IEnumerable<ulong> hashes = groups?.Pair().Select(CellKeys.Hash) ?? Enumerable.Repeat(CellKeys.Missing, images.Count);
             string?[] paired = labels.Pair();
             ulong[] origins = labels.FindOrigins();

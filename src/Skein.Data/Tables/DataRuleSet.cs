@@ -130,6 +130,7 @@ internal sealed record DataRuleSet(int Version)
     public bool WeighsBoxOrientation => Since(3);
     public bool StreamsLargeImageSets => Since(5);
     public bool FitsBlackLevel => Since(6);
+    public bool ListsScansAmongImages => Since(6);
 
     // Language models
     public bool PretrainsLlama => Since(6);

@@ -1,3 +1,4 @@
+using Skein.Data;
 using Skein.Data.Images;
 using Skein.Data.Preprocessing;
 
@@ -8,7 +9,7 @@ internal static class ReleasedSiteSplit
 {
     /// <summary>Lists the training split of each path, also of the test data.</summary>
     /// <exception cref="InvalidDataException">No training image has a declared group.</exception>
-    public static SplitSides<ImageEntry> ListImages(OwnFiles files, string? groupColumn)
+    public static SplitSides<ImageEntry> ListImages(OwnFiles files, string? groupColumn, DataRuleSet rules)
     {
         ImageEntry[] training = List(files.Train);
         bool lacksGroups = Array.TrueForAll(training, static image => image.Group == CellKeys.Missing)
@@ -18,7 +19,7 @@ internal static class ReleasedSiteSplit
 
         ImageEntry[] List(string path)
         {
-            ImageEntry[] all = [.. ImageSet.Open(path, groupColumn)];
+            ImageEntry[] all = [.. ImageSet.Open(path, groupColumn, rules)];
             ImageEntry[] chosen = Array.FindAll(all, static image => image.Split == RowRole.Training);
             if (chosen.Length == all.Length || Array.TrueForAll(chosen, static image => image.Label is null)) return all;
             NoticeLog.Raise(NoticeCode.UnusedRows,

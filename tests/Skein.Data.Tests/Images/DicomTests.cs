@@ -1,3 +1,5 @@
+using System.Formats.Tar;
+using Skein.Data.Detection;
 using Skein.Data.Images;
 using Skein.TestKit;
 using static Skein.Data.Tests.Images.ScanFolder;
@@ -138,6 +140,49 @@ public sealed class DicomTests : IDisposable
         folder.Save("0/volume.dcm", CreateEnhanced().Encode());
         var error = Assert.Throws<InvalidDataException>(() => new PreparedImages(folder.Root, Latest));
         MessageAssert.Names("volume.dcm…3 slices…--task segmentation", error.Message);
+    }
+
+    [Fact]
+    public void A_wrong_syntax_or_high_bit_is_tolerated()
+    {
+        var slice = new TestDicom(1, 2, 5, -6) { [0x0028_0102] = 0 };
+        Assert.Equal([5, -6], ReadValues([.. new TestDicom().Encode(Implicit), .. slice.EncodeBare(Explicit)]));
+    }
+
+    [Fact]
+    public void Two_echoes_are_not_interleaved()
+    {
+        TestDicom[] slices = [.. Enumerable.Range(0, 4).Select(static at => new TestDicom(1, 1, at) { [Position] = $@"0\0\{at % 2}" })];
+        foreach ((int number, TestDicom slice) in slices.Index()) folder.Save($"a/IM{number}", slice.Encode());
+        ImageEntry series = Assert.Single(DicomSeries.Join(ImageSet.Open(folder.Root)));
+        MessageAssert.Names("IM0…one position", Assert.Throws<InvalidDataException>(series.OpenVolume).Message);
+        Assert.Contains("one position", Refuse(new TestDicom(1, 1, 1, 2, 3, 4) { [Frames] = "4", [0x5200_9230] = slices }.Encode()));
+    }
+
+    [Theory]
+    [InlineData(5, 0, 60)]
+    [InlineData(5, 4, 0)]
+    [InlineData(6, 4, 60)]
+    [InlineData(6, 60, 0)]
+    public void Scans_give_way_to_their_exports_and_in_earlier_runs_to_any_picture(int rules, int pictures, int scans)
+    {
+        SaveSlices(patients: 10);
+        for (int picture = 0; picture < pictures; picture++) folder.Save($"{picture % 2}/{picture}.png", []);
+        ImageEntry[] listed = new ImageSplits(folder.Root, new() { Rules = new(rules) }, []).Training;
+        Assert.Equal((scans, scans + pictures), (listed.Count(static image => image.IsDicom), listed.Length));
+    }
+
+    [Fact]
+    public void Streams_shards_and_detectors_of_earlier_runs_keep_their_pictures()
+    {
+        folder.Save("set/a/IM1", CreateSlice().Encode());
+        folder.Save("set/a/1.png", []);
+        string set = Path.Combine(folder.Root, "set"), shard = Path.Combine(folder.Root, "set.tar");
+        TarFile.CreateFromDirectory(set, shard, includeBaseDirectory: false);
+
+        Assert.Equal(1, ImageListing.Open(set, new(1, 1, 1) { MostPinnedFiles = 1 }, new(5))!.Groups.Single().Files);
+        Assert.Single(ImageSet.Open(shard));
+        Assert.Equal(["a/1.png"], new AnnotatedFolder(set, new(false)).Images);
     }
 
     // The high bits of one pixel hold an overlay, and an icon has a size and pixels of its own.

@@ -49,7 +49,11 @@ internal sealed partial class AnnotatedFolder
 
         names = PinnedFiles.List("annotations", file ?? path, () => names);
         HashSet<string> bare = [.. ScanNames.FindBareDicom(remote, root, names)];
-        Images = Array.FindAll(names, name => bare.Contains(name) || (ImageSet.IsImage(name) && !ScanNames.IsNifti(name)));
+        string[] listed = Array.FindAll(names, name => bare.Contains(name) || (ImageSet.IsImage(name) && !ScanNames.IsNifti(name)));
+
+        // The scans that pictures were exported from would count as images without objects.
+        HashSet<string> exported = [.. listed.Where(static name => !ScanNames.IsScan(name)).Select(FolderOf)];
+        Images = Array.FindAll(listed, name => !(ReleasedImageNames.Ignores(name) && exported.Contains(FolderOf(name))));
         byStem = Images.ToLookup(StemOf, StringComparer.OrdinalIgnoreCase);
         byPlace = Images.ToLookup(static image => $"{PlaceOf(image)}/{StemOf(image)}", StringComparer.OrdinalIgnoreCase);
         places = new(Images.Select(PlaceOf), StringComparer.OrdinalIgnoreCase);

@@ -12,11 +12,11 @@ internal abstract class ImageListing(string path)
 
     /// <summary>Lists a path; returns null if it has no images, or both shards and image files.</summary>
     /// <exception cref="FileNotFoundException">The path does not exist.</exception>
-    public static ImageListing? Open(string path, StreamedSize size)
+    public static ImageListing? Open(string path, StreamedSize size, DataRuleSet rules)
     {
         if (ImageSet.Expand(path).ToArray() is not [var only] || only != path || File.Exists(path) || TarShard.IsShard(path))
         {
-            return ShardListing.Of(path, ImageSet.ListFiles(path));
+            return ShardListing.Of(path, ImageSet.ListFiles(path, rules: rules));
         }
 
         // A pinned folder stays pinned, however much it has grown.
@@ -26,10 +26,11 @@ internal abstract class ImageListing(string path)
         {
             string top = LocalFiles.SplitPattern(path).Root;
             HashSet<string> bare = [.. ScanNames.FindBareDicom(null, top, local)];
-            return FolderListing.Of(path, null, top, local.Where(name => ImageSet.IsListed(name) || bare.Contains(name)));
+            IEnumerable<string> listed = local.Where(name => ImageSet.IsListed(name) || bare.Contains(name));
+            return FolderListing.Of(path, null, top, ReleasedImageNames.Filter(listed, rules));
         }
 
-        (RemoteFiles? remote, string root, string[] names) = ImageSet.List(path);
+        (RemoteFiles? remote, string root, string[] names) = ImageSet.List(path, rules);
         return names.Any(TarShard.IsShard)
             ? ShardListing.Of(path, ImageSet.ListFiles(remote, root, names))
             : FolderListing.Of(path, remote, root, names);

@@ -68,7 +68,7 @@ internal abstract class ImagePart
     /// <summary>Records whether an image may be a mask or a scan, given its relative name and its class folder.</summary>
     protected void InspectName(string name, string? label)
     {
-        HasScans |= ScanNames.IsDicom(name) || ScanNames.IsNifti(name);
+        HasScans |= ScanNames.IsScan(name);
         if (!ImageMasks.MayBeMask(name, label)) return;
         HasMaskNames = true;
         HasMaskSuffixes |= ImageMasks.HasSuffix(name);

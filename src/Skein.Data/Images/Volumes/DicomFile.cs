@@ -60,11 +60,12 @@ internal sealed class DicomFile : IDisposable
             end = file.Position;
         }
 
-        // Without a syntax, a type after the first tag shows that all elements have one.
+        // A type after the first tag shows that all elements have one, even if the file claims otherwise.
         file.Position = end;
         bool hasTypes = parser.ReadElement(hasTypes: true)?.Type is not null;
         file.Position = end;
-        if (meta.Has(DicomTag.TransferSyntax)) return meta.ReadText(DicomTag.TransferSyntax);
+        string declared = meta.ReadText(DicomTag.TransferSyntax);
+        if (declared is not ("" or Implicit)) return declared;
         return hasTypes ? Explicit : Implicit;
     }
 
@@ -103,6 +104,7 @@ internal sealed class DicomFile : IDisposable
             frames[at] = new(header.Frames.ElementAtOrDefault(at) ?? header, format, bytes.AsMemory(at * frameBytes, frameBytes));
         }
 
+        if (DicomHeader.RepeatPositions(header.Frames)) throw DicomHeader.SeveralVolumes();
         return header.Frames is [] ? frames : DicomHeader.Sort(frames, static frame => frame.Header);
     }
 

@@ -50,6 +50,18 @@ internal sealed class DicomHeader(bool isBigEndian, DicomHeader? file = null)
         return [.. slices.OrderBy(slice => Vector3.Dot(normal, headerOf(slice).Position ?? Vector3.Zero))];
     }
 
+    /// <summary>Returns whether sorting some slices would interleave several volumes. A clip of one position is in order.</summary>
+    public static bool RepeatPositions(IEnumerable<DicomHeader> slices)
+    {
+        Vector3[] positions = [.. slices.Select(static slice => slice.Position).OfType<Vector3>()];
+        int distinct = positions.Distinct().Count();
+        return distinct > 1 && distinct < positions.Length;
+    }
+
+    public static InvalidDataException SeveralVolumes() => new(
+        "its series has several slices at one position, which are echoes, times or copies, and a model reads one volume: give each "
+        + "volume its own folder or file");
+
     public static InvalidDataException Invalid(DicomTag tag) => new($"its DICOM header lacks a valid {tag}");
 
     public void Set(DicomTag tag, byte[] value) => elements[tag] = value;

@@ -34,7 +34,7 @@ internal sealed record DicomPixels(string Photometric, int SampleBytes, int Bits
         int allocated = header.ReadInteger(DicomTag.BitsAllocated);
         int bits = header.ReadInteger(DicomTag.BitsStored, allocated);
         var format = new DicomPixels(
-            photometric, allocated / 8, bits, header.ReadInteger(DicomTag.HighBit, bits - 1),
+            photometric, allocated / 8, bits, HighBit: Math.Max(bits - 1, header.ReadInteger(DicomTag.HighBit, 0)),
             IsSigned: header.ReadInteger(DicomTag.PixelRepresentation, 0) == 1,
             IsPlanar: !isDecoded && header.ReadInteger(DicomTag.PlanarConfiguration, 0) == 1);
         if (allocated is not (8 or 16 or 32) || (allocated > 8 && photometric is Ybr or HalvedYbr))
@@ -42,7 +42,7 @@ internal sealed record DicomPixels(string Photometric, int SampleBytes, int Bits
             throw new InvalidDataException($"it has {allocated}-bit {photometric} samples, which Skein does not read: export it as a PNG");
         }
 
-        if (bits < 1 || bits > format.HighBit + 1 || format.HighBit >= allocated) throw DicomHeader.Invalid(DicomTag.BitsStored);
+        if (bits < 1 || format.HighBit >= allocated) throw DicomHeader.Invalid(DicomTag.BitsStored);
         if (header.ReadInteger(DicomTag.SamplesPerPixel, 1) != format.Channels) throw DicomHeader.Invalid(DicomTag.SamplesPerPixel);
         if (photometric == HalvedYbr && header.Size.Width % 2 != 0) throw DicomHeader.Invalid(DicomTag.Columns);
         return format;

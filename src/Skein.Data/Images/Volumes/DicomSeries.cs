@@ -33,6 +33,8 @@ internal static class DicomSeries
     {
         var frames = new DicomFrame[parts.Length];
         for (int at = 0; at < parts.Length; at++) frames[at] = parts[at].Read(ReadSlice);
+        bool isInterleaved = DicomHeader.RepeatPositions(frames.Select(static frame => frame.Header));
+        if (isInterleaved) throw parts[0].Undecodable(DicomHeader.SeveralVolumes());
         return new(frames);
 
         DicomFrame ReadSlice(Stream file)

@@ -13,6 +13,8 @@ internal static class ScanNames
     /// <summary>Returns whether the name of a listed image is that of a DICOM file.</summary>
     public static bool IsDicom(string name) => HasDicomExtension(name) || MayBeBareDicom(name);
 
+    public static bool IsScan(string name) => IsDicom(name) || IsNifti(name);
+
     /// <summary>Returns whether only its content can tell whether a file is a DICOM image.</summary>
     public static bool MayBeBareDicom(string name)
     {

@@ -40,7 +40,8 @@ internal sealed record SiteSources(SchemaFederation Task, OwnFiles Files, TableO
     public string? FindUnit()
     {
         if (Task.ListImages is not null) return List(groupColumn: null, notices: []).FindUnit();
-        IReadOnlyList<ImageEntry> listed = Usage.OfData(() => ImageSet.Open(Files.Train));
+        IReadOnlyList<ImageEntry> listed = Usage.OfData(() => ImageSet.Open(Files.Train, groupColumn: null, Rules));
+        listed = ImageSplits.RemoveSources(listed, notify: static _ => { });
         ImageEntry[] training = [.. listed.Where(static image => image.Split is null or RowRole.Training)];
         return ImageGroups.AssignPatients(training, column: null, notify: static _ => { });
     }
@@ -142,7 +143,7 @@ internal sealed record SiteSources(SchemaFederation Task, OwnFiles Files, TableO
 
     private SplitSides<ImageEntry> ListImages(string? groupColumn)
     {
-        if (!Rules.SharesHoldOut) return ReleasedSiteSplit.ListImages(Files, groupColumn);
+        if (!Rules.SharesHoldOut) return ReleasedSiteSplit.ListImages(Files, groupColumn, Rules);
         List<Notice> notices = [];
         var splits = new ImageSplits(Named.Data, PlanImages(groupColumn), notices);
         return Settle(new SplitSides<ImageEntry>(splits.Training, splits.Validation, splits.Test), notices);

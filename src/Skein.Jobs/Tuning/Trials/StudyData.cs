@@ -95,9 +95,15 @@ internal sealed class StudyData
     private static DataFile[] FilesOf(Input input) =>
     [
         .. input.Key == Model ? List(input.Path, static name => Path.GetFileName(name) == name)
-            : ImageSet.Holds(input.Path) ? ImageSet.Expand(input.Path).SelectMany(static part => List(part, ImageSet.IsListed))
+            : ImageSet.Holds(input.Path) ? ImageSet.Expand(input.Path).SelectMany(ListImages)
             : CorpusFiles.Find(input.Path, static _ => false, ReadingGroup.Alone, DataRuleSet.OfUnmarkedStudy).Files,
     ];
+
+    private static IEnumerable<DataFile> ListImages(string path)
+    {
+        HashSet<string> images = [.. ImageSet.List(path, DataRuleSet.OfUnmarkedStudy).Names];
+        return List(path, images.Contains);
+    }
 
     private static IEnumerable<DataFile> List(string path, Func<string, bool> isRead)
     {
