@@ -51,14 +51,13 @@ internal sealed class LanguageScoring(PretrainedModel? pretrained, LanguageModel
             throw new UsageException($"{option} does not apply to a language model");
         }
 
-        if (pretrained is null)
+        LanguageEvaluation? result = MeasureLoss(parsed, source, options);
+        if (result is null)
         {
             TaskScore alone = ScoreAnswers(source, options);
             return (new { alone.Rows, Answers = alone.Rows, alone.Metrics }, Format(alone));
         }
 
-        (LanguageData data, FineTuningOptions settings) = ExampleInspection.Read(parsed, source);
-        LanguageEvaluation result = LanguageEvaluation.OfPretrained(pretrained, data, settings, options, device);
         (int rows, long tokens, double loss) = result;
         var metrics = new Dictionary<string, double> { ["loss"] = loss, ["perplexity"] = Math.Exp(loss) };
         string text = $"{rows:N0} sequences, {tokens:N0} tokens: loss {loss:F4}, perplexity {Math.Exp(loss):G4}";
@@ -86,6 +85,22 @@ internal sealed class LanguageScoring(PretrainedModel? pretrained, LanguageModel
 
     private static string Format(TaskScore score) =>
         $"{Plural.Count(score.Rows, "answer")}: exact match {score.Metrics["exact_match"]:F4}, chrF {score.Metrics["chrf"]:F2}";
+
+    private LanguageEvaluation? MeasureLoss(ParseResult parsed, string source, PredictionOptions options)
+    {
+        if (pretrained is null) return null;
+        (LanguageData data, FineTuningOptions settings) = ExampleInspection.Read(parsed, source);
+        try
+        {
+            return LanguageEvaluation.OfPretrained(pretrained, data, settings, options, device);
+        }
+        catch (InvalidDataException error) when (folder is { ContinuesAnyText: true })
+        {
+            // Such a model still answers prompts that exceed its context. Bad data fails again when it does.
+            NoticeLog.Raise(NoticeCode.ScoreCaveat, $"the loss is not measured: {error.Message}");
+            return null;
+        }
+    }
 
     private TaskScore ScoreAnswers(string source, PredictionOptions options)
     {

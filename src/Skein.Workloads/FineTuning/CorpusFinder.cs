@@ -23,8 +23,20 @@ internal sealed class CorpusFinder(LanguageData data, FineTuningOptions options)
     public bool JoinsRows(CorpusFiles files) =>
         data is { JoinsDocuments: true, GroupColumn: null, IsPacked: false } && !files.IsText && HasDocuments(files);
 
-    private CorpusFiles Find(string path, List<Notice> notices) =>
-        data.JoinsDocuments ? FindForPretraining(path, notices) : FindForFineTuning(path, notices);
+    private CorpusFiles Find(string path, List<Notice> notices)
+    {
+        if (data.JoinsDocuments) return FindForPretraining(path, notices);
+        return data.TestData == data.Path ? FindForScoring(path, notices) : FindForFineTuning(path, notices);
+    }
+
+    // Pretraining takes a text of any name, such as wiki.test.raw, so scoring does too.
+    private CorpusFiles FindForScoring(string path, List<Notice> notices)
+    {
+        CorpusFiles files = FindForFineTuning(path, notices);
+        if (files.IsText || !files.IsPlainFile || CorpusFiles.HasTableExtension(path)) return files;
+        if (StartsWithExamples(path)) return files;
+        return FindForPretraining(path, notices);
+    }
 
     // It accepts every file that a built-in model does.
     private CorpusFiles FindForPretraining(string path, List<Notice> notices)

@@ -74,11 +74,14 @@ internal sealed partial class ExampleReader
         // The first rank that has a row decides.
         string[]? withMessages = table.Group.Run(() => FindMessages(table)).FirstOrDefault(static columns => columns is not null);
         if (withMessages is [var column, ..]) return new(table, hasTemplate, Chat, [column]);
-        if (table.FindColumn(Text) is not null) return new(table, hasTemplate, Documents, [Text]);
+        if (table.FindColumn(Text) is not null) return OpenDocuments(table, hasTemplate);
         throw new InvalidDataException(
             "a language model learns from the column 'messages', from 'prompt' and 'completion', from 'instruction' and 'output', or "
             + $"from 'text', but {table.Name} has {NameLookup.List(table.ColumnNames)}: rename them, or pass a .txt file");
     }
+
+    /// <summary>Reads the column of documents, whatever other columns the table has.</summary>
+    public static ExampleReader OpenDocuments(Table table, bool hasTemplate) => new(table, hasTemplate, Documents, [Text]);
 
     /// <summary>Parses every row, and passes it on. Either step may reject a row with a <see cref="FormatException"/>.</summary>
     /// <param name="take">Receives the examples in order.</param>

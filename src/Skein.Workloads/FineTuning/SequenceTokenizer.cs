@@ -29,6 +29,7 @@ internal sealed class SequenceTokenizer
     private readonly PretrainedModel model;
     private readonly TableOptions reading;
     private readonly string? groupColumn;
+    private readonly bool prefersDocuments;
     private readonly int context;
     private readonly FineTuningOptions options;
     private readonly int[] earlierEndTokens;
@@ -43,6 +44,7 @@ internal sealed class SequenceTokenizer
         this.options = options;
         reading = data.Table;
         groupColumn = data.GroupColumn;
+        prefersDocuments = data.JoinsDocuments;
         string earlier = data.Initial?.Folder ?? model.Folder;
         (earlierEndTokens, TemplateSource) = ChatSettings.Read(earlier);
         if (data.ChatTemplateFile is { } file)
@@ -71,7 +73,8 @@ internal sealed class SequenceTokenizer
     public static string Identify(PretrainedModel model) => JsonSerializer.Serialize(new
     {
         Files = model.SmallFiles.Select(static file => $"{file.Key} {Convert.ToHexString(SHA256.HashData(file.Value))}"),
-        Config = model.ConfigJson.Fields.ToJsonString(),
+        // New models of different sizes share the tokens of a corpus.
+        Config = model.IsUntrained ? model.ModelType : model.ConfigJson.Fields.ToJsonString(),
         model.Tokenizer.ToolTemplate,
         Template = PromptFormat.FindChatTemplate(model),
     });
@@ -104,7 +107,7 @@ internal sealed class SequenceTokenizer
         int width = CorpusWriter.ChooseWidth(model.Tokenizer.Vocabulary);
         CorpusRecipe<TokenFindings> recipe = files.IsText
             ? new(settings, [files], width, writer => ReadTexts(files, isWhole, writer))
-            : new($"{settings}\n{groupColumn} {date:O}", [files], sizeof(int), writer => ReadTable(files, writer));
+            : new($"{settings}\n{groupColumn} {date:O} {prefersDocuments}", [files], sizeof(int), writer => ReadTable(files, writer));
         (TokenCorpus corpus, TokenFindings findings) = CorpusCache.Open(recipe, options.Corpus);
         template = ChooseTemplate(findings.Format);
         if (template is not null) TemplateSource = source;
@@ -160,7 +163,9 @@ internal sealed class SequenceTokenizer
     {
         Table table = pass.Table;
         string path = table.Name;
-        var reader = ExampleReader.Open(table, HasTemplate || MayUseAlpaca, TemplateSource is not null);
+        ExampleReader reader = prefersDocuments && table.FindColumn(DocumentTable.Column) is not null
+            ? ExampleReader.OpenDocuments(table, HasTemplate)
+            : ExampleReader.Open(table, HasTemplate || MayUseAlpaca, TemplateSource is not null);
         var encoder = new ExampleEncoder(model, ChooseTemplate(reader.Format)) { Date = date };
         encoder.EndTokens.UnionWith(earlierEndTokens);
         var findings = new ExampleFindings();
@@ -216,7 +221,7 @@ internal sealed class SequenceTokenizer
             $"{all.Truncated:N0} of {all.Rows:N0} examples of {path} are truncated to {context:N0} tokens "
             + $"(the longest has {all.Longest:N0})"
             + (all.Dropped > 0 ? $", and {all.Dropped:N0} are left out because no answer remains" : "")
-            + $"; --context allows up to {model.Context:N0}");
+            + (model.IsPretrainedBySkein ? "; train with a larger --context" : $"; --context allows up to {model.Context:N0}"));
     }
 
     /// <summary>What one or more ranks have counted in their rows.</summary>

@@ -41,6 +41,9 @@ internal sealed class TokenizerTraining
         return new(finder.ChooseSources(request).Training, data.Table, options.Corpus);
     }
 
+    /// <summary>Returns whether the files are a table of examples, such as chats, rather than documents. Collective.</summary>
+    public bool HoldsExamples() => !files.IsText && !DocumentTable.HasColumn(files, reading, options.Group);
+
     /// <summary>Returns the size of the text in UTF-8, whatever the format and the compression of its files. Collective.</summary>
     /// <exception cref="InvalidDataException">The data is bad.</exception>
     public long CountBytes() => Remember("size", () => ReadSample().CountCorpusBytes());

@@ -37,7 +37,10 @@ internal sealed class NewModel(TaskOptions job, PretrainingRequest request, List
         ModelConfig? given = request.Config is null ? null : ModelConfig.Of(request.Config);
         double tokens = request.Tokens ?? bytes / BytesPerToken;
         long parameters = given?.CountParameters() ?? request.Parameters ?? ChooseParameters(Math.Min(tokens, bytes / BytesPerToken));
-        int usualContext = stored.Choose("context", Math.Min(ChooseContext(parameters, tokens), given?.Shape.Context ?? int.MaxValue));
+        // A text is cut into windows, but a long example would lose its answer.
+        bool holdsExamples = corpus.HoldsExamples();
+        int suitedContext = holdsExamples ? FineTuningOptions.DefaultContext : ChooseContext(parameters, tokens);
+        int usualContext = stored.Choose("context", Math.Min(suitedContext, given?.Shape.Context ?? int.MaxValue));
         int context = job.Context ?? usualContext;
 
         NewTokenizer tokenizer = job.Tokenizer is null or NewTokenizer.Bytes

@@ -45,6 +45,13 @@ internal sealed record NewTokenizer(byte[] Json, int Vocabulary, SpecialToken? S
         byte[] json = BoundedFile.ReadAllBytes(path, TokenizerFile.SizeLimit);
         // transformers cannot read a byte order mark.
         if (json.AsSpan().StartsWith("\uFEFF"u8)) json = json[3..];
+        if (SettingsFile.Parse(path, json)["decoder"] is null)
+        {
+            notices.Add(NoticeCode.ScoreCaveat,
+                $"{path} has no 'decoder', so its tokens are joined with spaces. Unless they are whole words, that breaks generated text "
+                + "and makes the bits per byte too low: add a decoder, or omit --tokenizer");
+        }
+
         return Open(path, json, end?.ToString(), notices);
     }
 

@@ -68,7 +68,8 @@ public sealed record LanguageEvaluation(int Sequences, long Tokens, double Loss)
     private static PreparedSequences Prepare(
         PretrainedModel model, LanguageData data, FineTuningOptions settings, PredictionOptions options)
     {
-        PreparedSequences prepared = PreparedSequences.Whole(model, data, settings);
+        // Hosts may have different data, and must fail alike.
+        PreparedSequences prepared = options.Group.Together(() => PreparedSequences.Whole(model, data, settings));
         foreach (Notice notice in prepared.Report.Notices) options.Notify(notice);
         return prepared;
     }

@@ -3,6 +3,7 @@ using System.Text.Json.Nodes;
 using Microsoft.Extensions.AI;
 using Skein.TestKit;
 using Skein.Workloads;
+using Skein.Workloads.FineTuning;
 using Skein.Workloads.Pretrained;
 using Skein.Workloads.Pretraining;
 using static Skein.Cli.Tests.NewTaskTests;
@@ -85,7 +86,7 @@ public sealed class PretrainingTests : IDisposable
     [Trait("Platform", "x64")]
     public async Task A_run_is_scored_exported_and_continues_any_text()
     {
-        string other = WriteText("other.txt", lines: 12);
+        string other = WriteText("other.raw", lines: 12);
         string exported = Path.Combine(folder, "exported");
         TrainSummary run = await TrainAsync(CreateJob("--model-size 40K --context 16 --max-steps 8") with { TestData = other });
 
@@ -142,6 +143,60 @@ public sealed class PretrainingTests : IDisposable
         ChatResponse town = await chat.GetResponseAsync("81 the town", cancellationToken: TestContext.Current.CancellationToken);
         ChatResponse river = await chat.GetResponseAsync("82 a river", cancellationToken: TestContext.Current.CancellationToken);
         Assert.Equal(("many old houses", "lies on", ChatFinishReason.Stop), (town.Text, river.Text, town.FinishReason));
+    }
+
+    [Fact]
+    public async Task Long_examples_keep_their_answers()
+    {
+        IEnumerable<string> rows = Enumerable.Range(0, 12).Select(static row => FormatChat($"{row}".PadLeft(80, '7'), "a river"));
+        JobSpec job = CreateJob("--model-size 40K --max-steps 1") with { Workload = TaskSamples.Lines(folder, "chats.jsonl", rows) };
+
+        TrainSummary run = await TrainAsync(job);
+
+        Assert.DoesNotContain(run.Notices!, static notice => notice.Text.Contains("truncated", StringComparison.Ordinal));
+    }
+
+    [Fact]
+    public async Task Test_documents_are_scored_beside_examples_whose_long_prompts_are_answered()
+    {
+        const string Text = "the old town has a river";
+        string row = JsonSerializer.Serialize(new { text = Text, prompt = new string('7', 40), completion = "houses" });
+        string mixed = TaskSamples.Lines(folder, "mixed.jsonl", [row]);
+        string alone = TaskSamples.Lines(folder, "alone.jsonl", [JsonSerializer.Serialize(new { text = Text })]);
+        TrainSummary run = await TrainAsync(CreateJob("--model-size 40K --context 16 --max-steps 1") with { TestData = mixed });
+
+        JsonElement ofText = await JsonAsync("evaluate", Run, alone);
+        JsonElement ofAnswers = await JsonAsync("evaluate", Run, mixed, "--generate", "--tokens", "2");
+
+        Assert.Equal(ofText.GetProperty("bits_per_byte").GetDouble(), run.BitsPerByte!.Value, 1e-5);
+        Assert.Equal(1, ofAnswers.GetProperty("answers").GetInt32());
+    }
+
+    [Fact]
+    public void Cached_tokens_depend_on_the_tokenizer_but_not_on_the_size()
+    {
+        Assert.Equal(Identify("llama2", 50_000), Identify("llama2", 900_000));
+        Assert.NotEqual(Identify("llama2", 50_000), Identify("llama3", 50_000));
+
+        static string Identify(string family, int parameters)
+        {
+            var tokenizer = NewTokenizer.Read(FindFixture(family), notices: []);
+            JsonObject config = LlamaSize.Fit(parameters, tokenizer.Vocabulary).ToConfig(context: 64);
+            config["vocab_size"] = tokenizer.Vocabulary;
+            return SequenceTokenizer.Identify(PretrainedModel.CreateUntrained("model", config, tokenizer.ListFiles()));
+        }
+    }
+
+    [Fact]
+    public void A_tokenizer_without_a_decoder_gets_a_note()
+    {
+        JsonNode tokenizer = JsonNode.Parse(File.ReadAllText(Path.Combine(FindFixture("llama2"), "tokenizer.json")))!;
+        tokenizer["decoder"] = null;
+        List<Notice> notices = [];
+
+        _ = NewTokenizer.Read(TaskSamples.Lines(folder, "tokenizer.json", [tokenizer.ToJsonString()]), notices);
+
+        MessageAssert.Names("'decoder'…bits per byte", Assert.Single(notices).Text);
     }
 
     [Fact]

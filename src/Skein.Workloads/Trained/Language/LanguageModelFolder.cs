@@ -40,8 +40,8 @@ internal sealed class LanguageModelFolder
     /// <summary>The reasons why its text may not be the expected one.</summary>
     public IReadOnlyList<Notice> Notices { get; private init; } = [];
 
-    // Such a model has learned from windows that start anywhere, so the end of a long text is a prompt like any other.
-    private bool ContinuesAnyText => Pretrained is null || IsOwnBaseModel(Pretrained);
+    /// <summary>Whether it has learned from windows that start anywhere, so that the end of a long text is a valid prompt.</summary>
+    public bool ContinuesAnyText => Pretrained is null || IsOwnBaseModel(Pretrained);
 
     /// <summary>Returns whether a path holds a model that <see cref="Open"/> takes. It reads no weights.</summary>
     /// <exception cref="InvalidDataException">It is a Hugging Face folder that is damaged or not supported.</exception>

@@ -87,7 +87,10 @@ function validationCurveCard(charts, { best_step: best, steps, baseline }) {
   }));
   const saved = best == null ? 'The last step was saved.' : `The large dot is the saved model: step ${best} of ${steps}.`;
   const dashed = start == null ? '' : ` The dashed line is ${baseline}.`;
-  return cardNode('Validation loss', `Measured on examples that are neither trained on nor tested.${dashed} ${saved}`, plot);
+  const measured = charts.is_from_scratch
+    ? 'Measured on a small held-out sample, so its level may differ from the test score.'
+    : 'Measured on examples that are neither trained on nor tested.';
+  return cardNode('Validation loss', `${measured}${dashed} ${saved}`, plot);
 }
 
 /** @param {FineTuningCharts} charts */
