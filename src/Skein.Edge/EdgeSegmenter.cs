@@ -55,6 +55,18 @@ public sealed class EdgeSegmenter : IDisposable
     /// <exception cref="ArgumentException">The bytes are not an image of this size.</exception>
     public byte[] Segment(ReadOnlySpan<byte> pixels, int height, int width) => Run(input.Fit(pixels, height, width), height, width);
 
+    /// <summary>Returns the mask of an 8-bit DICOM series or clip: each pixel's index in <see cref="Labels"/>, in the same order.</summary>
+    /// <param name="pixels">Slice after slice, each like an image.</param>
+    /// <param name="slices">The number of slices.</param>
+    /// <param name="height">The number of rows.</param>
+    /// <param name="width">The number of columns.</param>
+    /// <exception cref="ArgumentException">The bytes are not a volume of this size.</exception>
+    public byte[] Segment(ReadOnlySpan<byte> pixels, int slices, int height, int width)
+    {
+        if (slices < 1 || pixels.Length % slices != 0) throw new ArgumentException($"{pixels.Length} bytes are not {slices} equal slices");
+        return Run(FitSlices(input, pixels, slices, height, width), height, width);
+    }
+
     /// <summary>Returns the mask of a gray scan: each value's index in <see cref="Labels"/>, in the same order.</summary>
     /// <param name="values">
     /// The whole scan as [slices, height, width], after its file's rescaling, as to Hounsfield units. The model's pixel range is applied
@@ -72,15 +84,7 @@ public sealed class EdgeSegmenter : IDisposable
         }
 
         byte[] shades = (input.Range ?? PixelRange.OwnPercentiles).ToPixels(values);
-        PixelInput ofShades = input with { Range = null };
-        var resized = new byte[checked(slices * SliceLength)];
-        int area = height * width;
-        for (int slice = 0; slice < slices; slice++)
-        {
-            ofShades.Fit(shades.AsSpan(slice * area, area), height, width).CopyTo(resized, slice * SliceLength);
-        }
-
-        return Run(resized, height, width);
+        return Run(FitSlices(input with { Range = null }, shades, slices, height, width), height, width);
     }
 
     /// <summary>Frees the model.</summary>
@@ -100,6 +104,18 @@ public sealed class EdgeSegmenter : IDisposable
         JsonNode? preprocessing = description?["preprocessing"];
         JsonArray values = preprocessing?["mask_values"]?.AsArray() ?? [];
         return ((int?)preprocessing?[SliceStack.Field] ?? 0, [.. values.Select(static value => (int?)value & RgbBits).OfType<int>()]);
+    }
+
+    private byte[] FitSlices(PixelInput target, ReadOnlySpan<byte> pixels, int slices, int height, int width)
+    {
+        var resized = new byte[checked(slices * SliceLength)];
+        int length = pixels.Length / slices;
+        for (int slice = 0; slice < slices; slice++)
+        {
+            target.Fit(pixels.Slice(slice * length, length), height, width).CopyTo(resized, slice * SliceLength);
+        }
+
+        return resized;
     }
 
     private byte[] Run(byte[] resized, int height, int width)

@@ -88,6 +88,11 @@ public sealed class ServedModel : IDisposable
     public byte[] Segment(ReadOnlyMemory<byte> pixels, int height, int width) => Use(
         (pixels, height, width), static (version, call) => version.As<EdgeSegmenter>().Segment(call.pixels.Span, call.height, call.width));
 
+    /// <inheritdoc cref="EdgeSegmenter.Segment(ReadOnlySpan{byte}, int, int, int)"/>
+    public byte[] Segment(ReadOnlyMemory<byte> pixels, int slices, int height, int width) => Use(
+        (pixels, slices, height, width),
+        static (version, call) => version.As<EdgeSegmenter>().Segment(call.pixels.Span, call.slices, call.height, call.width));
+
     /// <inheritdoc cref="EdgeSegmenter.Segment(ReadOnlySpan{float}, int, int, int)"/>
     public byte[] Segment(ReadOnlyMemory<float> values, int slices, int height, int width) => Use(
         (values, slices, height, width),

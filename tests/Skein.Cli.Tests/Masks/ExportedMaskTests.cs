@@ -44,6 +44,7 @@ public sealed class ExportedMaskTests : IDisposable
         Assert.Equal(expected, classes.Select(label => edge.MaskValues[label]));
         Assert.Equal(expected, Series[3].ReadPrediction($"{folder}/exported"));
         Assert.Equal(classes, services.GetRequiredService<ServedModel>().Segment(values, Slices, Height, Width));
+        Assert.Equal(classes, edge.Segment(PixelRange.OwnPercentiles.ToPixels(values), Slices, Height, Width));
         Assert.Throws<ArgumentException>(() => edge.Segment(values, Slices + 1, Height, Width));
         Assert.True(CheckOverlay(charts.GetProperty("worst")[0], edge) < CheckOverlay(charts.GetProperty("best")[0], edge));
         string[] shared = [Onnx, .. Directory.GetFiles($"{Run}/model")];
