@@ -104,7 +104,7 @@ internal sealed record SchemaTerms(
     private static string ReadMasks(SchemaFields fields)
     {
         string values = $"{string.Join(',', fields.Texts("values") ?? [])};{fields.Text("threshold")};{fields.Text("ignored")}";
-        fields.End(Images.SliceStack.Field, "patch");
+        fields.End(Images.SliceStack.Field, Images.SliceStack.PlaneField, "patch");
         return values;
     }
 

@@ -33,6 +33,24 @@ internal static class DatasetJson
         }
     }
 
+    /// <exception cref="InvalidDataException">The file is damaged, or gives one class of a model the value of another.</exception>
+    public static void CheckNames(string folder, MaskClasses classes)
+    {
+        foreach ((int value, string name) in ReadNames(folder))
+        {
+            int index = Array.IndexOf(classes.Values, value);
+            if (index < 0 || classes.Labels[index].Equals(name, StringComparison.OrdinalIgnoreCase)) continue;
+            if (!classes.Labels.Contains(name, StringComparer.OrdinalIgnoreCase)) continue;
+            throw new InvalidDataException(
+                $"the {FileName} of {folder} gives '{name}' the value {MaskClasses.Format(value)}, which is '{classes.Labels[index]}' for "
+                + "the model: renumber the masks and that file");
+        }
+    }
+
+    /// <summary>Returns whether the file names only numbers, although the masks have colors.</summary>
+    public static bool NamesPaletteIndices(IReadOnlyDictionary<int, string> names, int[] values) =>
+        names.Count > 1 && !names.Keys.Any(MaskClasses.IsColor) && values.Any(MaskClasses.IsColor);
+
     private static StreamReader? Open(string folder, string path)
     {
         if (RemoteFiles.Of(folder) is { } remote)

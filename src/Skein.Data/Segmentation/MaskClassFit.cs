@@ -8,7 +8,7 @@ namespace Skein.Data.Segmentation;
 /// <param name="notices">Takes the assumptions.</param>
 internal sealed class MaskClassFit(MaskScan masks, IReadOnlyDictionary<int, string> names, List<Notice> notices)
 {
-    private const string Background = "background";
+    private const string Background = "background", Ignore = "ignore";
     private const int White = byte.MaxValue, Middle = 128, JpegNoise = 16, FewestShades = 8;
 
     // Pascal VOC's palette shows the index 255 in this color.
@@ -26,7 +26,7 @@ internal sealed class MaskClassFit(MaskScan masks, IReadOnlyDictionary<int, stri
                 + "with another value");
         }
 
-        bool mixesScales = values is [0, 1, White] && names.Count < values.Length && FindRichest().Facts.MaskValues <= 2;
+        bool mixesScales = MixScales();
         if (mixesScales || HaveSoftEdges())
         {
             notices.Add(NoticeCode.AdjustedAnnotations, mixesScales
@@ -36,14 +36,22 @@ internal sealed class MaskClassFit(MaskScan masks, IReadOnlyDictionary<int, stri
         }
 
         if (HaveJpegNoise()) throw MaskScan.RefuseValues(FindRichest().Masks[0]);
-        int? ignored = FindIgnored();
+        int? ignored = FindIgnored(values);
         return Name(Array.FindAll(values, value => value != ignored)) with { IgnoredValue = ignored };
     }
 
     /// <summary>Returns the classes of an initial model, followed by those of any new values.</summary>
     public MaskClasses Extend(MaskClasses initial)
     {
+        masks.CheckThreshold(initial);
         int[] added = Array.FindAll(values, value => initial.FindIndex(value) < 0);
+        bool usesIgnored = values.Any(value => value == initial.IgnoredValue);
+        if (!usesIgnored && !MixScales() && FindIgnored(added) is { } ignored && added.Contains(ignored))
+        {
+            initial = initial with { IgnoredValue = ignored };
+            added = Array.FindAll(added, value => value != ignored);
+        }
+
         if (added is []) return initial;
         if (HaveSoftEdges()) throw MaskScan.RefuseValues(FindRichest().Masks[0]);
         notices.Add(NoticeCode.ChangedVocabulary,
@@ -52,6 +60,8 @@ internal sealed class MaskClassFit(MaskScan masks, IReadOnlyDictionary<int, stri
     }
 
     private MaskedImage FindRichest() => masks.Images.MaxBy(static image => image.Facts.MaskValues)!;
+
+    private bool MixScales() => values is [0, 1, White] && names.Count < values.Length && FindRichest().Facts.MaskValues <= 2;
 
     private bool HaveJpegNoise() =>
         values.Length > 2 && Path.GetExtension(FindRichest().Masks[0].Path).ToUpperInvariant() is ".JPG" or ".JPEG";
@@ -67,12 +77,12 @@ internal sealed class MaskClassFit(MaskScan masks, IReadOnlyDictionary<int, stri
         return values.Where(static value => value is >= JpegNoise and <= White - JpegNoise).All(value => 4 * masks.Pixels[value] < white);
     }
 
-    private int? FindIgnored()
+    private int? FindIgnored(int[] candidates)
     {
-        if (FindNamed("ignore") is { } declared) return declared;
+        if (FindNamed(Ignore) is { } declared) return declared;
         // Beside numbered classes, 255 is PyTorch's usual ignore_index. Beside 128, it is a class.
         int candidate = values is [_, <= 2, .., White] ? White : VoidColor;
-        if (values.Length < 3 || !values.Contains(candidate) || names.ContainsKey(candidate)) return null;
+        if (values.Length < 3 || !candidates.Contains(candidate) || names.ContainsKey(candidate)) return null;
         notices.Add(NoticeCode.AdjustedAnnotations,
             $"pixels with the mask value {MaskClasses.Format(candidate)} count as unlabeled; if it is a class, name it in dataset.json");
         return candidate;
@@ -82,6 +92,12 @@ internal sealed class MaskClassFit(MaskScan masks, IReadOnlyDictionary<int, stri
     {
         int background = FindNamed(Background) ?? (classes[0] == 0 ? 0 : classes.MaxBy(value => masks.Pixels[value]));
         int[] objects = Array.FindAll(classes, value => value != background);
+        if (DatasetJson.NamesPaletteIndices(names, objects))
+        {
+            notices.Add(NoticeCode.AdjustedAnnotations,
+                $"dataset.json names numbers, but these masks are read as colors: name them like \"{MaskClasses.Format(objects[^1])}\"");
+        }
+
         return Check(new([names.GetValueOrDefault(background, Background), .. objects.Select(NameValue)], [background, .. objects]));
     }
 
@@ -94,6 +110,11 @@ internal sealed class MaskClassFit(MaskScan masks, IReadOnlyDictionary<int, stri
     {
         if (classes.Count > MaskClasses.Most) throw MaskScan.RefuseValues(FindRichest().Masks[0]);
         if (classes.Count < 2) throw new InvalidDataException("the masks have only background and ignored pixels: mark the objects");
+        if (classes.Labels.Contains(Ignore, StringComparer.OrdinalIgnoreCase))
+        {
+            throw new InvalidDataException($"only one value of the masks can be '{Ignore}': give all unlabeled pixels the same value");
+        }
+
         if (classes.Labels.CountBy(static label => label).FirstOrDefault(static one => one.Value > 1).Key is not { } twice) return classes;
         throw new InvalidDataException($"two values of the masks have the name '{twice}': give each its own in dataset.json");
     }

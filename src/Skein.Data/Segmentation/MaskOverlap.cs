@@ -105,10 +105,11 @@ internal sealed class MaskOverlap(IReadOnlyList<string> labels)
     private OrderedDictionary<string, double> Measure(int pair, int divisor)
     {
         var classes = Average(pair, divisor).ToArray();
+        double withoutObjects = pair == ModelPair ? 1 : 0;
         OrderedDictionary<string, double> metrics = new()
         {
-            [DiceName] = classes.Select(static one => one.Dice).DefaultIfEmpty(1).Average(),
-            [IouName] = classes.Select(static one => one.Iou).DefaultIfEmpty(1).Average(),
+            [DiceName] = classes.Select(static one => one.Dice).DefaultIfEmpty(withoutObjects).Average(),
+            [IouName] = classes.Select(static one => one.Iou).DefaultIfEmpty(withoutObjects).Average(),
         };
         if (labels.Count == 2) return metrics;
         foreach (var one in classes) metrics[$"{DiceName}_{one.Label}"] = one.Dice;

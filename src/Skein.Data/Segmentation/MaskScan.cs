@@ -11,8 +11,9 @@ namespace Skein.Data.Segmentation;
 /// <param name="Statistics">Those of its <see cref="MaskScan.Preview"/>.</param>
 /// <param name="MaskValues">The number of different values in its mask.</param>
 /// <param name="MaskChecksum">A checksum of its mask.</param>
+/// <param name="Plane">The plane of its slices.</param>
 internal readonly record struct MaskedFacts(
-    int Slices, (int Height, int Width) Size, ImageStatistics Statistics, int MaskValues, uint MaskChecksum);
+    int Slices, (int Height, int Width) Size, ImageStatistics Statistics, int MaskValues, uint MaskChecksum, SlicePlane Plane);
 
 /// <summary>The result of reading images and their masks once, each on its owner. It holds no pixels.</summary>
 /// <param name="Images">The good images, with their <see cref="MaskedImage.Facts"/>.</param>
@@ -65,12 +66,23 @@ internal sealed record MaskScan(MaskedImage[] Images, Dictionary<int, long> Pixe
         $"the mask {mask.Path} has too many different values, as JPEG and smoothed edges cause: save masks as PNG with one value or "
         + $"color for each of at most {MaskClasses.Most} classes");
 
+    /// <exception cref="InvalidDataException">The threshold of a model would erase every object of these masks.</exception>
+    public void CheckThreshold(MaskClasses classes)
+    {
+        int brightest = Pixels.Keys.Max();
+        bool erasesAll = brightest > 1 && brightest < classes.Threshold;
+        if (!erasesAll) return;
+        throw new InvalidDataException(
+            $"the masks, such as {Images[0].Masks[0].Path}, have no value above {brightest}, but the model reads values below "
+            + $"{classes.Threshold} as black: save them with 0 and 255");
+    }
+
     private static Dictionary<int, long> Sum(IEnumerable<KeyValuePair<int, long>> counts) =>
         counts.AggregateBy(static count => count.Key, 0L, static (sum, count) => sum + count.Value).ToDictionary();
 
     private static MaskedFacts Inspect(MaskedImage image, ImageShape input, Dictionary<int, long> total)
     {
-        ImageVolume volume = image.Image.OpenVolume();
+        ImageVolume volume = image.OpenImage();
         ImageStatistics statistics = ScannedImage.Of(image.Image, DecodePreview(volume, input), Preview, keep: false).Statistics;
         Dictionary<int, long> pixels = [];
         uint checksum = 0;
@@ -85,7 +97,7 @@ internal sealed record MaskScan(MaskedImage[] Images, Dictionary<int, long> Pixe
             foreach ((int value, long count) in pixels) total[value] = total.GetValueOrDefault(value) + count;
         }
 
-        return new(volume.Slices, (volume.Height, volume.Width), statistics, pixels.Count, checksum);
+        return new(volume.Slices, (volume.Height, volume.Width), statistics, pixels.Count, checksum, volume.Plane);
     }
 
     private static byte[] DecodePreview(ImageVolume volume, ImageShape input)

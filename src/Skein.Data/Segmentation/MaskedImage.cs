@@ -11,13 +11,19 @@ internal sealed record MaskedImage(ImageEntry Image, ImageEntry[] Masks)
     /// <summary>The result of <see cref="MaskScan"/>; the default before that.</summary>
     public MaskedFacts Facts { get; init; }
 
+    /// <summary>The plane in which to slice it; by default its own.</summary>
+    public SlicePlane Plane { get; init; }
+
     public ScannedImage Scanned => new(Image, Pixels: null, Facts.Statistics);
+
+    /// <exception cref="InvalidDataException">The image is damaged.</exception>
+    public ImageVolume OpenImage() => Image.OpenVolume().Reslice(Plane);
 
     /// <summary>Reads the image, and the class of each of its pixels: [slices, height, width].</summary>
     /// <exception cref="InvalidDataException">A file is damaged, or the mask has another size or a value without a class.</exception>
     public (ImageVolume Volume, byte[] Classes) Open(MaskClasses classes)
     {
-        ImageVolume volume = Image.OpenVolume();
+        ImageVolume volume = OpenImage();
         var indices = new byte[checked(volume.Slices * volume.Height * volume.Width)];
         int written = 0;
         foreach ((ImageEntry file, int[] values) in ReadMask(volume))

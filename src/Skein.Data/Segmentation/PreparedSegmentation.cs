@@ -42,13 +42,15 @@ internal sealed record PreparedSegmentation(SegmenterSpec Spec, SplitSides<Maske
         ImageEntry[] unfitted = initial is null ? entries[listed.Training.Length..] : entries;
         if (DeepRange.Compare(unfitted, shape, task.TestData ?? path, task.Group) is { } unlike) notices.Add(unlike);
 
-        var training = MaskScan.Run(listed.Training, shape, task, notices);
-        var validation = MaskScan.Run(listed.Validation, shape, task, notices);
-        var test = MaskScan.Run(listed.Test, shape, task, notices);
+        (MaskScan training, SlicePlane plane) = ScanTraining(listed.Training, shape, task, initial?.Plane, notices);
+        if (task.Group.Together(() => SlicePlanes.Compare(entries, plane)) is { } turned) notices.Add(turned);
+        var validation = MaskScan.Run(SlicePlanes.Assign(listed.Validation, plane), shape, task, notices);
+        var test = MaskScan.Run(SlicePlanes.Assign(listed.Test, plane), shape, task, notices);
         if (task.TestData is not null && test.Images is []) throw new InvalidDataException($"{task.TestData} has only bad images or masks");
         SplitSides<MaskedImage> sides = Split(path, new(training.Images, validation.Images, test.Images), task.PlanSplit(notices));
 
         Dictionary<int, string> names = task.Group.Together(() => DatasetJson.ReadNames(path));
+        if (initial is not null) task.Group.Together(() => DatasetJson.CheckNames(path, initial.Classes));
         var fit = new MaskClassFit(MaskScan.Join(training, validation, test), names, notices);
         MaskClasses classes = initial is null ? fit.Fit() : fit.Extend(initial.Classes);
         var scale = ObjectScale.Measure(sides.Training, classes, task.Group);
@@ -58,7 +60,7 @@ internal sealed record PreparedSegmentation(SegmenterSpec Spec, SplitSides<Maske
         bool hasValidationFiles = validation.Images is not [];
         SplitAudit audit = ImageKeys.Audit(path, sides, CollectKeys, isDrawn: !hasValidationFiles, task, notices);
         NearCopies.Warn(ListScanned(sides.Training), ListScanned(sides.EnsureScored().Test), groupColumn, task.Group, notices);
-        return new(new(input, classes, neighbors), sides, audit, scale)
+        return new(new(input, classes, neighbors) { Plane = plane }, sides, audit, scale)
         {
             HasValidationFiles = hasValidationFiles,
             GroupColumn = groupColumn,
@@ -70,6 +72,17 @@ internal sealed record PreparedSegmentation(SegmenterSpec Spec, SplitSides<Maske
     /// <summary>Returns the keys of scanned images, whose class says whether their mask marks anything.</summary>
     public static SampleKeys CollectKeys(string name, MaskedImage[] images) =>
         ImageKeys.Collect(name, ListScanned(images), at => images[at].Facts.MaskValues > 1 ? 1 : 0);
+
+    private static (MaskScan Scan, SlicePlane Plane) ScanTraining(
+        MaskedImage[] images, ImageShape shape, ImageTask task, SlicePlane? given, List<Notice> notices)
+    {
+        var scan = MaskScan.Run(SlicePlanes.Assign(images, given ?? SlicePlane.None), shape, task, notices);
+        if (given is not null) return (scan, given.Value);
+        SlicePlane plane = SlicePlanes.FindUsual(scan.Images);
+        bool areMixed = scan.Images.Any(image => SlicePlanes.Differ(image.Facts.Plane, plane));
+        if (areMixed) scan = MaskScan.Run(SlicePlanes.Assign(scan.Images, plane), shape, task, notices);
+        return (scan, plane);
+    }
 
     private static ScannedImage[] ListScanned(MaskedImage[] images) => Array.ConvertAll(images, static image => image.Scanned);
 

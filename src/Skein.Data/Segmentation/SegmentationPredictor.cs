@@ -64,7 +64,7 @@ internal sealed class SegmentationPredictor(SegmenterSpec spec, Func<byte[], flo
     public MaskOverlap[] Compare(MaskedImage[] images, PredictionOptions options)
     {
         ReadingGroup group = options.Group;
-        MaskedImage[] share = group.ShareOf(images);
+        MaskedImage[] share = SlicePlanes.Assign(group.ShareOf(images), spec.Plane);
         double[] local = group.Together(() => RunEach(share, options, CompareOne).SelectMany(static sums => sums).ToArray());
         double[] all = group.Concat(local);
         MaskOverlap[] results = Array.ConvertAll(images, _ => new MaskOverlap(spec.Classes.Labels));
@@ -110,12 +110,13 @@ internal sealed class SegmentationPredictor(SegmenterSpec spec, Func<byte[], flo
         ImageEntry[] share = ImageShares.ShareOf(listed, chunk: 1, data, group);
         if (options.Table.SkipBadRows) share = ImageShares.SkipBad(share, needsLabels: false, group, options.Notify);
         if (DeepRange.CompareShare(share, Shape, data, group) is { } unlike) options.Notify(unlike);
+        if (group.Together(() => SlicePlanes.Compare(listed, spec.Plane)) is { } turned) options.Notify(turned);
         long written = group.Together(() => RunEach(share, options, WriteOne).Sum());
         return group.Total(written);
 
         long WriteOne(ImageEntry image)
         {
-            ImageVolume volume = image.OpenVolume();
+            ImageVolume volume = image.OpenVolume().Reslice(spec.Plane);
             return writer.Write(image, volume, spec.Classes.Decode(Segment(volume)));
         }
     }
@@ -127,9 +128,11 @@ internal sealed class SegmentationPredictor(SegmenterSpec spec, Func<byte[], flo
         List<Notice> notices = [];
         bool skipBad = options.Table.SkipBadRows;
         MaskedImage[] images = group.Together(() => MaskedImages.ListScored(data, skipBad, notices.Add));
+        group.Together(() => DatasetJson.CheckNames(data, spec.Classes));
         ImageEntry[] entries = ImageShares.Assign(MaskedImages.ListEntries(images), data, group);
         if (skipBad) images = MaskScan.Run(images, Shape, new() { Group = group, SkipBadImages = true }, notices).Images;
         if (DeepRange.Compare(entries, Shape, data, group) is { } unlike) notices.Add(unlike);
+        if (group.Together(() => SlicePlanes.Compare(entries, spec.Plane)) is { } turned) notices.Add(turned);
         foreach (Notice notice in notices) options.Notify(notice);
         if (images is []) throw new InvalidDataException($"{data} has only bad images or masks");
         return Summarize(Compare(images, options));

@@ -18,6 +18,9 @@ internal sealed record SegmenterSpec(ImagePreprocessing Input, MaskClasses Class
 
     private const string ValuesField = "mask_values", ThresholdField = "mask_threshold", IgnoredField = "ignored_value";
 
+    /// <summary>The plane of the slices that it learns.</summary>
+    public SlicePlane Plane { get; init; }
+
     /// <summary>The shape of a slice with its neighbors, which the network takes.</summary>
     public ImageShape Stack => Input.Shape with { Channels = Input.Shape.Channels * ((2 * Neighbors) + 1) };
 
@@ -33,7 +36,10 @@ internal sealed record SegmenterSpec(ImagePreprocessing Input, MaskClasses Class
                 Threshold = json[ThresholdField].Deserialize<int?>(),
                 IgnoredValue = json[IgnoredField].Deserialize<int?>(),
             };
-            var spec = new SegmenterSpec(input, classes, json[SliceStack.Field].Deserialize<int>());
+            var spec = new SegmenterSpec(input, classes, json[SliceStack.Field].Deserialize<int>())
+            {
+                Plane = SlicePlanes.Parse(json[SliceStack.PlaneField].Deserialize<string>()) ?? throw new JsonException(SlicePlanes.Rule),
+            };
             return spec.FindDefect() is { } defect ? throw new JsonException(defect) : spec;
         }
         catch (JsonException error)
@@ -50,6 +56,7 @@ internal sealed record SegmenterSpec(ImagePreprocessing Input, MaskClasses Class
     {
         JsonObject json = Input.ToJson();
         json[SliceStack.Field] = Neighbors;
+        if (SlicePlanes.Format(Plane) is { } plane) json[SliceStack.PlaneField] = plane;
         json[ValuesField] = JsonSerializer.SerializeToNode(Classes.Values);
         if (Classes.Threshold is { } threshold) json[ThresholdField] = threshold;
         if (Classes.IgnoredValue is { } ignored) json[IgnoredField] = ignored;

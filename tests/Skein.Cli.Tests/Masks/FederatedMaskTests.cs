@@ -160,6 +160,7 @@ public sealed class FederatedMaskTests : IDisposable
     }
 
     [Theory]
+    [InlineData("7]", "7], \"slice_plane\": \"top\"", "'slice_plane'")]
     [InlineData("1, 7]", "1]", "2 values for 3 labels")]
     [InlineData("7]", "\"red\"]", "'red'")]
     [InlineData("7]", "7], \"ignored\": 7", "'ignored'")]

@@ -3,6 +3,7 @@ using System.Text.Json;
 using Skein.Collectives;
 using Skein.Data;
 using Skein.Data.Images;
+using Skein.Data.Schemas;
 using Skein.Data.Segmentation;
 using Skein.Data.Tests.Images;
 using Skein.TestKit;
@@ -114,8 +115,53 @@ public sealed class SegmentationTests : IDisposable
         Assert.Equal(3, predictor.Predict(PathOf("data/images/7"), PathOf("found")));
         using SKBitmap expected = SKBitmap.Decode(PathOf("data/masks/7/IM2.png")), found = SKBitmap.Decode(PathOf("found/IM2.png"));
         Assert.Equal(expected.Pixels, found.Pixels);
+        Assert.Equal(SlicePlane.Axial, data.Spec.Plane);
+        var coronal = PreparedSegmentation.Open(PathOf("data"), new(), data.Spec with { Plane = SlicePlane.Coronal });
+        Assert.Contains(coronal.Notices, static notice => notice.Text.Contains("15 DICOM series", StringComparison.Ordinal));
 
         static IEnumerable<float> MarkBright(byte[] stack) => [.. new float[64], .. stack.Chunk(5).Select(static pixel => pixel[2] - 128)];
+    }
+
+    [Fact]
+    public void A_volume_with_thick_coronal_slices_is_resliced_in_the_plane_of_the_model()
+    {
+        for (int volume = 0; volume < 5; volume++)
+        {
+            WriteVolume(volume, "Tr");
+            Orient($"data/imagesTr/{volume}.nii", rowSpacing: volume == 0 ? 3 : 1);
+        }
+
+        var data = PreparedSegmentation.Open(PathOf("data"), new(), initial: null);
+        SegmenterSpec stored = SegmentationTask.SpecOf(SegmentationTask.Describe(data.Spec));
+        using var predictor = new SegmentationPredictor(stored, stacks => [.. stacks.Chunk(stored.Stack.Length).SelectMany(MarkAhead)]);
+        double dice = predictor.Score(PathOf("data")).Metrics["dice"];
+        byte[] mask = Predict();
+        Assert.All(data.Sides.Training.Concat(data.Scored), static one => Assert.Equal((6, 6), (one.Facts.Slices, one.OpenImage().Slices)));
+
+        Orient("data/imagesTr/0.nii", rowSpacing: 1);
+
+        Assert.Equal(mask, Predict());
+        Assert.Equal(dice, predictor.Score(PathOf("data")).Metrics["dice"]);
+        Assert.Equal(SlicePlane.Axial, DataSchema.Parse(MaskSchema.Describe(stored, patch: null).ToJson(), "the draft").Masks!.Plane);
+
+        // It copies a neighboring slice, so its mask depends on the plane.
+        static IEnumerable<float> MarkAhead(byte[] stack) =>
+            [.. new float[stack.Length / 5], .. stack.Chunk(5).Select(static pixel => pixel[4] - 128)];
+
+        byte[] Predict()
+        {
+            predictor.Predict(PathOf("data/imagesTr"), PathOf("found"));
+            return File.ReadAllBytes(PathOf("found/0.nii"))[NiftiHeader..];
+        }
+
+        void Orient(string name, float rowSpacing)
+        {
+            const int RowSpacingAt = 84, QformCodeAt = 252;
+            byte[] file = File.ReadAllBytes(PathOf(name));
+            BinaryPrimitives.WriteSingleLittleEndian(file.AsSpan(RowSpacingAt), rowSpacing);
+            file[QformCodeAt] = 1;
+            File.WriteAllBytes(PathOf(name), file);
+        }
     }
 
     [Fact]

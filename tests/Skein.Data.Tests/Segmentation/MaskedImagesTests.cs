@@ -152,6 +152,55 @@ public sealed class MaskedImagesTests : IDisposable
         Assert.Equal(3, score.Rows);
     }
 
+    [Fact]
+    public void Marking_every_pixel_of_empty_masks_scores_zero()
+    {
+        var overlap = new MaskOverlap(["background", "a"]);
+        overlap.Add([0, 0], [0, 0]);
+
+        var score = overlap.ToScore("volumes");
+
+        Assert.Equal((1, 0), (score.Metrics["dice"], score.BaselineMetrics!["dice"]));
+    }
+
+    [Theory]
+    [InlineData(255, "{}")]
+    [InlineData(2, """{"labels": {"ignore": 2}}""")]
+    public void Retraining_makes_no_class_of_unlabeled_pixels(int unlabeled, string json)
+    {
+        Write(static (_, x) => x % 2);
+        SegmenterSpec initial = Prepare().Spec;
+        Write((_, x) => x < 2 ? x : unlabeled);
+        File.WriteAllText(PathOf("dataset.json"), json);
+
+        MaskClasses classes = PreparedSegmentation.Open(folder, new(), initial).Spec.Classes;
+
+        Assert.Equal([0, 1], classes.Values);
+        Assert.Equal(unlabeled, classes.IgnoredValue);
+    }
+
+    [Theory]
+    [InlineData(255, 128, "{}", "no value above 3")]
+    [InlineData(1, null, """{"labels": {"liver": 0}}""", "'liver' the value 0")]
+    [InlineData(1, null, """{"labels": {"2": "ignore", "3": "ignore"}}""", "only one value")]
+    public void Masks_that_a_model_would_misread_are_refused(int value, int? threshold, string json, string message)
+    {
+        Write(static (_, x) => x % 4);
+        SegmenterSpec initial = Prepare().Spec with { Classes = new(["background", "liver"], [0, value]) { Threshold = threshold } };
+        File.WriteAllText(PathOf("dataset.json"), json);
+
+        Assert.Contains(message, Assert.Throws<InvalidDataException>(() => PreparedSegmentation.Open(folder, new(), initial)).Message);
+    }
+
+    [Fact]
+    public void Names_of_palette_indices_get_a_note()
+    {
+        Write(static (_, x) => x % 2 * Red);
+        File.WriteAllText(PathOf("dataset.json"), """{"labels": {"background": 0, "crack": 1}}""");
+
+        Assert.Contains(Prepare().Notices, static notice => notice.Text.Contains("like \"#ff0000\"", StringComparison.Ordinal));
+    }
+
     private string PathOf(string name) => Path.GetFullPath(Path.Join(folder, name));
 
     private PreparedSegmentation Prepare() => PreparedSegmentation.Open(folder, new(), initial: null);

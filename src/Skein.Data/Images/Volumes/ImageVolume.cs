@@ -23,11 +23,16 @@ internal abstract class ImageVolume((int Slices, int Height, int Width) size)
     /// <summary>Null if the file does not say where it lies in the patient.</summary>
     public virtual VolumeGeometry? Geometry => null;
 
+    public SlicePlane Plane => Slices > 1 && Geometry is { } geometry ? VolumeGeometry.FindPlane(geometry.Steps[2]) : SlicePlane.None;
+
     /// <summary>The file that errors name, or null.</summary>
     public ImageEntry? Source { get; set; }
 
     /// <summary>The number of values of a slice.</summary>
     public int SliceLength => Height * Width * Channels;
+
+    /// <summary>Returns a view whose slices lie in another plane; this one unless it is NIfTI and both planes are known.</summary>
+    public virtual ImageVolume Reslice(SlicePlane plane) => this;
 
     /// <summary>Writes a slice's values [height, width, channels], after the file's rescaling.</summary>
     /// <exception cref="InvalidDataException">The image is damaged.</exception>

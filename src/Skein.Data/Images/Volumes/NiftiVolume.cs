@@ -60,6 +60,12 @@ internal sealed class NiftiVolume : ImageVolume
         return new(header, axes, voxels);
     }
 
+    public override ImageVolume Reslice(SlicePlane plane)
+    {
+        if (plane == SlicePlane.None || Plane == SlicePlane.None) return this;
+        return new NiftiVolume(header, header.Geometry.Align(plane), voxels) { Source = Source };
+    }
+
     public override void ReadValues(int slice, Span<float> values)
     {
         switch (header.Type)

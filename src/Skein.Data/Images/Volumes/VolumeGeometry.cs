@@ -9,6 +9,9 @@ internal sealed record VolumeGeometry(Vector3[] Steps, Vector3 Center)
 {
     private const float ThickSlice = 1.5f;
 
+    // Slices that are tilted by over 35 degrees, as those of the heart often are, belong to no plane.
+    private const float PlaneCosine = 0.82f;
+
     // The columns, rows and slices of sagittal, coronal and axial DICOM series.
     private static readonly Vector3[][] Views =
     [
@@ -18,6 +21,15 @@ internal sealed record VolumeGeometry(Vector3[] Steps, Vector3 Center)
     ];
 
     private static readonly int[][] Permutations = [[0, 1, 2], [1, 0, 2], [0, 2, 1], [2, 0, 1], [1, 2, 0], [2, 1, 0]];
+
+    /// <summary>Returns the plane of slices with this normal.</summary>
+    public static SlicePlane FindPlane(Vector3 normal) => Vector3.Abs(Vector3.Normalize(normal)) switch
+    {
+        { X: > PlaneCosine } => SlicePlane.Sagittal,
+        { Y: > PlaneCosine } => SlicePlane.Coronal,
+        { Z: > PlaneCosine } => SlicePlane.Axial,
+        _ => SlicePlane.None,
+    };
 
     /// <summary>Returns the axes of the usual view: axial, unless the volume is flat or has thick slices in another plane.</summary>
     public VolumeAxis[] ChooseView(int[] lengths)
@@ -29,6 +41,8 @@ internal sealed record VolumeGeometry(Vector3[] Steps, Vector3 Center)
         int across = flat >= 0 ? flat : Array.FindIndex(spacings, spacing => spacing > ThickSlice * median);
         return across < 0 ? axial : Align(Views[across]);
     }
+
+    public VolumeAxis[] Align(SlicePlane plane) => Align(Views[plane - SlicePlane.Sagittal]);
 
     /// <summary>Returns the stored axes that are closest to three directions.</summary>
     public VolumeAxis[] Align(Vector3[] directions)
@@ -44,6 +58,16 @@ internal sealed record VolumeGeometry(Vector3[] Steps, Vector3 Center)
 
     /// <summary>Returns whether another volume has the same center, to within a voxel.</summary>
     public bool Coincides(VolumeGeometry other) => Vector3.Distance(Center, other.Center) <= Steps.Max(static step => step.Length());
+}
+
+/// <summary>The anatomical plane of a volume's slices.</summary>
+internal enum SlicePlane
+{
+    /// <summary>Unknown or oblique.</summary>
+    None,
+    Sagittal,
+    Coronal,
+    Axial,
 }
 
 /// <summary>An axis of a file, as the columns, the rows or the slices of a view.</summary>

@@ -19,6 +19,7 @@ internal sealed class PartyMasks(SegmenterSpec spec, ImageAugmentation augmentat
     public PartyListing List(string path, ImageTask task, List<Notice> notices)
     {
         SegmentationTask.CheckGroupColumn(task.GroupColumn);
+        DatasetJson.CheckNames(path, spec.Classes);
         ((MaskedImage[] training, MaskedImage[] validation, MaskedImage[] test), string? groups) = MaskedImages.List(path, task, notices);
         Dictionary<ImageEntry, MaskedImage> masked = training.Concat(validation).Concat(test).ToDictionary(static image => image.Image);
         var sides = new SplitSides<ImageEntry>(
@@ -38,6 +39,7 @@ internal sealed class PartyMasks(SegmenterSpec spec, ImageAugmentation augmentat
     /// <summary>Reads the images that <c>skein evaluate</c> would score.</summary>
     public PartySamples ReadScored(PartyFile file)
     {
+        DatasetJson.CheckNames(file.Path, spec.Classes);
         MaskedImage[] images = MaskedImages.ListScored(file.Path, file.Options.SkipBadRows, file.Notice);
         string? groups = MaskedImages.AssignGroups(MaskedImages.ListEntries(images), file.Roles?.Group, file.Notice);
         return Read(images, groups, file);
@@ -65,10 +67,12 @@ internal sealed class PartyMasks(SegmenterSpec spec, ImageAugmentation augmentat
 
         List<Notice> notices = [];
         ImageShape shape = spec.Input.Shape;
-        var scan = MaskScan.Run(listed, shape, new() { SkipBadImages = file.Options.SkipBadRows }, notices);
+        var scan = MaskScan.Run(SlicePlanes.Assign(listed, spec.Plane), shape, new() { SkipBadImages = file.Options.SkipBadRows }, notices);
         MaskedImage[] images = scan.Images;
         if (images is []) throw new InvalidDataException($"{file.Path} has only bad images or masks");
         CheckValues(scan);
+        scan.CheckThreshold(spec.Classes);
+        if (SlicePlanes.Compare(MaskedImages.ListEntries(images), spec.Plane) is { } turned) notices.Add(turned);
         if (DeepRange.Compare(MaskedImages.ListEntries(images), shape, file.Path, ReadingGroup.Alone) is { } misfit) notices.Add(misfit);
         notices.ForEach(file.Notice);
 

@@ -29,7 +29,7 @@ internal static class SegmentationFederation
         }
 
         SegmentationTask.CheckGroupColumn(options.GroupColumn);
-        var spec = new SegmenterSpec(ImageFederation.ScaleByConstants(shape), masks.Classes, masks.Neighbors);
+        var spec = new SegmenterSpec(ImageFederation.ScaleByConstants(shape), masks.Classes, masks.Neighbors) { Plane = masks.Plane };
         int patch = masks.Patch ?? int.MaxValue;
         var party = new PartyMasks(spec, Enum.Parse<ImageAugmentation>(options.Augment ?? "none", ignoreCase: true), patch);
         return new(UNet.Model, SegmentationLoss.Of, party.ReadScored, _ => SegmentationTask.Describe(spec))
@@ -61,7 +61,7 @@ internal static class SegmentationFederation
     private static MaskClasses AddNamedClasses(MaskClasses found, Dictionary<int, string> names)
     {
         int[] added = [.. names.Keys.Where(value => found.FindIndex(value) < 0)];
-        if (added is []) return found;
+        if (added is [] || DatasetJson.NamesPaletteIndices(names, found.Values)) return found;
         int[] values = [found.Values[0], .. found.Values.Skip(1).Concat(added).Order()];
         string[] labels = Array.ConvertAll(values, value => added.Contains(value) ? names[value] : found.Labels[found.FindIndex(value)]);
         return found with { Labels = labels, Values = values };
