@@ -64,6 +64,9 @@ internal static class DataChoice
             ? TaskRegistry.Of(initial.Description)
             : TaskRegistry.All.First(one => one.Claims(options));
         if (RefusedBy(task.Traits, spec) is not { } refused) return task;
+        // A mistyped folder of images is taken for a table.
+        bool isMissing = !IsRemote(spec) && !options.Data.AsSpan().ContainsAny('*', '?', '{') && !Path.Exists(options.Data);
+        if (isMissing && spec is { Task: null, Target: null, Model: null }) throw new UsageException($"{options.Data} does not exist");
         string remedy = refused == $"--strategy {spec.Strategy}" ? $"; --workers divides its {task.Traits.Partition}" : "";
         throw new UsageException(TaskRegistry.AlternativesTo(task).FirstOrDefault(one => one.Traits.Options.Contains(refused)) is { } taker
             ? $"{refused} needs --model {taker.Name}"
