@@ -1,6 +1,5 @@
 using Skein.Data;
 using Skein.Data.Prediction;
-using Skein.Training;
 using Skein.Workloads.Pretrained;
 using static TorchSharp.torch;
 
