@@ -43,8 +43,8 @@ internal sealed partial class ImageSplits
         {
             if (task.Table is not { } table || !ImageTable.IsOne(data))
             {
-                IReadOnlyList<ImageEntry> images = ImageSet.Open(data, task.GroupColumn, task.Rules);
-                return RemoveSources(ReleasedImageNames.SkipDicom(images, task, notices), notices.Add);
+                IReadOnlyList<ImageEntry> files = ImageSet.Open(data, task.GroupColumn, task.Rules);
+                return RemoveSources(ReleasedImageNames.SkipDicom(files, task, notices), notices.Add);
             }
 
             ImageTable listing = table with { MayLackGroups = isTest };
