@@ -54,7 +54,7 @@ internal sealed record Worker(TrainOptions Options, ProcessGroupOptions Place, P
     public OutOfFold? Folds { get; init; }
 
     /// <summary>The step after which training ends: the job's limit, or an earlier one that cross-validation has found.</summary>
-    public long? MaxSteps { get; init; } = Options.MaxSteps;
+    public long? MaxSteps { get => field ?? Options.MaxSteps; init; }
 
     /// <summary>The number of ranks that fit one model; null for all.</summary>
     public int? FitWorkers { get; init; }

@@ -25,6 +25,7 @@ internal sealed record PretrainingRequest(long? Parameters, long? Tokens, Settin
     {
         new LanguageOptions { TextFile = job.Data, Context = job.Context }.Validate();
         RefuseBoth(job, Budget, "--epochs", "the length of training");
+        RefuseBoth(job, Budget, "--elastic-batch", "the number of steps");
         RefuseBoth(job, Tokenizer, Vocabulary, "the tokenizer");
         if (NamesConfig(job)) RefuseBoth(job, "--model", ModelSize, "the model");
         if (job is { Lora: not null, Initial: null })

@@ -58,6 +58,7 @@ public sealed class PretrainingTests : IDisposable
     [InlineData("--model-size big", "--model-size…'big'…20M")]
     [InlineData("--tokens 0", "--tokens…'0'…")]
     [InlineData("--tokens 1M --epochs 2", "--tokens and --epochs…")]
+    [InlineData("--tokens 1M --elastic 1:2 --elastic-batch linear", "--tokens and --elastic-batch…")]
     [InlineData("--model-size 2K", "--model-size…2,000…--vocabulary")]
     [InlineData("--model-size 1M --model gpt-tiny", "--model-size does not apply…")]
     [InlineData("--model-size 1M --lora 4", "--lora…random…")]
@@ -80,6 +81,14 @@ public sealed class PretrainingTests : IDisposable
         Assert.Equal((10, 10), (new JobPlanner(job).Steps, first.Steps));
         Assert.Equal((10, 15), (longer.ResumedFromStep, longer.Steps));
         Assert.InRange(first.ParameterCount, 30_000, 50_000);
+    }
+
+    [Fact]
+    public async Task A_budget_also_stops_workers_that_read_the_corpus_after_their_start()
+    {
+        TrainSummary run = await TrainAsync(CreateJob("--model-size 40K --tokens 1280 --context 16 --batch-size 8 --workers 2"));
+
+        Assert.Equal(1280 / 16 / 8, run.Steps);
     }
 
     [Fact]
