@@ -3,7 +3,7 @@
     python3 benchmarks/federated_masks.py Task04_Hippocampus [-- OPTIONS OF THE SERVER]
 
 Of the first 30 volumes, the last six give every model's score, two in the intensities of each site. Each seed deals the others to the sites
-anew. The sites are processes, and use secure aggregation. With --tuning, the first six volumes are scored, and the last six are not read.
+again. The sites are processes, and use secure aggregation. With --tuning, the first six volumes are scored, and the last six are not read.
 """
 import argparse
 import gzip

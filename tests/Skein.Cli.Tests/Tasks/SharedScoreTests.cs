@@ -86,6 +86,7 @@ public sealed class SharedScoreTests : IDisposable
             .Where(static pair => pair.Option is not null).ToArray();
         JobSpec job = properties.Index().Aggregate(new JobSpec(), static (spec, at) =>
             spec.With(at.Item.Option.Name, at.Item.Option.ValueType == typeof(bool) ? "true" : $"{at.Index + 1}"));
+        job = job with { PixelRange = "-160:240" };
         job.Save(Path.Combine(folder, "job.json"));
 
         // A task only accepts this one: the job forms the teams and passes them to the fit.

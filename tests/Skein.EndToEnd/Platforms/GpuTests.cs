@@ -73,6 +73,7 @@ public sealed class GpuTests : IDisposable
     [InlineData("{masked}", "--task segmentation")]
     [InlineData("{topics}", "--target topic --model {bert} --lora 2")]
     [InlineData("{texts}", "--model {gpt2} --lora 2")]
+    [InlineData("{texts}", "--task language-model --model-size 40K --context 8 --batch-size 4")]
     public async Task Task_resumes_and_its_model_scores_the_same_on_both_devices(string data, string options)
     {
         string job = $"{data} {options} --workers 2";
