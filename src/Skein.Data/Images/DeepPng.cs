@@ -75,7 +75,8 @@ internal static unsafe class DeepPng
     private static byte[] AsBytes(ReadOnlySpan<byte> png)
     {
         byte[] copy = png.ToArray();
-        (copy[Depth], copy[ColorType]) = (8, png[ColorType] == Gray ? GrayAlpha : ColorAlpha);
+        copy[Depth] = 8;
+        copy[ColorType] = png[ColorType] == Gray ? GrayAlpha : ColorAlpha;
         BinaryPrimitives.WriteUInt32BigEndian(copy.AsSpan(Checksum), ComputeChecksum(copy.AsSpan(Header..Checksum)));
         return copy;
     }

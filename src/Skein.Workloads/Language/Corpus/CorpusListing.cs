@@ -25,14 +25,14 @@ internal sealed class CorpusListing(string path, bool unpacks)
         string[] names = listing.Names;
         if (names.Any(static name => FileFormats.Likelihood(name) == 2)) return false;
 
-        // The index beside a dump is no corpus.
+        // The index beside a dump is not part of the corpus.
         bool hasExtract = names.Any(name => CorpusFiles.HasTableExtension(Translate(name)) || (IsText(name) && !IsDumpIndex(name)));
         if (!hasExtract && Array.Find(names, IsXml) is { } dump) RefuseDump(listing.Describe(dump));
 
         string[] otherData = Array.FindAll(names, MayHoldOtherData);
         if (otherData is []) return names.Any(IsText);
 
-        // Beside JSON files, Spark's parts or archives, a README or a LICENSE.txt is no corpus.
+        // Beside JSON files, Spark's parts or archives, a README or a LICENSE.txt is not part of the corpus.
         long textBytes = names.Where(name => FileFormats.ExtensionOf(Translate(name)) == ".txt").Sum(MeasureFile);
         return textBytes > 0 && textBytes > otherData.Sum(MeasureFile);
     }

@@ -12,6 +12,6 @@ public enum GgufDtype
     /// <summary>Bfloat16, at half the size.</summary>
     BFloat16,
 
-    /// <summary>Q8_0: 8-bit integers with one scale for 32 weights. A matrix whose width is no multiple of 32 gets float16.</summary>
+    /// <summary>Q8_0: 8-bit integers with one scale for 32 weights. A matrix whose width is not a multiple of 32 gets float16.</summary>
     Int8,
 }
