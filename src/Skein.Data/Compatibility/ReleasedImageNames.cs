@@ -12,15 +12,4 @@ internal static class ReleasedImageNames
         if (rules is not { ListsScansAmongImages: false } || names.All(ScanNames.IsScan)) return names;
         return names.Where(static name => name == "" || !Ignores(name));
     }
-
-    /// <summary>Leaves out the DICOM files among pictures if the task's rules skip them as bad images.</summary>
-    public static IReadOnlyList<ImageEntry> SkipDicom(IReadOnlyList<ImageEntry> images, ImageTask task, List<Notice> notices)
-    {
-        if (task.Rules.ListsScansAmongImages || !task.SkipBadImages) return images;
-        ImageEntry[] skipped = [.. images.Where(static image => image.IsDicom)];
-        if (skipped.Length == 0 || skipped.Length == images.Count) return images;
-        notices.Add(NoticeCode.UnusedRows,
-            $"skipped {Plural.Count(skipped.Length, "DICOM file")}, such as {skipped[0].Path}, as --data-rules {task.Rules.Version} does");
-        return [.. images.Except(skipped)];
-    }
 }

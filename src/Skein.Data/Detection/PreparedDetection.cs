@@ -126,6 +126,8 @@ internal sealed class PreparedDetection
         AnnotatedImage[]? testData = task.TestData is { } other
             ? AnnotatedImages.OpenHeldOut(other, task.SkipBadImages, notices.Add, task.Group, task.OrientsBoxesBySize)
             : null;
+        all = ReleasedScanSkipping.Remove(all, task, notices);
+        if (testData is not null) testData = ReleasedScanSkipping.Remove(testData, task, notices);
         SplitSources<AnnotatedImage> sources = CreateSources(notices.Add);
         if (task.Rules.SharesHoldOut) sources = sources with { PlaceOf = static image => ImageSplits.FullPath(image.Entry.Path) };
         SplitSides<AnnotatedImage> sides = sources.Choose(all, testData, task.ValidationSplit);

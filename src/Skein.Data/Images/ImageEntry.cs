@@ -43,8 +43,11 @@ public sealed class ImageEntry
     /// <summary>The files of a <see cref="DicomSeries"/>, in the order of their positions; null for any other image.</summary>
     internal ImageEntry[]? Parts { get; init; }
 
+    /// <summary>Whether it counts as damaged if it is a scan; see <see cref="ReleasedScanSkipping"/>.</summary>
+    internal bool RefusesScan { get; set; }
+
     /// <summary>Whether it is named like a DICOM file, or is a series.</summary>
-    internal bool IsDicom => Parts is not null || ScanNames.IsDicom(Path);
+    internal bool IsDicom => !RefusesScan && (Parts is not null || ScanNames.IsDicom(Path));
 
     /// <summary>The name of the image's class folder, or its label in a shard; null if it has none.</summary>
     public string? Label { get; }
@@ -158,6 +161,7 @@ public sealed class ImageEntry
 
     private Stream OpenStream()
     {
+        if (RefusesScan) return new MemoryStream(ReadBytes());
         if (read is null) return BoundedFile.Open(Path);
         return Stored is not null && File == Path ? Stored.Open() : new MemoryStream(read());
     }
@@ -174,5 +178,10 @@ public sealed class ImageEntry
         }
     }
 
-    private byte[] ReadBytes() => read?.Invoke() ?? BoundedFile.ReadAllBytes(Path, ImageDecoder.MaxBytes);
+    private byte[] ReadBytes()
+    {
+        byte[] encoded = read?.Invoke() ?? BoundedFile.ReadAllBytes(Path, ImageDecoder.MaxBytes);
+        if (RefusesScan) ReleasedScanSkipping.Refuse(encoded);
+        return encoded;
+    }
 }

@@ -54,9 +54,10 @@ public static partial class ImageSet
         ArgumentNullException.ThrowIfNull(path);
         var images = new List<ImageEntry>();
         var unpacked = new StrongBox<long>();
+        bool readsScans = rules is not { ListsScansAmongImages: false };
         foreach (ImageEntry file in ListFiles(path, groupColumn, rules))
         {
-            if (TarShard.IsShard(file.File)) images.AddRange(TarShard.Read(file, unpacked, groupColumn));
+            if (TarShard.IsShard(file.File)) images.AddRange(TarShard.Read(file, unpacked, groupColumn, readsScans));
             else images.Add(file);
         }
 

@@ -44,11 +44,13 @@ internal sealed partial class ImageSplits
             if (task.Table is not { } table || !ImageTable.IsOne(data))
             {
                 IReadOnlyList<ImageEntry> files = ImageSet.Open(data, task.GroupColumn, task.Rules);
-                return RemoveSources(ReleasedImageNames.SkipDicom(files, task, notices), notices.Add);
+                ReleasedScanSkipping.Mark(files, task);
+                return RemoveSources(files, notices.Add);
             }
 
             ImageTable listing = table with { MayLackGroups = isTest };
             (List<ImageEntry> images, reading) = listing.Read(data, reading, notices.Add);
+            ReleasedScanSkipping.Mark(images, task);
             return images;
         }
     }

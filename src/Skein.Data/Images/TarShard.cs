@@ -31,12 +31,13 @@ internal static class TarShard
 
     /// <summary>Lists the images of a shard from <see cref="ImageSet.ListFiles(string, string, DataRuleSet)"/>.</summary>
     /// <exception cref="InvalidDataException">The shard is truncated or damaged.</exception>
-    public static List<ImageEntry> Read(ImageEntry shard, StrongBox<long> unpacked, string? groupColumn)
+    public static List<ImageEntry> Read(ImageEntry shard, StrongBox<long> unpacked, string? groupColumn, bool readsScans)
     {
         string path = shard.File;
         Func<Stream> open = shard.Stored?.Open ?? (() => File.OpenRead(path));
         using Stream file = open();
-        var found = Walk(path, file, unpacked, groupColumn, (name, entry) => (Name: name, Read: Reader(open, entry, !IsCompressed(path))));
+        var found = Walk(
+            path, file, unpacked, groupColumn, readsScans, (name, entry) => (Name: name, Read: Reader(open, entry, !IsCompressed(path))));
         return found.ConvertAll(member => new ImageEntry($"{path}/{member.Image.Name}", member.Label, member.Image.Read)
         {
             File = path,
@@ -53,10 +54,11 @@ internal static class TarShard
     /// <param name="file">Its content.</param>
     /// <param name="unpacked">The bytes that compressed shards have unpacked to, to which several threads may add.</param>
     /// <param name="groupColumn">The fields of the <c>.json</c> members that name a group, between commas; or null.</param>
+    /// <param name="readsScans">False to follow <see cref="ReleasedImageNames"/>.</param>
     /// <param name="visit">Receives the name and the member of an image, whose content it may read.</param>
     /// <exception cref="InvalidDataException">The shard is truncated or damaged.</exception>
     public static List<(T Image, string? Label, ulong Group, ulong Origin)> Walk<T>(
-        string path, Stream file, StrongBox<long> unpacked, string? groupColumn, Func<string, TarEntry, T> visit)
+        string path, Stream file, StrongBox<long> unpacked, string? groupColumn, bool readsScans, Func<string, TarEntry, T> visit)
     {
         List<T> images = [];
         var labels = new ShardLabels();
@@ -80,6 +82,7 @@ internal static class TarShard
                 if (entry.EntryType is TarEntryType.Directory || parts.Any(ImageSet.IsHidden)) continue;
                 if (ImageSet.IsImage(name))
                 {
+                    if (!readsScans && ReleasedImageNames.Ignores(name)) continue;
                     images.Add(visit(name, entry));
                     labels.AddImage(name, parts.ElementAtOrDefault(^2));
                     groups?.AddImage(name, folder: null);

@@ -9,8 +9,9 @@ internal static class ReleasedSiteSplit
 {
     /// <summary>Lists the training split of each path, also of the test data.</summary>
     /// <exception cref="InvalidDataException">No training image has a declared group.</exception>
-    public static SplitSides<ImageEntry> ListImages(OwnFiles files, string? groupColumn, DataRuleSet rules)
+    public static SplitSides<ImageEntry> ListImages(OwnFiles files, ImageTask task)
     {
+        string? groupColumn = task.GroupColumn;
         ImageEntry[] training = List(files.Train);
         bool lacksGroups = Array.TrueForAll(training, static image => image.Group == CellKeys.Missing)
             && !ImageGroups.NeedsPatients(training, groupColumn);
@@ -19,7 +20,8 @@ internal static class ReleasedSiteSplit
 
         ImageEntry[] List(string path)
         {
-            ImageEntry[] all = [.. ImageSet.Open(path, groupColumn, rules)];
+            ImageEntry[] all = [.. ImageSet.Open(path, groupColumn, task.Rules)];
+            ReleasedScanSkipping.Mark(all, task);
             ImageEntry[] chosen = Array.FindAll(all, static image => image.Split == RowRole.Training);
             if (chosen.Length == all.Length || Array.TrueForAll(chosen, static image => image.Label is null)) return all;
             NoticeLog.Raise(NoticeCode.UnusedRows,

@@ -172,16 +172,6 @@ public sealed class DicomTests : IDisposable
         Assert.Equal((scans, scans + pictures), (listed.Count(static image => image.IsDicom), listed.Length));
     }
 
-    [Theory]
-    [InlineData(5, 1)]
-    [InlineData(6, 2)]
-    public void An_earlier_run_still_skips_the_files_that_it_could_not_read(int rules, int images)
-    {
-        folder.Save("a/1.dcm", CreateSlice().Encode());
-        folder.Save("a/2.png", []);
-        Assert.Equal(images, new ImageSplits(folder.Root, new() { Rules = new(rules), SkipBadImages = true }, []).Training.Length);
-    }
-
     [Fact]
     public void Streams_shards_and_detectors_of_earlier_runs_keep_their_pictures()
     {

@@ -22,19 +22,25 @@ internal sealed class ImageAccess(bool bypassesCache, long heldBytes, long spool
 
     public bool BypassesCache => bypassesCache;
 
+    /// <summary>False to follow <see cref="ReleasedImageNames"/> and <see cref="ReleasedScanSkipping"/>.</summary>
+    public bool ReadsScans { get; private init; }
+
     public ImageSpool Spool { get; } = new(spooledBytes);
 
     /// <summary>The bytes that this rank's compressed shards have unpacked to.</summary>
     public StrongBox<long> Unpacked { get; } = new();
 
     /// <summary>Chooses the access to some parts, given the number of ranks that put as much into the same cache.</summary>
-    public static ImageAccess Choose(IEnumerable<ImagePart> parts, int sharers, long heldBytes)
+    public static ImageAccess Choose(IEnumerable<ImagePart> parts, int sharers, ImageTask task)
     {
         IEnumerable<RemoteObject> objects = parts.SelectMany(static part => part.Objects);
         long bytes = objects.Sum(static remote => remote.Source.Length);
         long room = bytes == 0 ? 0 : (long)(CacheShare * objects.First().Cache.MeasureCapacity() / sharers);
         bool exceedsCache = bytes > room;
-        return new(exceedsCache, heldBytes, spooledBytes: exceedsCache ? room : 0);
+        return new(exceedsCache, task.EncodedBytes, spooledBytes: exceedsCache ? room : 0)
+        {
+            ReadsScans = task.Rules.ListsScansAmongImages,
+        };
     }
 
     public Stream Open(DataFile file) => bypassesCache && file.Remote is { } remote ? new RangeStream(remote) : file.Open();

@@ -83,7 +83,7 @@ internal sealed record ImageIndex(ImageShare Training, ImageShare Validation, Im
         ListedSplit[] listed = [splits.Training, splits.Validation, splits.Test];
         ImagePart[][] parts = owners.Together(() => Array.ConvertAll(listed, split => split.Deal(owners)));
         int sharers = Math.Min(task.Workers.Local, owners.Size);
-        var access = ImageAccess.Choose(parts.SelectMany(static ofSplit => ofSplit), sharers, task.EncodedBytes);
+        var access = ImageAccess.Choose(parts.SelectMany(static ofSplit => ofSplit), sharers, task);
         ImageShare[] shares = Array.ConvertAll(parts, ofSplit => ImageShare.Index(ofSplit, access, task.GroupColumn, owners));
         int suspects = task.Rules.SharesHoldOut
             ? parts.Sum(static ofSplit => ofSplit.Count(static part => part.HasMaskNames))

@@ -23,7 +23,7 @@ internal abstract class ImagePart
     /// <summary>The bytes of the images that it holds in memory. Known after <see cref="Index"/>.</summary>
     public virtual long HeldBytes => 0;
 
-    protected ImageAccess Access { get; private set; } = null!;
+    public ImageAccess Access { get; private set; } = null!;
 
     /// <summary>Lists its images in order, and decodes none. Call it once, before reading.</summary>
     /// <exception cref="InvalidDataException">A shard is truncated or damaged.</exception>
@@ -68,7 +68,7 @@ internal abstract class ImagePart
     /// <summary>Records whether an image may be a mask or a scan, given its relative name and its class folder.</summary>
     protected void InspectName(string name, string? label)
     {
-        HasScans |= ScanNames.IsScan(name);
+        HasScans |= Access.ReadsScans && ScanNames.IsScan(name);
         if (!ImageMasks.MayBeMask(name, label)) return;
         HasMaskNames = true;
         HasMaskSuffixes |= ImageMasks.HasSuffix(name);

@@ -90,7 +90,7 @@ internal sealed record ImageShare(IndexedImage[] Local, long[] Starts, ReadingGr
             heldBytes -= image.Length;
             if (heldBytes < 0) return image.ToEntry();
             var encoded = new Lazy<byte[]>(image.Read);
-            return new(image.FindPath(), image.Label, () => encoded.Value);
+            return image.ToEntry(() => encoded.Value);
         }
     }
 }

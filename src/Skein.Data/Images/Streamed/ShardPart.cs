@@ -68,7 +68,7 @@ internal sealed class ShardPart(DataFile file) : ImagePart
         long imageBytes = 0;
         long previousEnd = 0;
         ranges?.ReadAhead = isCompressed ? ChunkBytes : LongestGap;
-        var found = TarShard.Walk(file.Name, stream, Access.Unpacked, groupColumn, Visit);
+        var found = TarShard.Walk(file.Name, stream, Access.Unpacked, groupColumn, Access.ReadsScans, Visit);
         names = joinedNames.WrittenSpan.ToArray();
         foreach ((IndexedImage image, string? label, ulong group, ulong origin) in found)
         {

@@ -113,7 +113,9 @@ internal sealed class StreamedSplit(
         byte[]? encoded = image.WasReadable ? ReadUnchanged(at) : null;
         try
         {
-            ImageDecoder.Decode(encoded ?? image.Read(), shape, pixels);
+            encoded ??= image.Read();
+            if (!access.ReadsScans) ReleasedScanSkipping.Refuse(encoded);
+            ImageDecoder.Decode(encoded, shape, pixels);
         }
         catch (Exception error) when (ImageEntry.IsDamage(error))
         {

@@ -101,12 +101,18 @@ internal sealed record SiteSources(SchemaFederation Task, OwnFiles Files, TableO
 
     private PartyListing List(string? groupColumn, List<Notice> notices)
     {
-        ImageTask task = PlanImages(groupColumn) with { SkipBadImages = Options.SkipBadRows };
+        ImageTask task = PlanImages(groupColumn);
         return Usage.Refusing(Usage.IsBadDataOrArgument, () => Task.ListImages!(Named.Data, task, notices));
     }
 
-    private ImageTask PlanImages(string? groupColumn) =>
-        new() { TestData = Named.Test, ValidationSplit = Share, GroupColumn = groupColumn, Rules = Rules };
+    private ImageTask PlanImages(string? groupColumn) => new()
+    {
+        TestData = Named.Test,
+        ValidationSplit = Share,
+        GroupColumn = groupColumn,
+        SkipBadImages = Options.SkipBadRows,
+        Rules = Rules,
+    };
 
     private SiteSplit ReadSides(SplitSides<ImageEntry> images, PartyFile training, Func<PartyFile, PartySamples> read)
     {
@@ -143,7 +149,7 @@ internal sealed record SiteSources(SchemaFederation Task, OwnFiles Files, TableO
 
     private SplitSides<ImageEntry> ListImages(string? groupColumn)
     {
-        if (!Rules.SharesHoldOut) return ReleasedSiteSplit.ListImages(Files, groupColumn, Rules);
+        if (!Rules.SharesHoldOut) return ReleasedSiteSplit.ListImages(Files, PlanImages(groupColumn));
         List<Notice> notices = [];
         var splits = new ImageSplits(Named.Data, PlanImages(groupColumn), notices);
         return Settle(new SplitSides<ImageEntry>(splits.Training, splits.Validation, splits.Test), notices);

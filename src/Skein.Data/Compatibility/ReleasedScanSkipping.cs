@@ -1,0 +1,33 @@
+using Skein.Data.Detection;
+
+namespace Skein.Data.Images;
+
+/// <summary>Up to data rules 5, a listed scan is a bad image. A run that skipped it must skip it again to resume.</summary>
+internal static class ReleasedScanSkipping
+{
+    /// <summary>Makes the scans among some images unreadable, if the task skips them. They stay listed, as samples count them.</summary>
+    public static void Mark(IReadOnlyList<ImageEntry> images, ImageTask task)
+    {
+        if (!Applies(images, task)) return;
+        foreach (ImageEntry image in images) image.RefusesScan = true;
+    }
+
+    /// <summary>Returns a detector's images without the scans, if the task skips them.</summary>
+    public static AnnotatedImage[] Remove(AnnotatedImage[] images, ImageTask task, List<Notice> notices)
+    {
+        AnnotatedImage[] scans = Array.FindAll(images, static image => image.Entry.IsDicom);
+        if (scans is [] || !Applies(images.Select(static image => image.Entry), task)) return images;
+        notices.Add(NoticeCode.BadRows, $"skipped {Plural.Count(scans.Length, "bad image")}, such as {scans[0].Entry.Path}");
+        return Array.FindAll(images, static image => !image.Entry.IsDicom);
+    }
+
+    /// <exception cref="InvalidDataException">The bytes are a scan.</exception>
+    public static void Refuse(ReadOnlySpan<byte> encoded)
+    {
+        if (ScanFormats.IsScan(encoded)) throw new InvalidDataException("it is a scan, which needs --data-rules 6 or later");
+    }
+
+    // No release trained on scans alone, so all rules read such a set.
+    private static bool Applies(IEnumerable<ImageEntry> images, ImageTask task) =>
+        task is { Rules.ListsScansAmongImages: false, SkipBadImages: true } && !images.All(static image => ScanNames.IsScan(image.Path));
+}

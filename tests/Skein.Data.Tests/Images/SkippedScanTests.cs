@@ -1,0 +1,71 @@
+using System.Formats.Tar;
+using Skein.Data.Detection;
+using Skein.Data.Images;
+using Skein.TestKit;
+
+namespace Skein.Data.Tests.Images;
+
+/// <summary>Runs up to data rules 5 skipped scans as bad images, and resume only with the same images.</summary>
+public sealed class SkippedScanTests : IDisposable
+{
+    private const int Pictures = 20, Scans = 4;
+
+    private readonly ScanFolder folder = new();
+
+    public SkippedScanTests()
+    {
+        List<string> rows = ["path,label"];
+        for (int at = 0; at < Pictures + Scans; at++)
+        {
+            bool isScan = at >= Pictures;
+            string name = $"set/images/{at % 2}/{at}.{(isScan ? "dcm" : "png")}";
+            byte[] picture = TestImages.Encode(2, 2, (_, _) => TestImages.Gray(at));
+            folder.Save(name, isScan ? new TestDicom(2, 2, 0, 1, at, 100).Encode() : picture);
+            folder.Save($"set/labels/{at % 2}/{at}.txt", [.. "0 0.5 0.5 0.5 0.5"u8]);
+            rows.Add($"{name},{at % 2}");
+        }
+
+        File.WriteAllLines(PathOf("list.csv"), rows);
+        TarFile.CreateFromDirectory(PathOf("set/images"), PathOf("set.tar"), includeBaseDirectory: false);
+    }
+
+    public void Dispose() => folder.Dispose();
+
+    [Theory]
+    [InlineData("set/images")]
+    [InlineData("set.tar")]
+    [InlineData("list.csv")]
+    public void A_classifier_skips_them(string data)
+    {
+        Assert.Equal(Pictures, Count(rules: 5));
+        Assert.Equal(Pictures + Scans, Count(rules: 6));
+
+        int Count(int rules)
+        {
+            var images = new PreparedImages(PathOf(data), Skipping(rules) with { Table = data == "list.csv" ? new(new(), "label") : null });
+            return images.Training.Classes.Count + images.Validation.Classes.Count;
+        }
+    }
+
+    [Theory]
+    [InlineData(5, Pictures)]
+    [InlineData(6, Pictures + Scans)]
+    public void A_detector_skips_them(int rules, int expected)
+    {
+        var images = new PreparedDetection(PathOf("set"), Skipping(rules), initial: null);
+        Assert.Equal(expected, images.Training.Length + images.Validation.Length);
+    }
+
+    [Theory]
+    [InlineData("set/images")]
+    [InlineData("set.tar")]
+    public void A_streamed_set_stays_streamed_and_skips_them(string data)
+    {
+        StreamedImages images = StreamedImages.Open(PathOf(data), Skipping(5) with { Streamed = new(1, 1, 1) })!;
+        Assert.Equal(Pictures, images.Training.Verify(skipsDamaged: true, []).Images.Count + images.Validation.Images.Count);
+    }
+
+    private static ImageTask Skipping(int rules) => new() { Rules = new(rules), SkipBadImages = true };
+
+    private string PathOf(string name) => Path.Combine(folder.Root, name);
+}
