@@ -14,6 +14,10 @@ namespace Skein.Data.Schemas;
 internal sealed record SchemaTerms(
     ColumnTerms? Target, IReadOnlyList<ColumnTerms> Inputs, (int? Height, int? Width, int Channels)? Image, int MinimumCount)
 {
+    public const string BoxTask = "detection";
+
+    private bool HasBoxes { get; init; }
+
     /// <summary>The values that are read from masks; null unless the task is segmentation.</summary>
     private string? MaskValues { get; init; }
 
@@ -29,7 +33,8 @@ internal sealed record SchemaTerms(
             root.Take("image") is { } image ? ReadImage(new(source, image, "'image'")) : null,
             root.Integer("min_count", 1, int.MaxValue) ?? SchemaFields.DefaultMinimumCount);
         if (root.Take("masks") is { } masks) terms = terms with { MaskValues = ReadMasks(new(source, masks, "'masks'")) };
-        root.End("task");
+        terms = terms with { HasBoxes = root.Text("task") == BoxTask };
+        root.End();
         return terms;
     });
 
@@ -39,6 +44,7 @@ internal sealed record SchemaTerms(
         bool hasSameTarget = Target?.Name == accepted.Target?.Name && Target?.Type == accepted.Target?.Type;
         if (!hasSameTarget) return $"it has {DescribeTarget()}, not {accepted.DescribeTarget()}";
         if (Image != accepted.Image) return "it has another 'image' field";
+        if (HasBoxes != accepted.HasBoxes) return "it has another 'task'";
         if (MaskValues != accepted.MaskValues) return "it has another 'masks' field";
         if (MinimumCount < accepted.MinimumCount) return $"its min_count is {MinimumCount}, below {accepted.MinimumCount}";
 

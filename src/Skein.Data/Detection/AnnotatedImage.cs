@@ -27,6 +27,15 @@ internal sealed record AnnotatedImage(ImageEntry Entry, (int Height, int Width) 
         FindDefect = static images => HasObjects(images) ? null : "its split has no boxes",
     };
 
+    /// <summary>Sorts a job's images, and those of its test data or null, into splits.</summary>
+    public static SplitSides<AnnotatedImage> ChooseSplits(
+        AnnotatedImage[] all, AnnotatedImage[]? testData, ImageTask task, Action<Notice> notify)
+    {
+        SplitSources<AnnotatedImage> sources = CreateSources(notify);
+        if (task.Rules.SharesHoldOut) sources = sources with { PlaceOf = static image => ImageSplits.FullPath(image.Entry.Path) };
+        return sources.Choose(all, testData, task.ValidationSplit);
+    }
+
     /// <summary>Describes the annotations, for ranks to compare.</summary>
     public static string Describe(AnnotatedImage[] images)
     {

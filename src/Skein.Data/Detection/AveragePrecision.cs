@@ -14,7 +14,9 @@ internal sealed class AveragePrecision(int mostPerClass = AveragePrecision.Usual
     /// <summary>The mean at an intersection over union of 0.5, and the mean over 0.5, 0.55, … 0.95.</summary>
     public const string Map50 = "map_50", Map50To95 = "map_50_95";
 
-    private const int Overlaps = 10, Recalls = 101, Blocks = 20;
+    public const int Overlaps = 10;
+
+    private const int Recalls = 101, Blocks = 20;
 
     private readonly SortedDictionary<string, Matches> classes = new(StringComparer.Ordinal);
 
@@ -48,15 +50,47 @@ internal sealed class AveragePrecision(int mostPerClass = AveragePrecision.Usual
     public IReadOnlyDictionary<string, double[]>? Intervals() =>
         MetricIntervals.Jackknife(Metrics(), [.. Enumerable.Range(0, Math.Min(blocks.Count, Blocks)).Select(Metrics)], Map50, Map50To95);
 
-    private OrderedDictionary<string, double> Metrics(int leftOut)
+    /// <summary>Returns the boxes that were found of a class, and whether each matches an object at the overlap with this index.</summary>
+    public IEnumerable<(float Score, bool IsHit)> ListBoxes(string label, int overlap) =>
+        classes.GetValueOrDefault(label)?.Rank(overlap, leftOut: -1) ?? [];
+
+    /// <summary>Returns the metrics, given the classes' average precisions at each overlap.</summary>
+    public static OrderedDictionary<string, double> Average(Func<int, IEnumerable<double>> byClass)
     {
         double[] means =
-        [
-            .. Enumerable.Range(0, Overlaps).Select(overlap => classes.Values.Select(matches => matches.Precision(overlap, leftOut))
-                .Where(double.IsFinite).DefaultIfEmpty(double.NaN).Average()),
-        ];
+            [.. Enumerable.Range(0, Overlaps).Select(at => byClass(at).Where(double.IsFinite).DefaultIfEmpty(double.NaN).Average())];
         return new() { [Map50] = means[0], [Map50To95] = means.Average() };
     }
+
+    /// <summary>Returns the average precision of one class from its boxes at each score; NaN without objects.</summary>
+    public static double Integrate(IEnumerable<(long Hits, long FalseBoxes)> bestFirst, long objects)
+    {
+        if (objects == 0) return double.NaN;
+        List<double> recalls = [], precisions = [];
+        double found = 0, seen = 0;
+        foreach ((long hits, long falseBoxes) in bestFirst)
+        {
+            found += hits;
+            seen += hits + falseBoxes;
+            if (hits == 0) continue;
+            recalls.Add(found / objects);
+            precisions.Add(found / seen);
+        }
+
+        for (int i = precisions.Count - 2; i >= 0; i--) precisions[i] = Math.Max(precisions[i], precisions[i + 1]);
+        double sum = 0;
+        for (int level = 0, at = 0; level < Recalls; level++)
+        {
+            // The product rounds as NumPy's linspace does, which decides the levels that a recall equals.
+            while (at < recalls.Count && recalls[at] < level * 0.01) at++;
+            if (at < recalls.Count) sum += precisions[at];
+        }
+
+        return sum / Recalls;
+    }
+
+    private OrderedDictionary<string, double> Metrics(int leftOut) =>
+        Average(overlap => classes.Values.Select(matches => matches.Precision(overlap, leftOut)));
 
     /// <summary>A found box. Each overlap has one bit in <paramref name="Hits"/> and in <paramref name="InCrowd"/>.</summary>
     private readonly record struct Guess(float Score, int Block, int Hits, int InCrowd);
@@ -99,26 +133,18 @@ internal sealed class AveragePrecision(int mostPerClass = AveragePrecision.Usual
         /// <summary>Returns the average precision without one block of images, or with all for -1; NaN without objects.</summary>
         public double Precision(int overlap, int leftOut)
         {
-            int objects = Objects.Sum() - Objects.ElementAtOrDefault(leftOut), seen = 0, bit = 1 << overlap;
-            if (objects == 0) return double.NaN;
-            List<double> atHits = [];
-            foreach (Guess guess in ranked ??= [.. guesses.OrderByDescending(static guess => guess.Score)])
-            {
-                if (guess.Block == leftOut || (guess.InCrowd & bit) != 0) continue;
-                seen++;
-                if ((guess.Hits & bit) != 0) atHits.Add((atHits.Count + 1.0) / seen);
-            }
+            int objects = Objects.Sum() - Objects.ElementAtOrDefault(leftOut);
+            return Integrate(Rank(overlap, leftOut).Select(static box => box.IsHit ? (1L, 0L) : (0L, 1L)), objects);
+        }
 
-            for (int i = atHits.Count - 2; i >= 0; i--) atHits[i] = Math.Max(atHits[i], atHits[i + 1]);
-            double sum = 0;
-            for (int level = 0, hit = 0; level < Recalls; level++)
-            {
-                // The product rounds as NumPy's linspace does, which decides the levels that a recall equals.
-                while (hit < atHits.Count && (hit + 1.0) / objects < level * 0.01) hit++;
-                if (hit < atHits.Count) sum += atHits[hit];
-            }
-
-            return sum / Recalls;
+        /// <summary>Returns the boxes that count, best first.</summary>
+        public IEnumerable<(float Score, bool IsHit)> Rank(int overlap, int leftOut)
+        {
+            int bit = 1 << overlap;
+            ranked ??= [.. guesses.OrderByDescending(static guess => guess.Score)];
+            return from guess in ranked
+                   where guess.Block != leftOut && (guess.InCrowd & bit) == 0
+                   select (guess.Score, (guess.Hits & bit) != 0);
         }
     }
 }

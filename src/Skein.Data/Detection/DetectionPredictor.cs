@@ -40,8 +40,29 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
     /// <summary>Returns the pixels of images, [n, height, width, 3], in batches that suit the model.</summary>
     public IEnumerable<byte[]> Decode(IEnumerable<AnnotatedImage> images) => Chunks(images).Select(Pixels);
 
-    /// <summary>Measures the model and the baseline.</summary>
-    /// <param name="images">At least one has an object.</param>
+    /// <summary>Returns the boxes that <see cref="Score"/> counts in each image. Collective.</summary>
+    public Box[][] FindAll(AnnotatedImage[] images, PredictionOptions options, ReadingGroup? peers = null)
+    {
+        int most = LimitOf(options);
+        peers ??= ReadingGroup.Alone;
+        // Undivided images are dealt in whole chunks, so that each is in the same batch on any number of processes.
+        IEnumerable<AnnotatedImage> share = ScoresOwnedImages
+            ? images.Where(image => image.Entry.Owner == peers.Rank)
+            : peers.ShareOf([.. Chunks(images)]).SelectMany(static chunk => chunk);
+        IEnumerable<Box[][]> chunks = Run(share, options, chunk => detect(Pixels(chunk), options.Threshold, most));
+        return Merge(peers.Together(() => chunks.SelectMany(static boxes => boxes).ToArray()), peers);
+    }
+
+    /// <summary>Returns a warning if some classes have few scored objects; otherwise null.</summary>
+    public static Notice? WarnOfScarceClasses(IReadOnlyList<string> labels, IEnumerable<(string Label, long Objects)> scored)
+    {
+        string[] scarce = [.. labels.Except(from one in scored where one.Objects >= FewObjects select one.Label)];
+        if (scarce is []) return null;
+        return new(NoticeCode.FewHeldOut, $"fewer than {FewObjects} boxes of {Some(scarce)} are scored, too few to rely on: add images");
+    }
+
+    /// <summary>Measures the model and any baseline.</summary>
+    /// <param name="images">Without any object, the metrics are NaN.</param>
     /// <param name="options">The threshold, the limit and the number of threads.</param>
     /// <param name="withCharts">Whether to add the report's charts.</param>
     /// <param name="peers">The processes that divide the images; null for this one alone.</param>
@@ -50,13 +71,7 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
         AnnotatedImage[] images, PredictionOptions options, bool withCharts = false, ReadingGroup? peers = null, int[]? groups = null)
     {
         (int most, int perClass) = (LimitOf(options), options.MaxBoxes ?? AveragePrecision.UsualPerClass);
-        peers ??= ReadingGroup.Alone;
-        // Undivided images are dealt in whole chunks, so that each is in the same batch on any number of processes.
-        IEnumerable<AnnotatedImage> share = ScoresOwnedImages
-            ? images.Where(image => image.Entry.Owner == peers.Rank)
-            : peers.ShareOf([.. Chunks(images)]).SelectMany(static chunk => chunk);
-        IEnumerable<Box[][]> chunks = Run(share, options, chunk => detect(Pixels(chunk), options.Threshold, most));
-        Box[][] found = Merge(peers.Together(() => chunks.SelectMany(static boxes => boxes).ToArray()), peers);
+        Box[][] found = FindAll(images, options, peers);
         AveragePrecision own = new(perClass), baseline = new(perClass);
         // One group says nothing about the next, but its images still give a lower bound of the uncertainty.
         if (groups?.Distinct().Count() == 1) groups = null;
@@ -67,7 +82,6 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
         }
 
         string[] unknown = [.. own.ByClass.Select(static one => one.Label).Except(spec.Labels)];
-        string[] scarce = [.. spec.Labels.Except(from one in own.ByClass where one.Objects >= FewObjects select one.Label)];
         int dense = images.Count(
             image => image.Boxes.Length > most || image.Boxes.CountBy(static box => box.Label).Any(one => one.Value > perClass));
         Notice?[] warnings =
@@ -79,21 +93,17 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
                 + $"pass --max-boxes {2 * images.Max(static image => image.Boxes.Length)} to evaluate and predict"),
             unknown.Length == 0 ? null : new(
                 NoticeCode.UnknownLabels, $"the model was not trained on {Some(unknown)}, whose boxes all count as missed"),
-            scarce.Length == 0 ? null : new(
-                NoticeCode.FewHeldOut, $"fewer than {FewObjects} boxes of {Some(scarce)} are scored, too few to rely on: add images"),
+            WarnOfScarceClasses(spec.Labels, own.ByClass.Select(static one => (one.Label, (long)one.Objects))),
         ];
         return new(images.Length, own.Metrics())
         {
             Unit = "images",
-            Baseline = "the usual boxes in every image",
-            BaselineMetrics = baseline.Metrics(),
+            Baseline = spec.Baseline is [] ? null : "the usual boxes in every image",
+            BaselineMetrics = spec.Baseline is [] ? null : baseline.Metrics(),
             Intervals = own.Intervals(),
             Doubts = [.. warnings.OfType<Notice>()],
             Charts = withCharts ? DetectionCharts.Of(own, images, found, Shape.Mapping) : null,
         };
-
-        static string Some(string[] labels) => string.Join(", ", labels.Take(MostNames).Select(static label => $"'{label}'"))
-            + (labels.Length > MostNames ? $" and {labels.Length - MostNames} more classes" : "");
     }
 
     protected override PredictionTable Tabulate(string data, PredictionOptions options)
@@ -177,6 +187,9 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
         Column Numbers(int column, Func<AnnotatedImage, Box, float> valueOf) =>
             Column.FromNumbers(Columns[column].Name, Array.ConvertAll(rows, row => Widen(valueOf(row.Image, row.Box))));
     }
+
+    private static string Some(string[] labels) => string.Join(", ", labels.Take(MostNames).Select(static label => $"'{label}'"))
+        + (labels.Length > MostNames ? $" and {labels.Length - MostNames} more classes" : "");
 
     private int LimitOf(PredictionOptions options) => BoxSelection.LimitOf(options.MaxBoxes ?? MostBoxes);
 

@@ -128,9 +128,7 @@ internal sealed class PreparedDetection
             : null;
         all = ReleasedScanSkipping.Remove(all, task, notices);
         if (testData is not null) testData = ReleasedScanSkipping.Remove(testData, task, notices);
-        SplitSources<AnnotatedImage> sources = CreateSources(notices.Add);
-        if (task.Rules.SharesHoldOut) sources = sources with { PlaceOf = static image => ImageSplits.FullPath(image.Entry.Path) };
-        SplitSides<AnnotatedImage> sides = sources.Choose(all, testData, task.ValidationSplit);
+        SplitSides<AnnotatedImage> sides = ChooseSplits(all, testData, task, notices.Add);
         return [sides.Training, sides.Validation, sides.Test];
     }
 

@@ -42,6 +42,12 @@ public sealed record DataSchema
     /// <summary>How masks label the pixels of the images; null unless the task is segmentation.</summary>
     internal MaskSchema? Masks { get; init; }
 
+    /// <summary>Whether the task is detection.</summary>
+    internal bool HasBoxes { get; init; }
+
+    /// <summary>Whether the labels are those of an image's pixels or objects, and not of the image.</summary>
+    internal bool HasAnnotations => HasBoxes || Masks is not null;
+
     /// <summary>The columns that the model reads.</summary>
     public IEnumerable<SchemaColumn> Inputs => Columns.Where(static column => column.Type != ColumnType.Identifier);
 

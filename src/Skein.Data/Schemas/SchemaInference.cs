@@ -1,4 +1,5 @@
 using System.Globalization;
+using Skein.Data.Images;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 
@@ -53,9 +54,13 @@ internal static class SchemaInference
         return [.. drafts.Zip(shared, static (draft, values) => draft.ToColumn(values))];
     }
 
-    private static DataSchema Checked(DataSchema schema, Table table) => schema.Inputs.Any()
-        ? schema
-        : throw new InvalidDataException($"{table.Name} has no column to learn from; --column NAME:TYPE overrides a type");
+    private static DataSchema Checked(DataSchema schema, Table table)
+    {
+        if (schema.Inputs.Any()) return schema;
+        throw new InvalidDataException(ImageTable.FindPaths(table, [.. table.ColumnNames]) is { } paths
+            ? $"{table.Name} lists images in '{paths}', and a federation reads no such table: pass a folder with a folder for each class"
+            : $"{table.Name} has no column to learn from; --column NAME:TYPE overrides a type");
+    }
 
     private sealed class Draft(ColumnProfile profile)
     {

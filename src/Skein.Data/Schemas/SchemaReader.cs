@@ -21,9 +21,9 @@ internal sealed class SchemaReader(string source)
     private DataSchema Read(SchemaFields root)
     {
         string? task = root.Text("task");
-        if (task is not (null or "classification" or "regression" or MaskSchema.Task or Anomaly))
+        if (task is not (null or "classification" or "regression" or BoxSchema.Task or MaskSchema.Task or Anomaly))
         {
-            throw Invalid($"the task is '{task}': use classification, regression, {MaskSchema.Task} or {Anomaly}");
+            throw Invalid($"the task is '{task}': use classification, regression, {BoxSchema.Task}, {MaskSchema.Task} or {Anomaly}");
         }
 
         DataSchema schema = task == Anomaly
@@ -34,6 +34,7 @@ internal sealed class SchemaReader(string source)
             Image = root.Take("image") is { } image ? ReadImage(new SchemaFields(source, image, "'image'")) : null,
             Columns = [.. (root.List("columns") ?? []).Select(ReadColumn)],
             MinimumCount = root.Integer("min_count", 1, int.MaxValue) ?? SchemaInference.MinimumCount,
+            HasBoxes = task == BoxSchema.Task,
         };
         if (task == MaskSchema.Task) schema = schema with { Masks = MaskSchema.Read(root, schema, source) };
         root.End();
@@ -44,10 +45,12 @@ internal sealed class SchemaReader(string source)
     private DataSchema ReadTarget(SchemaFields target, string? task)
     {
         (string[]? labels, string? positive) = (target.Texts("labels"), target.Text("positive"));
-        bool isClassification = task is null ? labels is not null : task is "classification" or MaskSchema.Task;
-        if (isClassification ? labels is not { Length: >= 2 } : labels is not null)
+        bool isClassification = task is null ? labels is not null : task is "classification" or BoxSchema.Task or MaskSchema.Task;
+        if (!isClassification && labels is not null) throw Invalid("a regression has no 'labels'");
+        bool needsTwo = task != BoxSchema.Task;
+        if (isClassification && (labels ?? []).Length < (needsTwo ? 2 : 1))
         {
-            throw Invalid(isClassification ? "the target needs 'labels': list all classes, two or more" : "a regression has no 'labels'");
+            throw Invalid($"the target needs 'labels': list all classes{(needsTwo ? ", two or more" : "")}");
         }
 
         if (positive is not null && labels?.Contains(positive) != true)
@@ -64,6 +67,7 @@ internal sealed class SchemaReader(string source)
 
     private void Check(DataSchema schema)
     {
+        if (schema.HasBoxes && BoxSchema.FindDefect(schema) is { } defect) throw Invalid(defect);
         if (schema.Image is not null ? schema.Columns.Count > 0 || schema.Target.Type != ColumnType.Category : !schema.Inputs.Any())
         {
             throw Invalid("it needs either 'columns' to learn from, or an 'image' with a target that has labels");

@@ -32,17 +32,14 @@ internal static class SchemaWriter
             lines.Add($"\"columns\": [\n    {string.Join(",\n    ", schema.Columns.Select(static column => Line(FieldsOf(column))))}\n  ]");
         }
 
-        if (schema.Masks is { } masks)
-        {
-            lines.Add($"\"masks\": {Line([.. masks.ListModelFields(), ("patch", masks.Patch)])}");
-            lines.Add($"\"min_count\": {schema.MinimumCount}");
-        }
-
+        if (schema.Masks is { } masks) lines.Add($"\"masks\": {Line([.. masks.ListModelFields(), ("patch", masks.Patch)])}");
+        if (schema.HasAnnotations) lines.Add($"\"min_count\": {schema.MinimumCount}");
         return $"{{\n  {string.Join(",\n  ", lines)}\n}}\n";
     }
 
-    private static string NameTask(DataSchema schema) => schema switch
+    public static string NameTask(DataSchema schema) => schema switch
     {
+        { HasBoxes: true } => BoxSchema.Task,
         { Masks: not null } => MaskSchema.Task,
         { Target.Type: ColumnType.Category } => "classification",
         { HasTarget: true } => "regression",

@@ -28,6 +28,7 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task, Ini
         options = options with { Description = task.Description, EarlierDescription = task.EarlierDescription };
         options = options with { HasGroupColumn = job.GroupColumn is not null, AdoptCountsGroups = AdoptCountsGroups };
         if (job.CreateTrainingPackage is not null && task.SuitsEdgeDevices) options = options with { CreateTrainingPackage = Package };
+        if (job.Schema is { HasAnnotations: true }) options = options with { CreateTrainingPackage = RefusePackage };
         if (task.Plan is not null) options = options with { DescribeScales = () => ColumnPooling.DescribeScales(agreed!) };
         if (job.Schema is not null && job.Privacy.Scope is null)
         {
@@ -196,6 +197,9 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task, Ini
 
         return summary;
     }
+
+    private byte[] RefusePackage(string? preprocessing) =>
+        throw new NotSupportedException($"its task is {task.Name}, so join with skein federated client");
 
     // Edge devices always bring their own data.
     private byte[] Package(string? preprocessing)

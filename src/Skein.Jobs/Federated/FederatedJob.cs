@@ -46,7 +46,7 @@ public abstract record FederatedJob
     /// </summary>
     public LoraOptions? Lora { get; init; }
 
-    /// <summary>The algorithm, such as <c>fedprox:0.1</c>. Default: <c>fedavg</c>, but <c>fedavgm</c> for a segmenter.</summary>
+    /// <summary>The algorithm, such as <c>fedprox:0.1</c>. Default: <c>fedavg</c>, but <c>fedavgm</c> for boxes or masks.</summary>
     public string Strategy { get => givenStrategy ?? Defaults.Strategy; init => givenStrategy = value; }
 
     /// <summary>The number of rounds. 0 trains nothing, and scores the model of <c>InitFrom</c> at all sites. Default 20.</summary>
@@ -208,6 +208,7 @@ public abstract record FederatedJob
     private protected ResolvedGroup OpenFederation() => Resolved.Open("federation", Schema switch
     {
         null => Workload?.Name ?? WorkloadChoice.Default,
+        { HasBoxes: true } => "boxes",
         { Masks: not null } => "masks",
         { Image: not null } => "images",
         { HasTarget: true } => "table",
@@ -232,7 +233,7 @@ public abstract record FederatedJob
         Require(Schema is { Image: not null }, "your own images", "--augment");
         Require(Augment is "none" || Privacy.Scope != PrivacyScope.Samples, "a run without --privacy samples", "--augment");
         Require(Schema is { HasTarget: true }, "your own data with two classes", "--positive", "--threshold");
-        Require(Schema is not { Masks: not null }, "a classifier, and the task is segmentation", "--positive", "--threshold");
+        Require(Schema is not { HasAnnotations: true }, "a classifier, and these images have boxes or masks", "--positive", "--threshold");
         FederatedTask task = Schema is null ? new WorkloadTask(Workload, Model)
             : Workload is null ? SchemaFederation.Of(this)
             : throw new UsageException("--schema describes your own data, so it cannot be used with --workload");

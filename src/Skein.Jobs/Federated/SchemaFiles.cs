@@ -33,7 +33,7 @@ internal static class SchemaFiles
         }
 
         if (own is not null) return own;
-        string[] tasks = hasImages ? ["classification", MaskSchema.Task] : ["classification", "regression", "anomaly"];
+        string[] tasks = hasImages ? ["classification", BoxSchema.Task, MaskSchema.Task] : ["classification", "regression", "anomaly"];
         Usage.OneOf("task", spec.Task ?? "classification", tasks);
         if (spec is { Task: "anomaly", Target: { } labels })
         {

@@ -13,7 +13,7 @@ public sealed partial record JobSpec
         "What to learn: classification, regression, anomaly, forecast, recommend, detection, segmentation or language-model "
         + "[default: inferred from the target]",
         For = Strategies.Train,
-        FederatedHelp = "What to learn: classification, regression, segmentation or anomaly [default: inferred from the target]")]
+        FederatedHelp = "What to learn: classification, regression, detection, segmentation or anomaly [default: from the target]")]
     public string? Task { get; init; }
 
     /// <summary>Separate data for the final metrics.</summary>

@@ -1,4 +1,5 @@
 using System.Runtime.InteropServices;
+using Skein.Data;
 using Skein.Data.Detection;
 using Skein.Data.Images;
 using Skein.Training;
@@ -14,7 +15,7 @@ namespace Skein.Workloads.Detection;
 /// only on the seed, the epoch and the sample, so it is the same for any number of workers and after a resume.
 /// </summary>
 internal sealed class DetectionDataset(
-    PreparedDetection all, AnnotatedImage[] images, DetectionLoss loss, ImageAugmentation augmentation = ImageAugmentation.None,
+    DetectionDataset.Layout all, AnnotatedImage[] images, DetectionLoss loss, ImageAugmentation augmentation = ImageAugmentation.None,
     long? epochSeed = null)
     : Dataset<(Tensor Features, Tensor Labels)>, IMovableRows
 {
@@ -24,7 +25,7 @@ internal sealed class DetectionDataset(
     // An object of which less remains in view is not learned.
     private const float LeastVisible = 0.3f;
 
-    private readonly ImagePreprocessing input = all.Spec.Input;
+    private readonly ImagePreprocessing input = all.Input;
 
     public AnnotatedImage[] Images => images;
 
@@ -122,6 +123,9 @@ internal sealed class DetectionDataset(
 
         float Within(float limit) => limit * (float)((2 * random.NextDouble()) - 1);
     }
+
+    /// <summary>What all splits of a set have in common; <see cref="PreparedDetection"/> describes the members.</summary>
+    internal sealed record Layout(ImagePreprocessing Input, bool IsLarge = false, ReadingGroup? Owners = null);
 
     /// <summary>Scales an image about its center, where a negative scale mirrors it; shifts it; and changes its light.</summary>
     private readonly record struct Change(float ScaleX, float ScaleY, float ShiftX, float ShiftY, float Contrast, float Brightness)

@@ -28,13 +28,13 @@ internal sealed class DetectionLoss
 
     /// <summary>Weighs each class by the inverse square root of its frequency, because the metric counts a rare class fully.</summary>
     /// <param name="spec">The detector's classes.</param>
-    /// <param name="training">The training boxes, at least one.</param>
+    /// <param name="training">The training boxes. Without any, all classes weigh the same.</param>
     public DetectionLoss(DetectorSpec spec, IEnumerable<Box> training)
     {
         classes = spec.IndexLabels();
         var counts = training.Where(static box => !box.IsCrowd).CountBy(static box => box.Label).ToDictionary();
         // The mean weight of a box is 1.
-        double scale = counts.Values.Sum() / counts.Values.Sum(static count => Math.Sqrt(count));
+        double scale = counts.Count == 0 ? 1 : counts.Values.Sum() / counts.Values.Sum(static count => Math.Sqrt(count));
         classWeights =
             [.. spec.Labels.Select(label => (float)Math.Min(MostClassWeight, scale / Math.Sqrt(counts.GetValueOrDefault(label, 1))))];
     }

@@ -4,7 +4,9 @@ using Skein.Data.Detection;
 using Skein.Data.Images;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
+using Skein.Data.Schemas;
 using Skein.Training;
+using Skein.Training.Data;
 using Skein.Workloads.Images;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
@@ -28,6 +30,7 @@ internal sealed class DetectionTask : LearningTask
         Metrics = [new(AveragePrecision.Map50, Maximizes: true), new(AveragePrecision.Map50To95, Maximizes: true)],
         Partition = "images",
         DividesData = true,
+        DraftsSchema = true,
         PreprocessingKind = ImagePreprocessing.Kind,
     };
 
@@ -63,15 +66,26 @@ internal sealed class DetectionTask : LearningTask
             BoxSelection.Select(Run(module, spec, pixels), pixels.Length / spec.Input.Shape.Length, spec.Labels, threshold, most),
         owned);
 
+    /// <exception cref="ArgumentException">Annotated images have no such groups.</exception>
+    public static void CheckGroupColumn(string? column)
+    {
+        if (column is null or ImageGroups.Subfolder) return;
+        throw new ArgumentException(
+            $"--group-column {column} does not apply to a detector, which groups images only by their folders: pass "
+            + $"--group-column {ImageGroups.Subfolder}");
+    }
+
+    /// <summary>Returns the recipe of AdamW for so many training images.</summary>
+    public static Hyperparameters ChooseDefaults(string model, int images)
+    {
+        int epochs = Math.Clamp(UsualSteps / ((images + Batch - 1) / Batch), FewestEpochs, MostEpochs);
+        if (model == ImageModels.Cnn) return Unfitted with { Epochs = epochs };
+        return Unfitted with { Epochs = epochs / FineTuningSpeedup, LearningRate = FineTuningRate };
+    }
+
     public override Workload Check(TaskOptions options)
     {
-        if (options.GroupColumn is not (null or ImageGroups.Subfolder))
-        {
-            throw new ArgumentException(
-                $"--group-column {options.GroupColumn} does not apply to a detector, which groups images only by their folders: pass "
-                + $"--group-column {ImageGroups.Subfolder}");
-        }
-
+        CheckGroupColumn(options.GroupColumn);
         (string model, ResNetWeights? pretrained) = BackboneOf(options);
         return new()
         {
@@ -89,7 +103,7 @@ internal sealed class DetectionTask : LearningTask
         InitialModel? initial = options.Initial;
         PreparedDetection images = PrepareImages(options);
         (DetectorSpec spec, int steps) = (images.Spec, (images.Training.Length + Batch - 1) / Batch);
-        int epochs = Math.Clamp(UsualSteps / steps, FewestEpochs, MostEpochs) / (model == ImageModels.Cnn ? 1 : FineTuningSpeedup);
+        int epochs = ChooseDefaults(model, images.Training.Length).Epochs;
         var loss = new DetectionLoss(spec, images.Training.SelectMany(static image => image.Boxes));
         ImageShape shape = spec.Input.Shape;
         var footprint = new ImageFootprint(shape, images.Training.Length, images.Validation.Length + images.Test.Length)
@@ -113,15 +127,16 @@ internal sealed class DetectionTask : LearningTask
         DataReport report = Report(images).With(Mirroring.Check(augmentation, spec.Labels));
         return new NetworkData(this, options, network.WithData(report, _ =>
         {
-            var validation = new DetectionDataset(images, images.Validation, loss);
-            var training = new DetectionDataset(images, images.Training, loss, augmentation)
+            var layout = new DetectionDataset.Layout(spec.Input, images.IsLarge, images.Owners);
+            var validation = new DetectionDataset(layout, images.Validation, loss);
+            var training = new DetectionDataset(layout, images.Training, loss, augmentation)
             {
                 Checksum = ChecksumOf(images.Training, withLabels: options.Rules.ChecksumsBoxLabels),
                 IsLarge = images.IsLarge,
                 HasAlikeShares = true,
                 PreprocessingDigest = Describe(spec with { Baseline = [] }, model).DigestPreprocessing(),
             };
-            return new(training, images.Test.Length == 0 ? validation : new(images, images.Test, loss))
+            return new(training, images.Test.Length == 0 ? validation : new(layout, images.Test, loss))
             {
                 // It only draws a curve and chooses no epoch, so the score on these images is not optimistic.
                 Validation = new(validation) { EverySteps = steps * Math.Max(1, epochs / Validations) },
@@ -147,6 +162,14 @@ internal sealed class DetectionTask : LearningTask
         };
     }
 
+    public override FederatedRecipe? Federate(DataSchema schema, TaskOptions options) =>
+        schema is { Image: { } shape, HasBoxes: true } ? DetectionFederation.CreateRecipe(schema, shape, options) : null;
+
+    public override DataSchema DraftSchema(TaskOptions options, Action<Notice> notify) => DetectionFederation.DraftSchema(options, notify);
+
+    public override DataSchema DeriveSchema(ModelDescription description) =>
+        BoxSchema.Describe(SpecOf(description).Input.Shape, description.Labels);
+
     public override nn.Module<Tensor, Tensor> CreateModel(ModelDescription description) =>
         Detector.Create(description.Architecture.Model, SpecOf(description).Labels.Count);
 
@@ -157,10 +180,13 @@ internal sealed class DetectionTask : LearningTask
     {
         using DetectionPredictor predictor = PredictorOf(context.Model, SpecOf(context.Description));
         predictor.ScoresOwnedImages = context.Rows.Division is not null;
-        AnnotatedImage[] images = ((DetectionDataset)context.Rows).Images;
+        var ofParty = context.Rows as InMemoryDataset;
+        AnnotatedImage[] images = ofParty is null ? ((DetectionDataset)context.Rows).Images : SitePrecision.ListImages(ofParty);
         bool isTest = context.Purpose == ScorePurpose.Test;
         RowKeys? keys = isTest ? context.Splits.Split?.Of(RowRole.Test) : null;
-        TaskScore score = predictor.Score(images, new(), withCharts: isTest, context.Peers, keys?.Units);
+        if (ofParty is not null) keys = FederatedScore.CollectKeys(context, images.Length);
+        // The charts show images, which must stay out of a federation's results.
+        TaskScore score = predictor.Score(images, new(), withCharts: isTest && ofParty is null, context.Peers, keys?.Units);
         if (keys?.Seen is { } seen)
         {
             AnnotatedImage[] unseen = [.. images.Where((_, at) => !seen[at])];
@@ -211,9 +237,9 @@ internal sealed class DetectionTask : LearningTask
             ? (weights.Architecture, weights)
             : (options.Initial?.Description.Architecture.Model ?? ImageModels.Cnn, null);
 
-    private ModelDescription Describe(DetectorSpec spec, string model) => new()
+    public static ModelDescription Describe(DetectorSpec spec, string model) => new()
     {
-        Architecture = new(Name, model),
+        Architecture = new(ModelTasks.Detection, model),
         Task = ModelTasks.Detection,
         Preprocessing = spec.ToJson(),
         Labels = spec.Labels,

@@ -105,7 +105,7 @@ internal sealed class ImageClassificationTask : LearningTask
     }
 
     public override FederatedRecipe? Federate(DataSchema schema, TaskOptions options) =>
-        schema is { Image: { } shape, Masks: null } ? ImageFederation.CreateRecipe(schema, shape, options) : null;
+        schema is { Image: { } shape, HasAnnotations: false } ? ImageFederation.CreateRecipe(schema, shape, options) : null;
 
     public override nn.Module<Tensor, Tensor> CreateModel(ModelDescription description) => ImageWorkload.CreateModel(description);
 

@@ -27,11 +27,25 @@ internal static class ImageFederation
     public static ImagePreprocessing ScaleByConstants(ImageShape shape) =>
         new(shape, [.. Enumerable.Repeat(Mean, shape.Channels)], [.. Enumerable.Repeat(Deviation, shape.Channels)]);
 
+    public static bool IsPretrained(string model) =>
+        Array.Exists(ResNetWeights.Layouts, layout => ResNetWeights.Prefix + layout.Name == model);
+
+    /// <exception cref="ArgumentException">The data rules are older than federations of annotated images.</exception>
+    public static void CheckRules(TaskOptions options, string task)
+    {
+        if (options.Rules is { CountsGroupsEverywhere: true, SharesHoldOut: true }) return;
+        throw new ArgumentException($"--data-rules {options.Rules.Version} predates federated {task}: remove the option");
+    }
+
+    /// <summary>Returns whether a finding about annotated images bears on a schema that is drafted from them.</summary>
+    public static bool ConcernsSchema(Notice notice) =>
+        notice.Kind is NoticeCode.AdjustedAnnotations or NoticeCode.AdjustedImages or NoticeCode.SmallObjects or NoticeCode.SuspectLabels;
+
     public static FederatedRecipe CreateRecipe(DataSchema schema, ImageShape shape, TaskOptions options)
     {
         ResNetWeights? start = options.Pretrained is { } weights ? ResNetWeights.Open(weights) : null;
         string model = start?.Architecture ?? options.Model ?? ImageModels.Cnn;
-        bool isPretrained = Array.Exists(ResNetWeights.Layouts, layout => ResNetWeights.Prefix + layout.Name == model);
+        bool isPretrained = IsPretrained(model);
         if (!isPretrained && model is not (ImageModels.Cnn or ImageModels.ResNet))
         {
             throw new ArgumentException(

@@ -19,11 +19,7 @@ internal sealed class PartyImages(DataSchema schema, ImageShape agreedShape, Ima
 
     public PartySamples Read(PartyFile file)
     {
-        if (file.SourceColumn is not null)
-        {
-            throw new InvalidDataException("images have no columns to split by: use --partition iid or dirichlet:ALPHA");
-        }
-
+        file.RefuseSourceColumn("dirichlet:ALPHA");
         var labels = new TargetReader(schema.ToTarget());
         ImageEntry[] images = file.Images ?? ImageSplits.ChooseScored(ImageSet.Open(file.Path, file.Roles?.Group), file.Notice);
         if (images.FirstOrDefault(image => image.Label is null || labels.ClassOf(image.Label) < 0) is { } stray)

@@ -65,6 +65,9 @@ internal sealed record FederatedRecipe(
     /// <summary>Whether the model is a pretrained architecture whose weights this party has not loaded.</summary>
     public bool LacksWeights { get; init; }
 
+    /// <summary>Whether the model keeps pretrained statistics that no round sends, so that every site needs those weights.</summary>
+    public bool HasFrozenStatistics { get; init; }
+
     /// <summary>The checksum of a pretrained model's tokenizer, which all parties must share.</summary>
     public string? Tokenizer { get; init; }
 
@@ -88,17 +91,26 @@ internal sealed record PartyListing(SplitSides<ImageEntry> Sides, Func<PartyFile
 {
     /// <summary>Returns the name of the groups of its encoded rows, such as <c>volume</c>; null if each row stands alone.</summary>
     public required Func<string?> FindUnit { get; init; }
-}
 
-/// <summary><see cref="LearningTask.Score"/> in two halves, between which a federation adds up the parties' sums.</summary>
-/// <param name="Length">The number of sums.</param>
-/// <param name="Sum">Returns the sums over one party's rows.</param>
-/// <param name="Finish">Returns the score of a model, from the number of all rows and the total sums.</param>
-internal sealed record FederatedScore(
-    int Length, Func<ScoreContext, double[]> Sum, Func<ModelDescription, long, double[], TaskScore> Finish)
-{
-    /// <summary>Lists the classes that each sample has, with one of its rows, so that a class of few groups gets a warning.</summary>
-    public Func<InMemoryDataset, IEnumerable<(int Row, int Class)>> ListClasses { get; init; } = static _ => [];
+    /// <summary>Lists a task's labeled images, whose groups have the name <paramref name="groups"/>, or null.</summary>
+    /// <exception cref="InvalidDataException">No training image has such a group.</exception>
+    public static PartyListing Create<T>(
+        string path, SplitSides<T> sides, Func<T, ImageEntry> entryOf, string? groups, Func<T[], string?, PartyFile, PartySamples> read)
+    {
+        if (groups is not null && sides.Training.All(image => entryOf(image).Group == CellKeys.Missing))
+        {
+            throw new InvalidDataException(
+                $"--group-column {groups} gives no image of {path} a group: give each group a folder, and pass {ImageGroups.Subfolder}");
+        }
+
+        Dictionary<ImageEntry, T> labeled = sides.Training.Concat(sides.Validation).Concat(sides.Test).ToDictionary(entryOf);
+        var entries = new SplitSides<ImageEntry>(
+            [.. sides.Training.Select(entryOf)], [.. sides.Validation.Select(entryOf)], [.. sides.Test.Select(entryOf)]);
+        return new(entries, file => read(Array.ConvertAll(file.Images!, image => labeled[image]), groups, file))
+        {
+            FindUnit = () => groups,
+        };
+    }
 }
 
 /// <summary><see cref="LearningTask.Calibrate"/> in two halves, between which a federation carries the parties' statistics.</summary>
@@ -137,6 +149,13 @@ internal sealed record PartyFile(string Path, TableOptions Options, string? Sour
     /// <summary>The party's training samples, if this is its test data; otherwise null.</summary>
     public PartySamples? Training { get; init; }
 
+    /// <exception cref="InvalidDataException">A column is to divide images, which suit <paramref name="partition"/>.</exception>
+    public void RefuseSourceColumn(string partition)
+    {
+        if (SourceColumn is null) return;
+        throw new InvalidDataException($"images have no columns to split by: use --partition iid or {partition}");
+    }
+
     /// <summary>Reads a table. Test data may lack the group columns, and then has no groups.</summary>
     public SchemaRows ReadTable(DataSchema schema)
     {
@@ -156,6 +175,9 @@ internal sealed record PartySamples(double[] Targets, Func<ModelDescription, int
 {
     /// <summary>The hashes, sketches and groups of the samples, if they are images.</summary>
     public ScannedImage[]? Images { get; init; }
+
+    /// <summary>Replaces the <see cref="ImageEntry.Origin"/> of the <see cref="Images"/>; null to keep those.</summary>
+    public ulong[]? Origins { get; init; }
 
     /// <summary>A hash of each sample's content, by which duplicates are found without <see cref="Rows"/>.</summary>
     public long[]? Hashes => Images is null ? null : Array.ConvertAll(Images, static image => image.Hash);

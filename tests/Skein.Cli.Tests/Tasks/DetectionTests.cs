@@ -115,7 +115,7 @@ public sealed class DetectionTests : IDisposable
         Assert.Equal(3, loss.Weight, 1e-5);
     }
 
-    private static SKBitmap Draw(int width, int height, SKRectI square, bool isRed, Random random) => new(width, height)
+    internal static SKBitmap Draw(int width, int height, SKRectI square, bool isRed, Random random) => new(width, height)
     {
         Pixels =
         [
@@ -125,7 +125,7 @@ public sealed class DetectionTests : IDisposable
         ],
     };
 
-    private static void Save(string path, SKBitmap owned)
+    internal static void Save(string path, SKBitmap owned)
     {
         using SKBitmap bitmap = owned;
         using SKData png = bitmap.Encode(SKEncodedImageFormat.Png, 100);

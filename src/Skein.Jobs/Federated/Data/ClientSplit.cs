@@ -120,7 +120,7 @@ public sealed class ClientSplit
         DataPartition partition = DataPartition.Parse(Partition) ?? new EvenPartition();
         return partition.NeedsClasses && !areClasses
             ? throw new UsageException(
-                $"--partition {Partition} needs classes: for a regression or a segmenter use iid, quantity:ALPHA or column:NAME")
+                $"--partition {Partition} needs classes: for a regression, boxes or masks use iid, quantity:ALPHA or column:NAME")
             : Usage.Of(() => partition.Divide(classes, Clients!.Value, seed));
     }
 

@@ -59,9 +59,9 @@ internal sealed record RowGroups(int[]? Train, int[]? Validation, int[]? Test, i
     public static void ReportUnit(SchemaFederation task, PartySamples samples)
     {
         if (task.ListImages is null || samples.HasGroups) return;
+        string unit = samples.Sizes is null ? "image file, which may be only one slice or frame" : "whole volume";
         NoticeLog.Raise(NoticeCode.CountedRows,
-            (samples.Sizes is null ? "epsilon protects each image file, which may be only one slice" : "epsilon protects each whole volume")
-            + ": if a patient has several, give each patient a folder, and pass --group-column subfolder");
+            $"epsilon protects each {unit}: if a patient or a clip has several, give each a folder, and pass --group-column subfolder");
     }
 
     // The rows of one sample, such as the slices of a volume, always count together.

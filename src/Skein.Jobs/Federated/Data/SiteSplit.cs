@@ -297,7 +297,8 @@ internal sealed record Selection(PartySamples Samples, int[] Rows)
         const string Name = "the data";
         if (Samples.Rows is not { } table)
         {
-            return ImageKeys.Collect(Name, ListImages(), at => (int)Samples.Targets[Rows[at]]) with { Locate = null };
+            SampleKeys keys = ImageKeys.Collect(Name, ListImages(), at => (int)Samples.Targets[Rows[at]]) with { Locate = null };
+            return Samples.Origins is { } origins ? keys with { Origins = Array.ConvertAll(Rows, row => origins[row]) } : keys;
         }
 
         ulong[] contents = Array.ConvertAll(Rows, row => CellKeys.HashRow(table.Inputs, row));

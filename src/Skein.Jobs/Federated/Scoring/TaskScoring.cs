@@ -13,7 +13,9 @@ internal sealed class TaskScoring(SchemaFederation task, FederatedScore sums, Mo
 {
     public override int CalibrationLength => Math.Max(1, agreed.Labels.Count);
 
-    public override int ScoreLength => 1 + (sums.Length * RealSum.Length);
+    public override int ScoreLength => FirstReal + ((sums.Length - sums.Counts) * RealSum.Length);
+
+    private int FirstReal => 1 + sums.Counts;
 
     public override long[] CountCalibration(nn.Module<Tensor, Tensor> model, SiteRows rows, bool withTrainingRows)
     {
@@ -34,7 +36,8 @@ internal sealed class TaskScoring(SchemaFederation task, FederatedScore sums, Mo
         if (rows.Test is null) return counts;
         counts[0] = rows.Test.Count;
         double[] values = sums.Sum(task.ContextOf(agreed, model, rows));
-        foreach ((int index, double value) in values.Index()) RealSum.Add(counts.AsSpan(1), index, value);
+        for (int index = 0; index < sums.Counts; index++) counts[1 + index] = (long)values[index];
+        foreach ((int index, double value) in values.Skip(sums.Counts).Index()) RealSum.Add(counts.AsSpan(FirstReal), index, value);
         return counts;
     }
 
@@ -55,6 +58,9 @@ internal sealed class TaskScoring(SchemaFederation task, FederatedScore sums, Mo
     }
 
     /// <summary>Returns the score of a second vector that has rows.</summary>
-    public TaskScore Finish(long[] total) =>
-        sums.Finish(agreed, total[0], [.. Enumerable.Range(0, sums.Length).Select(index => RealSum.Read(total.AsSpan(1), index))]);
+    public TaskScore Finish(long[] total)
+    {
+        var reals = Enumerable.Range(0, sums.Length - sums.Counts).Select(index => RealSum.Read(total.AsSpan(FirstReal), index));
+        return sums.Finish(agreed, total[0], [.. total[1..FirstReal], .. reals]);
+    }
 }

@@ -22,8 +22,10 @@ internal static class InitialSchema
     /// <exception cref="UsageException">The model has another target, other classes or other columns.</exception>
     public static void Check(InitialModel initial, DataSchema schema)
     {
+        DataSchema? own = Derive(initial);
+        if (own is not null || schema.HasAnnotations) Compare("task", [initial.Description.Task], [SchemaWriter.NameTask(schema)]);
         Compare("classes", initial.Description.Labels, schema.ToTarget().Labels);
-        Compare("masks", ListMaskFields(Derive(initial)), ListMaskFields(schema));
+        Compare("masks", ListMaskFields(own), ListMaskFields(schema));
         if (initial.Table is not { } table) return;
         Compare("target", [table.Target.Name], [schema.Target.Name]);
         if (table.Target.Labels is [_, _] labels)

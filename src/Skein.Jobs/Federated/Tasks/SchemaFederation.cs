@@ -207,6 +207,11 @@ internal sealed class SchemaFederation : FederatedTask
             throw new UsageException($"the coordinator trains the model {Model}: omit --model");
         }
 
+        if (recipe is { LacksWeights: true, HasFrozenStatistics: true } && sites?.Scored is null)
+        {
+            throw new UsageException($"the coordinator fine-tunes a {Model}: pass your copy of its pretrained weights as --model FILE");
+        }
+
         if (job.Compare && recipe.LacksWeights && sites?.Scored is null)
         {
             throw new UsageException($"--compare fine-tunes a {Model} here too: pass your copy of its pretrained weights as --model FILE");

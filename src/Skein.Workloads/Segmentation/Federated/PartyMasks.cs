@@ -20,19 +20,10 @@ internal sealed class PartyMasks(SegmenterSpec spec, ImageAugmentation augmentat
     {
         SegmentationTask.CheckGroupColumn(task.GroupColumn);
         DatasetJson.CheckNames(path, spec.Classes);
-        ((MaskedImage[] training, MaskedImage[] validation, MaskedImage[] test), string? groups) = MaskedImages.List(path, task, notices);
-        Dictionary<ImageEntry, MaskedImage> masked = training.Concat(validation).Concat(test).ToDictionary(static image => image.Image);
-        var sides = new SplitSides<ImageEntry>(
-            MaskedImages.ListEntries(training), MaskedImages.ListEntries(validation), MaskedImages.ListEntries(test));
-        if (groups is not null && Array.TrueForAll(sides.Training, static image => image.Group == CellKeys.Missing))
+        (SplitSides<MaskedImage> sides, string? groups) = MaskedImages.List(path, task, notices);
+        return PartyListing.Create(path, sides, static image => image.Image, groups, Read) with
         {
-            throw new InvalidDataException(
-                $"--group-column {groups} gives no image of {path} a group: give each group a folder, and pass {ImageGroups.Subfolder}");
-        }
-
-        return new(sides, file => Read(Array.ConvertAll(file.Images!, image => masked[image]), groups, file))
-        {
-            FindUnit = () => groups ?? (sides.Training.Any(HasSlices) ? "volume" : null),
+            FindUnit = () => groups ?? (MaskedImages.ListEntries(sides.Training).Any(HasSlices) ? "volume" : null),
         };
     }
 
@@ -60,11 +51,7 @@ internal sealed class PartyMasks(SegmenterSpec spec, ImageAugmentation augmentat
 
     private PartySamples Read(MaskedImage[] listed, string? groupColumn, PartyFile file)
     {
-        if (file.SourceColumn is not null)
-        {
-            throw new InvalidDataException("images have no columns to split by: use --partition iid or quantity:ALPHA");
-        }
-
+        file.RefuseSourceColumn("quantity:ALPHA");
         List<Notice> notices = [];
         ImageShape shape = spec.Input.Shape;
         var scan = MaskScan.Run(SlicePlanes.Assign(listed, spec.Plane), shape, new() { SkipBadImages = file.Options.SkipBadRows }, notices);

@@ -23,11 +23,7 @@ internal static class SegmentationFederation
             throw new ArgumentException($"--model {options.Model} cannot segment images: choose {UNet.Model}");
         }
 
-        if (options.Rules is not { CountsGroupsEverywhere: true, SharesHoldOut: true })
-        {
-            throw new ArgumentException($"--data-rules {options.Rules.Version} predates federated segmentation: remove the option");
-        }
-
+        ImageFederation.CheckRules(options, ModelTasks.Segmentation);
         SegmentationTask.CheckGroupColumn(options.GroupColumn);
         var spec = new SegmenterSpec(ImageFederation.ScaleByConstants(shape), masks.Classes, masks.Neighbors) { Plane = masks.Plane };
         int patch = masks.Patch ?? int.MaxValue;
@@ -49,13 +45,10 @@ internal static class SegmentationFederation
     public static DataSchema DraftSchema(TaskOptions options, Action<Notice> notify)
     {
         var images = PreparedSegmentation.Open(options.Data, SegmentationTask.SettingsOf(options), initial: null);
-        foreach (Notice notice in images.Notices.Where(ConcernsSchema)) notify(notice);
+        foreach (Notice notice in images.Notices.Where(ImageFederation.ConcernsSchema)) notify(notice);
         SegmenterSpec spec = images.Spec with { Classes = AddNamedClasses(images.Spec.Classes, DatasetJson.ReadNames(options.Data)) };
         return MaskSchema.Describe(spec, images.Scale.ChoosePatch(spec.Input.Shape));
     }
-
-    private static bool ConcernsSchema(Notice notice) =>
-        notice.Kind is NoticeCode.AdjustedAnnotations or NoticeCode.AdjustedImages or NoticeCode.SmallObjects or NoticeCode.SuspectLabels;
 
     // Other sites may have the classes that this one lacks.
     private static MaskClasses AddNamedClasses(MaskClasses found, Dictionary<int, string> names)

@@ -1,9 +1,7 @@
 using Skein.Data.Prediction;
-using Skein.Data.Preprocessing;
 using Skein.Data.Segmentation;
 using Skein.Training.Data;
 using Skein.Workloads.Tasks;
-using static TorchSharp.torch;
 
 namespace Skein.Workloads.Segmentation;
 
@@ -20,15 +18,14 @@ internal static class SiteOverlap
     {
         using SegmentationPredictor predictor = CreatePredictor(context);
         MaskOverlap[] results = Compare(predictor, context);
-        int[]? units = context.Blocks?.Select(static block => (int)block).ToArray();
-        return predictor.Summarize(results, new RowKeys(new short[results.Length], units) { Seen = context.Seen });
+        return predictor.Summarize(results, FederatedScore.CollectKeys(context, results.Length));
     }
 
     private static double[] Sum(ScoreContext context)
     {
         using SegmentationPredictor predictor = CreatePredictor(context);
         var total = MaskOverlap.Sum(context.Description.Labels, Compare(predictor, context));
-        return [.. total.Sums, SumLosses(context)];
+        return [.. total.Sums, FederatedScore.SumLosses(context, SegmentationLoss.Of)];
     }
 
     private static TaskScore Finish(ModelDescription description, long slices, double[] sums)
@@ -38,20 +35,6 @@ internal static class SiteOverlap
         TaskScore score = total.ToScore(slices > total.Volumes ? "volumes" : "images");
         score.Loss = sums[^1] / slices;
         return score;
-    }
-
-    private static double SumLosses(ScoreContext context)
-    {
-        using var noGradient = no_grad();
-        double sum = 0;
-        foreach (int[] batch in Enumerable.Range(0, context.Rows.Count).Chunk(InMemoryDataset.SourceBatch))
-        {
-            using var scope = NewDisposeScope();
-            (Tensor features, Tensor masks) = context.Rows.Gather([.. batch], CPU);
-            sum += batch.Length * SegmentationLoss.Of(context.Model.call(features), masks).item<float>();
-        }
-
-        return sum;
     }
 
     private static IEnumerable<(int Row, int Class)> ListClasses(InMemoryDataset rows)

@@ -1,0 +1,62 @@
+namespace Skein.Data.Detection;
+
+/// <summary>
+/// Counts a detector's right and wrong boxes by class, overlap and score. The length depends only on the classes, so the histograms of
+/// several sites add up. Boxes within one bin count as tied.
+/// </summary>
+/// <param name="labels">The detector's classes.</param>
+internal sealed class BoxHistogram(IReadOnlyList<string> labels)
+{
+    private const int Overlaps = AveragePrecision.Overlaps;
+
+    // Up to 250 classes, the counts take at most 4 MB.
+    private const int FewestBins = 100, MostBins = 1000, BinsOfAllClasses = 25_000;
+
+    private readonly int bins = Math.Clamp(BinsOfAllClasses / labels.Count, FewestBins, MostBins);
+
+    /// <summary>The number of counts: each class's objects, and then [classes, overlaps, bins, right or wrong].</summary>
+    public int Length => Locate(labels.Count, overlap: 0, bin: 0);
+
+    public double[] Count(AveragePrecision matched)
+    {
+        var counts = new double[Length];
+        var objects = matched.ByClass.ToDictionary(static one => one.Label, static one => one.Objects);
+        foreach ((int label, string name) in labels.Index())
+        {
+            counts[label] = objects.GetValueOrDefault(name);
+            for (int overlap = 0; overlap < Overlaps; overlap++)
+            {
+                foreach ((float score, bool isHit) in matched.ListBoxes(name, overlap))
+                {
+                    int bin = Math.Clamp((int)(score * bins), 0, bins - 1);
+                    counts[Locate(label, overlap, bin) + (isHit ? 0 : 1)]++;
+                }
+            }
+        }
+
+        return counts;
+    }
+
+    /// <summary>Returns the number of true boxes of each class.</summary>
+    public IEnumerable<(string Label, long Objects)> ListObjects(double[] counts) =>
+        labels.Select((name, label) => (name, (long)counts[label]));
+
+    /// <inheritdoc cref="AveragePrecision.Metrics()"/>
+    public IReadOnlyDictionary<string, double> ComputeMetrics(double[] counts) => AveragePrecision.Average(overlap =>
+        labels.Select((_, label) => AveragePrecision.Integrate(ListBins(counts, label, overlap), (long)counts[label])));
+
+    private IEnumerable<(long Hits, long FalseBoxes)> ListBins(double[] counts, int label, int overlap)
+    {
+        for (int bin = bins - 1; bin >= 0; bin--)
+        {
+            int at = Locate(label, overlap, bin);
+            yield return ((long)counts[at], (long)counts[at + 1]);
+        }
+    }
+
+    private int Locate(int label, int overlap, int bin)
+    {
+        int curve = (label * Overlaps) + overlap;
+        return labels.Count + (2 * ((curve * bins) + bin));
+    }
+}

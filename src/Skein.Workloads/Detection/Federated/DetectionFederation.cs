@@ -1,0 +1,67 @@
+using Skein.Data;
+using Skein.Data.Detection;
+using Skein.Data.Images;
+using Skein.Data.Schemas;
+using Skein.Workloads.Images;
+using Skein.Workloads.Tasks;
+using static TorchSharp.torch;
+
+namespace Skein.Workloads.Detection;
+
+/// <summary>Creates the schema and the recipe by which a federation trains a detector.</summary>
+/// <remarks>The shared model has no baseline, because that consists of single training boxes.</remarks>
+internal static class DetectionFederation
+{
+    private const int PrivateEpochs = 2;
+
+    private static readonly Hyperparameters FromScratch = new(Epochs: 5, BatchSize: 8, "adamw", 2e-3);
+    private static readonly Hyperparameters FineTuning = new(Epochs: 2, BatchSize: 8, "adamw", 3e-4);
+
+    /// <exception cref="ArgumentException">An option does not suit a detector.</exception>
+    public static FederatedRecipe CreateRecipe(DataSchema schema, ImageShape shape, TaskOptions options)
+    {
+        ImageFederation.CheckRules(options, ModelTasks.Detection);
+        DetectionTask.CheckGroupColumn(options.GroupColumn);
+        ResNetWeights? start = options.Pretrained is { } weights ? ResNetWeights.Open(weights) : null;
+        string model = start?.Architecture ?? options.Model ?? ImageModels.Cnn;
+        bool isPretrained = ImageFederation.IsPretrained(model);
+        if (!isPretrained && model != ImageModels.Cnn)
+        {
+            throw new ArgumentException($"--model {model} cannot detect objects: remove the option, or pass a file of ResNet weights");
+        }
+
+        var spec = new DetectorSpec(ImagePreprocessing.ForImageNet(shape), schema.Target.Values, Baseline: []);
+        // All sites must minimize one loss, so no site's class frequencies weight it.
+        var loss = new DetectionLoss(spec, training: []);
+        var party = new PartyBoxes(schema, shape, loss, Enum.Parse<ImageAugmentation>(options.Augment ?? "none", ignoreCase: true));
+        Hyperparameters defaults = isPretrained ? FineTuning : FromScratch;
+        return new(model, ComputeLoss, party.ReadScored, _ => DetectionTask.Describe(spec, model))
+        {
+            Defaults = defaults,
+            PrivateDefaults = defaults with { Epochs = PrivateEpochs },
+            DefaultsAlone = (_, images, _) => DetectionTask.ChooseDefaults(model, images),
+            SgdRate = 0.01,
+            AdamWDecay = 0.05,
+            MaxGradientNorm = 10,
+            Strategy = "fedavgm",
+            CreateModel = start is null ? null : () => Detector.Create(model, spec.Labels.Count, start),
+            LacksWeights = isPretrained && start is null,
+            HasFrozenStatistics = isPretrained,
+            ListImages = party.List,
+            Score = SitePrecision.CreateSums(spec, ComputeLoss),
+        };
+
+        // Updates are weighted by their images. A mean over a batch's objects would favor the sites that have few.
+        Tensor ComputeLoss(Tensor candidates, Tensor targets) => loss.Of(candidates, targets).Sum / candidates.shape[0];
+    }
+
+    /// <inheritdoc cref="LearningTask.DraftSchema"/>
+    public static DataSchema DraftSchema(TaskOptions options, Action<Notice> notify)
+    {
+        var images = new PreparedDetection(options.Data, DetectionTask.SettingsOf(options) with { CacheBytes = 0 }, initial: null);
+        foreach (Notice notice in images.Notices.Where(ImageFederation.ConcernsSchema)) notify(notice);
+        AnnotatedImage[] all = [.. images.Training, .. images.Validation, .. images.Test];
+        IEnumerable<string> labels = all.SelectMany(static image => image.Boxes).Select(static box => box.Label).Distinct();
+        return BoxSchema.Describe(images.Spec.Input.Shape, [.. LocalFiles.InNaturalOrder(labels)]);
+    }
+}
