@@ -12,6 +12,7 @@ import shutil
 import struct
 import sys
 import tempfile
+from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
@@ -28,11 +29,18 @@ class Site(NamedTuple):
     gamma: float
 
 
+class Study(NamedTuple):
+    """A task's options and metric, and the function that writes a seed's folders: one for each site, 'pooled' and 'tested'."""
+
+    options: list[str]
+    metric: str
+    write_sites: Callable[[Path, Path, int, bool], None]
+
+
 SITES = {"large": Site(1 / 2, 0, 255, 1), "medium": Site(1 / 3, 1000, 3000, 0.8), "small": Site(1 / 6, 0, 60000, 1.25)}
 VOLUMES, TESTED = 30, 6
 DATATYPE_AT, VOXEL_OFFSET_AT, FLOAT32 = 70, 108, 16
 DATATYPES = {2: "u1", 4: "<i2", FLOAT32: "<f4"}
-TASK = ["--task", "segmentation"]
 
 
 def rescale(nifti: bytes, site: Site) -> bytes:
@@ -67,29 +75,29 @@ def write_sites(folder: Path, source: Path, seed: int, is_tuning: bool) -> None:
             write_volume(folder / "pooled", images[number], site)
 
 
-def measure(asked: argparse.Namespace, seed: int, further: list[str]) -> dict[str, float]:
+def measure(study: Study, asked: argparse.Namespace, seed: int, further: list[str]) -> dict[str, float]:
     scores = {}
     with tempfile.TemporaryDirectory() as temporary:
         folder = Path(temporary)
-        write_sites(folder, asked.source, seed, asked.tuning)
+        study.write_sites(folder, asked.source, seed, asked.tuning)
         for name in asked.models:
             if name == "federated":
-                result = run_federation(asked.skein, folder, TASK, ["--secure-aggregation", "--seed", str(seed), *further])
+                result = run_federation(asked.skein, folder, study.options, ["--secure-aggregation", "--seed", str(seed), *further])
             else:
                 options = ["--test-data", folder / "tested", "--seed", seed, "--run-dir", folder / f"alone-{name}"]
-                result = run(asked.skein, "train", folder / name, *TASK, *options)["test_metrics"]
-            scores[name] = float(result["dice"])
+                result = run(asked.skein, "train", folder / name, *study.options, *options)["test_metrics"]
+            scores[name] = float(result[study.metric])
     return scores
 
 
 def report(title: str, scores: dict[str, float]) -> None:
-    print(f"{title}: Dice " + ", ".join(f"{name} {dice:.4f}" for name, dice in scores.items()), flush=True)
+    print(f"{title}: " + ", ".join(f"{name} {score:.4f}" for name, score in scores.items()), flush=True)
 
 
-def main() -> None:
+def compare(study: Study, description: str | None) -> None:
     models = ["federated", "pooled", *SITES]
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("source", type=Path, help="a folder with imagesTr and labelsTr")
+    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("source", type=Path, help="the dataset's folder")
     parser.add_argument("--seeds", nargs="+", type=int, default=[0, 1, 2])
     parser.add_argument("--models", nargs="+", choices=models, default=models)
     parser.add_argument("--tuning", action="store_true")
@@ -98,10 +106,10 @@ def main() -> None:
     asked = parser.parse_args(sys.argv[1:end])
     runs = []
     for seed in asked.seeds:
-        runs.append(measure(asked, seed, sys.argv[end + 1:]))
-        report(f"seed {seed}", runs[-1])
-    report("mean", {name: float(numpy.mean([scores[name] for scores in runs])) for name in runs[0]})
+        runs.append(measure(study, asked, seed, sys.argv[end + 1:]))
+        report(f"{study.metric}, seed {seed}", runs[-1])
+    report(f"{study.metric}, mean", {name: float(numpy.mean([scores[name] for scores in runs])) for name in runs[0]})
 
 
 if __name__ == "__main__":
-    main()
+    compare(Study(["--task", "segmentation"], "dice", write_sites), __doc__)

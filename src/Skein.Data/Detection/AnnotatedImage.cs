@@ -33,6 +33,8 @@ internal sealed record AnnotatedImage(ImageEntry Entry, (int Height, int Width) 
     {
         SplitSources<AnnotatedImage> sources = CreateSources(notify);
         if (task.Rules.SharesHoldOut) sources = sources with { PlaceOf = static image => ImageSplits.FullPath(image.Entry.Path) };
+        // A federation's site may have seen no object at all, and its held-out images still show false boxes.
+        if (!HasObjects(all)) sources = sources with { FindDefect = static _ => null };
         return sources.Choose(all, testData, task.ValidationSplit);
     }
 
