@@ -50,7 +50,7 @@ public sealed class EdgeClient : IDisposable
     }
 
     /// <summary>
-    /// The file with the latest global model that the device has received, for <see cref="EdgePredictor.Open"/>. It exists from the second
+    /// The file with the latest global model that the device has received, for <see cref="EdgePredictor"/>. It exists from the second
     /// round on, and is the final model once <see cref="RunAsync"/> has returned.
     /// </summary>
     public string ModelPath => PathOf("model.onnx");
@@ -74,14 +74,28 @@ public sealed class EdgeClient : IDisposable
         Store([.. rows.Select(Rows.ToText)]);
     }
 
-    /// <summary>Stores a training image, which later rounds use. It is on the disk when the call returns.</summary>
-    /// <param name="pixels">Row after row, with the channels of a pixel together: grey, or red, green and blue.</param>
+    /// <summary>Stores a training image of any size, which later rounds use. It is on the disk when the call returns.</summary>
+    /// <remarks>
+    /// It is resized as for a prediction. Until <see cref="RunAsync"/> has the model, it is stored whole, and may have at most 11 MB.
+    /// </remarks>
+    /// <param name="pixels">Row after row, with the channels of a pixel together: gray, RGB or RGBA.</param>
     /// <param name="height">The number of rows.</param>
     /// <param name="width">The number of columns.</param>
     /// <param name="label">The image's class.</param>
     /// <inheritdoc cref="Add(IEnumerable{IReadOnlyDictionary{string, object}})" path="/exception"/>
-    public void Add(ReadOnlySpan<byte> pixels, int height, int width, string label) =>
+    public void Add(ReadOnlySpan<byte> pixels, int height, int width, string label)
+    {
+        PixelInput? input;
+        lock (encoding) input = encoder?.Pixels;
+        if (input is not null && pixels.Length > input.Height * input.Width * input.Channels)
+        {
+            pixels = input.Fit(pixels, height, width);
+            height = input.Height;
+            width = input.Width;
+        }
+
         Store([SampleEncoder.ImageRecord(pixels, height, width, label)]);
+    }
 
     /// <summary>
     /// Takes part in the federation until the coordinator's last round has ended, retrying while it is unreachable. After an error or a

@@ -1,3 +1,4 @@
+using Microsoft.ML.OnnxRuntime;
 using Skein.Data.Images;
 using Skein.Edge.Inputs;
 
@@ -35,9 +36,12 @@ public sealed class EdgeDetector : IDisposable
     /// <inheritdoc cref="EdgePredictor.PixelRange"/>
     public PixelRange? PixelRange => input.ScanRange;
 
-    /// <inheritdoc cref="OnnxModel.Open"/>
-    public static EdgeDetector Open(string path, int threads = 0) =>
-        OnnxModel.Open(path, threads).HandTo(static model => new EdgeDetector(model));
+    /// <inheritdoc cref="OnnxModel.Open(string, int)"/>
+    public static EdgeDetector Open(string path, int threads = 0) => Open(path, configure: null, threads);
+
+    /// <inheritdoc cref="OnnxModel.Open(string, Action{SessionOptions}, int)"/>
+    public static EdgeDetector Open(string path, Action<SessionOptions>? configure, int threads = 0) =>
+        OnnxModel.Open(path, configure, threads).HandTo(static model => new EdgeDetector(model));
 
     /// <summary>Returns the objects in an upright image, best first. The image is resized as the training images were.</summary>
     /// <param name="pixels">Row after row, with the channels of a pixel together: gray, RGB, or RGBA whose alpha is ignored.</param>
@@ -48,6 +52,13 @@ public sealed class EdgeDetector : IDisposable
     {
         IReadOnlyDictionary<string, OnnxTensor> outputs = model.Run(input.Convert(pixels, height, width));
         return ReadBoxes(model.Name, outputs, 1, Labels, height, width)[0];
+    }
+
+    /// <summary>Returns the objects in a frame of a clip or camera, best first.</summary>
+    public IReadOnlyList<DetectedObject> Detect(VideoFrame frame)
+    {
+        ArgumentNullException.ThrowIfNull(frame);
+        return Detect(frame.Pixels.Span, frame.Height, frame.Width);
     }
 
     /// <summary>Frees the model.</summary>

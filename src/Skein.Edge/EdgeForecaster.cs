@@ -25,7 +25,7 @@ public sealed class EdgeForecaster : IDisposable
 
     internal Forecaster Forecaster => forecaster;
 
-    /// <inheritdoc cref="OnnxModel.Open"/>
+    /// <inheritdoc cref="OnnxModel.Open(string, int)"/>
     public static EdgeForecaster Open(string path, int threads = 0) =>
         OnnxModel.Open(path, threads).HandTo(static model => new EdgeForecaster(model));
 

@@ -1,6 +1,7 @@
 using System.Diagnostics.CodeAnalysis;
 using System.Text.Json;
 using System.Text.Json.Nodes;
+using Microsoft.ML.OnnxRuntime;
 using Skein.Data;
 using Skein.Data.Images;
 using Skein.Data.Records;
@@ -66,9 +67,12 @@ public sealed class EdgePredictor : IDisposable
     public IReadOnlyDictionary<UnusualValue, long> CountUnusual() =>
         new Dictionary<UnusualValue, long>(Table?.Columns.SelectMany(static column => column.Monitor.Counts) ?? []);
 
-    /// <inheritdoc cref="OnnxModel.Open"/>
-    public static EdgePredictor Open(string path, int threads = 0) =>
-        OnnxModel.Open(path, threads).HandTo(static model => new EdgePredictor(model));
+    /// <inheritdoc cref="OnnxModel.Open(string, int)"/>
+    public static EdgePredictor Open(string path, int threads = 0) => Open(path, configure: null, threads);
+
+    /// <inheritdoc cref="OnnxModel.Open(string, Action{SessionOptions}, int)"/>
+    public static EdgePredictor Open(string path, Action<SessionOptions>? configure, int threads = 0) =>
+        OnnxModel.Open(path, configure, threads).HandTo(static model => new EdgePredictor(model));
 
     /// <summary>Opens a table or text model to predict for records.</summary>
     /// <typeparam name="TRow">Has a public property or field for each of the model's columns.</typeparam>

@@ -29,7 +29,7 @@ public sealed class EdgeRecommender : IDisposable
             + string.Join(", ", model.Outputs.Select(static output => output.Name)));
     }
 
-    /// <inheritdoc cref="OnnxModel.Open"/>
+    /// <inheritdoc cref="OnnxModel.Open(string, int)"/>
     public static EdgeRecommender Open(string path, int threads = 0) =>
         OnnxModel.Open(path, threads).HandTo(static model => new EdgeRecommender(model));
 

@@ -1,4 +1,5 @@
 using System.Text.Json.Nodes;
+using Microsoft.ML.OnnxRuntime;
 using Skein.Data.Images;
 using Skein.Edge.Inputs;
 
@@ -44,9 +45,12 @@ public sealed class EdgeSegmenter : IDisposable
 
     private int SliceLength => input.Height * input.Width * input.Channels;
 
-    /// <inheritdoc cref="OnnxModel.Open"/>
-    public static EdgeSegmenter Open(string path, int threads = 0) =>
-        OnnxModel.Open(path, threads).HandTo(static model => new EdgeSegmenter(model));
+    /// <inheritdoc cref="OnnxModel.Open(string, int)"/>
+    public static EdgeSegmenter Open(string path, int threads = 0) => Open(path, configure: null, threads);
+
+    /// <inheritdoc cref="OnnxModel.Open(string, Action{SessionOptions}, int)"/>
+    public static EdgeSegmenter Open(string path, Action<SessionOptions>? configure, int threads = 0) =>
+        OnnxModel.Open(path, configure, threads).HandTo(static model => new EdgeSegmenter(model));
 
     /// <summary>Returns the mask of an upright 8-bit image: each pixel's index in <see cref="Labels"/>, row after row.</summary>
     /// <param name="pixels">Row after row, with the channels of a pixel together: gray, RGB, or RGBA that is put on white.</param>

@@ -7,7 +7,7 @@ using Skein.Edge.Runtime;
 
 namespace Skein.Edge;
 
-/// <summary>An ONNX model, checked and loaded into ONNX Runtime on the CPU with telemetry off. <see cref="Run"/> is thread-safe.</summary>
+/// <summary>An ONNX model, checked and loaded into ONNX Runtime with telemetry off. <see cref="Run"/> is thread-safe.</summary>
 public sealed class OnnxModel : IDisposable
 {
     // Protocol Buffers cannot represent a larger message; larger models keep their weights in external data.
@@ -58,26 +58,38 @@ public sealed class OnnxModel : IDisposable
     /// <exception cref="InvalidDataException">
     /// The file is truncated or not ONNX, refers to data outside its folder, has NaN weights, or is refused by ONNX Runtime.
     /// </exception>
-    public static OnnxModel Open(string path, int threads = 0)
+    public static OnnxModel Open(string path, int threads = 0) => Open(path, configure: null, threads);
+
+    /// <summary>Opens an <c>.onnx</c> file with the caller's session options, such as an accelerator's execution provider.</summary>
+    /// <param name="path">The file.</param>
+    /// <param name="configure">
+    /// Called after Skein has set its own options, as in <c>session => session.AppendExecutionProvider_CUDA()</c>. Null for the CPU.
+    /// </param>
+    /// <param name="threads">The most threads that one <see cref="Run"/> uses. Default 0: one for each available processor.</param>
+    /// <exception cref="IOException">The file cannot be read.</exception>
+    /// <exception cref="InvalidDataException">The file is damaged, or is refused by ONNX Runtime.</exception>
+    /// <exception cref="NotSupportedException">The program's ONNX Runtime lacks the provider, or refuses an option.</exception>
+    public static OnnxModel Open(string path, Action<SessionOptions>? configure, int threads = 0)
     {
         ArgumentException.ThrowIfNullOrEmpty(path);
         if (Directory.Exists(path)) throw new InvalidDataException($"{path} is a folder: name an .onnx file");
         byte[] content = BoundedFile.ReadAllBytes(path, LargestFileBytes);
         var check = OnnxFileCheck.Run(content, path, Path.GetDirectoryName(Path.GetFullPath(path)));
-        return new OnnxModel(
-            path, check.HasExternalData ? Sessions.Open(path, threads) : Sessions.Open(content, path, threads), check.IsRecurrent);
+        InferenceSession session = check.HasExternalData
+            ? Sessions.Open(path, threads, configure)
+            : Sessions.Open(content, path, threads, configure);
+        return new OnnxModel(path, session, check.IsRecurrent);
     }
 
     /// <summary>Loads a serialized model that has no external data.</summary>
     /// <param name="content">The bytes of an <c>.onnx</c> file.</param>
     /// <param name="name">What error messages call the model.</param>
     /// <param name="threads">The most threads that one <see cref="Run"/> uses. Default 0: one for each available processor.</param>
-    /// <exception cref="InvalidDataException">The bytes are refused, for the same reasons as in <see cref="Open"/>.</exception>
+    /// <exception cref="InvalidDataException">The bytes are refused, as in <see cref="Open(string, int)"/>.</exception>
     public static OnnxModel FromBytes(byte[] content, string name = "the model", int threads = 0)
     {
         ArgumentNullException.ThrowIfNull(content);
-        bool isRecurrent = OnnxFileCheck.Run(content, name, folder: null).IsRecurrent;
-        return new OnnxModel(name, Sessions.Open(content, name, threads), isRecurrent);
+        return Load(content, name, threads, configure: null);
     }
 
     /// <summary>Runs the model.</summary>
@@ -122,6 +134,12 @@ public sealed class OnnxModel : IDisposable
         isDisposed = true;
         session.Dispose();
         tokenizer?.Dispose();
+    }
+
+    internal static OnnxModel Load(byte[] content, string name, int threads, Action<SessionOptions>? configure)
+    {
+        bool isRecurrent = OnnxFileCheck.Run(content, name, folder: null).IsRecurrent;
+        return new OnnxModel(name, Sessions.Open(content, name, threads, configure), isRecurrent);
     }
 
     /// <summary>Creates the object that owns this model from now on. If that fails, the model is disposed.</summary>

@@ -5,6 +5,7 @@ using Skein.Cli.Data;
 using Skein.Cli.Generate;
 using Skein.Cli.LibTorch;
 using Skein.Collectives;
+using Skein.Core.Video;
 using Skein.Data;
 using Skein.Data.Csv;
 using Skein.Data.Prediction;
@@ -31,7 +32,8 @@ internal static class PredictCommands
     private static readonly Argument<string> Data =
         new("DATA") { Description = "Data file, folder, glob, URL (s3://, az://) or workload name" };
     private static readonly Option<string> Output = NewOption.Required<string>(
-        "--output", "FILE", "File, s3:// or az:// URL that ends in .csv, .parquet or .jsonl; a folder for masks, or under a launcher");
+        "--output", "FILE",
+        "File, s3:// or az:// URL that ends in .csv, .parquet or .jsonl; .mp4 to draw on a clip; a folder for masks, or under a launcher");
 
     private static readonly Option<int?> Workers = NewOption.Number<int?>(
         "--workers", "N", $"Number of threads that run the model [default: the number of cores, at most {MostDefaultWorkers}]");
@@ -43,6 +45,8 @@ internal static class PredictCommands
     private static readonly Option<double?> Interval = NewOption.Number<double?>(
         "--interval", "P", "Add the columns lower and upper, which hold the true value with this probability; for regression on tables");
     private static readonly Option<int?> Top = NewOption.Number<int?>("--top", "K", "Items to recommend to each user [default: 10]");
+    private static readonly Option<double?> Fps = NewOption.Number<double?>(
+        "--fps", "N", "Most frames to take from each second of a video clip [default: all]");
     private static readonly Option<string?> History = NewOption.Text(
         "--history", "DATA", "Interactions from which a recommender must find those in DATA [default: a part of DATA]");
     private static readonly Option<string?> Labels = NewOption.Text(
@@ -59,7 +63,7 @@ internal static class PredictCommands
     public static Command CreatePredict() => NewCommand.Of(
         "predict", "Write a trained model's predictions for new data",
         [
-            Model, Data, Output, Workers, LocalData, Copy, Explain, Interval, Top, Threshold, MaxBoxes, .. SamplingFlags.All,
+            Model, Data, Output, Workers, LocalData, Copy, Explain, Interval, Top, Threshold, MaxBoxes, Fps, .. SamplingFlags.All,
             JobFlags.Get("--chat-template"), DeviceOption.Option, .. TableFlags.All, CheckpointPlace.Endpoint,
         ],
         static (parsed, _) => RunAsync(parsed, OpenAsync, (predictor, data, options) =>
@@ -70,11 +74,12 @@ internal static class PredictCommands
             options = options with { CopyColumns = copied, Explain = parsed.GetValue(Explain), Top = parsed.GetValue(Top) };
             (string? url, bool isRank) = (RunUrl.Of(output), PredictionRanks.IsRank);
             long start = Stopwatch.GetTimestamp();
-            long rows = url is not null && !predictor.WritesFiles
+            bool draws = ClipNames.IsClip(output);
+            long rows = url is not null && !predictor.WritesFiles && !draws
                 ? RemotePredictions.Write(predictor, data, url, parsed.GetValue(CheckpointPlace.Endpoint), options, asParts: isRank)
                 : isRank ? predictor.PredictParts(data, output, options) : predictor.Predict(data, output, options);
             string written = url ?? Path.GetFullPath(output);
-            string text = $"wrote {rows:N0} predictions to {output}";
+            string text = $"wrote {rows:N0} {(draws ? "frames" : "predictions")} to {output}";
             if (predictor is not LanguagePredictor language) return (new { Rows = rows, Output = written }, text);
 
             long tokens = options.Group.Total(language.GeneratedTokens);
@@ -184,6 +189,7 @@ internal static class PredictCommands
             Threshold = parsed.GetValue(Threshold),
             Interval = parsed.GetValue(Interval),
             MaxBoxes = parsed.GetValue(MaxBoxes),
+            FramesPerSecond = parsed.GetValue(Fps),
             TargetColumn = parsed.GetValue(Labels),
             History = parsed.GetValue(History),
             Table = table,

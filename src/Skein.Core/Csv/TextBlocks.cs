@@ -2,6 +2,7 @@ using System.Buffers;
 using System.ComponentModel;
 using System.Text;
 using System.Text.RegularExpressions;
+using Skein.Core.Video;
 
 namespace Skein.Data.Csv;
 
@@ -172,7 +173,8 @@ public sealed partial class TextBlocks : IDisposable
         filled += stream.ReadAtLeast(buffer.AsSpan(filled..size), size - filled, throwOnEndOfStream: false);
         if (buffer.AsSpan(before..filled).IndexOf((byte)0) is not (>= 0 and var zero)) return;
         throw new InvalidDataException(
-            $"{name}, line {Line + CountLines(buffer.AsSpan(0, before + zero))} has a zero byte: the file is damaged or not text");
+            $"{name}, line {Line + CountLines(buffer.AsSpan(0, before + zero))} has a zero byte: the file is damaged or not text"
+            + ClipNames.AdviseOn(name));
     }
 
     // Returns the end of the last complete record. Sep toggles quoting at every quote, so those inside values (5" nail) are masked.

@@ -56,6 +56,11 @@ internal abstract class SystemFiles
     {
     }
 
+    /// <summary>Gives a pipe a larger buffer where the system can, so that its two processes take fewer turns.</summary>
+    public virtual void EnlargePipe(Stream pipe)
+    {
+    }
+
     /// <summary>Starts writing a range of a file to disk without waiting for it, where the system can.</summary>
     public virtual void StartWriting(SafeFileHandle file, long offset, long length)
     {

@@ -3,22 +3,18 @@ using Skein.Data.Prediction;
 
 namespace Skein.Data.Detection;
 
-/// <summary>Applies a detector to images: writes its boxes, or compares them with annotations.</summary>
+/// <summary>Applies a detector to images or clips: writes its boxes, or compares them with annotations.</summary>
 /// <param name="spec">The detector's input and classes.</param>
 /// <param name="detect">
 /// Maps pixels [n, height, width, 3], a threshold or null for its own, and a limit to each image's boxes. Must be thread-safe.
 /// </param>
 /// <param name="model">Disposed with this predictor, or null.</param>
 internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?, int, Box[][]> detect, IDisposable? model = null)
-    : TaskPredictor("detection", model, "--threshold", "--max-boxes")
+    : TaskPredictor("detection", model, "--threshold", "--max-boxes", "--fps")
 {
     private const int ChunkBytes = 1 << 20, MostChunkImages = 16, FewObjects = 10, MostNames = 3;
 
-    private static readonly ColumnSpec[] Columns =
-    [
-        new("path", ColumnKind.Text), new("label", ColumnKind.Text),
-        .. new[] { "score", "x", "y", "width", "height" }.Select(static name => new ColumnSpec(name, ColumnKind.Number)),
-    ];
+    private static readonly ColumnSpec PathColumn = new("path", ColumnKind.Text);
 
     /// <summary>The default of <see cref="PredictionOptions.MaxBoxes"/>.</summary>
     public int MostBoxes { get; init; } = BoxSelection.MostBoxes;
@@ -109,35 +105,29 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
     protected override PredictionTable Tabulate(string data, PredictionOptions options)
     {
         BoxSelection.LogitOf(options.Threshold);
-        (ReadingGroup group, int most, int empty, int capped) = (options.Group, LimitOf(options), 0, 0);
+        ReadingGroup group = options.Group;
+        int most = LimitOf(options);
+        if (ClipSet.Find(data, options) is { } clips) return TabulateClips(clips, most, options);
+        var rows = new BoxRows("image", most, options);
         IReadOnlyList<ImageEntry> listed = group.Together(() => List(data, options));
         ImageEntry[] images = ImageShares.ShareOf(listed, ChunkImages, data, group);
         if (options.Table.SkipBadRows) images = ImageShares.SkipBad(images, needsLabels: false, group, options.Notify);
         if (group.Rank == 0 && DeepRange.Compare(listed, Shape, data, ReadingGroup.Alone) is { } unlike) options.Notify(unlike);
-        return new([.. listed.Select(static image => image.File).Distinct()], Columns, Batches())
+        return new([.. listed.Select(static image => image.File).Distinct()], [PathColumn, .. BoxRows.Columns], Batches())
         {
-            Conclude = group.Size > 1 ? Conclude : null,
+            Conclude = group.Size > 1 ? rows.Conclude : null,
         };
 
         IEnumerable<IReadOnlyList<Column>> Batches()
         {
             foreach (AnnotatedImage[] chunk in Run(images, options, Find))
             {
-                empty += chunk.Count(static image => image.Boxes.Length == 0);
-                capped += chunk.Count(image => image.Boxes.Length == most);
-                yield return ColumnsOf(chunk);
+                string[] paths = [.. from image in chunk from box in image.Boxes select image.Entry.Path];
+                Column[] boxes = rows.Add([.. chunk.Select(static image => (image.Boxes, image.Size.Height, image.Size.Width))]);
+                yield return [Column.FromTexts(PathColumn.Name, paths), .. boxes];
             }
 
-            if (group.Size == 1) Conclude();
-        }
-
-        void Conclude()
-        {
-            (long none, long full, long all) = (group.Total(empty), group.Total(capped), group.Total(images.Length));
-            if (full > 0) options.Notify(NoticeCode.BoxLimit, BoxSelection.DescribeLimit(full, all, most));
-            if (none == 0) return;
-            options.Notify(NoticeCode.FewResults,
-                $"nothing was found in {none:N0} of {Plural.Count(all, "image")}, which {Plural.Choose(none, "has", "have")} no rows");
+            if (group.Size == 1) rows.Conclude();
         }
 
         AnnotatedImage[] Find(ImageEntry[] entries)
@@ -164,32 +154,47 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
                 $"{data} has no box of a class that the model knows, such as '{spec.Labels[0]}': name the classes as in the training data");
     }
 
+    private protected override long DrawClip(string data, string output, PredictionOptions options)
+    {
+        BoxSelection.LogitOf(Checked(options).Threshold);
+        int most = LimitOf(options);
+        return ClipDrawing.Write(
+            data, output, options, Shape, spec.Labels, pixels => Array.ConvertAll(detect(pixels, options.Threshold, most)[0], ToMark));
+
+        static FrameMark ToMark(Box box) => new(box.Label, box.Score, new(box.Left, box.Top, box.Right, box.Bottom));
+    }
+
     // Training takes a dataset's COCO or YAML file too.
     private static IReadOnlyList<ImageEntry> List(string data, PredictionOptions options) => AnnotatedFolder.IsDatasetFile(data)
         ? [.. AnnotatedImages.Open(data, options.Table.SkipBadRows, options.Notify).Select(static image => image.Entry)
             .DistinctBy(static image => image.Path)]
         : ImageSet.Open(data);
 
-    private static Column[] ColumnsOf(AnnotatedImage[] images)
-    {
-        (AnnotatedImage Image, Box Box)[] rows = [.. from image in images from box in image.Boxes select (image, box)];
-        return
-        [
-            Column.FromTexts(Columns[0].Name, [.. rows.Select(static row => row.Image.Entry.Path)]),
-            Column.FromTexts(Columns[1].Name, [.. rows.Select(static row => row.Box.Label)]),
-            Numbers(2, static (_, box) => box.Score),
-            Numbers(3, static (image, box) => box.Left * image.Size.Width),
-            Numbers(4, static (image, box) => box.Top * image.Size.Height),
-            Numbers(5, static (image, box) => box.Width * image.Size.Width),
-            Numbers(6, static (image, box) => box.Height * image.Size.Height),
-        ];
-
-        Column Numbers(int column, Func<AnnotatedImage, Box, float> valueOf) =>
-            Column.FromNumbers(Columns[column].Name, Array.ConvertAll(rows, row => Widen(valueOf(row.Image, row.Box))));
-    }
-
     private static string Some(string[] labels) => string.Join(", ", labels.Take(MostNames).Select(static label => $"'{label}'"))
         + (labels.Length > MostNames ? $" and {labels.Length - MostNames} more classes" : "");
+
+    private PredictionTable TabulateClips(ClipSet clips, int most, PredictionOptions options)
+    {
+        var rows = new BoxRows("frame", most, options);
+        IEnumerable<Column[]> batches = InOrder(clips.ReadBatches(Shape, ChunkImages, Detect), options).Select(ToColumns);
+        return new(clips.Files, [.. ClipSet.Columns, .. BoxRows.Columns], batches) { Conclude = Conclude };
+
+        (int, (ClipFrame Frame, Box[] Boxes)[]) Detect(ClipFrame[] frames, byte[] pixels) =>
+            (frames.Length, [.. frames.Zip(detect(pixels, options.Threshold, most))]);
+
+        Column[] ToColumns((ClipFrame Frame, Box[] Boxes)[] batch)
+        {
+            ClipFrame[] frames = [.. from one in batch from box in one.Boxes select one.Frame];
+            Column[] boxes = rows.Add([.. batch.Select(static one => (one.Boxes, one.Frame.Format.Height, one.Frame.Format.Width))]);
+            return [.. ClipSet.Describe(frames), .. boxes];
+        }
+
+        void Conclude()
+        {
+            clips.Conclude();
+            rows.Conclude();
+        }
+    }
 
     private int LimitOf(PredictionOptions options) => BoxSelection.LimitOf(options.MaxBoxes ?? MostBoxes);
 

@@ -6,7 +6,7 @@ namespace Skein.Data.Images;
 
 /// <summary>
 /// Applies a classifier to the images that <see cref="ImageSet.Open(string)"/> or a table of paths lists. The output's first column
-/// is <c>path</c>.
+/// is <c>path</c>. For clips, each frame has a row, with <c>frame</c> and <c>seconds</c>.
 /// </summary>
 /// <param name="shape">The model's input.</param>
 /// <param name="target">The model's classes.</param>
@@ -29,6 +29,8 @@ public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[],
     /// <inheritdoc cref="ImagePreprocessing.Reading"/>
     internal TableReading? Reading { get; init; }
 
+    private protected override bool OpensClips => true;
+
     /// <summary>Classifies one image.</summary>
     /// <param name="encoded">The content of a PNG, JPEG or DICOM file.</param>
     /// <exception cref="InvalidDataException">The image cannot be decoded.</exception>
@@ -45,6 +47,11 @@ public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[],
         ArgumentNullException.ThrowIfNull(options);
         if (options.CopyColumns.Count > 0) throw new ArgumentException("images have no columns to copy; the output has each one's path");
         (ReadingGroup group, int chunkImages) = (options.Group, Math.Clamp(ChunkBytes / shape.Length, 1, MostChunkImages));
+        if (!withTarget && ClipSet.Find(data, options) is { } clips)
+        {
+            return new(clips.Files, ClipSet.Columns, clips.ReadBatches(shape, chunkImages, Classify)) { Conclude = clips.Conclude };
+        }
+
         Csv.TableReading? trained = Reading?.Knowing(target.Name, target.Labels);
         IReadOnlyList<ImageEntry> listed = group.Together(() => ImageTable.IsOne(data)
             ? new ImageTable(options.Table, withTarget ? target.Name : null).Read(data, trained, options.Notify).Images
@@ -59,6 +66,23 @@ public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[],
             [.. listed.Select(static image => image.File).Distinct()], [new("path", ColumnKind.Text)],
             images.Chunk(chunkImages).Select(chunk => (Func<PredictedRows>)(() => Run(chunk, labels))));
     }
+
+    private protected override long DrawClip(string data, string output, PredictionOptions options)
+    {
+        if (options.Given.Except(["--fps", "--threshold"]).FirstOrDefault() is { } option)
+        {
+            throw new ArgumentException($"{option} does not apply to a classifier's drawn clip: remove the option");
+        }
+
+        Target deciding = TargetFor(options);
+        return ClipDrawing.Write(data, output, options, shape, target.Labels, pixels =>
+        {
+            var best = RowPrediction.Of(deciding, predict(pixels));
+            return [new FrameMark(best.Label!, best.Value)];
+        });
+    }
+
+    private PredictedRows Classify(ClipFrame[] frames, byte[] pixels) => new(predict(pixels), [], ClipSet.Describe(frames));
 
     private PredictedRows Run(ImageEntry[] images, TargetReader? labels)
     {

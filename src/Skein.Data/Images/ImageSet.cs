@@ -1,6 +1,7 @@
 using System.Globalization;
 using System.Runtime.CompilerServices;
 using System.Text.RegularExpressions;
+using Skein.Core.Video;
 using Skein.Data.Preprocessing;
 
 namespace Skein.Data.Images;
@@ -63,7 +64,8 @@ public static partial class ImageSet
 
         return images.Count > 0
             ? images
-            : throw new FileNotFoundException($"{path} has no PNG, JPEG, DICOM or NIfTI images, and no shards of them", path);
+            : throw new FileNotFoundException(
+                $"{path} has no PNG, JPEG, DICOM or NIfTI images, and no shards of them{ClipNames.AdviseOn(path)}", path);
     }
 
     /// <summary>Lists images, as <see cref="Open(string)"/> does, in a table with the columns <c>path</c> and <c>label</c>.</summary>

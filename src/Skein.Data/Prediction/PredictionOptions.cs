@@ -35,6 +35,9 @@ public sealed record PredictionOptions
     /// </summary>
     public int? MaxBoxes { get; init; }
 
+    /// <summary>The most frames to take from each second of a clip, above 0. Other data refuses it. Default null: all frames.</summary>
+    public double? FramesPerSecond { get; init; }
+
     /// <summary>
     /// The interactions from which a recommender must find those that it is evaluated on. Other models refuse it. Default null: a part of
     /// the evaluated data is hidden as in training, and the rest is the history.
@@ -106,6 +109,7 @@ public sealed record PredictionOptions
         History is null ? null : "--history",
         Interval is null ? null : "--interval",
         MaxBoxes is null ? null : "--max-boxes",
+        FramesPerSecond is null ? null : "--fps",
         Tokens is null ? null : "--tokens",
         Temperature is null ? null : "--temperature",
         TopK is null ? null : "--top-k",

@@ -1,4 +1,5 @@
 using System.Globalization;
+using Skein.Core.Video;
 
 namespace Skein.Data.Prediction;
 
@@ -39,19 +40,26 @@ public abstract class Predictor : IDisposable
     /// <summary>Whether its output is a folder with a file for each input, instead of a table.</summary>
     internal virtual bool WritesFiles => false;
 
+    /// <summary>Whether <see cref="Open"/> takes clips.</summary>
+    private protected virtual bool OpensClips => false;
+
     /// <summary>
     /// Writes one row for each input row, in input order: <c>prediction</c> and, for classes, <c>probability_LABEL</c>. Other tasks,
     /// such as recommendations, write the rows that their guides describe. The file appears only when it is complete.
     /// </summary>
-    /// <param name="data">A file, a folder or a pattern.</param>
-    /// <param name="output">A CSV, Parquet or JSON Lines file, by extension. For a segmenter, the folder of its masks.</param>
+    /// <param name="data">A file, a folder or a pattern. Detectors and image classifiers also take clips, which need ffmpeg.</param>
+    /// <param name="output">
+    /// A CSV, Parquet or JSON Lines file, by extension. For a segmenter, the folder of its masks. For a clip, an MP4 file gets its frames
+    /// with the results drawn.
+    /// </param>
     /// <param name="options">Null for the defaults.</param>
-    /// <returns>The number of rows or masks.</returns>
+    /// <returns>The number of rows, masks or drawn frames.</returns>
     /// <exception cref="InvalidDataException">The data lacks a column of the model, or has a bad row.</exception>
     /// <exception cref="ArgumentException">The output is an input file or has an unknown extension, or an option is invalid.</exception>
     public long Predict(string data, string output, PredictionOptions? options = null)
     {
         options ??= new();
+        if (ClipNames.IsClip(output)) return DrawClip(data, output, options);
         if (WritesFiles) return CreateFiles(data, output, options);
         TableWriter.CheckPath(output);
         return PredictShare(data, output, options, write => write(output));
@@ -63,6 +71,7 @@ public abstract class Predictor : IDisposable
     /// <exception cref="ArgumentException">An option does not apply to the model.</exception>
     public TaskScore Score(string data, PredictionOptions? options = null)
     {
+        RefuseFrameRate(options);
         TaskScore score = CreateScore(data, options is null ? new() : ForRanks(options));
         foreach (Notice notice in score.Notices) options?.NoticeRaised?.Invoke(notice);
         return score;
@@ -76,6 +85,7 @@ public abstract class Predictor : IDisposable
     public Evaluation Evaluate(string data, PredictionOptions? options = null)
     {
         options ??= new();
+        RefuseFrameRate(options);
         var evaluation = new Evaluation(TargetFor(options));
         PredictionInput input = Open(data, options, withTarget: true);
         options.Group.Together(() =>
@@ -108,6 +118,7 @@ public abstract class Predictor : IDisposable
     /// <summary>Like <see cref="Predict"/>, but each rank writes the predictions for its share into a folder. Collective.</summary>
     internal long PredictParts(string data, string folder, PredictionOptions options)
     {
+        if (ClipNames.IsClip(folder)) throw new ArgumentException($"ranks cannot divide the clip {folder}: write it without a launcher");
         if (WritesFiles) return CreateFiles(data, folder, options);
         PartFolder.Check(folder);
         return PredictShare(data, folder, options, write => PartFolder.Write(folder, options.Group, write, options.Notify));
@@ -187,6 +198,10 @@ public abstract class Predictor : IDisposable
     /// <summary>Writes the output of a model that <see cref="WritesFiles"/>, and returns the number of files. Collective.</summary>
     private protected virtual long CreateFiles(string data, string folder, PredictionOptions options) => throw new NotSupportedException();
 
+    /// <summary>Writes a clip with the results drawn, and returns its number of frames.</summary>
+    private protected virtual long DrawClip(string data, string output, PredictionOptions options) =>
+        throw new ArgumentException($"the output {output} is a clip, which needs a detector or an image classifier: choose another output");
+
     /// <summary>Returns the result of <see cref="Score"/>.</summary>
     private protected virtual TaskScore CreateScore(string data, PredictionOptions options) => new(Evaluate(data, options));
 
@@ -245,6 +260,11 @@ public abstract class Predictor : IDisposable
         return double.Parse(digits[..length], CultureInfo.InvariantCulture);
     }
 
+    private static void RefuseFrameRate(PredictionOptions? options)
+    {
+        if (options?.FramesPerSecond is not null) throw new ArgumentException("--fps does not apply to an evaluation: remove the option");
+    }
+
     private PredictionOptions ForRanks(PredictionOptions options)
     {
         if (DividesRows || options.Group.Size == 1) return options;
@@ -253,11 +273,13 @@ public abstract class Predictor : IDisposable
         return options with { Group = ReadingGroup.Alone };
     }
 
-    private Target TargetFor(PredictionOptions options) => options switch
+    private protected Target TargetFor(PredictionOptions options) => options switch
     {
         { Top: not null } or { History: not null } => throw new ArgumentException(
             $"{(options.Top is null ? "--history" : "--top")} needs a model of --task recommend: remove the option"),
         { MaxBoxes: not null } => throw new ArgumentException("--max-boxes needs a model of --task detection: remove the option"),
+        { FramesPerSecond: not null } when !OpensClips =>
+            throw new ArgumentException("--fps needs a detector or an image classifier: remove the option"),
         _ when options.Given.Intersect(PredictionOptions.LanguageFlags).FirstOrDefault() is { } flag =>
             throw new ArgumentException($"{flag} needs a language model: remove the option"),
         { TargetColumn: { } name } when Csv.NameLookup.Simplify(name) != Csv.NameLookup.Simplify(Target.Name) =>

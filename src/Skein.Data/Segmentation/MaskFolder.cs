@@ -1,3 +1,4 @@
+using Skein.Core.Video;
 using Skein.Data.Images;
 
 namespace Skein.Data.Segmentation;
@@ -16,7 +17,7 @@ internal sealed class MaskFolder
     public MaskFolder(string path)
     {
         (RemoteFiles? remote, string root, string[] listed) = ImageSet.List(path);
-        if (listed is []) throw new FileNotFoundException($"{path} has no images or scans", path);
+        if (listed is []) throw new FileNotFoundException($"{path} has no images or scans{ClipNames.AdviseOn(path)}", path);
         foreach (string name in listed)
         {
             ImageEntry file = remote is null ? new(LocalFiles.Join(root, name), label: null) : new(remote.Describe(name), label: null);

@@ -26,6 +26,9 @@ internal sealed class SampleEncoder(TrainingPackage package, int threads) : IDis
     /// <summary>The number of rows to encode at once. Images may differ in size, so they go one by one.</summary>
     public int BatchSize => RawInputs.TakesImages(graph) ? 1 : Math.Clamp(BatchValues / package.Width, 1, 1024);
 
+    /// <summary>Null unless the model takes images of one size.</summary>
+    public PixelInput? Pixels => field ??= PixelInput.Of(graph);
+
     private string Target => RawInputs.TakesImages(graph) ? ImageLabel : manifest.Target;
 
     /// <summary>Returns the record that stores an image.</summary>
@@ -95,11 +98,11 @@ internal sealed class SampleEncoder(TrainingPackage package, int threads) : IDis
             return new() { [graph.Inputs[0].Name] = RawInputs.Positional(graph.Inputs[0], rows, Columns) };
         }
 
-        return RawInputs.TakesImages(graph)
-            ? RawInputs.Of(graph, Convert.FromBase64String(RawInputs.Texts(rows, RawInputs.Image)[0]), SizeOf(Height), SizeOf(Width))
-            : RawInputs.Of(graph, rows);
-
-        int SizeOf(string column) => (int)RawInputs.Numbers(rows, column)[0];
+        if (!RawInputs.TakesImages(graph)) return RawInputs.Of(graph, rows);
+        byte[] pixels = Convert.FromBase64String(RawInputs.Texts(rows, RawInputs.Image)[0]);
+        int height = (int)RawInputs.Numbers(rows, Height)[0];
+        int width = (int)RawInputs.Numbers(rows, Width)[0];
+        return Pixels?.Convert(pixels, height, width) ?? RawInputs.Of(graph, pixels, height, width);
     }
 
     private float[] LabelsOf(Rows rows) => manifest.Labels.Count == 0

@@ -42,10 +42,19 @@ internal sealed record PixelInput(int Height, int Width, int Channels)
     public byte[] Fit(ReadOnlySpan<byte> pixels, int height, int width)
     {
         int channels = CountChannels(pixels.Length, height, width);
-        bool fits = !MapsBytes && (height, width, channels) == (Height, Width, Channels);
-        return fits ? pixels.ToArray()
-            : channels == Rgba && IgnoresAlpha ? Resize(pixels, height, width)
-            : ExpandAndResize(pixels, height, width, channels);
+        if (!MapsBytes && (height, width, channels) == (Height, Width, Channels)) return pixels.ToArray();
+        var fitted = new byte[Height * Width * Channels];
+        byte[]? opaque = null;
+        if (channels == Rgba && !IgnoresAlpha)
+        {
+            opaque = ArrayPool<byte>.Shared.Rent(pixels.Length);
+            Expand(pixels, channels, opaque);
+            pixels = opaque.AsSpan(0, pixels.Length);
+        }
+
+        BilinearResize.Fit(pixels, height, width, Range, fitted, Height, Width);
+        if (opaque is not null) ArrayPool<byte>.Shared.Return(opaque);
+        return fitted;
     }
 
     private static PixelRange? ReadRange(OnnxModel model) =>
@@ -61,31 +70,5 @@ internal sealed record PixelInput(int Height, int Width, int Channels)
         }
 
         return (int)channels;
-    }
-
-    private byte[] ExpandAndResize(ReadOnlySpan<byte> pixels, int height, int width, int channels)
-    {
-        int length = checked(height * width * Rgba);
-        byte[] rgba = ArrayPool<byte>.Shared.Rent(length);
-        Expand(pixels, channels, rgba);
-        byte[] resized = Resize(rgba.AsSpan(0, length), height, width);
-        ArrayPool<byte>.Shared.Return(rgba);
-        return resized;
-    }
-
-    private byte[] Resize(ReadOnlySpan<byte> rgba, int height, int width)
-    {
-        if (MapsBytes)
-        {
-            byte[] mapped = rgba.ToArray();
-            Range!.MapColors(mapped);
-            rgba = mapped;
-        }
-
-        var resized = new byte[Height * Width * Rgba];
-        BilinearResize.Apply(rgba, height, width, resized, Height, Width);
-        var pixels = new byte[Height * Width * Channels];
-        Reduce(resized, Channels, pixels);
-        return pixels;
     }
 }

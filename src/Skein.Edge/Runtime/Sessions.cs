@@ -20,18 +20,20 @@ internal static class Sessions
 
     /// <summary>Opens a model from memory.</summary>
     /// <exception cref="InvalidDataException">ONNX Runtime refuses the model.</exception>
-    public static InferenceSession Open(byte[] content, string name, int threads) =>
-        Create(name, threads, options => new InferenceSession(content, options));
+    public static InferenceSession Open(byte[] content, string name, int threads, Action<SessionOptions>? configure = null) =>
+        Create(name, threads, configure, options => new InferenceSession(content, options));
 
     /// <summary>Opens a model by path, which ONNX Runtime needs to find external data.</summary>
     /// <exception cref="InvalidDataException">ONNX Runtime refuses the model.</exception>
-    public static InferenceSession Open(string path, int threads) => Create(path, threads, options => new InferenceSession(path, options));
+    public static InferenceSession Open(string path, int threads, Action<SessionOptions>? configure) =>
+        Create(path, threads, configure, options => new InferenceSession(path, options));
 
     /// <summary>Returns the message of an ONNX Runtime error on one line, without its error code.</summary>
     public static string ReasonOf(OnnxRuntimeException error) =>
         error.Message[(error.Message.IndexOf("] ", StringComparison.Ordinal) + 1)..].Trim().ReplaceLineEndings(" ");
 
-    private static InferenceSession Create(string name, int threads, Func<SessionOptions, InferenceSession> create)
+    private static InferenceSession Create(
+        string name, int threads, Action<SessionOptions>? configure, Func<SessionOptions, InferenceSession> create)
     {
         ArgumentOutOfRangeException.ThrowIfNegative(threads);
         try
@@ -57,6 +59,18 @@ internal static class Sessions
         options.AddSessionConfigEntry("session.intra_op.allow_spinning", "0");
         // On x64 without VNNI, the default int8 kernels saturate at 16 bits. This selects exact ones there, and changes nothing elsewhere.
         options.AddSessionConfigEntry("session.x64quantprecision", "1");
+        try
+        {
+            configure?.Invoke(options);
+        }
+        catch (Exception error) when (error is OnnxRuntimeException or EntryPointNotFoundException)
+        {
+            string providers = string.Join(", ", OrtEnv.Instance().GetAvailableProviders());
+            throw new NotSupportedException(
+                $"the session of {name} cannot be configured ({error.Message.ReplaceLineEndings(" ").Trim()}). This ONNX Runtime has "
+                + $"{providers}: for another execution provider, install its package and its drivers", error);
+        }
+
         try
         {
             return create(options);

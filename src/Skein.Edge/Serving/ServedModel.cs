@@ -15,7 +15,7 @@ public sealed class ServedModel : IDisposable
 {
     private readonly object reloading = new();
     private readonly ModelFile file;
-    private readonly int threads;
+    private readonly ServedModelOptions options;
     private readonly ModelMetrics metrics;
     private readonly TimeProvider time;
     private readonly ILogger logger;
@@ -27,7 +27,12 @@ public sealed class ServedModel : IDisposable
     internal ServedModel(
         string name, string path, VersionLoader loader, ServedModelOptions options, ModelMetrics metrics, TimeProvider time, ILogger logger)
     {
-        (Name, file, threads, this.metrics, this.time, this.logger) = (name, new(path), options.Threads, metrics, time, logger);
+        Name = name;
+        file = new(path);
+        this.options = options;
+        this.metrics = metrics;
+        this.time = time;
+        this.logger = logger;
         this.loader = loader;
         current = Load(file.Read(), previous: null);
         logger.LogInformation("The model {Model} is loaded from {Path}, with the SHA-256 {Sha256}", name, path, current.Sha256);
@@ -80,7 +85,7 @@ public sealed class ServedModel : IDisposable
     public IReadOnlyList<Forecast> Forecast(IEnumerable<IReadOnlyDictionary<string, object?>> history, Action<string>? notice = null) =>
         Use((history, notice), static (version, call) => version.As<EdgeForecaster>().Predict(call.history, call.notice));
 
-    /// <inheritdoc cref="EdgeDetector.Detect"/>
+    /// <inheritdoc cref="EdgeDetector.Detect(ReadOnlySpan{byte}, int, int)"/>
     public IReadOnlyList<DetectedObject> Detect(ReadOnlyMemory<byte> pixels, int height, int width) => Use(
         (pixels, height, width), static (version, call) => version.As<EdgeDetector>().Detect(call.pixels.Span, call.height, call.width));
 
@@ -198,7 +203,8 @@ public sealed class ServedModel : IDisposable
 
     private ModelVersion Load(ModelContent content, ModelVersion? previous)
     {
-        ModelVersion version = OnnxModel.FromBytes(content.Bytes, file.Path, threads).HandTo(model => loader(model, previous));
+        var loaded = OnnxModel.Load(content.Bytes, file.Path, options.Threads, options.ConfigureSession);
+        ModelVersion version = loaded.HandTo(model => loader(model, previous));
         (version.Sha256, version.LoadedAt) = (content.Sha256, time.GetUtcNow());
         metrics.Add(version);
         return version;

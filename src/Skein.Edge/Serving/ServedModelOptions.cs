@@ -1,3 +1,5 @@
+using Microsoft.ML.OnnxRuntime;
+
 namespace Skein.Edge;
 
 /// <summary>The settings of a <see cref="ServedModel"/>.</summary>
@@ -13,6 +15,9 @@ public sealed record ServedModelOptions
     /// The most threads that one prediction uses, or 0 for one for each processor. Default 1, because requests already run in parallel.
     /// </summary>
     public int Threads { get; init; } = 1;
+
+    /// <summary>Changes ONNX Runtime's options at each load, for example to add an execution provider. Default null: the CPU.</summary>
+    public Action<SessionOptions>? ConfigureSession { get; init; }
 
     internal void Validate()
     {

@@ -36,7 +36,12 @@ public sealed class EdgeModelTests : IDisposable
         new Random(0).NextBytes(pixels);
         await using FederatedServer server = await StartAsync(Create, CrossEntropy, description);
         using var device = new EdgeClient(federation.Connection(server, 0));
-        foreach ((int index, byte[] image) in pixels.Chunk(3000).Index()) device.Add(image, 50, 20, description.Labels[index % 2]);
+        foreach ((int index, byte[] image) in pixels.Chunk(3000).Take(3).Index()) device.Add(image, 50, 20, description.Labels[index % 2]);
+
+        // The last image comes from a gray camera of another size.
+        byte[] frame = [.. Enumerable.Repeat((byte)200, 480 * 640)];
+        pixels.AsSpan(3 * 3000).Fill(200);
+        device.Add(frame, 480, 640, "dog");
 
         await device.RunAsync().WaitAsync(EdgeFederation.Timeout);
         float[] actual = await EdgeFederation.FinishAsync(server);
@@ -48,7 +53,12 @@ public sealed class EdgeModelTests : IDisposable
         Assert.Equal(
             server.Model.call(features).softmax(1)[0, 1].item<float>(),
             predictor.Predict(pixels.AsSpan(0, 3000), 50, 20).Probabilities["dog"], 1e-4);
-        Assert.Throws<InvalidDataException>(() => device.Add(pixels.AsSpan(0, 300), 10, 10, "cat"));
+        Assert.Throws<InvalidDataException>(() => device.Add(frame, 480, 640, "bird"));
+        var records = new FileInfo(Path.Combine(Path.GetDirectoryName(device.ModelPath)!, "records.jsonl"));
+        long before = records.Length;
+        device.Add(frame, 480, 640, "cat");
+        records.Refresh();
+        Assert.InRange(records.Length - before, shape.Length, 2 * shape.Length);
 
         nn.Module<Tensor, Tensor> Create() => Seeded(ImageModels.Create(ImageModels.Cnn, shape, classes: 2));
 

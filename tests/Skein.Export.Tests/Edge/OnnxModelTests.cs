@@ -28,6 +28,24 @@ public sealed class OnnxModelTests : IDisposable
     }
 
     [Fact]
+    public void A_program_configures_the_session_and_learns_which_providers_it_has()
+    {
+        string file = Save(Scaling(Weights(2, 3)));
+        string optimized = Path.Combine(folder, "optimized.onnx");
+
+        using var model = OnnxModel.Open(file, session =>
+        {
+            session.AppendExecutionProvider_CPU();
+            session.OptimizedModelFilePath = optimized;
+        });
+
+        Assert.Equal([2f, 6], model.Run(Inputs(1, 2))["y"].As<float>());
+        Assert.True(File.Exists(optimized));
+        Assert.Contains("CPUExecutionProvider", Assert.Throws<NotSupportedException>(
+            () => EdgeDetector.Open(file, static session => session.AppendExecutionProvider_CUDA())).Message);
+    }
+
+    [Fact]
     public void A_missing_or_misshapen_input_is_named()
     {
         using var model = OnnxModel.FromBytes(Scaling(Weights(2, 3)).ToByteArray());

@@ -1,3 +1,4 @@
+using System.IO.Pipes;
 using System.Runtime.InteropServices;
 using System.Runtime.Versioning;
 using Microsoft.Win32.SafeHandles;
@@ -9,6 +10,12 @@ internal sealed unsafe partial class LinuxFiles : PosixFiles
 {
     /// <summary>Has a link for each descriptor of this process.</summary>
     public const string Descriptors = "/proc/self/fd";
+
+    public override void EnlargePipe(Stream pipe)
+    {
+        const int SetPipeSize = 1031, LargestUnprivileged = 1 << 20;
+        if (pipe is PipeStream stream) _ = fcntl(stream.SafePipeHandle, SetPipeSize, LargestUnprivileged);
+    }
 
     public override void StartWriting(SafeFileHandle file, long offset, long length)
     {
@@ -53,6 +60,9 @@ internal sealed unsafe partial class LinuxFiles : PosixFiles
             return null;
         }
     }
+
+    [LibraryImport("libc")]
+    private static partial int fcntl(SafePipeHandle pipe, int command, int value);
 
     [LibraryImport("libc")]
     private static partial int sync_file_range(SafeFileHandle file, long offset, long bytes, int flags);

@@ -2,6 +2,7 @@ using System.Text;
 using System.Text.RegularExpressions;
 using System.Text.Unicode;
 using Skein.Collectives.Files;
+using Skein.Core.Video;
 using Skein.Data.Images;
 using Skein.Data.Preprocessing;
 
@@ -64,7 +65,8 @@ internal sealed partial class AnnotatedFolder
     public string[] Images { get; }
 
     public static InvalidDataException NoAnnotations(string path) => new(
-        $"{path} has no annotations: pass a folder of images with COCO .json, Pascal VOC .xml or YOLO .txt files");
+        $"{path} has no annotations: pass a folder of images with COCO .json, Pascal VOC .xml or YOLO .txt files"
+        + ClipNames.AdviseOn(path));
 
     /// <summary>Returns whether a path is a local COCO or YAML file.</summary>
     public static bool IsDatasetFile(string path) =>

@@ -1,0 +1,53 @@
+using Skein.Data.Prediction;
+
+namespace Skein.Data.Detection;
+
+/// <summary>Turns a detector's boxes into rows, and counts the images that have none or too many. Not thread-safe.</summary>
+/// <param name="unit">"image" or "frame".</param>
+/// <param name="most">The limit of boxes in each.</param>
+/// <param name="options">Receives the notices.</param>
+internal sealed class BoxRows(string unit, int most, PredictionOptions options)
+{
+    private long seen, empty, capped;
+
+    public static IReadOnlyList<ColumnSpec> Columns { get; } =
+    [
+        new("label", ColumnKind.Text),
+        .. new[] { "score", "x", "y", "width", "height" }.Select(static name => new ColumnSpec(name, ColumnKind.Number)),
+    ];
+
+    /// <summary>Counts some images, and returns the values of <see cref="Columns"/> for their boxes, in pixels.</summary>
+    public Column[] Add((Box[] Boxes, int Height, int Width)[] images)
+    {
+        seen += images.Length;
+        empty += images.Count(static image => image.Boxes.Length == 0);
+        capped += images.Count(image => image.Boxes.Length == most);
+        Row[] rows = [.. from image in images from box in image.Boxes select new Row(box, image.Height, image.Width)];
+        return
+        [
+            Column.FromTexts(Columns[0].Name, Array.ConvertAll(rows, static row => row.Box.Label)),
+            Numbers(1, static row => row.Box.Score),
+            Numbers(2, static row => row.Box.Left * row.Width),
+            Numbers(3, static row => row.Box.Top * row.Height),
+            Numbers(4, static row => row.Box.Width * row.Width),
+            Numbers(5, static row => row.Box.Height * row.Height),
+        ];
+
+        Column Numbers(int column, Func<Row, float> valueOf) =>
+            Column.FromNumbers(Columns[column].Name, Array.ConvertAll(rows, row => Predictor.Widen(valueOf(row))));
+    }
+
+    /// <summary>Raises the notices about the images of all ranks. Collective.</summary>
+    public void Conclude()
+    {
+        long none = options.Group.Total(empty);
+        long full = options.Group.Total(capped);
+        long all = options.Group.Total(seen);
+        if (full > 0) options.Notify(NoticeCode.BoxLimit, BoxSelection.DescribeLimit(full, all, most));
+        if (none == 0) return;
+        options.Notify(NoticeCode.FewResults,
+            $"nothing was found in {none:N0} of {Plural.Count(all, unit)}, which {Plural.Choose(none, "has", "have")} no rows");
+    }
+
+    private readonly record struct Row(Box Box, int Height, int Width);
+}
