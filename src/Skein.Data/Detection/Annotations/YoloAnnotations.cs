@@ -72,6 +72,14 @@ internal static class YoloAnnotations
     {
         if (words.Length == 0) return [];
         double[] values = Array.ConvertAll(classes?.HasKeypoints == true && words.Length > 5 ? words[..5] : words, AnnotatedImages.Number);
+        if (values is [_, _, _, _, _, var extra] && double.IsFinite(extra))
+        {
+            folder.Findings.Note(
+                NoticeCode.AdjustedAnnotations, "ignored the sixth number, a track id or a confidence, of [box]",
+                $"{folder.PathOf(file)}, {place}");
+            values = values[..^1];
+        }
+
         int number = values[0] is >= 0 and < int.MaxValue && double.IsInteger(values[0]) ? (int)values[0] : -1;
         string? label = classes is null ? number.ToString(CultureInfo.InvariantCulture) : classes.Names.GetValueOrDefault(number);
         if (number < 0 || values.Length < 5 || values.Length % 2 == 0)
