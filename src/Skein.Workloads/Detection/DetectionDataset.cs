@@ -19,12 +19,6 @@ internal sealed class DetectionDataset(
     long? epochSeed = null)
     : Dataset<(Tensor Features, Tensor Labels)>, IMovableRows
 {
-    // The largest changes: a shift as a share of the side, logarithms of factors, and an offset in standard deviations.
-    private const float MostShift = 0.125f, MostZoom = 0.2f, MostStretch = 0.05f, MostContrast = 0.15f, MostBrightness = 0.15f;
-
-    // An object of which less remains in view is not learned.
-    private const float LeastVisible = 0.3f;
-
     private readonly ImagePreprocessing input = all.Input;
 
     public AnnotatedImage[] Images => images;
@@ -63,16 +57,17 @@ internal sealed class DetectionDataset(
         Tensor pixels = empty([count, shape.Height, shape.Width, shape.Channels], uint8);
         Tensor targets = empty([count, rows * columns, DetectionLoss.Targets], float32);
         ReadPixels(samples.ToArray(), borrowed, pixels.bytes);
-        var changes = new Change[count];
+        var changes = new DetectionAugmentation.Change[count];
         for (int i = 0, length = rows * columns * DetectionLoss.Targets; i < count; i++)
         {
             AnnotatedImage image = images[samples[i]];
-            Box[] boxes = epochSeed is { } seed ? (changes[i] = Draw(new(seed, samples[i]))).Apply(image.Boxes) : image.Boxes;
+            if (epochSeed is { } seed) changes[i] = all.Changes.Draw(new(seed, samples[i]), augmentation == ImageAugmentation.Flip);
+            IReadOnlyList<Box> boxes = epochSeed is null ? image.Boxes : all.Changes.Apply(changes[i], image.Boxes);
             loss.Assign(boxes, rows, columns, MemoryMarshal.Cast<byte, float>(targets.bytes).Slice(i * length, length));
         }
 
         Tensor features = ImageDataset.Standardize(PinnedMemory.Upload(pixels, device), input);
-        return scope.MoveToOuter(epochSeed is null ? features : Apply(changes, features), targets);
+        return scope.MoveToOuter(epochSeed is null ? features : DetectionAugmentation.Apply(changes, features), targets);
     }
 
     protected internal override Dataset<(Tensor Features, Tensor Labels)> ForEpoch(long seed, int epoch) =>
@@ -99,44 +94,9 @@ internal sealed class DetectionDataset(
         }
     }
 
-    private static Tensor Apply(Change[] changes, Tensor features)
-    {
-        // The grid maps each output position, from -1 to 1, back to the original.
-        Tensor inverse = PerImage(static c => [1 / c.ScaleX, 0, -2 * c.ShiftX / c.ScaleX, 0, 1 / c.ScaleY, -2 * c.ShiftY / c.ScaleY]);
-        Tensor grid = nn.functional.affine_grid(inverse.reshape(-1, 2, 3), features.shape, align_corners: false);
-        Tensor moved = nn.functional.grid_sample(features, grid, align_corners: false);
-        moved.mul_(PerImage(static c => [c.Contrast]).reshape(-1, 1, 1, 1)).add_(PerImage(static c => [c.Brightness]).reshape(-1, 1, 1, 1));
-        // Convolutions on a CPU are faster with the channels last.
-        return moved.permute(0, 2, 3, 1).contiguous().permute(0, 3, 1, 2);
-
-        Tensor PerImage(Func<Change, float[]> valuesOf) =>
-            PinnedMemory.Upload(tensor(changes.SelectMany(valuesOf).ToArray()), features.device);
-    }
-
-    private Change Draw(SplitMix64 random)
-    {
-        float zoom = Within(MostZoom), stretch = Within(MostStretch);
-        int mirror = augmentation == ImageAugmentation.Flip && random.Next(2) == 1 ? -1 : 1;
-        return new(
-            mirror * MathF.Exp(zoom + stretch), MathF.Exp(zoom - stretch), Within(MostShift), Within(MostShift),
-            MathF.Exp(Within(MostContrast)), Within(MostBrightness));
-
-        float Within(float limit) => limit * (float)((2 * random.NextDouble()) - 1);
-    }
-
     /// <summary>What all splits of a set have in common; <see cref="PreparedDetection"/> describes the members.</summary>
-    internal sealed record Layout(ImagePreprocessing Input, bool IsLarge = false, ReadingGroup? Owners = null);
-
-    /// <summary>Scales an image about its center, where a negative scale mirrors it; shifts it; and changes its light.</summary>
-    private readonly record struct Change(float ScaleX, float ScaleY, float ShiftX, float ShiftY, float Contrast, float Brightness)
+    internal sealed record Layout(ImagePreprocessing Input, bool IsLarge = false, ReadingGroup? Owners = null)
     {
-        public Box[] Apply(Box[] boxes) =>
-            [.. from box in boxes.Select(Move) where box.Clip().Area >= LeastVisible * box.Area select box.Clip()];
-
-        private Box Move(Box box) => box.Between(X(box.Left), Y(box.Top), X(box.Right), Y(box.Bottom));
-
-        private float X(float x) => ((x - 0.5f) * ScaleX) + 0.5f + ShiftX;
-
-        private float Y(float y) => ((y - 0.5f) * ScaleY) + 0.5f + ShiftY;
+        public DetectionAugmentation Changes { get; init; } = DetectionAugmentation.Usual;
     }
 }

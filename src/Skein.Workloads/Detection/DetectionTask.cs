@@ -16,12 +16,7 @@ namespace Skein.Workloads.Detection;
 /// <summary>Finds the objects in images, from scratch or from a pretrained ResNet.</summary>
 internal sealed class DetectionTask : LearningTask
 {
-    private const int Batch = 12, UsualSteps = 1000, FewestEpochs = 12, MostEpochs = 200, Validations = 10, FineTuningSpeedup = 2;
-    private const double FineTuningRate = 3e-4;
-
-    // With a shorter warm-up, the first steps amplify the rounding differences between numbers of workers.
-    private static readonly Hyperparameters Unfitted =
-        new(FewestEpochs, Batch, "adamw", 3e-3, WarmupSteps: 120, WeightDecay: 0.05) { MaxGradientNorm = 10 };
+    private const int Validations = 10;
 
     public override TaskTraits Traits { get; } = new(ModelTasks.Detection, "a detector learns from the boxes in its annotation files")
     {
@@ -75,14 +70,6 @@ internal sealed class DetectionTask : LearningTask
             + $"--group-column {ImageGroups.Subfolder}");
     }
 
-    /// <summary>Returns the recipe of AdamW for so many training images.</summary>
-    public static Hyperparameters ChooseDefaults(string model, int images)
-    {
-        int epochs = Math.Clamp(UsualSteps / ((images + Batch - 1) / Batch), FewestEpochs, MostEpochs);
-        if (model == ImageModels.Cnn) return Unfitted with { Epochs = epochs };
-        return Unfitted with { Epochs = epochs / FineTuningSpeedup, LearningRate = FineTuningRate };
-    }
-
     public override Workload Check(TaskOptions options)
     {
         CheckGroupColumn(options.GroupColumn);
@@ -92,18 +79,23 @@ internal sealed class DetectionTask : LearningTask
             Name = Name,
             Description = "finds objects in images",
             Models = [new(pretrained?.Path ?? model, DeferredWorkload.Unfitted)],
-            Defaults = model == ImageModels.Cnn ? Unfitted : Unfitted with { LearningRate = FineTuningRate },
+            Defaults = DetectionRecipe.ChooseUnfitted(new(model)),
             LearningRateSchedule = Hyperparameters.CosineDecay,
         };
     }
 
     public override TaskData Prepare(TaskOptions options)
     {
-        ((string model, ResNetWeights? pretrained), Workload outline) = (BackboneOf(options), Check(options));
+        (string backbone, ResNetWeights? pretrained) = BackboneOf(options);
+        Workload outline = Check(options);
         InitialModel? initial = options.Initial;
+        DetectorArchitecture model = initial is null
+            ? new(backbone, options.Resolved.Choose("group-norm", false, earlier: true))
+            : DetectorArchitecture.Read(initial.Description);
         PreparedDetection images = PrepareImages(options);
-        (DetectorSpec spec, int steps) = (images.Spec, (images.Training.Length + Batch - 1) / Batch);
-        int epochs = ChooseDefaults(model, images.Training.Length).Epochs;
+        DetectorSpec spec = images.Spec;
+        Hyperparameters classic = DetectionRecipe.ChooseClassic(model, images.Training.Length);
+        int steps = DetectionRecipe.CountEpochSteps(images.Training.Length, classic.BatchSize);
         var loss = new DetectionLoss(spec, images.Training.SelectMany(static image => image.Boxes));
         ImageShape shape = spec.Input.Shape;
         var footprint = new ImageFootprint(shape, images.Training.Length, images.Validation.Length + images.Test.Length)
@@ -115,7 +107,8 @@ internal sealed class DetectionTask : LearningTask
         Workload network = outline with
         {
             Models = [new(outline.Models[0].Name, _ => initial?.Start(Create(), CreateModel) ?? Create())],
-            Defaults = (initial?.Adjust(outline.Defaults, spec.Labels.Count) ?? outline.Defaults) with { Epochs = epochs },
+            Defaults = initial?.Adjust(classic, spec.Labels.Count) ?? classic,
+            PreferredRecipe = _ => DetectionRecipe.ChoosePreferred(model, images.Training.Length),
             Objective = new Objective(loss.Of),
             SampleShape = [3, spec.Input.Shape.Height, spec.Input.Shape.Width],
             DescribeModel = _ => Describe(spec, model),
@@ -124,10 +117,12 @@ internal sealed class DetectionTask : LearningTask
         string usual = options.Rules.MirrorsBoxesOnlyOnRequest ? "shift" : "flip";
         usual = options.Resolved.Choose("augment", usual);
         var augmentation = Enum.Parse<ImageAugmentation>(options.Augment ?? usual, ignoreCase: true);
+        bool ignoresCutObjects = options.Resolved.Choose("ignores-cut-objects", true, earlier: false);
+        DetectionAugmentation changes = ignoresCutObjects ? DetectionAugmentation.Usual : DetectionAugmentation.Released;
         DataReport report = Report(images).With(Mirroring.Check(augmentation, spec.Labels));
         return new NetworkData(this, options, network.WithData(report, _ =>
         {
-            var layout = new DetectionDataset.Layout(spec.Input, images.IsLarge, images.Owners);
+            var layout = new DetectionDataset.Layout(spec.Input, images.IsLarge, images.Owners) { Changes = changes };
             var validation = new DetectionDataset(layout, images.Validation, loss);
             var training = new DetectionDataset(layout, images.Training, loss, augmentation)
             {
@@ -139,7 +134,7 @@ internal sealed class DetectionTask : LearningTask
             return new(training, images.Test.Length == 0 ? validation : new(layout, images.Test, loss))
             {
                 // It only draws a curve and chooses no epoch, so the score on these images is not optimistic.
-                Validation = new(validation) { EverySteps = steps * Math.Max(1, epochs / Validations) },
+                Validation = new(validation) { EverySteps = steps * Math.Max(1, classic.Epochs / Validations) },
                 HasValidationFiles = images.HasValidationFiles,
                 Audit = images.Audit,
             };
@@ -171,7 +166,7 @@ internal sealed class DetectionTask : LearningTask
         BoxSchema.Describe(SpecOf(description).Input.Shape, description.Labels);
 
     public override nn.Module<Tensor, Tensor> CreateModel(ModelDescription description) =>
-        Detector.Create(description.Architecture.Model, SpecOf(description).Labels.Count);
+        Detector.Create(DetectorArchitecture.Read(description), SpecOf(description).Labels.Count);
 
     public override Predictor CreatePredictor(string folder, ModelDescription description, nn.Module<Tensor, Tensor> module) =>
         PredictorOf(module, SpecOf(description), module);
@@ -237,9 +232,9 @@ internal sealed class DetectionTask : LearningTask
             ? (weights.Architecture, weights)
             : (options.Initial?.Description.Architecture.Model ?? ImageModels.Cnn, null);
 
-    public static ModelDescription Describe(DetectorSpec spec, string model) => new()
+    public static ModelDescription Describe(DetectorSpec spec, DetectorArchitecture model) => new()
     {
-        Architecture = new(ModelTasks.Detection, model),
+        Architecture = model.Describe(),
         Task = ModelTasks.Detection,
         Preprocessing = spec.ToJson(),
         Labels = spec.Labels,

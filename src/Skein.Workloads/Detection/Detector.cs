@@ -17,20 +17,20 @@ internal sealed class Detector : Layer
     /// <summary>The side of a cell, in pixels of the input.</summary>
     public const int Stride = 8;
 
-    private const int Groups = 8;
+    private const int ResNetPyramidWidth = 128;
     private const double LargestLogSize = 6, InitialLogit = -2.5;
 
     private readonly ModuleList<Layer> stages, laterals, mergers;
     private readonly Conv2d boxes, classes;
     private readonly bool hasBatchNorm;
 
-    private Detector(Layer[] backbone, int[] channels, int width, int labels) : base(nameof(Detector))
+    private Detector(DetectorLayers blocks, Layer[] backbone, int[] channels, int width, int labels) : base(nameof(Detector))
     {
         stages = nn.ModuleList(backbone);
-        laterals = nn.ModuleList<Layer>(
-            [.. channels.Select(inputs => nn.Sequential(nn.Conv2d(inputs, width, 1, bias: false), Norm(width)))]);
-        mergers = nn.ModuleList<Layer>(Block(width, width, stride: 1), Block(width, width, stride: 1));
-        (boxes, classes) = (nn.Conv2d(width, BoxSelection.Edges, 1), nn.Conv2d(width, labels, 1));
+        laterals = nn.ModuleList<Layer>([.. channels.Select(inputs => blocks.CreateLateral(inputs, width))]);
+        mergers = nn.ModuleList(blocks.CreateBlock(width, width), blocks.CreateBlock(width, width));
+        boxes = nn.Conv2d(width, BoxSelection.Edges, 1);
+        classes = nn.Conv2d(width, labels, 1);
         nn.init.normal_(boxes.weight!, std: 0.01);
         nn.init.normal_(classes.weight!, std: 0.01);
         nn.init.zeros_(boxes.bias!);
@@ -41,53 +41,55 @@ internal sealed class Detector : Layer
         train();
     }
 
-    /// <summary>Builds the detector of an architecture's name, with parameters drawn from LibTorch's generator.</summary>
-    /// <param name="model"><see cref="ImageModels.Cnn"/>, or a <see cref="ResNetWeights.Architecture"/>.</param>
-    /// <param name="labels">The number of classes.</param>
-    /// <param name="pretrained">The weights of that ResNet, or null.</param>
-    public static Detector Create(string model, int labels, ResNetWeights? pretrained = null)
-    {
-        if (model == ImageModels.Cnn)
-        {
-            // Layers at half the image's size would take a quarter of the time.
-            Layer first = nn.Sequential(nn.Conv2d(3, 32, 6, stride: 4, padding: 1, bias: false), Norm(32), nn.SiLU(), Stage(32, 64));
-            return new([first, Stage(64, 96), Stage(96, 128)], [64, 96, 128], width: 64, labels);
-        }
+    /// <summary>The names of the last layers, which predict the boxes and the logits.</summary>
+    public static IReadOnlyList<string> Heads { get; } = [nameof(boxes), nameof(classes)];
 
-        ResNetLayout layout = Array.Find(ResNetWeights.Layouts, known => ResNetWeights.Prefix + known.Name == model)
-            ?? throw new ArgumentException($"there is no detector '{model}'");
+    /// <summary>Builds a detector, with parameters drawn from LibTorch's generator.</summary>
+    /// <param name="model">Its architecture.</param>
+    /// <param name="labels">The number of classes.</param>
+    /// <param name="pretrained">The weights of its ResNet, or null.</param>
+    public static Detector Create(DetectorArchitecture model, int labels, ResNetWeights? pretrained = null)
+    {
+        var blocks = new DetectorLayers(model.HasGroupNorm);
+        if (!model.IsPretrained) return new(blocks, blocks.CreateBackbone(), blocks.Channels, width: blocks.Channels[0], labels);
+
+        ResNetLayout layout = FindLayout(model) ?? throw new ArgumentException($"there is no detector '{model.Backbone}'");
         Layer[] layers = [.. (pretrained?.CreateModel(classes: 1) as ResNet ?? new(layout, 3, classes: 1, downsamples: true)).Layers];
         int[] ends = [.. Enumerable.Range(2, 3).Select(stage => ResNetWeights.StemLayers + layout.Blocks.Take(stage).Sum())];
         foreach (Layer unused in layers[ends[2]..]) unused.Dispose();
         return new(
+            blocks,
             [nn.Sequential(layers[..ends[0]]), nn.Sequential(layers[ends[0]..ends[1]]), nn.Sequential(layers[ends[1]..ends[2]])],
-            [128 * layout.Expansion, 256 * layout.Expansion, 512 * layout.Expansion], width: 128, labels);
+            [128 * layout.Expansion, 256 * layout.Expansion, 512 * layout.Expansion], ResNetPyramidWidth, labels);
     }
 
     /// <summary>Returns the size of a detector of <see cref="Create"/> for images of so many pixels; null if there is none.</summary>
-    public static NetworkSize? SizeOf(string model, int labels, double pixels)
+    public static NetworkSize? SizeOf(DetectorArchitecture model, int labels, double pixels)
     {
-        // A block has a convolution, a norm and an activation. The heads' outputs are reshaped, decoded and compared with the targets.
-        const int BlockOperators = 3, HeadOperators = 4;
+        // The heads' outputs are reshaped, decoded and compared with the targets.
+        const int HeadOperators = 4;
+        int blockOperators = model.HasGroupNorm ? 3 : 2;
         double cells = pixels / (Stride * Stride);
-        if (model == ImageModels.Cnn)
+        if (!model.IsPretrained)
         {
-            return NetworkSize.OfConvolution(3, 32, 6, 4 * cells, BlockOperators) + SizeOfStage(32, 64, cells)
-                + SizeOfStage(64, 96, cells / 4) + SizeOfStage(96, 128, cells / 16) + SizeOfPyramid(channels: 64, width: 64);
+            int[] widths = new DetectorLayers(model.HasGroupNorm).Channels;
+            return NetworkSize.OfConvolution(3, DetectorLayers.StemChannels, DetectorLayers.StemKernel, 4 * cells, blockOperators)
+                + SizeOfStage(DetectorLayers.StemChannels, widths[0], cells) + SizeOfStage(widths[0], widths[1], cells / 4)
+                + SizeOfStage(widths[1], widths[2], cells / 16) + SizeOfPyramid(widths[0], widths[0]);
         }
 
-        return Array.Find(ResNetWeights.Layouts, known => ResNetWeights.Prefix + known.Name == model) is { } layout
-            ? ResNet.SizeOf(layout, 3, pixels, downsamples: true) + SizeOfPyramid(128 * layout.Expansion, width: 128)
+        return FindLayout(model) is { } layout
+            ? ResNet.SizeOf(layout, 3, pixels, downsamples: true) + SizeOfPyramid(128 * layout.Expansion, ResNetPyramidWidth)
             : null;
 
-        static NetworkSize SizeOfStage(int inputs, int outputs, double area) =>
-            NetworkSize.OfConvolution(inputs, outputs, 3, area, BlockOperators)
-            + NetworkSize.OfConvolution(outputs, outputs, 3, area, BlockOperators + 1);
+        NetworkSize SizeOfStage(int inputs, int outputs, double area) =>
+            NetworkSize.OfConvolution(inputs, outputs, 3, area, blockOperators)
+            + NetworkSize.OfConvolution(outputs, outputs, 3, area, blockOperators + 1);
 
-        // The two finer levels each have a lateral with its norm, the enlarged coarser level, their sum, and a block.
+        // The two finer levels each have a lateral with any norm, the enlarged coarser level, their sum, and a block.
         NetworkSize SizeOfPyramid(int channels, int width) =>
-            NetworkSize.OfConvolution(channels, width, 1, cells + (cells / 4), operators: 4)
-            + NetworkSize.OfConvolution(width, width, 3, cells + (cells / 4), BlockOperators)
+            NetworkSize.OfConvolution(channels, width, 1, cells + (cells / 4), blockOperators + 1)
+            + NetworkSize.OfConvolution(width, width, 3, cells + (cells / 4), blockOperators)
             + NetworkSize.OfConvolution(width, BoxSelection.Edges + labels, 1, cells, HeadOperators);
     }
 
@@ -120,30 +122,6 @@ internal sealed class Detector : Layer
             mergers[level].call(laterals[level].call(own) + nn.functional.interpolate(coarser, scale_factor: [2, 2]));
     }
 
-    private static Sequential Stage(int inputs, int outputs) => nn.Sequential(Block(inputs, outputs, stride: 2), new Residual(outputs));
-
-    private static Sequential Block(int inputs, int outputs, int stride) =>
-        nn.Sequential(nn.Conv2d(inputs, outputs, 3, stride, padding: 1, bias: false), Norm(outputs), nn.SiLU());
-
-    // TorchSharp leaves GroupNorm's parameters uninitialized.
-    private static GroupNorm Norm(int channels)
-    {
-        GroupNorm norm = nn.GroupNorm(Math.Min(Groups, channels / Groups), channels);
-        nn.init.ones_(norm.weight);
-        nn.init.zeros_(norm.bias);
-        return norm;
-    }
-
-    private sealed class Residual : Layer
-    {
-        private readonly Sequential block;
-
-        public Residual(int channels) : base(nameof(Residual))
-        {
-            block = Block(channels, channels, stride: 1);
-            RegisterComponents();
-        }
-
-        public override Tensor forward(Tensor input) => input + block.call(input);
-    }
+    private static ResNetLayout? FindLayout(DetectorArchitecture model) =>
+        Array.Find(ResNetWeights.Layouts, known => ResNetWeights.Prefix + known.Name == model.Backbone);
 }

@@ -90,7 +90,7 @@ public sealed class DetectionTests : IDisposable
     public void A_ResNet_in_training_gives_an_image_the_same_output_in_any_batch()
     {
         using var scope = NewDisposeScope();
-        using Detector detector = Detector.Create("torchvision-resnet18", labels: 2);
+        using Detector detector = Detector.Create(new("torchvision-resnet18"), labels: 2);
         detector.eval();
         detector.train();
         Tensor images = randn([2, 3, 64, 64], generator: new Generator(1));

@@ -174,9 +174,9 @@ public sealed partial class MemoryEstimateTests : IDisposable
     [Fact]
     public void A_detectors_size_counts_its_parameters()
     {
-        using nn.Module model = Detector.Create("cnn", labels: 3);
+        using nn.Module model = Detector.Create(new("cnn"), labels: 3);
 
-        AssertCounts(model, Detector.SizeOf("cnn", labels: 3, pixels: 64 * 64), tolerance: 0.15);
+        AssertCounts(model, Detector.SizeOf(new("cnn"), labels: 3, pixels: 64 * 64), tolerance: 0.15);
     }
 
     [Theory]

@@ -35,16 +35,16 @@ internal static class DetectionFederation
         var loss = new DetectionLoss(spec, training: []);
         var party = new PartyBoxes(schema, shape, loss, Enum.Parse<ImageAugmentation>(options.Augment ?? "none", ignoreCase: true));
         Hyperparameters defaults = isPretrained ? FineTuning : FromScratch;
-        return new(model, ComputeLoss, party.ReadScored, _ => DetectionTask.Describe(spec, model))
+        return new(model, ComputeLoss, party.ReadScored, _ => DetectionTask.Describe(spec, new(model)))
         {
             Defaults = defaults,
             PrivateDefaults = defaults with { Epochs = PrivateEpochs },
-            DefaultsAlone = (_, images, _) => DetectionTask.ChooseDefaults(model, images),
+            DefaultsAlone = static (agreed, images, _) => DetectionRecipe.ChooseClassic(DetectorArchitecture.Read(agreed), images),
             SgdRate = 0.01,
             AdamWDecay = 0.05,
             MaxGradientNorm = 10,
             Strategy = "fedavgm",
-            CreateModel = start is null ? null : () => Detector.Create(model, spec.Labels.Count, start),
+            CreateModel = start is null ? null : () => Detector.Create(new(model), spec.Labels.Count, start),
             LacksWeights = isPretrained && start is null,
             HasFrozenStatistics = isPretrained,
             ListImages = party.List,
