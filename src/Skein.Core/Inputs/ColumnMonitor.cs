@@ -27,7 +27,7 @@ internal sealed class ColumnMonitor
     private readonly (double Low, double High)[] ranges = [];
     private readonly Dictionary<string, int> known = [];
     private readonly string[] categories = [];
-    private readonly bool expectsMissing, isUnscaled, isOfDetector, findsSpikes, keepsMissingWords;
+    private readonly bool expectsMissing, isUnscaled, isOfDetector, findsSpikes, keepsMissingWords, isUnused;
     private readonly double margin = Margin;
     private readonly int length;
     private readonly NgramVocabulary? ngrams;
@@ -75,6 +75,10 @@ internal sealed class ColumnMonitor
                 normalizes = (bool?)encoder["normalizes"] == true;
                 break;
         }
+
+        // The model has no values of such a column to compare with.
+        isUnused = (bool?)encoder["is_unused"] == true;
+        if (isUnused) ranges = [];
 
         expectsMissing = (bool?)encoder["flags_missing"] == true || known.ContainsKey("") || Reading?.HasMissing == true;
         expectsMissing |= findsSpikes && !reading!.Window!.Columns.Contains(Name);
@@ -150,7 +154,7 @@ internal sealed class ColumnMonitor
     public UnusualValue? Check(string? text)
     {
         if (IsMissing(string.IsNullOrEmpty(text), out UnusualValue? missing)) return missing;
-        if (IsPretrained) return null;
+        if (IsPretrained || isUnused) return null;
         if (Type == "category") return IdOf(text) > 0 ? null : Count(UnusualKind.Unseen, text);
         (int tokens, int unknown) = CountTokens(text!);
         if (unknown > 0 && (Type == "sequence" || unknown == tokens)) return Count(UnusualKind.Unseen, text);

@@ -58,6 +58,9 @@ public sealed class TaskScore
     /// <summary>The models that the scored one combines, with their weights and validation metrics; null for a single model.</summary>
     internal (string Model, double Weight, IReadOnlyDictionary<string, double> Metrics)[]? Parts { get; set; }
 
+    /// <summary>The inputs that the saved model lacks, because they have no effect.</summary>
+    internal IReadOnlyList<string> UnusedColumns { get; set; } = [];
+
     /// <summary>Says what else a reader must know about the held-out rows, or null.</summary>
     internal string? Note { get; set; }
 

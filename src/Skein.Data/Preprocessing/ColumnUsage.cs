@@ -5,6 +5,11 @@ namespace Skein.Data.Preprocessing;
 /// <param name="LeftOut">For each remaining column, the reason in a few words.</param>
 internal sealed record ColumnUsage(Dictionary<string, string> Used, Dictionary<string, string> LeftOut)
 {
+    /// <summary>Returns this usage with some inputs left out, because they do not help the model.</summary>
+    public ColumnUsage Without(IReadOnlyList<string> unhelpful) => new(
+        Used.ExceptBy(unhelpful, static column => column.Key).ToDictionary(),
+        LeftOut.Keys.Union(unhelpful).ToDictionary(static name => name, name => unhelpful.Contains(name) ? "no effect" : LeftOut[name]));
+
     /// <summary>Sorts the columns of a table.</summary>
     /// <param name="table">Has the columns.</param>
     /// <param name="uses">Names in any spelling, with their types or roles. The first use counts, and absent columns are skipped.</param>

@@ -62,6 +62,7 @@ internal static class KeptColumns
     public static TablePreprocessor Extend(
         TablePreprocessor initial, FittedColumns fitted, Target target, TableReading reading, List<Notice> notices)
     {
+        initial = UnusedValues.Restore(initial, fitted.Encoders.OfType<ColumnEncoder>());
         JsonObject json = initial.ToJson();
         json["target"] = new TablePreprocessor(initial.Columns, target).ToJson()["target"]!.DeepClone();
         json["reading"] = reading.ToJson();

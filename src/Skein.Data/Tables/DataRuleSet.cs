@@ -92,6 +92,7 @@ internal sealed record DataRuleSet(int Version)
     public bool ClipsIntervalsAtZero => Since(4);
     public bool SpreadsBatchesOverManyRanks => Since(5);
     public bool StoresDefaults => Since(6);
+    public bool RemovesUnusedValues => Since(6);
 
     // Anomalies
     public bool LearnsUsualLevels => Since(3);
@@ -113,6 +114,8 @@ internal sealed record DataRuleSet(int Version)
     public bool ComparesNaiveBaselines => Since(4);
     public bool SkipsClosedTimes => Since(5);
     public bool FollowsLevelShifts => Since(5);
+    public bool ScreensForecastColumns => Since(6);
+    public bool PoolsForecastWidths => Since(6);
 
     // Recommendations
     public bool AllowsRecommenders => Since(2);

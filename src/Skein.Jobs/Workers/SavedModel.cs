@@ -107,7 +107,7 @@ internal sealed record SavedModel(string? Folder, ModelDescription Description)
         summary = summary with { Refitted = data.Options.ScoredFits is not null };
         summary = summary with { PeakRssBytes = Math.Max(summary.PeakRssBytes, Math.Max(PeakBytes, RankUsage.ReadPeakBytes())) };
         if (data.Options.Data.Length > 0) summary = summary with { Warnings = [], DataVersion = data.Options.DataVersion };
-        ColumnUsage? columns = (data.Report as DataReport)?.Columns;
+        ColumnUsage? columns = (data.Report as DataReport)?.Columns?.Without(Test?.UnusedColumns ?? []);
         summary = summary with { UsedColumns = columns?.Used, LeftOutColumns = columns?.LeftOut };
         if (Test is not null)
         {

@@ -76,9 +76,15 @@ internal sealed class AutoTask : TableLearnerTask
         return isOneTeam ? workers : Math.Max(1, workers / (int)Math.Ceiling(FitsOfLargeTable));
     }
 
-    // The blend may have trained on the job's validation rows.
-    public override ModelDescription Calibrate(ScoreContext context) =>
-        TargetScore.Calibrate(context, ((BlendModel)context.Model).Validation);
+    public override ModelDescription Calibrate(ScoreContext context)
+    {
+        var blend = (BlendModel)context.Model;
+        // The blend may have trained on the job's validation rows.
+        ModelDescription description = TargetScore.Calibrate(context, blend.Validation);
+        bool usesAllColumns = blend.Members.Any(static member => member.Model is not TreeModel);
+        if (usesAllColumns || !context.Options.Rules.RemovesUnusedValues) return description;
+        return TreeColumns.RemoveUnusedValues(description, blend.Members.Select(static member => (TreeModel)member.Model));
+    }
 
     public override TaskScore Score(ScoreContext context)
     {

@@ -31,7 +31,7 @@ internal static class BlendFiles
             State = () =>
                 from part in parts
                 from member in part.Members.Index()
-                from entry in StateOf(member.Item)
+                from entry in StateOf(member.Item, saved.Description)
                 select ($"{part.Candidate.Name}.{member.Index}.{entry.Name}", entry.Value),
         };
     }
@@ -110,11 +110,11 @@ internal static class BlendFiles
         return stored;
     }
 
-    private static IEnumerable<(string Name, Tensor Value)> StateOf(nn.Module member)
+    private static IEnumerable<(string Name, Tensor Value)> StateOf(nn.Module member, ModelDescription? saved = null)
     {
         if (member is TreeModel trees)
         {
-            using Tensor text = tensor(TreeState.Encode(trees.Format()));
+            using Tensor text = tensor(TreeState.Encode(saved is null ? trees.Format() : TreeColumns.Format(trees, saved)));
             yield return (TreeModel.FileName, text);
             yield break;
         }

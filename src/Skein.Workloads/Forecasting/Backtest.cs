@@ -1,4 +1,3 @@
-using System.Text.Json.Nodes;
 using Skein.Data;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
@@ -57,7 +56,7 @@ internal sealed class Backtest
     /// <summary>The number of whole horizons in all series: about how many of the forecasts are independent.</summary>
     public double Horizons { get; }
 
-    private int BaselineSeason => plan.BaselineSeason ?? plan.Smoothing.Season;
+    public int BaselineSeason => plan.BaselineSeason ?? plan.Smoothing.Season;
 
     /// <summary>Returns the number of a series' steps before an instant.</summary>
     public static int StepsBefore(TimeSeries series, double instant) =>
@@ -150,7 +149,6 @@ internal sealed class Backtest
             BaselineMetrics = baseline,
             Intervals = MetricIntervals.Jackknife(metrics, Array.ConvertAll(blocks, static block => block.Metrics()), "coverage"),
             Doubts = [.. warnings, .. doubts.OfType<Notice>()],
-            Charts = new() { ["forecast"] = peers.AllGather(Chart(forecaster)).First(static chart => chart is not null) },
         };
 
         void Add(TimeSeries series, ForecastCase[] cases)
@@ -173,30 +171,6 @@ internal sealed class Backtest
                 }
             }
         }
-    }
-
-    // The last forecast of a whole horizon in the first series, after some of its history; null if this rank has no forecast.
-    private JsonObject? Chart(Forecaster forecaster)
-    {
-        if (ShareOf(ReadingGroup.Alone) is not [var (series, scored), ..]) return null;
-        int origin = scored.Select(static one => one.Origin)
-            .LastOrDefault(at => at + plan.Horizon < series.Values.Length, scored[0].Origin);
-        int steps = Math.Min(plan.Horizon, series.Values.Length - 1 - origin), start = Math.Max(0, origin + 1 - Math.Max(3 * steps, 24));
-        ForecastCase[] cases = [.. Enumerable.Range(1, steps).Select(step => new ForecastCase(origin, step, scored[0].Ahead))];
-        ForecastValue[] values = forecaster.PredictSeries(series, cases);
-        return new()
-        {
-            ["target"] = plan.Target,
-            ["series"] = plan.Group is null ? null : series.Name,
-            ["origin"] = plan.Time.Format(series.Times[origin]),
-            ["actual"] = List(series.Values[start..(origin + steps + 1)]),
-            ["prediction"] = List(values.Select(static value => value.Prediction)),
-            ["lower"] = List(values.Select(static value => value.Lower)),
-            ["upper"] = List(values.Select(static value => value.Upper)),
-            ["baseline"] = List(cases.Select(one => SmoothedSeries.SeasonalNaive(series.Values, origin, one.Step, BaselineSeason))),
-        };
-
-        static JsonArray List(IEnumerable<double> numbers) => [.. numbers.Select(static x => double.IsFinite(x) ? (JsonNode)x : null)];
     }
 
     private sealed class Errors

@@ -2,7 +2,6 @@ using System.Numerics;
 using System.Text.Json.Nodes;
 using Skein.Data;
 using Skein.Data.Csv;
-using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Data.Series;
 using Skein.Training.Checkpointing;
@@ -16,7 +15,7 @@ namespace Skein.Workloads.Forecasting;
 /// </summary>
 internal sealed class ForecastPreparation
 {
-    private const int FewestTimes = 8, FewestWarmUp = 8, MostCategories = 255, MostMarks = 10, Months = 12;
+    private const int FewestTimes = 8, FewestWarmUp = 8, MostCategories = 255, Months = 12;
     private const double StoppingShare = 0.15;
 
     private readonly List<Notice> notices = [];
@@ -24,6 +23,7 @@ internal sealed class ForecastPreparation
     private readonly Table table;
     private readonly TableReading? reading;
     private readonly PeriodSums? sums;
+    private readonly List<string> unhelpful = [];
 
     /// <exception cref="InvalidDataException">The data is bad, irregular or too short.</exception>
     /// <exception cref="ArgumentException">A column has two purposes.</exception>
@@ -51,15 +51,13 @@ internal sealed class ForecastPreparation
         table.Release();
         Series = [.. SeriesFiles.Divide(Plan, rows, notices.Add).OrderBy(static series => series.Name, StringComparer.Ordinal)];
         if (options.Initial is not null) return;
-        FittedSeries[] fitted =
-        [
-            .. Series.Select(series => new FittedSeries(series.Values[..Backtest.StepsBefore(series, TestFrom)], series.Columns))
-                .Where(static series => series.Targets.Length > 0),
-        ];
         var lengths =
             new SortedValues(Group, [.. Series.Select(one => Backtest.StepsBefore(one, StoppingFrom)).Where(static steps => steps > 0)]);
         int usual = (int)lengths[lengths.Count / 2];
-        Plan = WithSmoothing(Plan, Array.ConvertAll(fitted, static series => series.Targets));
+        Plan = WithSmoothing(Plan, Array.ConvertAll(ListFitted(), static series => series.Targets));
+        RemoveUnrelatedColumns();
+        NoteOptionalColumns();
+        FittedSeries[] fitted = ListFitted();
         if (options.Rules.AdjustsSeries) Plan = WithAdjustments(Plan, fitted);
         Smoothing smoothing = Plan.Smoothing;
         Plan = Plan with
@@ -78,11 +76,11 @@ internal sealed class ForecastPreparation
         }
     }
 
-    private ForecastPlan Plan { get; }
+    private ForecastPlan Plan { get; set; }
 
     private ReadingGroup Group => options.Group;
 
-    private TimeSeries[] Series { get; }
+    private TimeSeries[] Series { get; set; }
 
     private double StoppingFrom { get; set; }
 
@@ -102,7 +100,8 @@ internal sealed class ForecastPreparation
     {
         uint checksum = Group.Concat(OwnChecksum()).Aggregate(0u, static (sum, own) => Crc32C.Join(sum, own.Sum, own.Bytes));
         string[] lines = Describe();
-        return new(Plan, new(CreatePreprocessing(), StoppingFrom, TestFrom, checksum, lines, [.. notices], SortColumns()), Series);
+        JsonObject preprocessing = ForecastColumns.CreatePreprocessing(Plan, reading);
+        return new(Plan, new(preprocessing, StoppingFrom, TestFrom, checksum, lines, [.. notices], SortColumns()), Series);
     }
 
     private ColumnUsage SortColumns()
@@ -114,19 +113,48 @@ internal sealed class ForecastPreparation
             .. table.ColumnsIn(Plan.Group).Select(static name => (name, "group")),
             .. Plan.Columns.Select(static column => (column.Name, column.Use == ColumnUse.Known ? "known in advance" : "past values")),
         ];
-        return ColumnUsage.Of(table, uses, options.Ignore);
+        return ColumnUsage.Of(table, uses, options.Ignore).Without(unhelpful);
     }
 
-    private JsonObject CreatePreprocessing()
+    private FittedSeries[] ListFitted() =>
+    [
+        .. Series.Select(series => new FittedSeries(series.Values[..Backtest.StepsBefore(series, TestFrom)], series.Columns))
+            .Where(static series => series.Targets.Length > 0),
+    ];
+
+    // The user asks for a column by naming it, or by planning it in rows without a target.
+    private ForecastColumn[] ChooseCandidates(ForecastColumn[] columns, ColumnRoles roles, OwnedSeries rows)
     {
-        IEnumerable<ColumnEncoder> features = ForecastFeatures.Describe(Plan).Select(static ColumnEncoder (feature) =>
-            feature.Category?.Categories is { } values
-                // The trees would take an empty cell for a value that is not known.
-                ? new CategoryEncoder { Name = feature.Name, Values = [.. values.Select(static (value, at) => $"{at + 1}: {value}")] }
-                : new NumberEncoder { Name = feature.Name, Center = 0, Spread = 1 });
-        JsonObject json = new TablePreprocessor([.. features], new Target(Plan.Target), NumberFeatures.Raw).ToJson();
-        (json["kind"], json[Plan.Field], json[TableReading.Field]) = (ForecastPlan.Kind, Plan.ToJson(), reading?.ToJson());
-        return json;
+        string[] named = [.. ColumnRoles.SplitLists(options.KnownColumns, table).Concat(roles.Types.Keys).Select(table.GetColumn)];
+        ForecastColumn[] unnamed = Array.FindAll(columns, column => !named.Contains(column.Name));
+        ForecastColumn[] details = sums is null ? [] : TransactionDetails.Find(unnamed, rows, TestFrom);
+        LeaveOut(details, $"details of single rows, which do not describe a whole {options.Frequency}");
+        return [.. columns.Except(details).Select(one => one with { IsProvisional = unnamed.Contains(one) && one.Use != ColumnUse.Known })];
+    }
+
+    private void LeaveOut(ForecastColumn[] columns, string reason)
+    {
+        if (columns is not []) notices.Add(ForecastColumns.NoteLeftOut(columns, reason));
+        unhelpful.AddRange(columns.Select(static column => column.Name));
+    }
+
+    private void RemoveUnrelatedColumns()
+    {
+        if (!Plan.Columns.Any(static column => column.IsProvisional)) return;
+        var screening = new ColumnScreening(Plan, Series, TestFrom, Group);
+        int[] kept = [.. Enumerable.Range(0, Plan.Columns.Count).Where(at => !Plan.Columns[at].IsProvisional || screening.IsRelated(at))];
+        LeaveOut([.. Plan.Columns.Where((_, at) => !kept.Contains(at))], $"no clear relation to '{Plan.Target}' in the training rows");
+        Plan = Plan with { Columns = Array.ConvertAll(kept, at => Plan.Columns[at]) };
+        Series = Array.ConvertAll(Series, series => series.WithColumns(kept));
+    }
+
+    private void NoteOptionalColumns()
+    {
+        string[] optional = [.. Plan.Columns.Where(static one => one.Use == ColumnUse.Optional).Select(static one => one.Name)];
+        if (optional is []) return;
+        notices.Add(NoticeCode.ScoreCaveat,
+            $"the metrics use only past values of {NameLookup.List(optional)}; name those that are known in advance in "
+            + "--known-columns. skein predict also uses any later values that it is given");
     }
 
     private string[] Describe()
@@ -282,8 +310,8 @@ internal sealed class ForecastPreparation
                where column.Name != target && column.Type is ColumnType.Number or ColumnType.Boolean or ColumnType.Category
                orderby column.Name.ToUpperInvariant()
                // A column that is empty except on its events: only a category has a value for the empty cell.
-               let marksEvents = options.Rules.ReadsSparseColumnsAsEvents && column.Min > 0 && column.Distinct <= MostMarks
-                   && 2 * column.Missing > profile.Rows
+               let marksEvents = options.Rules.ReadsSparseColumnsAsEvents && column.Min > 0
+                   && column.Distinct <= ColumnScreening.MostMarks && 2 * column.Missing > profile.Rows
                select new ForecastColumn(column.Name, ColumnUse.Past, column.Type == ColumnType.Number && !marksEvents ? null : []),
         ];
         OwnedSeries rows = SeriesFiles.Read(tables, group, time, targetColumn, options.PerPeriod, read);
@@ -303,6 +331,7 @@ internal sealed class ForecastPreparation
                 $"left out {NameLookup.List(unused)}: a forecast reads numbers and categories that vary (see --column)");
         }
 
+        if (options.Rules.ScreensForecastColumns) columns = ChooseCandidates(columns, roles, rows);
         var plan = new ForecastPlan(target, group, time, frequency, horizon, columns)
         {
             GroupColumns = groups.Length > 1 ? groups : null,
@@ -358,13 +387,6 @@ internal sealed class ForecastPreparation
         if (declared.Length > 0 || columns.Any(static column => column.Use == ColumnUse.Known))
         {
             return [.. columns.Select(static column => column.Use == ColumnUse.Optional ? column with { Use = ColumnUse.Past } : column)];
-        }
-
-        if (columns.Where(static one => one.Use == ColumnUse.Optional).Select(static one => one.Name).ToArray() is [_, ..] optional)
-        {
-            notices.Add(NoticeCode.ScoreCaveat,
-                $"the metrics use only past values of {NameLookup.List(optional)}; name those that are known in advance in "
-                + "--known-columns. skein predict also uses any later values that it is given");
         }
 
         return [.. columns];

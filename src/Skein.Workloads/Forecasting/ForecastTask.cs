@@ -149,8 +149,9 @@ internal sealed class ForecastTask : LearningTask
     {
         var stopping = (ForecastRows)context.Splits.Validation!.Data;
         var plain = new ForecastCalibration(0, [], new(1, 1), new(1, 1));
+        var forecaster = new Forecaster(stopping.Data.Plan, plain, Running(context.Model));
         ForecastCalibration calibration =
-            Calibrator.Run(stopping.Data, stopping.Backtest, new(stopping.Data.Plan, plain, Running(context.Model)), context.Peers);
+            Calibrator.Run(stopping.Data, stopping.Backtest, forecaster, context.Peers, context.Options.Rules);
         return context.Description with { Architecture = context.Description.Architecture with { Options = calibration.ToJson() } };
     }
 
@@ -161,7 +162,14 @@ internal sealed class ForecastTask : LearningTask
         var forecaster =
             Forecaster.Of(context.Description.Preprocessing, context.Description.Architecture.Options, Running(context.Model));
         bool isSeen = context.Purpose == ScorePurpose.Initial && test.Data.Outline.TestFrom < forecaster.Calibration.HeldOutFrom;
-        return test.Backtest.Score(forecaster, isSeen ? [new(NoticeCode.AlreadyTrained, Seen)] : [], context.Peers);
+        TaskScore score = test.Backtest.Score(forecaster, isSeen ? [new(NoticeCode.AlreadyTrained, Seen)] : [], context.Peers);
+        if (context.Purpose != ScorePurpose.Test) return score;
+
+        score.Charts = ForecastCharts.Draw(test.Backtest, forecaster, context.Peers);
+        ForecastColumn[] unused = ForecastColumns.FindUnused(context.Description, (TreeModel)context.Model);
+        score.UnusedColumns = Array.ConvertAll(unused, static column => column.Name);
+        if (unused is not []) score.Doubts = [ForecastColumns.NoteLeftOut(unused, "no effect on the trained model"), .. score.Doubts];
+        return score;
     }
 
     public override long CountValues(nn.Module model) => Trees.CountValues(model);
@@ -170,7 +178,23 @@ internal sealed class ForecastTask : LearningTask
 
     public override nn.Module<Tensor, Tensor> Load(string folder, ModelDescription description) => Trees.Load(folder, description);
 
-    public override void Write(ModelToSave saved) => Trees.Write(saved);
+    public override void Write(ModelToSave saved)
+    {
+        var trained = (TreeModel)saved.Model!;
+        ForecastColumn[] unused = ForecastColumns.FindUnused(saved.Description, trained);
+        if (unused is [])
+        {
+            Trees.Write(saved);
+            return;
+        }
+
+        (ModelDescription description, TreeModel trees) = ForecastColumns.Remove(saved.Description, trained, unused);
+        using (trees)
+        {
+            IEnumerable<(string, Tensor)> state = trees.state_dict().Select(static entry => (entry.Key, entry.Value));
+            Trees.Write(saved with { Description = description, Model = trees, State = () => state });
+        }
+    }
 
     public override Predictor CreatePredictor(string folder, ModelDescription description, nn.Module<Tensor, Tensor> module) =>
         new ForecastPredictor(description, Running(module), module);

@@ -26,6 +26,9 @@ internal enum FeatureKind
 /// <param name="Position">The index of its value in the encoded row; of a word, that of its text's first token.</param>
 internal sealed record TreeFeature(string Name, FeatureKind Kind, int Position)
 {
+    /// <summary>The column that it is computed from.</summary>
+    public ColumnEncoder? Column { get; init; }
+
     /// <summary>The encoded id of the first category, or of the word.</summary>
     public int Id { get; init; }
 
@@ -55,7 +58,12 @@ internal sealed class TreeFeatures
     public TreeFeatures(TablePreprocessor preprocessor)
     {
         HashSet<string> taken = [], columns = [.. preprocessor.Columns.Select(static column => column.Name)];
-        All = [.. preprocessor.Columns.SelectMany(column => Of(preprocessor, column)).Select(one => one with { Name = Free(one.Name) })];
+        All =
+        [
+            .. from column in preprocessor.Columns
+               from feature in Of(preprocessor, column)
+               select feature with { Name = Free(feature.Name), Column = column },
+        ];
         singles = [.. All.Index().Where(static one => one.Item.Kind != FeatureKind.Word)];
         texts = [.. All.Index().Where(static one => one.Item.Kind == FeatureKind.Word).GroupBy(static one => one.Item.Position)
             .Select(static words => (words.First().Index, words.First().Item, words.Count()))];

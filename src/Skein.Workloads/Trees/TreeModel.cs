@@ -98,7 +98,8 @@ internal sealed class TreeModel : nn.Module<Tensor, Tensor>
     public TreeText Inherit(TreeModel earlier)
     {
         var indices = Features.All.Index().ToDictionary(static one => (one.Item.Position, one.Item.Id), static one => one.Index);
-        int[] moved = [.. earlier.Features.All.Select(feature => indices[(feature.Position, feature.Id)])];
+        // The placeholders of an unused text may outnumber its new words, but no tree splits on them.
+        int[] moved = [.. earlier.Features.All.Select(feature => indices.GetValueOrDefault((feature.Position, feature.Id), -1))];
         bool keepsOrder = moved.Index().All(static one => one.Item == one.Index);
         IEnumerable<Tree> kept = keepsOrder ? earlier.trees : earlier.trees.Select(tree => tree.WithFeatures(feature => moved[feature]));
         IEnumerable<Tree[]> rounds = kept.Chunk(earlier.Scores);

@@ -151,6 +151,13 @@ internal sealed class TreeTask : TableLearnerTask
         return learner;
     }
 
+    public override ModelDescription Calibrate(ScoreContext context)
+    {
+        ModelDescription description = base.Calibrate(context);
+        if (!context.Options.Rules.RemovesUnusedValues) return description;
+        return TreeColumns.RemoveUnusedValues(description, [(TreeModel)context.Model]);
+    }
+
     public override FitCost? MeasureFit(TaskData data)
     {
         TreeSettings settings = SettingsOf(data.Options);
@@ -160,7 +167,7 @@ internal sealed class TreeTask : TableLearnerTask
 
     protected override void AddFiles(ModelToSave saved, string staged)
     {
-        IEnumerable<string> text = ((TreeModel)saved.Model!).Format();
+        IEnumerable<string> text = TreeColumns.Format((TreeModel)saved.Model!, saved.Description);
         DurableFile.Write(Path.Combine(staged, TreeModel.FileName), file =>
         {
             foreach (string piece in text) file.Write(Encoding.UTF8.GetBytes(piece));

@@ -80,6 +80,7 @@ public sealed class DashboardPageTests : IDisposable
         await page.Locator(".picture canvas[aria-label^=Checkpoint]").WaitForAsync();
         await ShowOtherKindsAsync(browser);
         await ShowResultAsync(browser);
+        await ShowForecastAsync(browser);
         await ShowStudyAsync(browser);
         await ShowFineTuneAsync(browser);
         Assert.Empty(errors);
@@ -133,6 +134,42 @@ public sealed class DashboardPageTests : IDisposable
         Assert.Equal(["trees", "linear"], await page.Locator(".card:has-text('blend') td:first-child").AllTextContentsAsync());
         await page.EvaluateAsync(new BundledAxeScriptProvider().GetScript());
         await CheckViewAsync(page, "dark result", "{}");
+    }
+
+    private async Task ShowForecastAsync(IBrowser browser)
+    {
+        const string Backtest = """
+            "target":"<b>y","origin":"2024-02","actual":[1,null,3],"prediction":[2],"lower":[1],"upper":[4],"baseline":[1]
+            """;
+        IPage page = await OpenChartAsync($$"""{{Backtest}},"series":"a" """);
+        Assert.Contains("Steps after 2024-02", await page.Locator(".forecast text").AllTextContentsAsync());
+        await page.CloseAsync();
+
+        string first = Series("a", 5), second = Series("<b>", 7);
+        page = await OpenChartAsync($$"""{{first}},"time_column":"<b>t","series_count":60,"largest":[{ {{first}} },{ {{second}} }]""");
+        await page.Locator(".forecast select").SelectOptionAsync("<b>");
+
+        Assert.Equal(["2024-04", "7", "4", "9"], await page.Locator(".forecast td").AllTextContentsAsync());
+        Assert.Contains("2024-01", await page.Locator(".forecast text").AllTextContentsAsync());
+        await Assertions.Expect(page.Locator(".chooser")).ToContainTextAsync("2 largest of 60");
+        await Assertions.Expect(page.Locator(".forecast polygon.future")).ToBeVisibleAsync();
+        await Assertions.Expect(page.Locator(".forecast b")).ToHaveCountAsync(0);
+        await page.EvaluateAsync(new BundledAxeScriptProvider().GetScript());
+        await CheckViewAsync(page, "forecast", "{}");
+        await page.CloseAsync();
+
+        static string Series(string name, int next) => $$"""
+            {{Backtest}},"series":"{{name}}","times":["2024-01","2024-02","2024-03","2024-04"],
+            "future":{"prediction":[{{next}}],"lower":[4],"upper":[9]}
+            """;
+
+        Task<IPage> OpenChartAsync(string fields)
+        {
+            other.Write("summary.json", $$"""{"task":"forecast","test_metrics":{"mae":1},"task_charts":{"forecast":{ {{fields}} } } }""");
+            string report = Path.Combine(other.Root, "report.html");
+            RunReport.Write(other.Directory, report);
+            return OpenAsync(browser, new Uri(report), 400, ColorScheme.Dark, ".forecast");
+        }
     }
 
     private async Task ShowStudyAsync(IBrowser browser)

@@ -25,6 +25,10 @@ internal enum ColumnUse
 /// <param name="Categories">The values with the ids 1, 2 and so on, among which an empty cell may be; null for numbers.</param>
 internal sealed record ForecastColumn(string Name, ColumnUse Use, IReadOnlyList<string>? Categories)
 {
+    /// <summary>Whether the column stays in the model only if it helps, because the user has not asked for it.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
+    public bool IsProvisional { get; init; }
+
     public TypedCells ToTypedCells() => new(Categories ?? [], holdsNumbers: Categories is null);
 
     /// <summary>Returns the id of each cell; NaN for a value that the model does not know.</summary>

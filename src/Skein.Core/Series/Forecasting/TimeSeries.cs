@@ -39,8 +39,8 @@ internal sealed class TimeSeries
         last = times[values.Length - 1];
     }
 
-    private TimeSeries(TimeSeries other, double[] values)
-        : this(other.Name, other.frequency, values, other.Times, other.Columns) => laterOffsets = other.laterOffsets;
+    private TimeSeries(TimeSeries other, double[] values, double[][] columns)
+        : this(other.Name, other.frequency, values, other.Times, columns) => laterOffsets = other.laterOffsets;
 
     private TimeSeries(ForecastPlan plan, History history, int[] rows, SeriesCounts counts)
     {
@@ -146,7 +146,10 @@ internal sealed class TimeSeries
     }
 
     /// <summary>Returns this series with other targets at the same steps.</summary>
-    public TimeSeries With(double[] values) => values == Values ? this : new(this, values);
+    public TimeSeries With(double[] values) => values == Values ? this : new(this, values, Columns);
+
+    /// <summary>Returns this series with only the columns at some indices.</summary>
+    public TimeSeries WithColumns(int[] kept) => new(this, Values, Array.ConvertAll(kept, at => Columns[at]));
 
     /// <summary>Returns the times after the last known target, and for each the number of steps on the series' clock.</summary>
     public IEnumerable<(SeriesTime Time, int Step)> Future()

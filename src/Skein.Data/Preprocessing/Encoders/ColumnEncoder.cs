@@ -42,6 +42,11 @@ public abstract class ColumnEncoder
     [JsonIgnore]
     public int Width => CountFeatures();
 
+    /// <summary>Whether no prediction depends on the column, so that <see cref="UnusedValues"/> has removed its values.</summary>
+    [JsonInclude]
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
+    internal bool IsUnused { get; init; }
+
     /// <summary>Returns the request that reads the column in the representation that this encoder takes.</summary>
     public virtual ColumnSpec ToSpec() => new(Name, Type.ToKind());
 

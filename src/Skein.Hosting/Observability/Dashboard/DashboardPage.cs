@@ -18,8 +18,8 @@ internal static partial class DashboardPage
     private static readonly string[] Modules =
     [
         "dom.js", "format.js", "api.js", "picture.js", "chart.js", "heat.js", "timeline.js", "clients.js", "events.js", "nodes.js",
-        "language.js", "quality.js", "detection.js", "masks.js", "mistakes.js", "sent.js", "result.js", "curves.js", "ranks.js",
-        "logs.js", "settings.js", "study.js", Program,
+        "language.js", "quality.js", "forecast.js", "detection.js", "masks.js", "mistakes.js", "sent.js", "result.js", "curves.js",
+        "ranks.js", "logs.js", "settings.js", "study.js", Program,
     ];
 
     // As one file: a browser would ask for a module only when it has read the one that uses it.

@@ -304,6 +304,12 @@ internal sealed class SchemaFederation : FederatedTask
 
     public override ModelDescription Agree(PooledStatistics? statistics)
     {
+        if (statistics is not null && inherited is not null && SharedPreprocessing.HasUnusedColumns(inherited))
+        {
+            TablePreprocessor pooled = ColumnPooling.FitScales(Schema, statistics, mayBeSkewed: false, growsTrees: true, MinimumGroups);
+            inherited = SharedPreprocessing.RestoreUnusedColumns(inherited, pooled);
+        }
+
         if (statistics is not null && inherited is not null && !SharedPreprocessing.Meets(inherited, MinimumGroups))
         {
             TablePreprocessor pooled = ColumnPooling.FitScales(Schema, statistics, mayBeSkewed: false, growsTrees: true, MinimumGroups);

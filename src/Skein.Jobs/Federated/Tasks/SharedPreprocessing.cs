@@ -27,6 +27,15 @@ internal static class SharedPreprocessing
         return recorded >= minimumCount;
     }
 
+    public static bool HasUnusedColumns(ModelDescription description) =>
+        TablePreprocessor.FromJson(description.Preprocessing!).Columns.Any(static column => column.IsUnused);
+
+    /// <summary>Gives unused columns the sites' values. A text stays unused: other words would renumber the trees' features.</summary>
+    public static ModelDescription RestoreUnusedColumns(ModelDescription inherited, TablePreprocessor pooled) => inherited with
+    {
+        Preprocessing = UnusedValues.Restore(inherited.Preprocessing!, pooled.Columns.Where(static column => column is not TextEncoder)),
+    };
+
     /// <summary>Removes the extremes of the columns, and takes the quantiles and the target's limits from the sites' statistics.</summary>
     /// <remarks>No prediction depends on any of them.</remarks>
     public static ModelDescription Clean(ModelDescription inherited, TablePreprocessor pooled)

@@ -1,10 +1,10 @@
 /**
  * Builds the elements of the result and study views. Strings stay text.
- * @typedef {{ title: string, low: number, high: number }} PlotAxis
+ * @typedef {{ title: string, low: number, high: number, ticks?: [number, string][] }} PlotAxis
  */
 
 // The view box of a plot, and its plotting area.
-const plotWidth = 360, plotHeight = 262, plotLeft = 56, plotRight = 344, plotTop = 8, plotBottom = 224;
+const plotHeight = 262, plotLeft = 56, plotRightMargin = 16, plotTop = 8, plotBottom = 224;
 
 /**
  * @param {string} tag
@@ -81,8 +81,10 @@ export const percentText = share => (share == null ? '–' : `${(100 * share).to
  * @param {string} title
  * @param {PlotAxis} across
  * @param {PlotAxis} upwards
+ * @param {number} [plotWidth]
  */
-export function plotNode(title, across, upwards) {
+export function plotNode(title, across, upwards, plotWidth = 360) {
+  const plotRight = plotWidth - plotRightMargin;
   /** @type {(axis: PlotAxis, value: number) => number} */
   const share = ({ low, high }, value) => (high > low ? (value - low) / (high - low) : 0.5);
   /** @param {number} value */
@@ -90,7 +92,7 @@ export function plotNode(title, across, upwards) {
   /** @param {number} value */
   const y = value => plotBottom - share(upwards, value) * (plotBottom - plotTop);
   const plot = svgNode('svg', { viewBox: `0 0 ${plotWidth} ${plotHeight}`, role: 'img', 'aria-label': title });
-  for (const [tick, text] of plotTicks(across)) {
+  for (const [tick, text] of across.ticks ?? plotTicks(across)) {
     plot.append(svgNode('path', { d: `M${x(tick)} ${plotTop}V${plotBottom}`, class: 'grid' }), svgNode('text', { x: x(tick), y: plotBottom + 15 }, text));
   }
   for (const [tick, text] of plotTicks(upwards)) {

@@ -8,8 +8,6 @@ import { cardNode, htmlNode, numberText, percentText, plotNode, scrollNode, svgN
  * @typedef {{ labels: string[], confusion: number[][], omitted_classes: number, curves: ClassCurve[], positive_label?: string,
  *   thresholds?: ThresholdResult[] }} QualityCharts
  * @typedef {{ by_prediction: { prediction: number, low: number, median: number, high: number }[], limit: number, histogram: number[] }} Residuals
- * @typedef {{ target: string, series: string | null, origin: string, actual: (number | null)[], prediction: number[], lower: number[],
- *   upper: number[], baseline: number[] }} ForecastChart
  */
 
 /**
@@ -55,26 +53,6 @@ export function residualCards({ by_prediction: groups, limit, histogram }) {
     cardNode('Residuals by prediction', 'A residual is the true value minus the prediction. The line is their median, and 80 % are in the band.', spread.plot),
     cardNode('Size of the residuals', `99 % of the predictions are within ${numberText(limit)} of the true value.`, counts.plot),
   ];
-}
-
-/**
- * Returns the card of one backtest forecast, beside what happened.
- * @param {ForecastChart} chart
- */
-export function forecastCard({ target, series, origin, actual, prediction, lower, upper, baseline }) {
-  const first = prediction.length + 1 - actual.length, values = [...actual, ...lower, ...upper, ...baseline].filter(value => value != null);
-  const { plot, x, y, place } = plotNode('Backtest', { title: `Steps after ${origin}`, low: first, high: prediction.length },
-    { title: target, low: Math.min(...values), high: Math.max(...values) });
-  /** @type {(line: (number | null)[], start?: number) => number[][]} */
-  const points = (line, start = 1) => line.flatMap((value, at) => (value == null ? [] : [[start + at, value]]));
-  const lines = [points(prediction), points(baseline), points(actual, first)];
-  plot.append(
-    svgNode('polygon', { points: place([...points(lower), ...points(upper).reverse()]) }),
-    ...lines.map((line, at) => svgNode('polyline', { points: place(line), stroke: `var(--line-${at})` })),
-    svgNode('circle', { cx: x(1), cy: y(prediction[0]), r: 2.5, fill: 'var(--line-0)' }));
-  return cardNode(
-    series == null ? 'The last backtest' : `The last backtest of ${series}`, 'The band is the 80 % interval of the forecast.',
-    classKey([{ label: 'Forecast' }, { label: 'Baseline' }, { label: 'Actual' }]), plot);
 }
 
 /**
@@ -125,7 +103,7 @@ function curveCard(title, hint, curves, across, upwards, pointsOf) {
 }
 
 /** @param {{ label: string }[]} curves */
-function classKey(curves) {
+export function classKey(curves) {
   return htmlNode('div', 'key', ...(curves.length < 2 ? [] : curves).map((curve, at) => {
     const entry = htmlNode('span', '', htmlNode('i', 'dot'), curve.label);
     entry.style.setProperty('--own', `var(--line-${at})`);
