@@ -138,6 +138,7 @@ public static class ModelExporter
             LatencySeconds = latency,
             LatencyBatchSize = data.Timed.Rows,
             Rows = data.Real.Sum(static batch => (long)batch.Rows),
+            StoredColumns = StoredValues.List(model.Description),
             Inputs = runtime.Inputs,
             Outputs = runtime.Outputs,
             Files = [path, .. sidecars.Select(sidecar => sidecar.PathBeside(path))],

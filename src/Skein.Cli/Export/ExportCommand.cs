@@ -6,6 +6,7 @@ using Skein.Cli.LibTorch;
 using Skein.Cli.Predict;
 using Skein.Edge;
 using Skein.Export;
+using Skein.Export.Models;
 using Skein.Jobs.RemoteRuns;
 using Skein.Workloads;
 using Skein.Workloads.Pretrained;
@@ -123,6 +124,7 @@ internal static class ExportCommand
         result.LatencySeconds,
         result.LatencyBatchSize,
         result.Rows,
+        result.StoredColumns,
         Inputs = result.Inputs.Select(static value => new { value.Name, Type = TypeOf(value), value.Shape }),
         Outputs = result.Outputs.Select(static value => new { value.Name, Type = TypeOf(value), value.Shape }),
         Files = result.Files.Select(Path.GetFullPath),
@@ -144,7 +146,8 @@ internal static class ExportCommand
         }
 
         Line($"inputs:  {List(result.Inputs)}");
-        Line($"outputs: {List(result.Outputs)}\n");
+        Line($"outputs: {List(result.Outputs)}");
+        Line($"{StoredValues.Format(result.StoredColumns)}\n");
         Row(result.Rows > 0 ? $"{result.Rows:N0} rows" : "", "original", "export");
         Row("bytes", $"{result.OriginalBytes:N0}", $"{result.Bytes:N0}");
         if (result.Pruning is { } counts) Row("parameters", $"{counts.OriginalParameters:N0}", $"{counts.Parameters:N0}");

@@ -1,6 +1,7 @@
 using System.CommandLine;
 using Skein.Cli.LibTorch;
 using Skein.Core.Units;
+using Skein.Export.Models;
 using Skein.Workloads;
 using Skein.Workloads.Pretrained;
 using static TorchSharp.torch;
@@ -25,6 +26,12 @@ internal static class FolderExport
     public static PretrainedModel FindModel(string path, string format) => PretrainedModel.Find(path) ?? throw new UsageException(
         $"{path} holds a model of '{ModelFolder.Describe(path).Architecture.Workload}', but --format {format} needs one that was "
         + "fine-tuned from a Hugging Face folder or pretrained with --model-size: export it as ONNX instead");
+
+    /// <summary>Returns the columns whose values a model holds; none if Skein has not trained it.</summary>
+    public static IReadOnlyDictionary<string, string> ListStoredColumns(PretrainedModel model) =>
+        File.Exists(Path.Combine(model.Folder, ModelFolder.DescriptionFile))
+            ? StoredValues.List(ModelDescription.Read(model.Folder))
+            : new Dictionary<string, string>();
 
     public static async Task<int> RunAsync(ParseResult parsed, string path, string output, string format)
     {
@@ -54,8 +61,10 @@ internal static class FolderExport
         FileInfo[] files = [.. folder.GetFiles().Where(static file => file.Name[0] != '.').OrderBy(static file => file.Name)];
         IEnumerable<string> paths = files.Select(static file => file.FullName);
         long bytes = files.Sum(static file => file.Length);
+        IReadOnlyDictionary<string, string> stored = ListStoredColumns(model);
         return parsed.Print(
-            new { Output = folder.FullName, Format = format, Dtype = dtype, Bytes = bytes, Files = paths },
-            $"wrote {output} ({Quantity.FormatBytes(bytes)}): {string.Join(", ", files.Select(static file => file.Name))}");
+            new { Output = folder.FullName, Format = format, Dtype = dtype, Bytes = bytes, Files = paths, StoredColumns = stored },
+            $"wrote {output} ({Quantity.FormatBytes(bytes)}): {string.Join(", ", files.Select(static file => file.Name))}\n"
+            + StoredValues.Format(stored));
     }
 }

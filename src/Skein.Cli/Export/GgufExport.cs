@@ -1,6 +1,7 @@
 using System.CommandLine;
 using Skein.Cli.LibTorch;
 using Skein.Core.Units;
+using Skein.Export.Models;
 using Skein.Workloads.Pretrained;
 
 namespace Skein.Cli.Export;
@@ -36,9 +37,11 @@ internal static class GgufExport
             Quantization = quantization,
             Bytes = file.Length,
             Files = new[] { file.FullName },
+            StoredColumns = FolderExport.ListStoredColumns(model),
             Notices = notices.Select(static notice => notice.Text),
         };
         string text = $"wrote {output} ({Quantity.FormatBytes(file.Length)}): {model.ModelType} in {dtype}\n"
+            + $"{StoredValues.Format(result.StoredColumns)}\n"
             + "llama-server applies its chat template; Ollama needs a TEMPLATE in the Modelfile (docs/deploy/gguf.md)";
         return parsed.Print(result, text);
     }

@@ -81,6 +81,7 @@ internal abstract class TaskFormat
             LatencySeconds = latency,
             LatencyBatchSize = check.TimedRows,
             Rows = check.Rows,
+            StoredColumns = StoredValues.List(model.Description),
             Inputs = runtime.Inputs,
             Outputs = runtime.Outputs,
             Files = [path],

@@ -82,6 +82,12 @@ public sealed record ModelExportResult
     /// <summary>The file's outputs.</summary>
     public required IReadOnlyList<Edge.OnnxValueInfo> Outputs { get; init; }
 
+    /// <summary>
+    /// The columns of the training data whose values the file holds, each with their form: <c>categories</c> or <c>words</c> as they were
+    /// written, <c>statistics</c> such as extremes and quantiles, or the cells of whole training <c>rows</c>.
+    /// </summary>
+    public IReadOnlyDictionary<string, string> StoredColumns { get; init; } = new Dictionary<string, string>();
+
     /// <summary>The files that were written: the model, then any tokenizer files.</summary>
     public required IReadOnlyList<string> Files { get; init; }
 
