@@ -35,24 +35,16 @@ internal sealed class ResultType<[DynamicallyAccessedMembers(RecordMember.Result
             return;
         }
 
-        MemberInfo[] all = RecordMember.Of(typeof(TResult));
-        constructor = typeof(TResult).GetConstructors().MaxBy(static one => one.GetParameters().Length);
-        ParameterInfo[] declared = constructor?.GetParameters() ?? [];
-        parameters = Array.ConvertAll(declared, parameter => SlotOf(
-            Array.Find(all, member => IsSame(member, parameter)) is { } member ? RecordMember.ColumnOf(member) : parameter.Name ?? "",
-            parameter.ParameterType));
-        members = [.. all.Where(static member => member is PropertyInfo { SetMethod.IsPublic: true } or FieldInfo { IsInitOnly: false })
-            .Where(member => !Array.Exists(declared, parameter => IsSame(member, parameter)))
-            .Select(member => (member, SlotOf(RecordMember.ColumnOf(member), RecordMember.TypeOf(member))))];
-        if ((constructor is null && !typeof(TResult).IsValueType) || typeof(TResult).IsAbstract || parameters.Length + members.Length == 0)
+        var record = new RecordConstructor(typeof(TResult));
+        constructor = record.Method;
+        parameters = Array.ConvertAll(record.Parameters, parameter => SlotOf(parameter.Column, parameter.Type));
+        members = Array.ConvertAll(record.Members, member => (member, SlotOf(RecordMember.ColumnOf(member), RecordMember.TypeOf(member))));
+        if (!record.IsUsable)
         {
             throw new InvalidDataException(
                 $"{Name} cannot hold a prediction: it needs a public constructor, with parameters or settable properties named after "
                 + $"some of {NameLookup.List(columns)}");
         }
-
-        static bool IsSame(MemberInfo member, ParameterInfo parameter) =>
-            member.Name.Equals(parameter.Name, StringComparison.OrdinalIgnoreCase);
     }
 
     private static string Name => RecordMember.Describe(typeof(TResult));

@@ -57,6 +57,9 @@ public sealed record ColumnSpec(string Name, ColumnKind Kind)
     /// <summary>Whether an empty text is written as a value, instead of as a missing one.</summary>
     internal bool KeepsEmptyTexts { get; init; }
 
+    /// <summary>Whether Parquet records that a program declared the column as strings, whose digits are not numbers.</summary>
+    internal bool IsProgramString { get; init; }
+
     /// <summary>The type as which a format with typed values writes the cells of a text column, or seconds; otherwise null.</summary>
     internal StoredType? Stored { get; init; }
 
@@ -188,5 +191,6 @@ public sealed class Column
 
     private static string FormatNumber(double value) => value.ToString(System.Globalization.CultureInfo.InvariantCulture);
 
-    private T[] As<T>() => values as T[] ?? throw new InvalidOperationException($"column '{Name}' was read as {Kind}");
+    /// <summary>Returns the cells themselves, which must not be changed.</summary>
+    internal T[] As<T>() => values as T[] ?? throw new InvalidOperationException($"column '{Name}' was read as {Kind}");
 }

@@ -40,6 +40,7 @@ internal static partial class LocalFiles
         var listing = new FileListing(path) { IsPinned = true };
         if (LakeTables.Find(listing, notices) is { } live) return live;
         if (listing.IsSingle) return [listing.Describe("")];
+        MappedParts.RefuseUnfinished(listing);
         string[] names = DatabricksCommits.Filter(listing, notices);
 
         // Hive and Athena write Parquet without an extension. One numbered part stands for all, since each look may be a download.

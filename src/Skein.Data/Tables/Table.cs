@@ -278,6 +278,9 @@ public sealed class Table
     /// <summary>Whether the schema of a Parquet, Arrow or Delta Lake table declares a column as strings.</summary>
     internal bool IsDeclaredAsText(int column) => Schema.First is { Kinds: [_, ..] } or { Declared: not null } && IsStoredAsText(column);
 
+    /// <summary>Whether a program has declared a column as strings, in the rows that it passed or in the files that it mapped.</summary>
+    internal bool IsProgramString(string column) => Options.Strings.Contains(column) || Schema.First.ProgramStrings.Contains(column);
+
     /// <summary>Whether the schema of a Delta Lake table declares a column as strings.</summary>
     internal bool IsLakeString(int column) => Schema.First.Declared is not null && IsStoredAsText(column);
 
@@ -361,6 +364,9 @@ public sealed class Table
             Options.Progress?.Invoke(rows);
         }
     }
+
+    /// <summary>Reads rows of one of the <see cref="Files"/> that the caller has opened, even if they are in another share.</summary>
+    internal IEnumerable<RawBatch> ReadRaw(FileSlice slice, int[] columns) => slice.Read(NamesOf(columns), missing, slice.Rows);
 
     /// <summary>Reads a column from the table's first row, even in a share, and opens each file only when it is reached.</summary>
     internal IEnumerable<RawBatch> ReadFromStart(int column) => Group.Size == 1

@@ -72,8 +72,7 @@ internal static class ArrowColumns
         UInt8Array values => Integers(name, values),
         UInt64Array values => Column.FromTexts(name, Map(array, row => values.Values[row].ToString(CultureInfo.InvariantCulture))),
         BooleanArray values => Numbers(name, ColumnKind.Boolean, array, row => values.GetValue(row) == true ? 1 : 0),
-        TimestampArray values =>
-            Numbers(name, ColumnKind.DateTime, array, row => Seconds(values.Values[row], ((TimestampType)array.Data.DataType).Unit)),
+        TimestampArray values => Timestamps(name, values),
         Date32Array values => Numbers(name, ColumnKind.DateTime, array, row => values.Values[row] * 86400.0),
         Date64Array values => Numbers(name, ColumnKind.DateTime, array, row => values.Values[row] / 1e3),
         DurationArray values => Numbers(name, ColumnKind.Number, array, row => Seconds(values.Values[row], values.DataType.Unit)),
@@ -105,6 +104,7 @@ internal static class ArrowColumns
 
     private static bool IsIndex(Field field) => IsIndex(field.Name);
 
+    [MethodImpl(MethodImplOptions.AggressiveInlining)]
     private static double Seconds(long value, TimeUnit unit) => unit switch
     {
         TimeUnit.Second => value,
@@ -126,8 +126,38 @@ internal static class ArrowColumns
         return values;
     }
 
-    private static Column Numbers(string name, ColumnKind kind, IArrowArray array, Func<int, double> value) =>
-        new(name, kind, System.Array.ConvertAll(Map<double?>(array, row => value(row)), static known => known ?? double.NaN));
+    private static Column Numbers(string name, ColumnKind kind, IArrowArray array, Func<int, double> value)
+    {
+        double[] values = GC.AllocateUninitializedArray<double>(array.Length);
+        for (int row = 0; row < values.Length; row++) values[row] = value(row);
+        return new(name, kind, MarkNulls(array, values));
+    }
+
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    private static Column Timestamps(string name, TimestampArray array)
+    {
+        ReadOnlySpan<long> stored = array.Values;
+        TimeUnit unit = ((TimestampType)array.Data.DataType).Unit;
+        double[] values = GC.AllocateUninitializedArray<double>(stored.Length);
+        for (int row = 0; row < values.Length; row++) values[row] = Seconds(stored[row], unit);
+        return new(name, ColumnKind.DateTime, MarkNulls(array, values));
+    }
+
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    private static double[] MarkNulls(IArrowArray array, double[] values)
+    {
+        ReadOnlySpan<byte> present = array.NullCount == 0 ? [] : array.Data.Buffers[0].Span;
+        if (present.IsEmpty) return values;
+        Span<long> bits = MemoryMarshal.Cast<double, long>(values.AsSpan());
+        for (int row = 0, at = array.Offset; row < bits.Length; row++, at++)
+        {
+            // Nulls come at random, so they are handled without branches.
+            long keeps = -((present[at >> 3] >> (at & 7)) & 1);
+            bits[row] = (bits[row] & keeps) | (BitConverter.DoubleToInt64Bits(double.NaN) & ~keeps);
+        }
+
+        return values;
+    }
 
     // A file is often read before tiered compilation would reach these loops.
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
@@ -137,12 +167,7 @@ internal static class ArrowColumns
         double[] values = GC.AllocateUninitializedArray<double>(stored.Length);
         if (typeof(T) == typeof(double)) MemoryMarshal.Cast<T, double>(stored).CopyTo(values);
         else for (int row = 0; row < values.Length; row++) values[row] = double.CreateTruncating(stored[row]);
-        for (int row = 0, end = array.NullCount == 0 ? 0 : values.Length; row < end; row++)
-        {
-            values[row] = array.IsNull(row) ? double.NaN : values[row];
-        }
-
-        return Column.FromNumbers(name, values);
+        return Column.FromNumbers(name, MarkNulls(array, values));
     }
 
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]

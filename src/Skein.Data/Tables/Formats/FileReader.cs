@@ -34,6 +34,9 @@ internal abstract class FileReader(string name, TableOptions options, string fol
     /// <summary>The columns that are stored as lists or structs, and read as JSON text or vectors.</summary>
     public IReadOnlyList<string> NestedColumns { get; protected init; } = [];
 
+    /// <summary>The columns that were written with <see cref="ColumnSpec.IsProgramString"/>.</summary>
+    public IReadOnlyList<string> ProgramStrings { get; protected init; } = [];
+
     /// <summary>The column that holds pandas' index or R's row names, or null.</summary>
     public string? IndexColumn { get; protected init; }
 

@@ -45,6 +45,7 @@ internal sealed class ParquetFile : FileReader
 
         leaves = [.. kept.Select(at => leavesOfAll[at])];
         NestedColumns = [.. Names.Where((_, at) => all[kept[at]].DataType is NestedType)];
+        ProgramStrings = [.. Names.Where((_, at) => all[kept[at]].Metadata?.ContainsKey(ParquetOutput.StringKey) == true)];
         Types = [.. kept.Select(at => StoredType.Of(all[at].DataType))];
         Zones = [.. kept.Select(at => ArrowColumns.ZoneOf(all[at].DataType))];
         long first = 1;

@@ -82,9 +82,7 @@ internal static class FileDivision
         foreach ((int at, Piece piece) in pieces.Index())
         {
             if (piece.Bytes.From == 0) (file, rest, isCertain) = (at, RowRange.All, true);
-            RowRange? next = rest is not null && piece.Survey is { } found
-                ? new(found.Position, rest.Line + found.Lines, Math.Max(rest.First, (rest.Line + found.Cut) ?? long.MaxValue))
-                : null;
+            RowRange? next = piece.Survey is { } found ? rest?.After(found) : null;
             bool fits = next is not null && (piece.Survey!.Guess ?? rest!.Position) == rest!.Position;
             links[at] = new(piece, file, fits ? rest! with { End = next!.First } : rest, isCertain, fits);
             (rest, isCertain) = (next, isCertain && fits);

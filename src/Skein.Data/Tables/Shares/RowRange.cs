@@ -14,6 +14,10 @@ internal sealed record RowRange(long Position, long Line, long First, long End =
 
     public static RowRange Of(TablePart part) => new(part.Position, part.Line, part.Line, IsPart: true);
 
+    /// <summary>Returns the rows after the cut of a survey that began with this range.</summary>
+    public RowRange After(FileSurvey survey) =>
+        new(survey.Position, Line + survey.Lines, Math.Max(First, (Line + survey.Cut) ?? long.MaxValue));
+
     /// <summary>Returns the indices of the rows in this range, among consecutive ones that start with a number.</summary>
     public (int Start, int End) Within(long number, int count) =>
         ((int)Math.Clamp(First - number, 0, count), (int)Math.Clamp(End - number, 0, count));

@@ -7,18 +7,24 @@ namespace Skein.Data;
 /// <summary>Writes Snappy-compressed Parquet with page checksums, in row groups of about four million cells.</summary>
 internal static class ParquetOutput
 {
+    /// <summary>The key in a field's metadata that stands for <see cref="ColumnSpec.IsProgramString"/>.</summary>
+    public const string StringKey = "skein.string";
+
     private const int WideColumns = 500;
+
+    // The default of 1 MiB holds a whole row group of distinct numbers, so the writer would never stop hashing them.
+    private const int DictionaryBytes = 64 << 10;
 
     public static void Write(Stream stream, IReadOnlyList<ColumnSpec> columns, IEnumerable<IReadOnlyList<Column>> batches)
     {
-        var schema = new Apache.Arrow.Schema(columns.Select(static column => new Field(column.Name, TypeOf(column), true)), null);
+        var schema = new Apache.Arrow.Schema(columns.Select(ToField), null);
         int groupRows = Math.Clamp((4 << 20) / columns.Count, 256, 128 << 10);
         using var builder = new WriterPropertiesBuilder();
-        using WriterProperties properties =
-            builder.Compression(Compression.Snappy).EnablePageChecksum().MaxRowGroupLength(groupRows).Build();
+        using WriterProperties properties = builder.Compression(Compression.Snappy).EnablePageChecksum().MaxRowGroupLength(groupRows)
+            .DictionaryPagesizeLimit(DictionaryBytes).Build();
         using var arrowBuilder = new ParquetSharp.Arrow.ArrowWriterPropertiesBuilder();
-        // Parquet's own types have no time zones or durations.
-        if (columns.Any(static column => column.Stored is not null)) arrowBuilder.StoreSchema();
+        // Parquet's own types have no time zones, durations or metadata.
+        if (columns.Any(static column => column.Stored is not null || column.IsProgramString)) arrowBuilder.StoreSchema();
         using ParquetSharp.Arrow.ArrowWriterProperties arrow = arrowBuilder.Build();
         using var writer = new ParquetSharp.Arrow.FileWriter(stream, schema, properties, arrow, leaveOpen: true);
         // A buffered row group keeps an encoder open for every column, so those of a wide table are written one column after another.
@@ -65,6 +71,9 @@ internal static class ParquetOutput
         }
     }
 
+    private static Field ToField(ColumnSpec column) =>
+        new(column.Name, TypeOf(column), nullable: true, column.IsProgramString ? [new(StringKey, "true")] : null);
+
     private static IArrowType TypeOf(ColumnSpec column) => column.Kind switch
     {
         _ when column.Stored is { } stored => stored.ToArrow(),
@@ -76,41 +85,20 @@ internal static class ParquetOutput
         _ => StringType.Default,
     };
 
-    private static IArrowArray ToArrow(ColumnSpec spec, Column column)
+    private static IArrowArray ToArrow(ColumnSpec spec, Column column) => (column.Kind, spec.Stored) switch
     {
-        if (spec.Stored is { } stored) return StoredCells.ToArrow(stored, column);
-        IEnumerable<int> rows = Enumerable.Range(0, column.Length);
-        switch (column.Kind)
-        {
-            case ColumnKind.Number:
-                return Append(new DoubleArray.Builder(), column.Numbers).Build();
-            case ColumnKind.Text:
-                return rows.Aggregate(new StringArray.Builder(), (all, row) => all.Append(spec.Format(column, row))).Build();
-            case ColumnKind.Boolean:
-                return rows.Aggregate(new BooleanArray.Builder(), (all, row) =>
-                    all.NullableAppend(column.IsMissing(row) ? null : column.Numbers[row] != 0))
-                    .Build();
-            case ColumnKind.Vector:
-                var lists = new ListArray.Builder(DoubleType.Default);
-                foreach (double[]? vector in column.Vectors)
-                {
-                    if (vector is null) lists.AppendNull();
-                    else Append((DoubleArray.Builder)lists.Append().ValueBuilder, vector);
-                }
-
-                return lists.Build();
-            default:
-                ArrayData data = rows.Aggregate(new Int64Array.Builder(), (all, row) => column.IsMissing(row)
-                    ? all.AppendNull()
-                    : all.Append(column.Kind == ColumnKind.DateTime ? DateText.Microseconds(column.Numbers[row]) : column.Integers[row]))
-                        .Build().Data;
-                return ArrowArrayFactory.BuildArray(new(TypeOf(spec), data.Length, data.NullCount, 0, data.Buffers));
-        }
-    }
-
-    private static DoubleArray.Builder Append(DoubleArray.Builder builder, ReadOnlySpan<double> values)
-    {
-        foreach (double value in values) builder.Append(double.IsNaN(value) ? null : value);
-        return builder;
-    }
+        (ColumnKind.Number, null) => ArrowArrays.FromDoubles(column.Numbers),
+        (ColumnKind.Number, { Id: ArrowTypeId.Float }) =>
+            ArrowArrays.FromNumbers(TypeOf(spec), column.Numbers, static number => (float)number),
+        (ColumnKind.DateTime, { Id: ArrowTypeId.Date32 }) =>
+            ArrowArrays.FromNumbers(TypeOf(spec), column.Numbers, static seconds => (int)Math.Floor(seconds / TimeSpan.SecondsPerDay)),
+        (ColumnKind.DateTime, null)
+            or (ColumnKind.Number, { Id: ArrowTypeId.Duration or ArrowTypeId.Time64, Unit: Apache.Arrow.Types.TimeUnit.Microsecond }) =>
+            ArrowArrays.FromNumbers(TypeOf(spec), column.Numbers, DateText.Microseconds),
+        (_, { } stored) => StoredCells.ToArrow(stored, column),
+        (ColumnKind.Text, _) => ArrowArrays.FromTexts(column.Texts, spec.KeepsEmptyTexts),
+        (ColumnKind.Boolean, _) => ArrowArrays.FromBooleans(column.Numbers),
+        (ColumnKind.Vector, _) => ArrowArrays.FromVectors(column.Vectors),
+        _ => ArrowArrays.FromIntegers(column.Integers),
+    };
 }

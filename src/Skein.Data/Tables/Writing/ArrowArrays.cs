@@ -1,0 +1,119 @@
+using System.Runtime.CompilerServices;
+using System.Runtime.InteropServices;
+using System.Text;
+using Apache.Arrow;
+using Apache.Arrow.Types;
+
+namespace Skein.Data;
+
+/// <summary>Copies cells straight into Arrow's buffers, which is several times as fast as its builders. NaN becomes null.</summary>
+internal static class ArrowArrays
+{
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    public static IArrowArray FromDoubles(ReadOnlySpan<double> cells) =>
+        Build(DoubleType.Default, FindPresent(cells), MemoryMarshal.AsBytes(cells).ToArray());
+
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    public static IArrowArray FromNumbers<T>(IArrowType type, ReadOnlySpan<double> cells, Func<double, T> convert) where T : struct
+    {
+        Span<T> values = Allocate<T>(cells.Length, out byte[] buffer);
+        for (int row = 0; row < cells.Length; row++) values[row] = convert(cells[row]);
+        return Build(type, FindPresent(cells), buffer);
+    }
+
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    public static IArrowArray FromBooleans(ReadOnlySpan<double> cells)
+    {
+        var bits = new byte[BitUtility.ByteCount(cells.Length)];
+        for (int row = 0; row < cells.Length; row++) bits[row >> 3] |= (byte)((cells[row] != 0 ? 1 : 0) << (row & 7));
+        return Build(BooleanType.Default, FindPresent(cells), bits);
+    }
+
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    public static IArrowArray FromIntegers(ReadOnlySpan<long?> cells)
+    {
+        var present = new Validity(cells.Length);
+        Span<long> values = Allocate<long>(cells.Length, out byte[] buffer);
+        for (int row = 0; row < cells.Length; row++)
+        {
+            if (cells[row] is { } value) values[row] = value;
+            else present.Clear(row);
+        }
+
+        return Build(Int64Type.Default, present, buffer);
+    }
+
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    public static IArrowArray FromTexts(ReadOnlySpan<string?> cells, bool keepsEmpty)
+    {
+        var present = new Validity(cells.Length);
+        Span<int> offsets = Allocate<int>(cells.Length + 1, out byte[] buffer);
+        string joined = string.Concat(cells);
+        bool isAscii = Ascii.IsValid(joined);
+        byte[] bytes = isAscii ? Encoding.ASCII.GetBytes(joined) : new byte[Encoding.UTF8.GetMaxByteCount(joined.Length)];
+        for (int row = 0; row < cells.Length; row++)
+        {
+            ReadOnlySpan<char> text = cells[row];
+            if (text.IsEmpty && (!keepsEmpty || cells[row] is null)) present.Clear(row);
+            offsets[row + 1] = offsets[row] + (isAscii ? text.Length : Encoding.UTF8.GetBytes(text, bytes.AsSpan(offsets[row])));
+        }
+
+        return Build(StringType.Default, present, buffer, bytes);
+    }
+
+    public static IArrowArray FromVectors(ReadOnlySpan<double[]?> cells)
+    {
+        var present = new Validity(cells.Length);
+        Span<int> offsets = Allocate<int>(cells.Length + 1, out byte[] buffer);
+        List<double> elements = [];
+        for (int row = 0; row < cells.Length; row++)
+        {
+            if (cells[row] is { } vector) elements.AddRange(vector);
+            else present.Clear(row);
+            offsets[row + 1] = elements.Count;
+        }
+
+        IArrowArray values = FromDoubles(CollectionsMarshal.AsSpan(elements));
+        return new ListArray(new ListType(DoubleType.Default), cells.Length, new(buffer), values, present.Buffer, present.Nulls);
+    }
+
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    private static Validity FindPresent(ReadOnlySpan<double> cells)
+    {
+        var present = new Validity(cells.Length);
+        for (int row = 0; row < cells.Length; row++)
+        {
+            if (double.IsNaN(cells[row])) present.Clear(row);
+        }
+
+        return present;
+    }
+
+    private static Span<T> Allocate<T>(int count, out byte[] buffer) where T : struct
+    {
+        buffer = new byte[checked(count * Unsafe.SizeOf<T>())];
+        return MemoryMarshal.Cast<byte, T>(buffer.AsSpan());
+    }
+
+    private static IArrowArray Build(IArrowType type, Validity present, params byte[][] buffers) => ArrowArrayFactory.BuildArray(
+        new(type, present.Length, present.Nulls, 0, [present.Buffer, .. buffers.Select(static bytes => new ArrowBuffer(bytes))]));
+
+    /// <summary>The bitmap of the cells that are not null. An array without nulls needs none.</summary>
+    private sealed class Validity(int length)
+    {
+        private byte[]? bits;
+
+        public int Length => length;
+
+        public int Nulls { get; private set; }
+
+        public ArrowBuffer Buffer => bits is null ? ArrowBuffer.Empty : new(bits);
+
+        public void Clear(int row)
+        {
+            bits ??= [.. Enumerable.Repeat(byte.MaxValue, BitUtility.ByteCount(length))];
+            BitUtility.ClearBit(bits, row);
+            Nulls++;
+        }
+    }
+}

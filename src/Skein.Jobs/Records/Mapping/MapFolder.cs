@@ -1,0 +1,142 @@
+using System.Text.Json;
+using Skein.Collectives;
+using Skein.Core;
+using Skein.Data;
+using Skein.Training.Checkpointing;
+
+namespace Skein.Jobs;
+
+/// <summary>
+/// A map's output, on a disk or in a bucket. The <see cref="MappedParts.Unfinished"/> marker is written first and deleted last. The
+/// manifest, the receipts and the lock are in a subfolder that readers ignore. Any thread of any rank may write a part.
+/// </summary>
+internal sealed class MapFolder(string path, string? endpoint)
+{
+    private const string StateFolder = "_skein", ManifestFile = "map.json";
+
+    private static readonly JsonSerializerOptions Json = new()
+    {
+        PropertyNamingPolicy = JsonNamingPolicy.SnakeCaseLower,
+        RespectNullableAnnotations = true,
+        RespectRequiredConstructorParameters = true,
+    };
+
+    private readonly CheckpointStorage parts = CheckpointLocation.Open(path, endpoint);
+    private readonly CheckpointStorage state = CheckpointLocation.Open($"{path.TrimEnd('/')}/{StateFolder}", endpoint);
+
+    public bool IsFinished() => state.Files("").ContainsKey(ManifestFile) && !parts.Files("").ContainsKey(MappedParts.Unfinished);
+
+    /// <summary>Refuses a folder whose parts the input would include.</summary>
+    public void RefuseInside(string input)
+    {
+        var listing = new FileListing(input);
+        string root = $"{listing.Place}/";
+        string part = $"{new FileListing(path).Place}/{MappedParts.NameOf(0, 1)}";
+        if (!part.StartsWith(root, StringComparison.Ordinal) || !listing.Matches(part[root.Length..])) return;
+        throw new InvalidDataException($"the output {path} would become part of the input {input}: choose a folder outside it");
+    }
+
+    /// <summary>Refuses a folder that is on each host's own disk. Collective.</summary>
+    public void RefuseUnshared(ProcessGroup group)
+    {
+        var created = new NewFolders((state as FolderStorage)?.Name);
+        if (StorageProbe.IsShared(state, [group])) return;
+        created.TryPrune();
+        throw new InvalidDataException($"the hosts do not share the output {path}: use a folder that all hosts mount, or a bucket");
+    }
+
+    /// <summary>Returns the manifest of the stored parts; null if there are none.</summary>
+    /// <exception cref="InvalidDataException">The folder holds anything but parts that match the wanted manifest.</exception>
+    public MapManifest? ReadManifest(MapManifest wanted)
+    {
+        if (File.Exists(path)) throw new InvalidDataException($"the output {path} is a file: name a new or empty folder");
+        string[] entries = [.. parts.Files("").Keys.Concat(parts.Folders())
+            .Where(static name => name is not (StateFolder or "lost+found" or ['.', ..]))
+            .Where(static name => !name.StartsWith(MappedParts.Unfinished, StringComparison.Ordinal))];
+        bool hasManifest = state.Files("").TryGetValue(ManifestFile, out long length);
+        if (Array.Find(entries, name => !hasManifest || !MappedParts.Includes(name)) is { } other)
+        {
+            throw new InvalidDataException($"the output {path} already holds {other}: name a new or empty folder");
+        }
+
+        if (entries is []) return null;
+        MapManifest stored = Read<MapManifest>(ManifestFile, length);
+        if (wanted.FindChange(stored) is not { } change) return stored;
+        throw new InvalidDataException($"{path} has parts of an earlier map, but {change}: delete the folder, or choose another");
+    }
+
+    /// <summary>Returns each part's receipt, or null if the part is missing or truncated.</summary>
+    public PartReceipt?[] ReadReceipts(int count)
+    {
+        IReadOnlyDictionary<string, long> written = parts.Files("");
+        IReadOnlyDictionary<string, long> confirmed = state.Files("");
+        var receipts = new PartReceipt?[count];
+        for (int part = 0; part < count; part++)
+        {
+            if (!written.TryGetValue(MappedParts.NameOf(part, count), out long bytes)) continue;
+            if (!confirmed.TryGetValue(ReceiptOf(part), out long length)) continue;
+            PartReceipt receipt = Read<PartReceipt>(ReceiptOf(part), length);
+            if (receipt.Bytes == bytes) receipts[part] = receipt;
+        }
+
+        return receipts;
+    }
+
+    public IDisposable Lock() => state.TryLock()
+        ?? throw new InvalidDataException($"another program is writing {path}: wait for it, or choose another folder");
+
+    /// <summary>Marks the locked folder as unfinished, and deletes the temporary files of killed workers.</summary>
+    public void Begin(MapManifest manifest)
+    {
+        using var marker = new MemoryStream("This table is unfinished: run the program that writes it again.\n"u8.ToArray());
+        parts.Write("", MappedParts.Unfinished, marker);
+        Write(ManifestFile, manifest);
+        parts.Delete("", [.. parts.Files("").Keys.Where(static name => MappedParts.Includes(name) && Path.GetExtension(name) == ".tmp")]);
+    }
+
+    /// <summary>Stores a part and its receipt. The action writes a local file atomically.</summary>
+    public void WritePart(int part, int count, PartReceipt receipt, Action<string> write)
+    {
+        string name = MappedParts.NameOf(part, count);
+        using TemporaryDirectory? staging = parts is FolderStorage ? null : new("skein-map-");
+        string file = Path.Combine(staging?.FullPath ?? parts.Name, name);
+        write(file);
+        using FileStream content = File.OpenRead(file);
+        receipt.Bytes = content.Length;
+        if (staging is not null) parts.Write("", name, content);
+        Write(ReceiptOf(part), receipt);
+    }
+
+    /// <exception cref="IOException">The folder was deleted during the map, and so lacks the earlier parts.</exception>
+    public void Finish()
+    {
+        if (!parts.Files("").ContainsKey(MappedParts.Unfinished))
+        {
+            throw new IOException($"files of {path} were deleted during the map: delete the folder, and run the program again");
+        }
+
+        parts.Delete("", [MappedParts.Unfinished]);
+    }
+
+    private static string ReceiptOf(int part) => $"part-{part:D5}.json";
+
+    private void Write<T>(string file, T value)
+    {
+        using var content = new MemoryStream(JsonSerializer.SerializeToUtf8Bytes(value, Json));
+        state.Write("", file, content);
+    }
+
+    private T Read<T>(string file, long length)
+    {
+        byte[] content = state.ReadAll("", file, length);
+        MapManifest.Format.Check($"{state.Name}/{file}", content);
+        try
+        {
+            return JsonSerializer.Deserialize<T>(content, Json) ?? throw new JsonException();
+        }
+        catch (JsonException error)
+        {
+            throw new InvalidDataException($"{state.Name}/{file} is damaged: delete {path}, and run the program again", error);
+        }
+    }
+}

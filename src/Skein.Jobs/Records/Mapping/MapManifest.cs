@@ -1,0 +1,82 @@
+using System.Text.Json;
+using Skein.Collectives.Files;
+using Skein.Data;
+using Skein.Training.Checkpointing;
+
+namespace Skein.Jobs;
+
+/// <summary>What a map's parts were computed from, which a later call must match to keep them.</summary>
+/// <param name="Files">The input's files, in order.</param>
+/// <param name="Reading">The reading options.</param>
+/// <param name="Columns">The types and names of the output's members.</param>
+internal sealed record MapManifest(MappedFile[] Files, string Reading, string Columns)
+{
+    public static StoredFormat Format { get; } = new("skein-map", 1);
+
+    public int Version { get; init; } = Format.Version;
+
+    /// <summary>The <see cref="FileCuts"/> of each file. They are stored, so that resuming needs no scan.</summary>
+    public FileSurvey[][] Cuts { get; init; } = [];
+
+    /// <summary>Describes the public options that differ from the defaults.</summary>
+    public static string Describe(TableOptions options)
+    {
+        string[] changed = [.. List(options).Except(List(new())).Order(StringComparer.Ordinal)];
+        return changed is [] ? "the defaults" : string.Join(", ", changed);
+
+        static IEnumerable<string> List(TableOptions values) => typeof(TableOptions).GetProperties()
+            .Select(property => $"{property.Name} = {JsonSerializer.Serialize(property.GetValue(values))}");
+    }
+
+    public int CountParts() => Cuts.Sum(static surveys => FileCuts.ListRanges(surveys).Count());
+
+    /// <summary>Describes the first difference from an earlier manifest; null if there is none.</summary>
+    public string? FindChange(MapManifest earlier)
+    {
+        if (Columns != earlier.Columns) return $"the output type has changed from ({earlier.Columns}) to ({Columns})";
+        if (Reading != earlier.Reading) return $"the reading options have changed from {earlier.Reading} to {Reading}";
+        if (Files.SequenceEqual(earlier.Files)) return null;
+        if (Files.Except(earlier.Files).FirstOrDefault() is { } changed) return $"the input file {changed.Name} is new or has changed";
+        return earlier.Files.Except(Files).FirstOrDefault() is { } gone ? $"the input file {gone.Name} is gone" : "the input has changed";
+    }
+}
+
+/// <summary>Identifies a file by its content, since a restarted job may see a copy with another path and other timestamps.</summary>
+/// <param name="Name">The path below the table's root.</param>
+/// <param name="Length">The size in bytes.</param>
+/// <param name="Content">An object's version or a local file's checksum, followed by the id of its deleted rows.</param>
+internal sealed record MappedFile(string Name, long Length, string Content)
+{
+    public static MappedFile Read(DataFile file, CancellationToken cancellationToken)
+    {
+        string content = file.Remote?.Source.Version ?? $"{ComputeChecksum(file, cancellationToken):x8}";
+        return new($"{file.Folder}/{Path.GetFileName(file.Name)}".TrimStart('/'), file.Length, content + file.Lake?.Deleted?.Id);
+    }
+
+    private static uint ComputeChecksum(DataFile file, CancellationToken cancellationToken)
+    {
+        using Stream stream = file.Open();
+        var buffer = new byte[64 << 10];
+        uint checksum = 0;
+        while (stream.Read(buffer) is > 0 and var count)
+        {
+            cancellationToken.ThrowIfCancellationRequested();
+            checksum = Crc32C.Of(buffer.AsSpan(0, count), checksum);
+        }
+
+        return checksum;
+    }
+}
+
+/// <summary>The counts of one part. It is stored after the part, which is then finished.</summary>
+/// <param name="Build">The build of the program that wrote the part.</param>
+internal sealed record PartReceipt(Guid Build)
+{
+    public long Rows { get; set; }
+
+    public long Records { get; set; }
+
+    public long SkippedRows { get; set; }
+
+    public long Bytes { get; set; }
+}

@@ -1,0 +1,100 @@
+using Skein.Collectives;
+using Skein.Collectives.Rendezvous;
+using Skein.Core;
+using Skein.Data;
+
+namespace Skein.Jobs;
+
+/// <summary>Applies a program's function to every row of a table, and writes a Parquet folder to train on.</summary>
+/// <example>
+/// <code>
+/// await new JobRunner().MapAsync&lt;Order, Features&gt;("orders.csv", "features", order => [new(order.Price * order.Quantity)]);
+/// </code>
+/// </example>
+public static class TableMapping
+{
+    /// <summary>
+    /// Maps a table in parts, with bounded memory. The records have the order of their rows on any number of workers. If a launcher has
+    /// started this program, every rank must make the same call, and maps its share. A later call resumes with the missing parts.
+    /// </summary>
+    /// <typeparam name="TRow">A type whose constructor parameters and settable members name the columns to read.</typeparam>
+    /// <typeparam name="TResult">A record, class, struct or anonymous type whose public properties and fields are written.</typeparam>
+    /// <param name="runner">Receives the messages, and the number of finished parts as progress.</param>
+    /// <param name="input">A table's file, folder, pattern or URL.</param>
+    /// <param name="output">A folder that all hosts share, or a bucket's URL. Readers refuse it until it is finished.</param>
+    /// <param name="function">
+    /// Returns any number of records for a row. It must be thread-safe for several <see cref="MapOptions.Workers"/>, and gets the rows of
+    /// an interrupted part again.
+    /// </param>
+    /// <param name="options">Null for the defaults.</param>
+    /// <param name="cancellationToken">Stops all ranks. The finished parts are kept.</param>
+    /// <returns>The totals of the whole output, on every rank.</returns>
+    /// <exception cref="UsageException">
+    /// A type, option or row is invalid; or the output is in use, or holds anything but parts of the same input, options and program.
+    /// </exception>
+    /// <exception cref="JobFailedException">
+    /// The function has thrown, and the message names the file and the row; or the storage or a rank has failed.
+    /// </exception>
+    /// <exception cref="OperationCanceledException">The map was cancelled on some rank.</exception>
+    public static Task<MapResult> MapAsync<TRow, TResult>(
+        this JobRunner runner, string input, string output, Func<TRow, IEnumerable<TResult>> function, MapOptions? options = null,
+        CancellationToken cancellationToken = default)
+    {
+        ArgumentNullException.ThrowIfNull(runner);
+        ArgumentException.ThrowIfNullOrEmpty(input);
+        ArgumentException.ThrowIfNullOrEmpty(output);
+        ArgumentNullException.ThrowIfNull(function);
+        return Task.Run(RunAsync, CancellationToken.None);
+
+        async Task<MapResult> RunAsync()
+        {
+            options ??= new();
+            NoticeLog.Begin();
+            try
+            {
+                ProcessGroupOptions? place = options.Place ?? (LauncherEnvironment.HasRank() ? LauncherEnvironment.Read() : null);
+                // A rank has nothing to save, and its launcher would take an unhandled cancellation for a crash.
+                JobHost.Enter(runner with { HandleSignals = runner.HandleSignals && place is null });
+                using var interruption = new Interruption(cancellationToken: cancellationToken);
+                var job = new MapJob(input, output, new RecordFunction<TRow, TResult>(function), options, interruption.Token);
+                return place is null ? (await job.RunAsync(group: null))! : await RunAsRankAsync(job, place, interruption.Token);
+            }
+            catch (Exception error) when (error is not (OperationCanceledException or UsageException or JobFailedException))
+            {
+                string message = MapOptions.Explain(Messages.Describe(error));
+                bool isRefusal = Usage.IsBadData(error) || error is ArgumentException or FormatException;
+                throw isRefusal ? new UsageException(message) : new JobFailedException(message, error);
+            }
+        }
+    }
+
+    // All state is in the output, so each generation of an elastic job resumes like a new launch.
+    private static async Task<MapResult> RunAsRankAsync(MapJob job, ProcessGroupOptions place, CancellationToken cancellationToken)
+    {
+        for (bool rejoins = place.Restarts > 0; ; rejoins = true)
+        {
+            // The other ranks may be at a later call of the program.
+            if (rejoins && job.IsFinished()) return (await job.RunAsync(group: null))!;
+            await using ProcessGroup group = await ProcessGroup.InitializeAsync(place, cancellationToken);
+            try
+            {
+                if (await job.RunAsync(group) is { } result) return result;
+            }
+            catch (PeerLostException loss) when (place.Elastic is not null)
+            {
+                Messages.Warn(NoticeCode.WorkerLost, $"{loss.Message.TrimEnd('.')}; the unfinished parts are mapped again");
+            }
+            catch (Exception error)
+            {
+                group.ExplainLeaving(error);
+                throw;
+            }
+        }
+    }
+}
+
+/// <summary>The totals of a finished map, including the parts that earlier calls wrote.</summary>
+/// <param name="Rows">The number of rows that the function has mapped.</param>
+/// <param name="Records">The number of records in the output.</param>
+/// <param name="SkippedRows">The number of rows that <see cref="TableOptions.SkipBadRows"/> has left out.</param>
+public sealed record MapResult(long Rows, long Records, long SkippedRows);
