@@ -40,7 +40,7 @@ internal static class StartupBenchmark
         {
             string[] arguments =
                 ["train", "fashion-mnist", "--model", "cnn", "--workers", "2", "--max-steps", "1", "--verbose", "--run-dir", run.FullName];
-            return await TimeAsync(new ProcessStartInfo(skein, arguments), "step 1  loss", cancellationToken);
+            return await TimeAsync(new ProcessStartInfo(skein, arguments), "  step 1", cancellationToken);
         }
         finally
         {

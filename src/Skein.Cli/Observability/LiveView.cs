@@ -61,7 +61,10 @@ internal sealed class LiveView : IJobView
         {
             try
             {
-                if (RunState.Read(directory) is { Step: > 0 } state) context.UpdateTarget(RunTable.Of(state, RankState.ReadAll(directory)));
+                var state = RunState.Read(directory);
+                // A learner's first step may be a large part of the job.
+                bool hasBegun = state is { Step: > 0 } or { Phase: RunPhase.Running, Plan.HasBatches: false };
+                if (hasBegun) context.UpdateTarget(RunTable.Of(state, RankState.ReadAll(directory)));
             }
             catch (Exception error) when (error is IOException or InvalidDataException or UnauthorizedAccessException)
             {

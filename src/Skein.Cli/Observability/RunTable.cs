@@ -18,6 +18,8 @@ internal static class RunTable
         ("data", "data"), ("forward", "fwd"), ("backward", "bwd"), ("communication", "wait"), ("optimizer", "opt"), ("checkpoint", "save"),
     ];
 
+    private static readonly (string Phase, string Column)[] LearnerPhases = [("optimizer", "fit"), ("communication", "wait")];
+
     // Who is silent for longer waits for something.
     private static readonly TimeSpan Silence = TimeSpan.FromSeconds(5);
 
@@ -28,43 +30,53 @@ internal static class RunTable
     /// <summary>The run in one line.</summary>
     public static string Line(RunState state)
     {
-        string of = state.Steps is { } steps ? Text($"/{steps}") : "";
-        string epoch = state.Epoch is { } number ? Text($"epoch {number}/{state.Epochs}  ") : "";
+        var progress = JobProgress.At(state.Plan, state.Step, state.Loss, (state.Epoch ?? 1) - 1);
         string speed = state.TokensPerSecond is { } tokens ? Text($"  {tokens:0} tokens/s")
             : state.SamplesPerSecond is { } samples ? Text($"  {samples:0} samples/s")
             : "";
-        return Text($"{epoch}step {state.Step}{of}  loss {state.Loss:0.0000}{speed}");
+        return $"{progress}{speed}";
     }
 
     /// <summary>All of it.</summary>
     public static IRenderable Of(RunState state, IReadOnlyList<RankState> ranks)
     {
-        string what = string.Join(
-            " · ", new[] { state.Workload, state.Model, state.Strategy, Plural.Count(ranks.Count, "rank") }.OfType<string>().Distinct());
+        string? count = ranks.Count > 0 ? Plural.Count(ranks.Count, "rank") : null;
+        string what = string.Join(" · ", new[] { state.Workload, state.Model, state.Strategy, count }.OfType<string>().Distinct());
         string generation = state.Generation > 0 ? Text($" · generation {state.Generation}") : "";
         var rows = new List<IRenderable>
         {
             new Markup($"[bold]{Markup.Escape(what)}[/][grey]{generation} · {state.Phase.ToString().ToLowerInvariant()}[/]"),
         };
-        if (state is { Phase: RunPhase.Running, Steps: > 0 })
+        if (state is { Phase: RunPhase.Running, Plan.HasKnownLength: true, Steps: { } steps })
         {
-            double part = Math.Min(1, (double)state.Step / state.Steps.Value);
+            double part = Math.Min(1, (double)state.Step / steps);
             int done = (int)Math.Round(part * BarWidth);
-            string left = state.Remaining is { } remaining ? $"{Time(remaining)} to go" : "";
             string bar = $"[teal]{new string('━', done)}[/][grey]{new string('━', BarWidth - done)}[/]";
-            rows.Add(new Markup(Text($"{bar} {part:0 %}  {left}")));
+            rows.Add(new Markup(Text($"{bar} {part:0 %}  {Markup.Escape(DescribeRest(state))}")));
         }
 
         rows.Add(new Text(Text($"{Line(state)}  {Time(state.Elapsed)}")));
-        if (ranks.Count > 0) rows.Add(Table(ranks, state.Phase == RunPhase.Running));
+        if (ranks.Count > 0) rows.Add(Table(ranks, state));
         return new Rows(rows);
     }
 
-    private static Table Table(IReadOnlyList<RankState> ranks, bool isRunning)
+    private static string DescribeRest(RunState state)
     {
+        if (state.Step >= state.Steps) return "scoring and saving";
+        if (state.Plan.FindCandidate(state.Step + 1) is { } candidate) return $"next: {Notice.Printable(candidate)}";
+        if (state.Remaining is not { } remaining) return "";
+        return $"{(state.Plan.StopsEarly ? "at most " : "")}{Time(remaining)} to go";
+    }
+
+    private static Table Table(IReadOnlyList<RankState> ranks, RunState state)
+    {
+        (string Phase, string Column)[] phases = state.Plan.HasBatches || state.IsFederated ? Phases : LearnerPhases;
+        // A candidate may take minutes.
+        bool expectsSteps = state is { Phase: RunPhase.Running, Plan.Candidates: null };
         var table = new Table { Border = TableBorder.Simple };
         table.AddColumn(new TableColumn("rank").NoWrap());
-        foreach (string column in (string[])["step", "time", .. Phases.Select(static phase => phase.Column), "cores", "memory"])
+        string[] columns = [Markup.Escape(state.StepName), "time", .. phases.Select(static phase => phase.Column), "cores", "memory"];
+        foreach (string column in columns)
         {
             table.AddColumn(new TableColumn(column).RightAligned().NoWrap().PadRight(0));
         }
@@ -73,12 +85,12 @@ internal static class RunTable
         IEnumerable<RankState> shown = ranks.OrderBy(static rank => rank.Phases["communication"]).Take(MostRanks);
         foreach (RankState rank in shown.OrderBy(static rank => rank.Rank))
         {
-            string time = isRunning && rank.Silence > Silence
+            string time = expectsSteps && rank.Silence > Silence
                 ? $"[yellow]silent {Time(rank.Silence)}[/]"
                 : Text($"{rank.StepSeconds * 1e3:0.0} ms");
             table.AddRow(
             [
-                Text($"{rank.Rank}"), Text($"{rank.Step}"), time, .. Phases.Select(phase => Text($"{rank.Phases[phase.Phase]:0%}")),
+                Text($"{rank.Rank}"), Text($"{rank.Step}"), time, .. phases.Select(phase => Text($"{rank.Phases[phase.Phase]:0%}")),
                 Text($"{rank.Cores:0.0}"), Quantity.FormatBytes(rank.MemoryBytes),
             ]);
         }

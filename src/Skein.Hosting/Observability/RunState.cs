@@ -32,7 +32,7 @@ public sealed class RunState
     // A run in a bucket updates its status every 30 seconds at least.
     private static readonly TimeSpan StatusSilence = TimeSpan.FromSeconds(75);
 
-    private RunState() { }
+    private RunState(StepPlan plan) => Plan = plan;
 
     /// <summary>Whether the run is running, finished or stopped.</summary>
     public RunPhase Phase { get; private init; }
@@ -52,14 +52,21 @@ public sealed class RunState
     /// <summary>The latest step, or round of a federated run; 0 before the first.</summary>
     public long Step { get; private init; }
 
-    /// <summary>The planned total number of steps.</summary>
-    public long? Steps { get; private init; }
+    /// <summary>The number of steps that the run takes unless it stops early.</summary>
+    public long? Steps => Plan.Steps;
 
-    /// <summary>The current one-based epoch; null for a federated run.</summary>
+    /// <summary>What the run counts, such as <c>step</c>, <c>round</c> or <c>candidate</c>.</summary>
+    public string StepName => Plan.StepName;
+
+    internal StepPlan Plan { get; }
+
+    internal bool IsFederated { get; private init; }
+
+    /// <summary>The current one-based epoch; null for a run without epochs, such as trees or a federation.</summary>
     public int? Epoch { get; private init; }
 
     /// <summary>The planned total number of epochs.</summary>
-    public int? Epochs { get; private init; }
+    public int? Epochs => Plan.Epochs;
 
     /// <summary>The latest training loss, or the test loss of a finished run.</summary>
     public double? Loss { get; private init; }
@@ -111,14 +118,16 @@ public sealed class RunState
         StepLine? last = lines.Count > 0 ? lines[^1] : null;
         DateTimeOffset changed = File.GetLastWriteTimeUtc(metrics ?? directory);
         double step = lines.Count == 0 ? 0 : Mean(static line => line.StepSeconds);
-        long? steps = StepsOf(asked);
+        var plan = StepPlan.Read(asked);
         long done = last?.Step ?? last?.Round ?? 0;
         RunPhase phase = PhaseOf(directory, result, changed);
-        bool goesOn = phase == RunPhase.Running;
+        bool hasTimeLeft = phase == RunPhase.Running && plan.HasKnownDuration && step > 0 && plan.Steps > done;
         double? loss = result.Number("test_loss") ?? last?.Loss;
         double? accuracy = result.Number("test_accuracy") ?? last?.TestAccuracy;
+        bool hasBatches = asked.Number("batch_size") != 0 && (plan.HasBatches || last?.Step is null);
+        double? recentThroughput = step > 0 ? Mean(static line => line.Samples) / step : null;
         var measures = new RunMeasures(asked, result, RunReader.ReadObject(directory, RunFiles.Job));
-        return new RunState
+        return new RunState(plan)
         {
             Phase = phase,
             Workload = asked.Text("workload"),
@@ -126,18 +135,16 @@ public sealed class RunState
             Strategy = asked.Text("strategy"),
             Workers = (int?)(asked.Number("world_size") ?? asked.Number("clients")),
             Step = done,
-            Steps = steps,
-            Epoch = last?.Step is null ? null : last.Epoch + 1,
-            Epochs = (int?)asked.Number("epochs"),
+            IsFederated = last is { Step: null },
+            Epoch = last?.Step is null || !plan.HasBatches ? null : last.Epoch + 1,
             Loss = loss,
             Accuracy = accuracy,
             Score = measures.FindMainScore(accuracy, loss),
             // A task without batches, such as trees, has no such throughput.
-            SamplesPerSecond = asked.Number("batch_size") == 0 ? null : result.Number("samples_per_second")
-                ?? (step > 0 ? Mean(static line => line.Samples) / step : null),
+            SamplesPerSecond = hasBatches ? result.Number("samples_per_second") ?? recentThroughput : null,
             TokensPerSample = asked.Number("tokens_per_sample"),
             Elapsed = TimeSpan.FromSeconds(result.Number("wall_seconds") ?? last?.ElapsedSeconds ?? 0),
-            Remaining = goesOn && step > 0 && steps > done ? TimeSpan.FromSeconds((steps.Value - done) * step) : null,
+            Remaining = hasTimeLeft ? TimeSpan.FromSeconds((plan.Steps!.Value - done) * step) : null,
             Generation = RunTimeline.Generations(directory) is [.., var now] ? now.Number : null,
             Changed = changed,
         };
@@ -173,13 +180,5 @@ public sealed class RunState
         }
 
         return changed > silent ? RunPhase.Running : RunPhase.Stopped;
-    }
-
-    private static long? StepsOf(JsonElement asked)
-    {
-        double? most = asked.Number("max_steps") ?? asked.Number("planned_steps") ?? asked.Number("rounds");
-        double? whole = asked.Number("epochs")
-            * Math.Ceiling((asked.Number("train_samples") / asked.Number("batch_size")) ?? double.NaN);
-        return (long?)(whole is > 0 and < double.PositiveInfinity ? Math.Min(whole.Value, most ?? double.MaxValue) : most);
     }
 }

@@ -1,4 +1,3 @@
-using System.Text.Json;
 using Skein.Core.Runs;
 using Skein.Jobs.RemoteRuns;
 
@@ -38,12 +37,8 @@ internal static class ProgressFollower
         try
         {
             if (RunReader.ReadLastSteps(path) is not [.., var line]) return null;
-            bool hasEpochs = RunReader.ReadObject(directory, RunFiles.Configuration).TryGetProperty("epochs", out JsonElement epochs);
-            return new(line.Step ?? line.Round ?? 0, line.Loss ?? double.NaN)
-            {
-                Epoch = line.Epoch,
-                Epochs = hasEpochs ? epochs.GetInt32() : 0,
-            };
+            var plan = StepPlan.Read(RunReader.ReadObject(directory, RunFiles.Configuration));
+            return JobProgress.At(plan, line.Step ?? line.Round ?? 0, line.Loss, line.Epoch);
         }
         catch (IOException)
         {

@@ -205,5 +205,5 @@ internal sealed record TrainOptions
                 + $"{sharing})");
     }
 
-    private long CountBatches(long samples) => (samples + BatchSize - 1) / BatchSize;
+    public long CountBatches(long samples) => (samples + BatchSize - 1) / BatchSize;
 }

@@ -1,3 +1,4 @@
+using Skein.Core.Runs;
 using Skein.ParameterServer;
 using Skein.Training;
 using Skein.Workloads.Language;
@@ -22,6 +23,7 @@ internal sealed record TrainConfiguration
     public long? MaxSteps => asked.MaxSteps;
     public int BatchSize => asked.BatchSize;
     public int? TrainSamples { get; init; }
+    public StepPlan? Progress { get; init; }
     public double? TokensPerSample => LanguageUsage.CountTokensPerSample(asked.Network);
     public string? LossUnit => asked.Data is { } data ? asked.Task.GetTrainingLossUnit(data) : null;
     public string Optimizer => asked.Optimizer;

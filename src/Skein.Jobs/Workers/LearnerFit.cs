@@ -59,7 +59,7 @@ internal sealed class LearnerFit(Worker worker, JoinedStrategy job, string? run)
         using ILearner learner = CreateLearner(state, cancellationToken);
 
         supervision.Log?.Begin(Position);
-        Recording.Start(Position, supervision.Log?.Current);
+        Recording.Start(FitPlans.Describe(learner, Worker), Position, supervision.Log?.Current);
         Progress?.Start();
         long firstStep = step;
         long began = Stopwatch.GetTimestamp();
@@ -228,7 +228,7 @@ internal sealed class LearnerFit(Worker worker, JoinedStrategy job, string? run)
         };
         TrainingInstruments.Record(info);
         Recording.Add(info, learner.ValidationLoss is { } held ? new(step, 0, new(held, null, 0), held, learner.KeptSteps == step) : null);
-        Progress?.Show(info, learner.PlannedSteps, learner.ValidationLoss);
+        Progress?.Show(info, learner.ValidationLoss);
     }
 
     private void Save(ILearner learner)

@@ -87,6 +87,7 @@ internal sealed class NetworkFit : WorkerFit
             StepCompleted = account is null ? null : account.Add,
             Callbacks = [.. callbacks.OfType<ITrainerCallback>()],
         };
+        Recording.StopsEarly = Trainer.Validation?.Patience is not null;
         // Reading each loss at once would make the host wait for the GPU.
         if (watching is not null && isOnGpu) Trainer.Core.LossRead = watching.Watch;
         Trainer.Core.DivergenceRemedy = DivergenceGuard.RemedyFor(rateAdvice, spec.AllowNonFinite);

@@ -26,10 +26,17 @@ internal sealed class RunRecording(Worker worker, JoinedStrategy job, string? di
     /// <summary>The run directory's absolute path, on rank 0 only.</summary>
     public string? OwnedDirectory => worker.RankIn(job) == 0 ? writer?.FullPath : null;
 
+    /// <summary>What the fit counts; null until it starts.</summary>
+    public StepPlan? Plan { get; private set; }
+
+    /// <summary>Whether a network's validation may end its fit.</summary>
+    public bool StopsEarly { get; set; }
+
     private WorkerStatus Status => worker.Options.Status;
 
     public void OnFitStart(FitContext fit)
     {
+        Plan = FitPlans.Describe(fit, worker, StopsEarly);
         Status.Step = fit.Position.TotalSteps;
         Begin();
         recorder?.OnFitStart(fit);
@@ -66,7 +73,8 @@ internal sealed class RunRecording(Worker worker, JoinedStrategy job, string? di
             if (options.RunUrl is not null) ResultsClaim.Take(run);
             if (worker.IsSuccessor && options.RunUrl is { } url) new StagedRun(url, options.Spec.S3Endpoint).Inherit(run);
             writer!.Begin(appends, worker.Everyone?.Processes ?? (options.WorldSize > 1 ? Enumerable.Range(0, options.WorldSize) : []));
-            JsonObject configuration = RunJson.ConfigurationOf(TrainConfiguration.Of(options) with { TrainSamples = options.Data!.Rows });
+            TrainConfiguration settings = TrainConfiguration.Of(options) with { TrainSamples = options.Data!.Rows, Progress = Plan };
+            JsonObject configuration = RunJson.ConfigurationOf(settings);
             if (!worker.IsSuccessor || !File.Exists(writer.PathOf(RunFiles.Job)))
             {
                 options.ToRecord(run).Save(writer.PathOf(RunFiles.Job));
@@ -97,8 +105,9 @@ internal sealed class RunRecording(Worker worker, JoinedStrategy job, string? di
     public void AddUnfinished(long step) => recorder?.AddUnfinished(step);
 
     /// <summary>Records where a learner without gradients starts.</summary>
-    public void Start(TrainingPosition position, TrainingGeneration? generation)
+    public void Start(StepPlan plan, TrainingPosition position, TrainingGeneration? generation)
     {
+        Plan = plan;
         Status.Step = position.TotalSteps;
         Begin();
         recorder?.Start(position, generation);

@@ -8,8 +8,10 @@ namespace Skein.Jobs;
 /// <summary>Shows rank 0's progress: in a live view on a terminal, and otherwise as messages.</summary>
 /// <param name="runner">Starts the view, and says whether every step gets a line.</param>
 /// <param name="directory">The run directory; null for a fold, which has no live view and reports no progress to the host.</param>
+/// <param name="recording">Has the plan of the fit.</param>
 /// <param name="choice">See <see cref="JoinedStrategy.Choice"/>.</param>
-internal sealed class TrainProgress(JobRunner runner, string? directory, Func<string?> choice) : ITrainerCallback, IAsyncDisposable
+internal sealed class TrainProgress(JobRunner runner, string? directory, RunRecording recording, Func<string?> choice)
+    : ITrainerCallback, IAsyncDisposable
 {
     private static readonly TimeSpan Interval = TimeSpan.FromSeconds(2);
     private IJobView? view;
@@ -31,7 +33,7 @@ internal sealed class TrainProgress(JobRunner runner, string? directory, Func<st
 
     public void OnStepEnd(FitContext fit, StepInfo info)
     {
-        if (directory is not null) JobHost.Report(new(info.Step, info.Loss) { Epoch = info.Epoch, Epochs = fit.Epochs });
+        JobProgress progress = Report(info);
         if (view is not null) return;
         if (choice() is { } now && now != chosen) Messages.Inform($"{chosen = now} after step {info.Step}");
         ShowShares(((FitState)fit).Trainer.Balancer.Shares, info.Step);
@@ -39,25 +41,22 @@ internal sealed class TrainProgress(JobRunner runner, string? directory, Func<st
         samples += info.Samples;
         if (!IsDue(elapsed)) return;
         double speed = samples / elapsed.TotalSeconds;
-        string line = $"epoch {info.Epoch + 1}/{fit.Epochs}  step {info.Step}  loss {info.Loss:0.0000}";
         if (TokensPerSample is not { } tokens)
         {
-            Write($"{line}  {speed:0} samples/s");
+            Write($"{progress}  {speed:0} samples/s");
             return;
         }
 
         string validation = ((FitState)fit).Evaluations?.All is [.., var last] ? $"  validation loss {last.Report.Loss:0.0000}" : "";
-        Write($"{line}{validation}  {speed * tokens:0} tokens/s");
+        Write($"{progress}{validation}  {speed * tokens:0} tokens/s");
     }
 
     /// <summary>Shows a step of a learner without gradients.</summary>
-    public void Show(StepInfo info, long? planned, double? validationLoss)
+    public void Show(StepInfo info, double? validationLoss)
     {
-        if (directory is not null) JobHost.Report(new(info.Step, info.Loss));
+        JobProgress progress = Report(info);
         if (view is not null || !IsDue(Stopwatch.GetElapsedTime(start))) return;
-        Write(
-            $"round {info.Step}{(planned is null ? "" : $"/{planned}")}  loss {info.Loss:0.0000}"
-            + (validationLoss is null ? "" : $"  validation loss {validationLoss:0.0000}"));
+        Write(validationLoss is null ? $"{progress}" : $"{progress}  validation loss {validationLoss:0.0000}");
     }
 
     /// <summary>Removes the view from the terminal.</summary>
@@ -65,6 +64,13 @@ internal sealed class TrainProgress(JobRunner runner, string? directory, Func<st
 
     // A launcher with a live view omits these lines.
     private static void Write(string line) => new OutputLine(LineKind.Progress, line).Write();
+
+    private JobProgress Report(StepInfo info)
+    {
+        var progress = JobProgress.At(recording.Plan!, info.Step, info.Loss, info.Epoch);
+        if (directory is not null) JobHost.Report(progress);
+        return progress;
+    }
 
     private void ShowShares(BatchShares? current, long step)
     {

@@ -36,7 +36,7 @@ internal abstract class WorkerFit : IWorkerFit
         Recording = new RunRecording(worker, job, run);
         bool showsProgress = Recording.OwnedDirectory is not null || worker.Fold is { IsShown: true };
         double? tokensPerSample = LanguageUsage.CountTokensPerSample(Options.Network);
-        Progress = showsProgress ? new TrainProgress(Options.Runner, run, job.Choice) { TokensPerSample = tokensPerSample } : null;
+        Progress = showsProgress ? new(Options.Runner, run, Recording, job.Choice) { TokensPerSample = tokensPerSample } : null;
         Saving = worker.Fold?.Saving ?? (Options.Strategy.HasRunDirectory ? Options.Checkpoints.ToOptions(run ?? "", Options) : null);
         bytesBefore = job.BytesSent();
     }

@@ -52,6 +52,10 @@ internal sealed class BlendLearner : ILearner
 
     public bool IsFinished => steps.Count + blend.Skipped.Count == candidates.Length;
 
+    public string StepName => "candidate";
+
+    public IReadOnlyList<string> Candidates => Array.ConvertAll(candidates, static candidate => candidate.Name);
+
     public long? PlannedSteps => candidates.Length;
 
     public long? CheckpointEvery => 1;

@@ -58,6 +58,8 @@ internal sealed class AlsLearner : ILearner
 
     public bool IsFinished => steps >= PlannedSteps;
 
+    public string StepName => "iteration";
+
     public long? PlannedSteps => CountSteps(context.Options);
 
     private Alternation Counts => placed.Whole;

@@ -13,6 +13,15 @@ internal interface ILearner : IDisposable
     /// <summary>The most steps of the whole fit; null if it is unknown, and the fit cannot be paused at a fraction of it.</summary>
     long? PlannedSteps => null;
 
+    /// <summary>What the progress calls one step.</summary>
+    string StepName => "round";
+
+    /// <summary>Whether a validation loss may end the fit before its <see cref="PlannedSteps"/>.</summary>
+    bool StopsEarly => false;
+
+    /// <summary>The model that each step fits; null if all steps fit the same one.</summary>
+    IReadOnlyList<string>? Candidates => null;
+
     /// <summary>The number of steps that the model keeps after early stopping; null if it does not stop early.</summary>
     long? KeptSteps => null;
 

@@ -45,7 +45,8 @@ internal sealed class TreeLearner : ILearner
         this.model = model;
         this.settings = settings;
         if (settings.Patience <= 0) stopping = null;
-        mostRounds = settings.MostRounds(stopping is not null);
+        StopsEarly = stopping is not null;
+        mostRounds = settings.MostRounds(StopsEarly);
         progress = new(model.Rounds, model.Rounds, null, false);
         if (saved is not null) progress = TreeState.Unpack(saved, model);
         trees = [.. model.Content.Trees];
@@ -72,6 +73,8 @@ internal sealed class TreeLearner : ILearner
 
     public bool IsFinished => progress.IsExhausted || Rounds - progress.Inherited >= mostRounds
         || (progress.BestLoss is not null && settings.Patience > 0 && Rounds - progress.Best >= settings.Patience);
+
+    public bool StopsEarly { get; }
 
     public long? PlannedSteps => mostRounds;
 

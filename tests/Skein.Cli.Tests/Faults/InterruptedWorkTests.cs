@@ -28,7 +28,7 @@ public sealed class InterruptedWorkTests : IDisposable
         JobSpec job = CreateJob("auto");
         using var stop = new CancellationTokenSource();
         // The delay aims at the last candidate's fit. Wherever it hits, the result must be the same.
-        var watch = new LineWatch("round 3/", () => stop.CancelAfter(TimeSpan.FromMilliseconds(50)));
+        var watch = new LineWatch("candidate 3/", () => stop.CancelAfter(TimeSpan.FromMilliseconds(50)));
         await new JobRunner { Logger = watch, Verbose = true }.RunAsync(job, stop.Token);
 
         TrainSummary resumed = (await new JobRunner().RunAsync(job with { Resume = true })).Summary!;

@@ -1,7 +1,9 @@
 using System.Globalization;
 using System.Text.Json;
+using Skein.Cli.Observability;
 using Skein.Collectives;
 using Skein.Data.Prediction;
+using Skein.Hosting.Observability;
 using Skein.TestKit;
 using Skein.Workloads.Tasks;
 
@@ -55,12 +57,28 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
     [MemberData(nameof(Registered))]
     public async Task The_task_finds_a_planted_signal(string task)
     {
-        ((JobSpec job, _), TaskSample sample) = (await runs.OfAsync(task), TaskSamples.All[task]);
-        job = job with { MaxSteps = null, Epochs = sample.Training.Epochs, LearningRate = sample.Training.Rate };
-        TrainSummary run = await NewTaskTests.TrainAsync(job with { RunDirectory = runs.PathOf(task, "whole") });
+        (TrainSummary run, _) = await runs.TrainWholeAsync(task);
 
-        (double model, double baseline) = sample.Errors(run);
+        (double model, double baseline) = TaskSamples.All[task].Errors(run);
         Assert.True(model < 0.8 * baseline, $"the error is {model}, and the baseline's is {baseline}");
+    }
+
+    [Theory]
+    [MemberData(nameof(Registered))]
+    public async Task Progress_counts_the_steps_that_the_task_takes(string task)
+    {
+        (TrainSummary run, List<JobProgress> reports) = await runs.TrainWholeAsync(task);
+        var state = RunState.Read(run.RunDirectory);
+        JobProgress last = reports[^1];
+
+        Assert.Equal(Enumerable.Range(1, (int)run.Steps), reports.Select(static report => (int)report.Step));
+        if (state.Plan.StopsEarly) Assert.InRange(run.Steps, 1, state.Steps!.Value);
+        else Assert.Equal(run.Steps, state.Steps);
+        Assert.Contains(state.StepName, run.StepUnit ?? "steps", StringComparison.Ordinal);
+        Assert.Equal(run.StepUnit is null, state.Epoch <= state.Epochs);
+        Assert.Equal(run.Candidates?.Select(static candidate => candidate.Model), state.Plan.Candidates);
+        Assert.Equal((state.Step, state.Steps, state.StepName), (last.Step, last.Steps, last.StepName));
+        Assert.StartsWith($"{last with { Loss = double.NaN }}", RunTable.Line(state), StringComparison.Ordinal);
     }
 
     [Theory]
@@ -213,6 +231,7 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
     {
         private readonly string folder = Directory.CreateTempSubdirectory("skein-tasks-").FullName;
         private readonly Dictionary<string, (JobSpec, TrainSummary)> finished = [];
+        private readonly Dictionary<string, (TrainSummary, List<JobProgress>)> whole = [];
 
         public string PathOf(string task, string name) => Path.Combine(folder, task, name);
 
@@ -225,6 +244,23 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
             return finished[task] = (job, await NewTaskTests.TrainAsync(job));
         }
 
+        /// <summary>Returns a run without a limit on its steps.</summary>
+        public async Task<(TrainSummary Summary, List<JobProgress> Reports)> TrainWholeAsync(string task)
+        {
+            if (whole.TryGetValue(task, out (TrainSummary, List<JobProgress>) known)) return known;
+            (JobSpec job, _) = await OfAsync(task);
+            (int? epochs, double? rate) = TaskSamples.All[task].Training;
+            job = job with { MaxSteps = null, Epochs = epochs, LearningRate = rate, RunDirectory = PathOf(task, "whole") };
+            var reports = new ProgressList();
+            JobResult result = await (NewTaskTests.Runner with { Progress = reports }).RunAsync(job, TestContext.Current.CancellationToken);
+            return whole[task] = (result.Summary!, reports);
+        }
+
         public void Dispose() => Directory.Delete(folder, recursive: true);
+    }
+
+    private sealed class ProgressList : List<JobProgress>, IProgress<JobProgress>
+    {
+        public void Report(JobProgress value) => Add(value);
     }
 }

@@ -197,6 +197,10 @@ public sealed class NewTaskTests : IDisposable
 
         public bool IsFinished => Known == classes;
 
+        public string StepName => "class";
+
+        public long? PlannedSteps => classes;
+
         private int Known => means.Count / width;
 
         public double Step()

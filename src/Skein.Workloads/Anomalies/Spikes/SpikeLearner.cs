@@ -34,6 +34,8 @@ internal sealed class SpikeLearner : ILearner
 
     public bool IsFinished { get; private set; }
 
+    public string StepName => "pass";
+
     public long? PlannedSteps => 1;
 
     public double Step()

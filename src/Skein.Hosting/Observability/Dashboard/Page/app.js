@@ -104,7 +104,7 @@ function listRuns() {
         make('strong', run.trial ? `Trial ${run.trial.number}` : run.name),
         make('span', make(`i.phase.${run.phase}`, { title: run.phase }),
           run.trial?.state ?? ([run.strategy, run.workers].filter(Boolean).join(' × ') || run.phase), make('b', score)),
-        make('small', run.phase === 'running' ? `step ${format(run.step)}` : ago(run.changed),
+        make('small', run.phase === 'running' ? `${run.step_name ?? 'step'} ${format(run.step)}` : ago(run.changed),
           measured?.unit && make('em', { title: measured.unit }, measured.unit))),
       make('button.compare', {
         'aria-pressed': String(at >= 0), 'aria-label': `Compare ${run.name}`, title: 'Compare', onclick: () => compare(run.name),
@@ -130,17 +130,20 @@ function describe() {
   if (!run) return;
   document.title = `${run.name} – Skein`;
   title.replaceChildren(run.name, make(`span.phase.${run.phase}`, run.phase));
-  const isFederation = run.epoch == null && run.step > 0, members = isFederation ? 'Clients' : 'Ranks';
+  const members = run.is_federated ? 'Clients' : 'Ranks';
   tabs.querySelector('[data-view=ranks]').textContent = members;
   const fact = (name, value, more) => value !== '–' && make('div', make('dt', name), make('dd', value, more && make('small', more)));
   const speed = run.tokens_per_second ?? run.samples_per_second;
+  const stepName = run.step_name ?? 'step';
+  const total = run.steps > 0 && run.steps >= run.step && ` of ${run.stops_early ? 'at most ' : ''}${format(run.steps)}`;
   facts.replaceChildren(...[
-    fact(isFederation ? 'Round' : 'Step', format(run.step), run.steps > 0 && run.steps >= run.step && ` of ${format(run.steps)}`),
+    fact(stepName[0].toUpperCase() + stepName.slice(1), format(run.step), total),
     fact(run.phase === 'finished' ? 'Test loss' : 'Loss', format(run.loss)), fact('Accuracy', format(run.accuracy, 'share')),
     fact(run.tokens_per_second == null ? 'Samples/s' : 'Tokens/s', format(speed && Math.round(speed))), fact('Elapsed', duration(run.elapsed_seconds)),
-    fact('Remaining', duration(run.remaining_seconds)), fact(members, run.workers ?? '–', run.strategy && ` ${run.strategy}`),
+    fact('Remaining', duration(run.remaining_seconds), run.stops_early && ' at most'),
+    fact(members, run.workers ?? '–', run.strategy && ` ${run.strategy}`),
   ].filter(Boolean));
-  progress.hidden = run.phase !== 'running' || !(run.steps > 0);
+  progress.hidden = run.phase !== 'running' || !run.has_known_length;
   progress.value = progress.hidden ? 0 : Math.min(1, run.step / run.steps);
 }
 
