@@ -65,6 +65,8 @@ public sealed class SummaryTests : IDisposable
         MessageAssert.Names(
             $"beats the baseline…precision is {AverageRightShare(predicted):0.0000}…recall is {AverageRightShare(actual):0.0000}",
             string.Join('\n', lines));
+        IEnumerable<string> summary = lines.SkipWhile(static line => !line.StartsWith("Trained", StringComparison.Ordinal)).SkipLast(2);
+        Assert.InRange(summary.Max(static line => line.Length), 1, 80);
 
         double AverageRightShare(int column) =>
             labels.Average(label => rows.Where(row => row[column] == label).Average(row => row[actual] == row[predicted] ? 1 : 0));
@@ -147,6 +149,37 @@ public sealed class SummaryTests : IDisposable
             "--run-dir", Run);
 
         Assert.Contains("note: 1 day of a series has no rows, and counts as 0", lines);
+    }
+
+    [Theory]
+    [InlineData(1301.26, "rmse 1301 938 to 1766 2500")]
+    [InlineData(990.26, "rmse 990.3 938.3 to 1766.0 2500.0")]
+    public void The_numbers_of_a_metric_have_one_precision(double value, string expected)
+    {
+        string table = Skein.Data.Prediction.MetricTable.Format(
+            "rows", new Dictionary<string, double> { ["rmse"] = value }, new Dictionary<string, double> { ["rmse"] = 2500 },
+            new Dictionary<string, double[]> { ["rmse"] = [938.2997, 1766] });
+
+        Assert.Equal(expected.Split(' '), table.Split('\n')[1].Split(' ', StringSplitOptions.RemoveEmptyEntries));
+    }
+
+    [Fact]
+    public async Task A_report_keeps_that_of_another_run_and_replaces_its_own()
+    {
+        string[] train = ["train", WriteTable("a.csv", 2, rows: 40), "--target", "y", "--max-steps", "1", "--run-dir"];
+        string other = Path.Combine(folder, "other", Path.GetFileName(Run));
+        string report = Path.Combine(folder, "report.html");
+        await SucceedsAsync([.. train, Run]);
+        await SucceedsAsync([.. train, other]);
+        Cli.Observability.ReportCommand.WriteKeepingOther(Run, report);
+        string first = File.ReadAllText(report);
+
+        Cli.Observability.ReportCommand.WriteKeepingOther(other, report);
+        Cli.Observability.ReportCommand.WriteKeepingOther(other, report);
+        Assert.Throws<InvalidDataException>(() => Cli.Observability.ReportCommand.WriteKeepingOther(folder, report));
+
+        Assert.Equal(first, File.ReadAllText(Assert.Single(Directory.GetFiles(folder, "report-*"))));
+        Assert.NotEqual(first, File.ReadAllText(report));
     }
 
     // Neighboring classes overlap, so that the model makes errors.

@@ -81,11 +81,12 @@ public static class UserCache
         {
             if (SystemFiles.Current.TryClaimDirectory(folder)) return folder;
         }
-        catch (IOException error)
+        catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {
             throw new IOException($"the fallback cache directory cannot be created ({error.Message}): {remedy}", error);
         }
 
-        throw new IOException($"the fallback cache directory {folder} belongs to another user: {remedy}");
+        string problem = Path.Exists(folder) ? "belongs to another user" : "cannot be created, because its parent is not writable";
+        throw new IOException($"the fallback cache directory {folder} {problem}: {remedy}");
     }
 }

@@ -10,6 +10,8 @@ namespace Skein.Data.Records;
 /// <summary>The rules that the members of records and of results share.</summary>
 internal static class RecordMember
 {
+    public const string AnonymousType = "the anonymous type";
+
     /// <summary>The members of a record that trimming must keep.</summary>
     public const DynamicallyAccessedMemberTypes Kinds =
         DynamicallyAccessedMemberTypes.PublicProperties | DynamicallyAccessedMemberTypes.PublicFields;
@@ -42,7 +44,7 @@ internal static class RecordMember
     /// <summary>Returns a type's name for messages.</summary>
     public static string Describe(Type type) =>
         Nullable.GetUnderlyingType(type) is { } plain ? $"{Describe(plain)}?"
-        : type.Name.Contains("AnonymousType", StringComparison.Ordinal) ? "the anonymous type"
+        : type.Name.Contains("AnonymousType", StringComparison.Ordinal) ? AnonymousType
         : type.IsGenericType ? $"{type.Name.Split('`')[0]}<{string.Join(", ", type.GenericTypeArguments.Select(Describe))}>"
         : type.Name;
 

@@ -6,6 +6,9 @@ namespace Skein.Data.Prediction;
 /// <summary>Formats metrics for a terminal.</summary>
 public static class MetricTable
 {
+    /// <summary>The width of a standard terminal.</summary>
+    internal const int LineWidth = 80;
+
     /// <summary>Returns a line for each metric, with the model's value beside the baseline's, below a heading line.</summary>
     /// <param name="title">The heading of the first column, such as the number of rows.</param>
     /// <param name="model">The result of <see cref="Evaluation.Metrics"/>.</param>
@@ -25,22 +28,46 @@ public static class MetricTable
         ArgumentNullException.ThrowIfNull(model);
         int width = model.Keys.Append(title).Max(static name => name.Length);
         var table = new StringBuilder($"{title.PadRight(width)}  {"model",10}{Cell("95% interval")}{Old("initial")}");
-        if (baseline is not null) table.Append(CultureInfo.InvariantCulture, $"  {"baseline",10} ({baselineName ?? BaselineOf(model)})");
+        string? footnote = null;
+        if (baseline is not null)
+        {
+            table.Append(CultureInfo.InvariantCulture, $"  {"baseline",10}");
+            baselineName ??= BaselineOf(model);
+            string aside = $" ({baselineName})";
+            if (table.Length + aside.Length <= LineWidth) table.Append(aside);
+            else footnote = $"\nbaseline: {baselineName}";
+        }
+
         foreach ((string name, double value) in model)
         {
-            string range = intervals?.GetValueOrDefault(name) is [var low, var high] ? $"{Text(low)} to {Text(high)}" : "";
-            string before = initial?.TryGetValue(name, out double old) == true ? Text(old) : "";
-            string naive = baseline?.TryGetValue(name, out double plain) == true ? $"  {Text(plain),10}" : "";
+            string range = intervals?.GetValueOrDefault(name) is [var low, var high] ? $"{Text(low, value)} to {Text(high, value)}" : "";
+            string before = initial?.TryGetValue(name, out double old) == true ? Text(old, value) : "";
+            string naive = baseline?.TryGetValue(name, out double plain) == true ? $"  {Text(plain, value),10}" : "";
             table.Append(CultureInfo.InvariantCulture, $"\n{name.PadRight(width)}  {Text(value),10}{Cell(range)}{Old(before)}{naive}");
         }
 
-        return table.ToString();
+        return table.Append(footnote).ToString();
 
         string Cell(string text) => intervals is null ? "" : $"  {text,20}";
 
         string Old(string text) => initial is null ? "" : $"  {text,10}";
     }
 
-    internal static string Text(double value) => value.ToString(
-        Math.Abs(value) switch { >= 1e9 or (> 0 and < 1e-4) => "0.00e0", >= 1000 => "0", _ => "0.0000" }, CultureInfo.InvariantCulture);
+    internal static string Text(double value) => Text(value, beside: value);
+
+    /// <summary>Formats a value with the decimals of the one beside it, unless their magnitudes are too far apart.</summary>
+    internal static string Text(double value, double beside)
+    {
+        const double LargestRatio = 100;
+        bool isComparable = Math.Abs(value / beside) is >= 1 / LargestRatio and <= LargestRatio && Math.Abs(value) >= 1e-4;
+        string format = Math.Abs(isComparable ? beside : value) switch
+        {
+            >= 1e9 or (> 0 and < 1e-4) => "0.00e0",
+            >= 1000 => "0",
+            >= 100 => "0.0",
+            >= 10 => "0.00",
+            _ => "0.0000",
+        };
+        return value.ToString(format, CultureInfo.InvariantCulture);
+    }
 }

@@ -60,7 +60,7 @@ internal static class QualityText
 
         return run.TestCharts?.PositiveLabel is null
             ? $"Averaged over the classes, precision is {precision:0.0000} and recall is {recall:0.0000}."
-            : $"For {NamePositive(run)}, precision is {precision:0.0000} (how often that prediction is right) "
+            : $"For {NamePositive(run)}, precision is {precision:0.0000} (how often that prediction is right)\n"
                 + $"and recall is {recall:0.0000} (the share of such cases found).";
     }
 

@@ -1,3 +1,4 @@
+using System.Text;
 using Skein.Data.Prediction;
 using Skein.Workloads;
 
@@ -29,7 +30,7 @@ internal static class SummaryText
         int warnings = run.Warnings?.Count ?? 0;
         return Join(
         [
-            .. DescribeResults(run, hasOwnData),
+            .. DescribeResults(run, hasOwnData).Select(text => QualityText.IsMeasured(run) ? Wrap(text) : text),
             warnings > 0 ? $"Before you rely on this model, read the {Plural.Inflect(warnings, "warning")} above." : null,
             .. hasNextSteps ? NextSteps.Describe(run, job) : [$"results in {run.RunDirectory}"],
         ]);
@@ -37,6 +38,23 @@ internal static class SummaryText
 
     // A line that does not apply is null.
     private static string Join(string?[] lines) => string.Join('\n', lines.OfType<string>());
+
+    /// <summary>Breaks a long sentence between words. A table, which already has lines, stays as it is.</summary>
+    private static string? Wrap(string? text)
+    {
+        if (text is null || text.Contains('\n')) return text;
+        var wrapped = new StringBuilder();
+        int lineStart = 0;
+        foreach (string word in text.Split(' '))
+        {
+            int column = wrapped.Length - lineStart;
+            if (column > 0 && column + 1 + word.Length > MetricTable.LineWidth) lineStart = wrapped.Append('\n').Length;
+            else if (column > 0) wrapped.Append(' ');
+            wrapped.Append(word);
+        }
+
+        return wrapped.ToString();
+    }
 
     private static string? ListColumns(string heading, IReadOnlyDictionary<string, string>? columns)
     {

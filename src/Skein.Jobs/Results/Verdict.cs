@@ -43,7 +43,7 @@ internal static class Verdict
 
         bool isBetter = run.Improved ?? (metric is "rmse" or "mae" or "mase" ? value < baseline : value > baseline);
         bool mayBeChance = run.TestIntervals?.GetValueOrDefault(metric) is [var low, var high] && low <= baseline && baseline <= high;
-        string figures = $"{metric} {MetricTable.Text(value)} against {MetricTable.Text(baseline)}";
+        string figures = $"{metric} {MetricTable.Text(value)} against {MetricTable.Text(baseline, beside: value)}";
         if (!isBetter) return $"The model does not beat the baseline: {figures}.";
         if (HasLossFarAboveGuessing(run))
         {

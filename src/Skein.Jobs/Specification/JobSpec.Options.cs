@@ -56,7 +56,7 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.Common, "--model", "NAME|PATH",
         "Model: mlp, linear, trees or auto (a blend of them) for a table, one that the workload offers, a Hugging Face folder, its "
-        + "config.json for random weights, or torchvision's ResNet weights [default: the first]", For = Strategies.All)]
+        + "config.json for random weights, or torchvision's ResNet weights [default: depends on the data]", For = Strategies.All)]
     public string? Model { get; init; }
 
     /// <summary>Directory or bucket URL for results and logs.</summary>

@@ -177,7 +177,7 @@ public sealed partial record JobSpec
     /// <summary>Number of local steps between synchronizations.</summary>
     [JobOption(
         HelpGroup.LocalSgd, "--local-steps", "H",
-        "Number of local steps between synchronizations [default: 16; with Adam, 32 / workers, from 4 to 16]")]
+        "Number of local steps between synchronizations [default: 16; with Adam, 32 / workers, from 4 to 16; with Muon, 4]")]
     public int? LocalSteps { get; init; }
 
     /// <summary>Outer optimizer applied at each synchronization: average, or diloco (Nesterov momentum on the mean update).</summary>

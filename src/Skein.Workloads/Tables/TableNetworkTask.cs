@@ -83,8 +83,8 @@ internal sealed class TableNetworkTask : RowTask
         if (TfIdf.Leads(preprocessor)) return $"the text matters, so the model is linear, on TF-IDF and the other columns; {Network}";
         if (FindChoice(preprocessor) == NgramUse.Embedded)
         {
-            return "other columns have a non-linear effect, so a network reads the text as TF-IDF; "
-                + "--model linear is faster, and --model mlp reads its words instead";
+            return "other columns have a non-linear effect, so the model is an mlp that reads the text as TF-IDF; "
+                + "--model linear is faster, and with an explicit --model mlp it reads the words instead";
         }
 
         if (!options.Rules.ProbesText) return $"a network reads the text; {Linear}, which is usually faster";

@@ -145,7 +145,7 @@ internal sealed class CsvRecordWriter<T>(Stream stream, IEnumerable<string>? ign
         if (type.IsPrimitive || typeof(IEnumerable).IsAssignableFrom(type))
         {
             throw new InvalidDataException(
-                $"row {Count} is a {RecordMember.Describe(type)}, but a row must be a record, a class or a dictionary of columns");
+                $"row {Count} is {DescribeWithArticle(type)}, but a row must be a record, a class or a dictionary of columns");
         }
 
         RecordType<T> record = type == typeof(T) ? RecordType<T>.Shared : new(type);
@@ -179,10 +179,17 @@ internal sealed class CsvRecordWriter<T>(Stream stream, IEnumerable<string>? ign
         _ => Map(column, RecordValues.TextOf(value), value?.GetType()),
     };
 
+    private static string DescribeWithArticle(Type type)
+    {
+        string name = RecordMember.Describe(type);
+        if (name == RecordMember.AnonymousType) return "an anonymous object";
+        return "AEIO".Contains(name[0]) ? $"an {name}" : $"a {name}";
+    }
+
     private string? Map(string column, string? text, Type? type) => CellOf is null || text is null ? text : CellOf(column, text, type!);
 
     private string? LeaveOut(string column, Type type) => unused is null || unused.IndexOf(column) >= 0
         ? null
         : throw new InvalidDataException(
-            $"the column '{column}' is a {RecordMember.Describe(type)}, not {RecordValues.Supported}: convert it, or list it in Ignore");
+            $"the column '{column}' is {DescribeWithArticle(type)}, not {RecordValues.Supported}: convert it, or list it in Ignore");
 }

@@ -1,5 +1,6 @@
 using System.Globalization;
 using System.Net;
+using System.Security.Cryptography;
 using System.Text;
 using System.Text.Json;
 using Microsoft.AspNetCore.Http;
@@ -30,7 +31,18 @@ public static class RunReport
         RunFolder run = library.Runs.First();
         Dictionary<string, object?> known = isStudy ? AnswersOfStudy(run) : AnswersOfRun(run, library);
         string page = DashboardPage.Alone(WebUtility.HtmlEncode(run.Name), JsonSerializer.Serialize(known, DashboardAnswers.Json));
-        DurableFile.Write(path, file => file.Write(Encoding.UTF8.GetBytes(page)));
+        DurableFile.Write(path, file => file.Write(Encoding.UTF8.GetBytes(page + FormatMark(directory))));
+    }
+
+    /// <summary>Returns whether a file is an earlier report of a run or study.</summary>
+    internal static bool IsReportOf(string directory, string path) =>
+        File.ReadAllText(path).EndsWith(FormatMark(directory), StringComparison.Ordinal);
+
+    // The name alone is not enough, because many runs are called "run".
+    private static string FormatMark(string directory)
+    {
+        string identity = new DirectoryInfo(directory).Name + RunReader.ReadObject(directory, RunFiles.Configuration).GetRawText();
+        return $"<!-- run {Convert.ToHexStringLower(SHA256.HashData(Encoding.UTF8.GetBytes(identity)))} -->\n";
     }
 
     private static Dictionary<string, object?> AnswersOfStudy(RunFolder study)

@@ -1,6 +1,7 @@
 using System.Globalization;
 using System.Runtime.InteropServices;
 using System.Security.Cryptography;
+using Microsoft.Win32.SafeHandles;
 using Skein.Collectives.Files;
 using Skein.Core.Platform;
 using Skein.Training.Planning;
@@ -42,7 +43,7 @@ internal sealed unsafe class LinuxPlatform : NativePlatform
         }
     }
 
-    /// <summary>With GCC 12's libstdc++ (Debian 12, Ubuntu 22.04), loads a rewritten copy from the user's cache folder.</summary>
+    /// <summary>With GCC 12's libstdc++ (Debian 12, Ubuntu 22.04), loads a rewritten copy from the user's cache, or from memory.</summary>
     public override (nint Handle, string Path) LoadBinding(string path)
     {
         try
@@ -125,8 +126,7 @@ internal sealed unsafe class LinuxPlatform : NativePlatform
         try
         {
             byte[] content = GlibcxxRewrite.Apply(File.ReadAllBytes(binding));
-            string path = UserCache.PathOf("native", Convert.ToHexStringLower(SHA256.HashData(content)), FileName(BindingLibrary));
-            DurableFile.WriteOnce(path, () => File.ReadAllBytes(path).AsSpan().SequenceEqual(content), file => file.Write(content));
+            string path = StoreBinding(content);
             return (Load(path), path);
         }
         catch (Exception e) when (e is DllNotFoundException or InvalidDataException or IOException or UnauthorizedAccessException)
@@ -140,6 +140,31 @@ internal sealed unsafe class LinuxPlatform : NativePlatform
                 + $"and no copy could be made to do without: {cause}", e);
         }
     }
+
+    private string StoreBinding(byte[] content)
+    {
+        string name = FileName(BindingLibrary);
+        try
+        {
+            string path = UserCache.PathOf("native", Convert.ToHexStringLower(SHA256.HashData(content)), name);
+            DurableFile.WriteOnce(path, () => File.ReadAllBytes(path).AsSpan().SequenceEqual(content), file => file.Write(content));
+            return path;
+        }
+        catch (Exception e) when (e is IOException or UnauthorizedAccessException)
+        {
+            // A container that only predicts may have no writable folder.
+            const uint CloseOnExec = 1;
+            int descriptor = CreateMemoryFile(name, CloseOnExec);
+            if (descriptor < 0) throw;
+            // It stays open, because the loader would take another file with the same number for this library.
+            using var file = new SafeFileHandle(descriptor, ownsHandle: false);
+            RandomAccess.Write(file, content, fileOffset: 0);
+            return $"/proc/self/fd/{descriptor}";
+        }
+    }
+
+    [DllImport("libc", EntryPoint = "memfd_create")]
+    private static extern int CreateMemoryFile([MarshalAs(UnmanagedType.LPUTF8Str)] string name, uint flags);
 
     [DllImport("libc", EntryPoint = "mmap", SetLastError = true)]
     private static extern nint Map(nint address, nuint length, int protection, int flags, int file, nint offset);
