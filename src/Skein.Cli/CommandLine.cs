@@ -20,6 +20,7 @@ internal static class CommandLine
 
     public static async Task<int> RunAsync(RootCommand root, string[] args)
     {
+        LibraryBoundary.EnterCommand();
         Numbers.ReadBy(root);
 
         // A program's own arguments may begin with '@', which else would name a file of arguments.

@@ -31,7 +31,8 @@ internal static class HostProcess
         {
             Action<string> writeLine = WriteLine;
             bool isTagged = TagsNotices;
-            return notice => writeLine(isTagged ? NoticeTag.Format(notice) : notice.ToString());
+            Func<string, string> reword = LibraryBoundary.ForCaller;
+            return notice => writeLine(isTagged ? NoticeTag.Format(notice) : reword(notice.ToString()));
         }
     }
 

@@ -105,16 +105,17 @@ public sealed record JobRunner
     {
         ArgumentNullException.ThrowIfNull(spec);
         // Reading data and training would block the caller's thread.
-        return Task.Run(RunWithNoticesAsync, CancellationToken.None);
+        return Task.Run(() => JobBoundary.OfSpec.RunAsync(RunWithNoticesAsync), CancellationToken.None);
 
-        async Task<JobResult> RunWithNoticesAsync()
+        async Task<JobResult> RunWithNoticesAsync(Func<string, string> reword)
         {
             NoticeLog.Begin();
             using MemoryKillReporter? reporter = UseConsole ? MemoryKillReporter.Start() : null;
             JobLog? log = JobHost.Enter(this);
             JobResult result = await ResolveAndRunAsync(spec, cancellationToken);
             log?.WriteRemaining(result.Summary?.Notices);
-            return NoticeLog.All is [_, ..] notices ? result with { Notices = notices } : result;
+            if (NoticeLog.All is [_, ..] notices) result = result with { Notices = notices };
+            return result.Reword(reword);
         }
     }
 
@@ -130,7 +131,11 @@ public sealed record JobRunner
         JobSpec spec, IReadOnlyDictionary<string, string>? environment = null, CancellationToken cancellationToken = default)
     {
         ArgumentNullException.ThrowIfNull(spec);
-        return JobProcess.RunAsync(this, spec, environment, JobOutput.None, cancellationToken);
+        return JobBoundary.OfSpec.RunAsync(async reword =>
+        {
+            JobResult result = await JobProcess.RunAsync(this, spec, environment, JobOutput.None, cancellationToken);
+            return result.Reword(reword);
+        });
     }
 
     /// <summary>The arguments of a <c>skein train</c> process that reads its specification from <see cref="JobSpec.Variable"/>.</summary>

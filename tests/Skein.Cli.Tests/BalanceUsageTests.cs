@@ -16,7 +16,7 @@ public sealed class BalanceUsageTests
     {
         var spec = new JobSpec { Workload = "./rows.csv", Target = "y", Workers = 2, LocalData = true, Balance = true };
 
-        Assert.StartsWith("--balance does not work with --local-data", Assert.Throws<UsageException>(spec.Validate).Message);
+        Assert.StartsWith("Balance does not work with LocalData", Assert.Throws<UsageException>(spec.Validate).Message);
     }
 
     [Fact]
@@ -24,7 +24,7 @@ public sealed class BalanceUsageTests
     {
         var spec = new JobSpec { Workload = "digits", Workers = 2, Deterministic = true, Balance = true };
 
-        Assert.StartsWith("--balance does not work with --deterministic", Assert.Throws<UsageException>(spec.Validate).Message);
+        Assert.StartsWith("Balance does not work with Deterministic", Assert.Throws<UsageException>(spec.Validate).Message);
     }
 
     [Fact]

@@ -139,7 +139,7 @@ public sealed class CustomWorkloadTests : IDisposable
         Assert.Empty(logger.Warnings);
 
         await runner.RunAsync(spec with { Set = null, Resume = true }, TestContext.Current.CancellationToken);
-        Assert.EndsWith("resume with --set dropout=0.5", Assert.Single(logger.Warnings), StringComparison.Ordinal);
+        Assert.EndsWith("resume with Set = [\"dropout=0.5\"]", Assert.Single(logger.Warnings), StringComparison.Ordinal);
     }
 
     [Theory]

@@ -54,7 +54,7 @@ public sealed class FederatedDataTests : IDisposable
         Task<FederatedResult> server = await federation.StartAsync(new() { Schema = Schema, Rounds = 1, MinimumClients = 1 });
         DeviceResult site = await federation.Device("site", Write()).RunAsync().WaitAsync(JobFederation.Timeout);
 
-        Assert.Contains(site.Notices, static notice => notice.Text.EndsWith("--group-column patient_id", StringComparison.Ordinal));
+        Assert.Contains(site.Notices, static notice => notice.Text.EndsWith("GroupColumn = \"patient_id\"", StringComparison.Ordinal));
         Assert.DoesNotContain("patient_id", (await server).Json, StringComparison.Ordinal);
     }
 

@@ -113,8 +113,8 @@ public sealed class FederatedScoreOnlyTests : IDisposable
         Assert.Equal(scored.TestMetrics["accuracy"], scored.SharedMetrics!.Average(static own => own["accuracy"]), 1e-9);
         // The run's record matches only pixels with the model's own scaling, which is not a federation's.
         Assert.Contains(scored.Notices, static notice => notice.Text.Contains("trained on about 80%", StringComparison.Ordinal));
-        Assert.Contains("--run-dir", Assert.Throws<UsageException>((job with { RunDirectory = run }).Validate).Message);
-        Assert.Contains("only with --rounds 0", Assert.Throws<UsageException>((job with { Rounds = 1 }).Validate).Message);
+        Assert.Contains("RunDirectory", Assert.Throws<UsageException>((job with { RunDirectory = run }).Validate).Message);
+        Assert.Contains("only with Rounds = 0", Assert.Throws<UsageException>((job with { Rounds = 1 }).Validate).Message);
     }
 
     [Theory]

@@ -54,7 +54,7 @@ public sealed class FineTuneOutcomeTests : IDisposable
         Assert.Equal((0, false), (run.BestStep, run.Improved));
         Assert.Equal(run.BaselineLoss!.Value, await EvaluateAsync(run.RunDirectory, job.TestData!), 1e-5);
         Notice warning = Assert.Single(run.Notices, static notice => notice.Code == "worse-than-baseline");
-        MessageAssert.Names("did not improve…--learning-rate below 30", warning.Text);
+        MessageAssert.Names("did not improve…LearningRate below 30", warning.Text);
         MessageAssert.Names("saved: the unchanged weights of the base model", run.ForPeople());
         (string? text, string notices) = await GenerateAsync(run.RunDirectory);
         Assert.Equal((await GenerateAsync(Base)).Text, text);
@@ -102,7 +102,7 @@ public sealed class FineTuneOutcomeTests : IDisposable
 
         Assert.Equal((null, false), (run.BestStep, run.Improved));
         Assert.Contains(run.Notices, static notice => notice.Text.Contains("too small to validate", StringComparison.Ordinal));
-        MessageAssert.Names("worse than the base model…--epochs", Assert.Single(run.Warnings!));
+        MessageAssert.Names("worse than the base model…Epochs", Assert.Single(run.Warnings!));
     }
 
     [Fact]

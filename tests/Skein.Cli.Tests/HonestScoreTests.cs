@@ -43,7 +43,7 @@ public sealed class HonestScoreTests : IDisposable
         TrainSummary honest = await NewTaskTests.TrainAsync(Job with { GroupColumn = "customer_id", Folds = 3 });
 
         Assert.InRange(random.TestMetrics!["auc"], 0.9, 1);
-        Assert.EndsWith("--group-column customer_id", Assert.Single(random.Warnings!), StringComparison.Ordinal);
+        Assert.EndsWith("GroupColumn = \"customer_id\"", Assert.Single(random.Warnings!), StringComparison.Ordinal);
         // For 30 + 30 independent customers, the AUC of guessing has a standard error of 0.075; for 300 rows it would be 0.033.
         Assert.Equal(0.5, honest.TestMetrics!["auc"], 3 * 0.075);
         Assert.Equal(4 * 0.075, honest.TestIntervals!["auc"][1] - honest.TestIntervals["auc"][0], 0.07);

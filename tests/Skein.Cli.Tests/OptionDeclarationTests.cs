@@ -55,12 +55,12 @@ public sealed class OptionDeclarationTests : IDisposable
     }
 
     [Theory]
-    [InlineData("epochs", "0", "--epochs is 0: it must be at least 1")]
-    [InlineData("sparsity", "1", "--sparsity is 1: it must be greater than 0 and below 1")]
+    [InlineData("epochs", "0", "Epochs is 0: it must be at least 1")]
+    [InlineData("sparsity", "1", "Sparsity is 1: it must be greater than 0 and below 1")]
     [InlineData("device", "tpu", "unknown device 'tpu'; choose one of: cpu, cuda")]
-    [InlineData("lora_dropout", "0.1", "--lora-dropout needs --lora RANK")]
-    [InlineData("rounds", "3", "--rounds needs --strategy federated")]
-    [InlineData("learning_rate", double.NaN, "--learning-rate is NaN: it must be greater than 0 and at most 1E+30")]
+    [InlineData("lora_dropout", "0.1", "LoraDropout needs Lora = RANK")]
+    [InlineData("rounds", "3", "Rounds needs Strategy = \"federated\"")]
+    [InlineData("learning_rate", double.NaN, "LearningRate is NaN: it must be greater than 0 and at most 1E+30")]
     public void A_declaration_words_its_refusal(string key, object value, string message) =>
         Assert.Equal(message, Assert.Throws<UsageException>(new JobSpec().With(key, value).Validate).Message);
 

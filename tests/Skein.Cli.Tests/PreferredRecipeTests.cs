@@ -135,7 +135,7 @@ public sealed class PreferredRecipeTests : IDisposable
         TrainSummary tensor = await TrainAsync(job with { Strategy = "tensor" }, "tensor");
 
         Assert.Equal(classic.TestLoss, tensor.TestLoss, 1e-4);
-        Assert.Contains(tensor.Notices, static notice => notice.Text.Contains("recipe of --optimizer adamw", StringComparison.Ordinal));
+        Assert.Contains(tensor.Notices, static notice => notice.Text.Contains("Optimizer = \"adamw\"", StringComparison.Ordinal));
     }
 
     private static TrainOptions Resolve(string workload, string options)

@@ -89,7 +89,7 @@ public sealed class PrivacyUnitTests : IDisposable
 
         RoundPrivacy spent = RoundLedger.Verify(federation.PathOf("run/ledger.jsonl"), out _)[0].Privacy!;
         Assert.Equal(("group", "group", 5 / 20.0), (summary.PrivacyUnit, spent.Unit, spent.SamplingRate));
-        Assert.StartsWith("40 groups of --group-column lie at several clients", error.Message);
+        Assert.StartsWith("40 groups of GroupColumn lie at several clients", error.Message);
     }
 
     [Fact]

@@ -15,14 +15,17 @@ internal sealed record StepPlan(string StepName, long? Steps)
     /// <summary>Whether early stopping may end the fit before <see cref="Steps"/>.</summary>
     public bool StopsEarly { get; init; }
 
+    /// <summary>Whether <see cref="Steps"/> is only a distant limit, as for trees with a validation loss.</summary>
+    public bool IsOpenEnded { get; init; }
+
     /// <summary>The model that each step fits; null if all steps fit the same one.</summary>
     public IReadOnlyList<string>? Candidates { get; init; }
 
     /// <summary>Whether the steps are an optimizer's, with batches and epochs.</summary>
     internal bool HasBatches => StepName == OptimizerStep;
 
-    /// <summary>Whether the fit should end near <see cref="Steps"/>. Boosting usually stops at a small fraction of its limit.</summary>
-    internal bool HasKnownLength => Steps > 0 && (HasBatches || !StopsEarly);
+    /// <summary>Whether the fit should end near <see cref="Steps"/>.</summary>
+    internal bool HasKnownLength => Steps > 0 && !IsOpenEnded;
 
     /// <summary>Whether the past steps predict the remaining time. One candidate may take a hundred times as long as another.</summary>
     internal bool HasKnownDuration => HasKnownLength && Candidates is null;
@@ -36,9 +39,12 @@ internal sealed record StepPlan(string StepName, long? Steps)
         return new(name, (long?)stored.Number("steps"))
         {
             Epochs = (int?)stored.Number("epochs"),
-            StopsEarly = stored.TryGetProperty("stops_early", out JsonElement stops) && stops.ValueKind == JsonValueKind.True,
+            StopsEarly = IsTrue("stops_early"),
+            IsOpenEnded = IsTrue("is_open_ended"),
             Candidates = hasCandidates ? [.. candidates.EnumerateArray().Select(static candidate => candidate.ToString())] : null,
         };
+
+        bool IsTrue(string field) => stored.TryGetProperty(field, out JsonElement value) && value.ValueKind == JsonValueKind.True;
     }
 
     /// <summary>Returns the candidate of a one-based step, or null.</summary>
@@ -50,7 +56,8 @@ internal sealed record StepPlan(string StepName, long? Steps)
         string? model = configuration.Text("model");
         if ((configuration.Number("rounds") ?? configuration.Number("clients")) is not null)
         {
-            return new("round", (long?)(configuration.Number("rounds") ?? configuration.Number("trees"))) { StopsEarly = model == "trees" };
+            double? rounds = configuration.Number("rounds") ?? configuration.Number("trees");
+            return new("round", (long?)rounds) { StopsEarly = model == "trees", IsOpenEnded = model == "trees" };
         }
 
         double? limit = configuration.Number("max_steps") ?? configuration.Number("planned_steps");

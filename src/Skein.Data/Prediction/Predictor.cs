@@ -56,35 +56,33 @@ public abstract class Predictor : IDisposable
     /// <returns>The number of rows, masks or drawn frames.</returns>
     /// <exception cref="InvalidDataException">The data lacks a column of the model, or has a bad row.</exception>
     /// <exception cref="ArgumentException">The output is an input file or has an unknown extension, or an option is invalid.</exception>
-    public long Predict(string data, string output, PredictionOptions? options = null)
+    public long Predict(string data, string output, PredictionOptions? options = null) => PredictionBoundary.Run(options, options =>
     {
-        options ??= new();
         if (ClipNames.IsClip(output)) return DrawClip(data, output, options);
         if (WritesFiles) return CreateFiles(data, output, options);
         TableWriter.CheckPath(output);
         return PredictShare(data, output, options, write => write(output));
-    }
+    });
 
     /// <summary>Measures a model of any task, and its baseline.</summary>
     /// <inheritdoc cref="Evaluate" path="/param"/>
     /// <exception cref="InvalidDataException">The data lacks a column that is needed, or has a bad row or no rows.</exception>
     /// <exception cref="ArgumentException">An option does not apply to the model.</exception>
-    public TaskScore Score(string data, PredictionOptions? options = null)
+    public TaskScore Score(string data, PredictionOptions? options = null) => PredictionBoundary.Run(options, options =>
     {
         RefuseFrameRate(options);
-        TaskScore score = CreateScore(data, options is null ? new() : ForRanks(options));
-        foreach (Notice notice in score.Notices) options?.NoticeRaised?.Invoke(notice);
+        TaskScore score = CreateScore(data, ForRanks(options));
+        foreach (Notice notice in score.Notices) options.NoticeRaised?.Invoke(notice);
         return score;
-    }
+    });
 
     /// <summary>Compares the predictions with the data's own labels or values.</summary>
     /// <param name="data">A file, a folder or a pattern.</param>
     /// <param name="options">Null for the defaults.</param>
     /// <exception cref="InvalidDataException">The data lacks the target or a column of the model, or has a bad row or no rows.</exception>
     /// <exception cref="InvalidOperationException">The model neither classifies nor regresses: call <see cref="Score"/>.</exception>
-    public Evaluation Evaluate(string data, PredictionOptions? options = null)
+    public Evaluation Evaluate(string data, PredictionOptions? options = null) => PredictionBoundary.Run(options, options =>
     {
-        options ??= new();
         RefuseFrameRate(options);
         var evaluation = new Evaluation(TargetFor(options));
         PredictionInput input = Open(data, options, withTarget: true);
@@ -106,7 +104,7 @@ public abstract class Predictor : IDisposable
 
         if (evaluation is { Rows: > 0, Weight: 0 }) throw Preprocessing.RowWeights.AllZero(Target, $"rows of {data}");
         return evaluation.Rows > 0 ? evaluation : throw new InvalidDataException($"{data} has no rows to evaluate");
-    }
+    });
 
     /// <summary>Frees the model.</summary>
     public void Dispose()

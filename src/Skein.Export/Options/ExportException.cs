@@ -1,13 +1,15 @@
 namespace Skein.Export;
 
 /// <summary>A model cannot be exported, or its export differs from it. No file was written or replaced.</summary>
-public sealed class ExportException : Exception
+public sealed class ExportException : Exception, IRewordable
 {
     /// <summary>Creates the exception.</summary>
     public ExportException(ExportFailure failure, string message, Exception? inner = null) : base(message, inner) => Failure = failure;
 
     /// <summary>Why the export was refused.</summary>
     public ExportFailure Failure { get; }
+
+    Exception IRewordable.WithMessage(string message) => new ExportException(Failure, message, InnerException);
 }
 
 /// <summary>The reasons for refusing an export.</summary>

@@ -9,6 +9,7 @@ namespace Skein.Jobs;
 internal sealed class JobLog(ILogger logger, Func<string, string> explain)
 {
     private readonly NoticeLog logged = new();
+    private readonly Func<string, string> forCaller = LibraryBoundary.ForCaller;
 
     /// <summary>Logs a line at the level of its kind.</summary>
     public void Write(string line)
@@ -22,7 +23,7 @@ internal sealed class JobLog(ILogger logger, Func<string, string> explain)
 
         (LineKind kind, string text) = Messages.Read(line);
         LogLevel level = kind == LineKind.Progress ? LogLevel.Information : Enum.Parse<LogLevel>(kind.ToString());
-        if (logger.IsEnabled(level)) logger.Log(level, "{Text}", explain(text));
+        if (logger.IsEnabled(level)) logger.Log(level, "{Text}", forCaller(explain(text)));
     }
 
     /// <summary>Logs the notices that no line has carried: those of ranks whose output is not shown.</summary>
@@ -34,5 +35,5 @@ internal sealed class JobLog(ILogger logger, Func<string, string> explain)
         }
     }
 
-    private void Write(Notice notice) => NoticeEvent.Log(logger, notice with { Text = explain(notice.Text) });
+    private void Write(Notice notice) => NoticeEvent.Log(logger, notice with { Text = forCaller(explain(notice.Text)) });
 }

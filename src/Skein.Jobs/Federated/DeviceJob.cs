@@ -14,6 +14,13 @@ namespace Skein.Jobs;
 /// </summary>
 public sealed record DeviceJob
 {
+    private static readonly LibraryBoundary Boundary = JobBoundary.Create(static () =>
+    [
+        .. OptionProperty.ListOf<DeviceJob>(),
+        .. OptionProperty.ListOf<FederatedClientOptions>("Options."),
+        .. OptionProperty.ListOf<TableOptions>("TableOptions."),
+    ]);
+
     /// <summary>The coordinator, the credentials and the device's privacy policy.</summary>
     public required FederatedClientOptions Options { get; init; }
 
@@ -83,7 +90,13 @@ public sealed record DeviceJob
     /// <summary>Trains whenever selected until the coordinator's last round has ended, and writes the run directory.</summary>
     /// <exception cref="UsageException">A setting or the data is invalid. No file but <c>sent.jsonl</c> has changed.</exception>
     /// <exception cref="FederatedException">The coordinator or the device's policy refuses, or the coordinator is unreachable.</exception>
-    public async Task<DeviceResult> RunAsync(CancellationToken cancellationToken = default)
+    public Task<DeviceResult> RunAsync(CancellationToken cancellationToken = default) => Boundary.RunAsync(async reword =>
+    {
+        DeviceResult result = await FollowRunsAsync(cancellationToken);
+        return result with { Notices = result.Notices.Reword(reword) };
+    });
+
+    private async Task<DeviceResult> FollowRunsAsync(CancellationToken cancellationToken)
     {
         Usage.AtLeast("--seed", Seed, 0);
         if (Data is null && TestData is not null) throw new UsageException("--test-data requires --data");

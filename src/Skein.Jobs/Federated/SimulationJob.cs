@@ -10,6 +10,13 @@ namespace Skein.Jobs;
 /// <summary>Trains on simulated clients in this process, as <c>skein federated simulate</c> does.</summary>
 public sealed record SimulationJob : FederatedJob
 {
+    private static readonly LibraryBoundary Boundary = JobBoundary.Create(static () =>
+    [
+        .. OptionProperty.ListOf<SimulationJob>(),
+        .. OptionProperty.ListOf<PrivacySettings>("Privacy."),
+        .. OptionProperty.ListOf<TableOptions>("TableOptions."),
+    ]);
+
     private const int MostCompared = 100;
 
     /// <summary>
@@ -82,10 +89,14 @@ public sealed record SimulationJob : FederatedJob
 
     /// <summary>Checks the settings as <see cref="RunAsync"/> does, without loading data or LibTorch.</summary>
     /// <exception cref="UsageException">A setting is invalid.</exception>
-    public void Validate() => (OnlyScores ? ScoreRequest.Of(this).Adapt(this) : WithDefaults()).Resolve();
+    public void Validate() =>
+        Boundary.Run(_ => (OnlyScores ? ScoreRequest.Of(this).Adapt(this) : WithDefaults()).Resolve());
 
     /// <inheritdoc/>
-    public override async Task<FederatedResult> RunAsync(CancellationToken cancellationToken = default)
+    public override Task<FederatedResult> RunAsync(CancellationToken cancellationToken = default) =>
+        Boundary.RunAsync(async reword => (await TrainOrScoreAsync(cancellationToken)).Reword(reword));
+
+    private async Task<FederatedResult> TrainOrScoreAsync(CancellationToken cancellationToken)
     {
         if (!HasRunner) NoticeLog.Begin();
         return OnlyScores ? await ScoreAsync(cancellationToken) : await WithDefaults().TrainAsync(cancellationToken);

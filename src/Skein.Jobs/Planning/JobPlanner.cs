@@ -42,9 +42,8 @@ public sealed class JobPlanner
     public JobPlanner(JobSpec spec)
     {
         ArgumentNullException.ThrowIfNull(spec);
-        int workers = (int)Usage.AtLeast("--workers", spec.Workers ?? 1, 1);
-        options = JobResolver.Validate(spec, worldSize: 1);
-        options = JobResolver.PrepareData(options);
+        int workers = (int)JobBoundary.OfSpec.Run(_ => Usage.AtLeast("--workers", spec.Workers ?? 1, 1));
+        options = JobBoundary.OfSpec.Run(_ => JobResolver.PrepareData(JobResolver.Validate(spec, worldSize: 1)));
         Spec = spec with
         {
             Workload = spec.Workload ?? WorkloadChoice.Default,

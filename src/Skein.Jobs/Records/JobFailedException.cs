@@ -5,4 +5,7 @@ namespace Skein.Jobs;
 /// </summary>
 /// <param name="message">The cause, and the log of the worker if one has failed.</param>
 /// <param name="innerException">The error, if it happened in this process.</param>
-public sealed class JobFailedException(string message, Exception? innerException = null) : Exception(message, innerException);
+public sealed class JobFailedException(string message, Exception? innerException = null) : Exception(message, innerException), IRewordable
+{
+    Exception IRewordable.WithMessage(string message) => new JobFailedException(message, InnerException);
+}

@@ -43,6 +43,8 @@ internal static class ProgramWorker
 
     private static async Task<int> WorkAsync()
     {
+        // The program that has started this worker rewords its messages.
+        LibraryBoundary.EnterCommand();
         try
         {
             var spec = JobSpec.Parse(Environment.GetEnvironmentVariable(JobSpec.Variable) ?? "", JobSpec.Variable);

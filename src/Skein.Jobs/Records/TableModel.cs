@@ -66,7 +66,7 @@ public sealed class TableModel : IDisposable
         if (predictor?.RowPreprocessor?.Reading?.Window is { } window)
         {
             throw new UsageException(
-                $"this model was trained with --window {window.Rows}, so it needs earlier rows too: pass them to {nameof(PredictMany)}");
+                $"this model was trained with Window = {window.Rows}, so it needs earlier rows too: pass them to {nameof(PredictMany)}");
         }
 
         IReadOnlyList<TResult> results = PredictMany<TResult>(new[] { row }, options);
@@ -178,11 +178,11 @@ public sealed class TableModel : IDisposable
 
         try
         {
-            if (rows is string data) return Usage.Refusing(Usage.IsBadDataOrArgument, () => work(model, data, options));
+            if (rows is string data) return Usage.Refusing(Usage.IsBadDataOrArgument, () => Work(data, options));
             Target? target = model.RowPreprocessor?.Target;
             string?[] labels = withTarget ? [options.TargetColumn, target?.Name, target?.WeightColumn] : [];
             return ReadRecords(
-                rows, options, [.. options.CopyColumns, .. labels.OfType<string>()], ofNoRows, reading => work(model, RowsName, reading));
+                rows, options, [.. options.CopyColumns, .. labels.OfType<string>()], ofNoRows, reading => Work(RowsName, reading));
         }
         finally
         {
@@ -191,6 +191,8 @@ public sealed class TableModel : IDisposable
                 if (--runningCalls == 0 && isDisposed) model.Dispose();
             }
         }
+
+        T Work(string source, PredictionOptions reading) => PredictionBoundary.Run(reading, reworded => work(model, source, reworded));
     }
 
     // A member that is not needed is not read: its getter may fail or query a database.

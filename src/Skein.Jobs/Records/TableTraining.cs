@@ -94,7 +94,7 @@ public static class TableTraining
     {
         if (FileOptions.FirstOrDefault(spec.Has) is { } option)
         {
-            throw new UsageException($"{option} describes a file, but this job has rows: remove the option");
+            throw new UsageException($"{JobOption.Get(option).Property.Name} describes a file, but this job has rows: remove the option");
         }
 
         RowsFile? file = null;
@@ -155,14 +155,14 @@ public static class TableTraining
             result = await ProgramWorker.Apply(runner).RunAsync(spec, cancellationToken);
             if (result.ExitCode == ExitCodes.Done)
             {
-                TrainSummary? summary = result.Summary ?? runner.Ranks?.Summary;
+                TrainSummary? summary = result.Summary ?? runner.Ranks?.Summary?.Reword(JobBoundary.OfSpec.Reword);
                 string? run = summary?.RunDirectory ?? (result.Federated is null ? null : result.RunDirectory);
                 return TableModel.OfRun(run, summary?.Reword(runner.Explain), spec.S3Endpoint, rows);
             }
         }
         catch (Exception error) when (error is not OperationCanceledException)
         {
-            string message = runner.Explain(Messages.Describe(error));
+            string message = JobBoundary.OfSpec.Reword(runner.Explain(Messages.Describe(error)));
             throw error is UsageException ? new UsageException(message) : new JobFailedException(message, error);
         }
 

@@ -19,13 +19,28 @@ public sealed record JobResult(int ExitCode, string? RunDirectory)
 
     /// <summary>A federated job's figures. Under differential privacy, only they are set, and <see cref="Summary"/> is null.</summary>
     public FederatedResult? Federated { get; init; }
+
+    internal JobResult Reword(Func<string, string> reword)
+    {
+        FederatedResult? federated = Federated?.Reword(reword);
+        JobResult result = this with
+        {
+            Summary = Summary is null ? null : federated?.Summary ?? Summary.Reword(reword),
+            Failure = Failure is null ? null : reword(Failure),
+            Federated = federated,
+        };
+        return Notices.Count > 0 ? result with { Notices = Notices.Reword(reword) } : result;
+    }
 }
 
 /// <summary>The outcome of a <see cref="FederatedJob"/>.</summary>
 /// <param name="Summary">The exact figures. Under differential privacy, epsilon does not cover all of them: do not publish them.</param>
 /// <param name="Json">The content of <c>summary.json</c>, without the figures that epsilon does not cover.</param>
 /// <param name="Text">The same figures as lines for people.</param>
-public sealed record FederatedResult(TrainSummary Summary, string Json, string Text);
+public sealed record FederatedResult(TrainSummary Summary, string Json, string Text)
+{
+    internal FederatedResult Reword(Func<string, string> reword) => this with { Summary = Summary.Reword(reword) };
+}
 
 /// <summary>The exit codes of <c>skein</c> and of a <see cref="JobResult"/>.</summary>
 public static class ExitCodes

@@ -581,8 +581,9 @@ public sealed record TrainSummary
     /// <summary>Returns the summary with other texts for its notices.</summary>
     internal TrainSummary Reword(Func<string, string> reword) => this with
     {
-        Notices = [.. Notices.Select(notice => notice with { Text = reword(notice.Text) })],
+        Notices = Notices.Reword(reword),
         Warnings = Warnings?.Select(reword).ToArray(),
+        Validation = Validation?.Note is { } note ? Validation with { Note = reword(note) } : Validation,
     };
 
     /// <summary>Raises the summary's own notices, and completes it with all those of the job.</summary>

@@ -50,6 +50,10 @@ public sealed class JobOption
 
     internal JobOptionAttribute Declared { get; }
 
+    /// <summary>The public property. It is named after the flag if the declaration is on an internal one.</summary>
+    internal OptionProperty Property =>
+        new(Name, property.GetMethod!.IsPublic ? property.Name : CultureInfo.InvariantCulture.TextInfo.ToTitleCase(Key), ValueType);
+
     internal bool IsPath => Declared.IsPath;
 
     internal bool IsRecorded => Declared.IsRecorded;

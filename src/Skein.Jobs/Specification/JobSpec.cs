@@ -60,11 +60,11 @@ public sealed partial record JobSpec
 
     /// <summary>Checks the options against each other and the workload, without loading LibTorch or data.</summary>
     /// <exception cref="UsageException">A value is unknown or out of range, or two options conflict.</exception>
-    public void Validate()
+    public void Validate() => JobBoundary.OfSpec.Run(() =>
     {
         if (StrategyTable.IsFederated(Strategy)) FederatedTraining.Validate(this);
         else JobResolver.Validate(this);
-    }
+    });
 
     /// <summary>Returns the options that are set as a JSON object, which <see cref="Parse"/> and <c>--config</c> read.</summary>
     public string ToJson()

@@ -11,6 +11,9 @@ namespace Skein.Jobs.Tuning;
 /// </summary>
 public sealed record JobTuner
 {
+    private static readonly LibraryBoundary Boundary = JobBoundary.Create(static () =>
+        [.. OptionProperty.ListOf<JobTuner>(), .. OptionProperty.ListOf<Study>(), .. OptionProperty.ListOf<Asha>()]);
+
     /// <summary>Starts local trials. Its <see cref="JobRunner.Command"/> must locate the <c>skein</c> tool.</summary>
     public JobRunner Runner { get; init; } = new();
 
@@ -70,7 +73,16 @@ public sealed record JobTuner
     /// </exception>
     /// <exception cref="ClusterException">The cluster refused a trial, or stayed unavailable.</exception>
     /// <exception cref="IOException">The environment interrupted a trial again and again. The study can be resumed.</exception>
-    public async Task<StudyResult> RunAsync(Study study, JobSpec spec, CancellationToken cancellationToken = default)
+    public Task<StudyResult> RunAsync(Study study, JobSpec spec, CancellationToken cancellationToken = default) =>
+        Boundary.RunAsync(async reword =>
+        {
+            StudyResult result = await SearchAsync(study, spec, cancellationToken);
+            return result with { Trials = [.. result.Trials.Select(Reword)], Defaults = result.Defaults is { } own ? Reword(own) : null };
+
+            Trial Reword(Trial trial) => trial.Failure is { } failure ? trial with { Failure = reword(failure) } : trial;
+        });
+
+    private async Task<StudyResult> SearchAsync(Study study, JobSpec spec, CancellationToken cancellationToken)
     {
         ArgumentNullException.ThrowIfNull(study);
         ArgumentNullException.ThrowIfNull(spec);

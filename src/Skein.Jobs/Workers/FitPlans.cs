@@ -22,6 +22,11 @@ internal static class FitPlans
     public static StepPlan Describe(ILearner learner, Worker worker)
     {
         long? steps = learner.PlannedSteps is null || worker.MaxSteps < learner.PlannedSteps ? worker.MaxSteps : learner.PlannedSteps;
-        return new(learner.StepName, steps) { StopsEarly = learner.StopsEarly, Candidates = learner.Candidates };
+        return new(learner.StepName, steps)
+        {
+            StopsEarly = learner.StopsEarly,
+            IsOpenEnded = learner.IsOpenEnded,
+            Candidates = learner.Candidates,
+        };
     }
 }

@@ -26,10 +26,9 @@ public static class PredictionRanks
     public static long Predict(this ProcessGroup group, Predictor predictor, string data, string output, PredictionOptions? options = null)
     {
         ArgumentNullException.ThrowIfNull(predictor);
-        options = Divided(options ?? new(), group);
-        return RunUrl.Of(output) is { } url
-            ? RemotePredictions.Write(predictor, data, url, null, options, asParts: true)
-            : predictor.PredictParts(data, output, options);
+        return PredictionBoundary.Run(Divided(options ?? new(), group), divided => RunUrl.Of(output) is { } url
+            ? RemotePredictions.Write(predictor, data, url, null, divided, asParts: true)
+            : predictor.PredictParts(data, output, divided));
     }
 
     /// <summary>Scores this rank's share of the data, and returns the score of all rows. All ranks must call it.</summary>

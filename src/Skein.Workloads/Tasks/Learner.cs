@@ -16,8 +16,11 @@ internal interface ILearner : IDisposable
     /// <summary>What the progress calls one step.</summary>
     string StepName => "round";
 
-    /// <summary>Whether a validation loss may end the fit before its <see cref="PlannedSteps"/>.</summary>
+    /// <summary>Whether the fit may end before its <see cref="PlannedSteps"/>.</summary>
     bool StopsEarly => false;
+
+    /// <summary>Whether it usually ends long before them.</summary>
+    bool IsOpenEnded => false;
 
     /// <summary>The model that each step fits; null if all steps fit the same one.</summary>
     IReadOnlyList<string>? Candidates => null;

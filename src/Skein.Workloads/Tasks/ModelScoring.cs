@@ -38,7 +38,8 @@ public static class ModelScoring
         ArgumentNullException.ThrowIfNull(target);
         using var scope = NewDisposeScope();
         using var noGradient = no_grad();
-        return Decode(model.call(features.to(DeviceOf(model))), target);
+        // MKL's rounding depends on the input's alignment. LibTorch aligns a copy, but a managed array's address varies between runs.
+        return Decode(model.call(features.to(DeviceOf(model), copy: true)), target);
     }
 
     /// <summary>Runs a network on its device, in smaller batches if that runs out of memory.</summary>

@@ -45,8 +45,8 @@ internal sealed class TreeLearner : ILearner
         this.model = model;
         this.settings = settings;
         if (settings.Patience <= 0) stopping = null;
-        StopsEarly = stopping is not null;
-        mostRounds = settings.MostRounds(StopsEarly);
+        IsOpenEnded = stopping is not null;
+        mostRounds = settings.MostRounds(IsOpenEnded);
         progress = new(model.Rounds, model.Rounds, null, false);
         if (saved is not null) progress = TreeState.Unpack(saved, model);
         trees = [.. model.Content.Trees];
@@ -74,7 +74,10 @@ internal sealed class TreeLearner : ILearner
     public bool IsFinished => progress.IsExhausted || Rounds - progress.Inherited >= mostRounds
         || (progress.BestLoss is not null && settings.Patience > 0 && Rounds - progress.Best >= settings.Patience);
 
-    public bool StopsEarly { get; }
+    // A round may find no split.
+    public bool StopsEarly => true;
+
+    public bool IsOpenEnded { get; }
 
     public long? PlannedSteps => mostRounds;
 

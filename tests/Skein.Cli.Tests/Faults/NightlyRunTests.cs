@@ -62,7 +62,7 @@ public sealed class NightlyRunTests : IDisposable
         var error = await Assert.ThrowsAsync<UsageException>(
             () => NewTaskTests.TrainAsync(job.With(option, value) with { MaxSteps = steps }));
 
-        Assert.Contains($"{option} {value}", error.Message);
+        MessageAssert.Names($"{JobOption.Get(option).Property.Name} = …{value}", error.Message);
         Assert.Equal(recorded, await File.ReadAllTextAsync(Path.Combine(Run, "job.json")));
     }
 
@@ -76,7 +76,7 @@ public sealed class NightlyRunTests : IDisposable
 
         Assert.Equal(4, resumed.ResumedFromStep);
         string warning = Assert.Single(resumed.Notices, static notice => notice.Code == "checkpoint").Text;
-        MessageAssert.Names("--learning-rate 0.01…--learning-rate 0.02", warning);
+        MessageAssert.Names("LearningRate = 0.01…LearningRate = 0.02", warning);
     }
 
     [Theory]

@@ -73,6 +73,8 @@ internal sealed class TableJobs : IDisposable
 
     private static async Task<JobOutcome> TrainAsync(JobSpec spec)
     {
+        // The jobs are written as flags, which their messages must name.
+        LibraryBoundary.EnterCommand();
         ConcurrentQueue<string> lines = [];
         string run = spec.RunDirectory!;
         try

@@ -43,7 +43,7 @@ public sealed class AwkwardValueTests : IDisposable
         Outlook[] all = [.. ofCards, .. ofRegions];
         Assert.Equal([.. sims, "NA", "EU"], all.Select(static row => row.Key));
         Assert.Equal([10, 100, 10, 100], all.Select(static row => row.Prediction), static (a, b) => Math.Abs(a - b) < 4);
-        MessageAssert.Names("'key'…'NA'…--missing NA", string.Join('\n', notes));
+        MessageAssert.Names("'key'…'NA'…Table.Missing = [\"NA\"]", string.Join('\n', notes));
 
         Assert.Equal(sims, (await PredictAsync(cards)).Select(static row => row.GetProperty("key").GetRawText()));
         string stores = Write("stores.csv", "key,day,used", rows.Select(static row => $"{(row % 2 == 0 ? "NA" : "7")},{row / 2},1"));

@@ -133,7 +133,7 @@ public sealed class DeclaredTypeTests : IDisposable
         (await new JobRunner().TrainAsync(Orders(Route.Air), job, Token)).Dispose();
         JobSpec longer = job with { MaxSteps = 6 };
         Exception error = await Assert.ThrowsAnyAsync<Exception>(() => new JobRunner().TrainAsync(Orders(Route.Sea), longer, Token));
-        MessageAssert.Names("resume with the same data…--init-from", error.Message);
+        MessageAssert.Names("resume with the same data…InitFrom", error.Message);
         using TableModel same = await new JobRunner().TrainAsync(Orders(Route.Air), job, Token);
         Assert.Equal(4, same.Summary!.ResumedFromStep);
     }

@@ -69,7 +69,7 @@ public sealed class TableModelTests : IDisposable
         using TableModel model = await new JobRunner().TrainAsync(Readings, Job with { Window = 3 }, Token);
 
         Assert.Equal(model.PredictMany<double>(Readings)[^1], model.PredictMany<double>(Readings.TakeLast(3))[^1], 1e-4);
-        MessageAssert.Names("--window…PredictMany", Assert.Throws<UsageException>(() => model.Predict<double>(Readings.Last())).Message);
+        MessageAssert.Names("Window…PredictMany", Assert.Throws<UsageException>(() => model.Predict<double>(Readings.Last())).Message);
     }
 
     [Fact]

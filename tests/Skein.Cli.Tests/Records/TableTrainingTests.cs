@@ -158,7 +158,7 @@ public sealed class TableTrainingTests : IDisposable
         await RefusedAsync("row 161…null", runner.TrainAsync(Claim.All.Append(null), Job, Token));
         await RefusedAsync("no rows", runner.TrainAsync(Array.Empty<Claim>(), Job, Token));
         await RefusedAsync("Int32", runner.TrainAsync(Enumerable.Range(0, 9), Job, Token));
-        await RefusedAsync("--separator", runner.TrainAsync(Claim.All, Job with { Separator = ";" }, Token));
+        await RefusedAsync("Separator", runner.TrainAsync(Claim.All, Job with { Separator = ";" }, Token));
         await Assert.ThrowsAsync<IOException>(() => runner.TrainAsync(Claim.All.Select<Claim, Claim>(Fail), Job, Token));
         Assert.Empty(Directory.GetFileSystemEntries(folder));
 
@@ -210,7 +210,7 @@ public sealed class TableTrainingTests : IDisposable
     {
         JobSpec job = Job with { Workers = workers, Optimizer = "sgd", LearningRate = 1e30 };
         var error = await Assert.ThrowsAsync<JobFailedException>(() => new JobRunner().TrainAsync(Claim.All, job, Token));
-        MessageAssert.Names("loss…--learning-rate", error.Message);
+        MessageAssert.Names("loss…LearningRate", error.Message);
     }
 
     private async Task<string> TrainOnFileAsync(JobSpec job, string? file = null)

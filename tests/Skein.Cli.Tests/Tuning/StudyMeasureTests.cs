@@ -48,7 +48,7 @@ public sealed class StudyMeasureTests : IDisposable
     public async Task Losses_of_different_units_are_refused_before_any_trial()
     {
         var error = await Assert.ThrowsAsync<UsageException>(() => (cluster.Tuner with { Metric = "loss" }).RunAsync(Models, Job, Token));
-        Assert.Contains("--metric rmse", error.Message);
+        Assert.Contains("Metric = \"rmse\"", error.Message);
         Assert.False(Directory.Exists(PathOf("study")));
     }
 
@@ -116,7 +116,7 @@ public sealed class StudyMeasureTests : IDisposable
         JobTuner tuner = cluster.Tuner with { SkipDefaults = false };
         StudyResult result = await tuner.RunAsync(Grid("seed=choice(3)"), Job with { Model = "trees", Trees = 1 }, Token);
         Assert.Null(result.BeatsDefaults);
-        Assert.Contains("--seed", result.Defaults!.Failure);
+        Assert.Contains("Seed", result.Defaults!.Failure);
     }
 
     private Study Grid(string space) => new(SearchSpace.Parse(space)) { Sampler = Sampler.Grid, Directory = PathOf("study") };

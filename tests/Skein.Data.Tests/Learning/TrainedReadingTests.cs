@@ -25,7 +25,7 @@ public sealed class TrainedReadingTests : TableTest
         Assert.Equal(["25.125"], Read(Fit("x\ty", static row => $"{row + 10}.000\t{row},5"), "{\"x\":25.125}\n", "t.jsonl"));
 
     [Theory]
-    [InlineData("{0}.000", "x\tother\n25.000\t1.5\n", "--decimal")]
+    [InlineData("{0}.000", "x\tother\n25.000\t1.5\n", "Table.DecimalMark")]
     [InlineData("${0}", "x\n€12\n", "€")]
     [InlineData("0,{0}", "x\n12%\n", "fractions")]
     [InlineData("2024-03-{0}T09:00:00-0{1}:00", "x\n2024-03-12T09:00:00\n", "-08:00 to -07:00")]
@@ -155,7 +155,7 @@ public sealed class TrainedReadingTests : TableTest
     {
         TablePreprocessor model = Fit("x,y", static row => $"{(row % 2 == 0 ? "\"NA\"" : "EU")},{row}.5");
         Assert.Equal(expected, Read(model, text, name));
-        Assert.Equal(isNoted, notices.Exists(static notice => notice.Contains("--missing NA", StringComparison.Ordinal)));
+        Assert.Equal(isNoted, notices.Exists(static notice => notice.Contains("Table.Missing = [\"NA\"]", StringComparison.Ordinal)));
     }
 
     [Fact]

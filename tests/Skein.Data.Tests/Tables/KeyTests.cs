@@ -239,7 +239,7 @@ public sealed class KeyTests : DeltaTableTest
     public void A_copied_word_that_is_read_as_missing_gets_a_note()
     {
         Assert.Equal(["\"EU\"", "null"], CopyToJson(Write("key,x\nEU,1\nNA,2\n")));
-        MessageAssert.Names("'key'…'NA'…--missing \"\"", Assert.Single(notices));
+        MessageAssert.Names("'key'…'NA'…Table.Missing = [\"\"]", Assert.Single(notices));
     }
 
     [Theory]

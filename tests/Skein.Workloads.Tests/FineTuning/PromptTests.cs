@@ -134,7 +134,7 @@ public sealed class PromptTests : IDisposable
     [Theory]
     [InlineData("""{"prompt": "q"}""", "has no answers")]
     [InlineData("""{"text": "q"}""", "has no answers")]
-    [InlineData("""{"prompt": "q", "completion": ""}""", "line 1…'completion'…--skip-bad-rows")]
+    [InlineData("""{"prompt": "q", "completion": ""}""", "line 1…'completion'…Table.SkipBadRows")]
     [InlineData("""{"english": "q"}""", "'prompt'…'english'")]
     public void Data_without_prompts_and_answers_is_not_scored(string row, string message)
     {
@@ -147,7 +147,7 @@ public sealed class PromptTests : IDisposable
     {
         string file = folder.Write("a.csv", "body,kind", "the fox,card");
         using Predictor classifier = PretrainedClassifier.Open(Pretrained.Fixtures.Open("bert"), Table.Open(file)).Predictor;
-        MessageAssert.Names("--top-k", Assert.Throws<ArgumentException>(() => classifier.Score(file, new() { TopK = 3 })).Message);
+        MessageAssert.Names("TopK", Assert.Throws<ArgumentException>(() => classifier.Score(file, new() { TopK = 3 })).Message);
     }
 
     private static string? AnswerOf(JsonElement row) => row.GetProperty("prediction").GetString();

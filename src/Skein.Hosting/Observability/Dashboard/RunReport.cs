@@ -38,10 +38,11 @@ public static class RunReport
     internal static bool IsReportOf(string directory, string path) =>
         File.ReadAllText(path).EndsWith(FormatMark(directory), StringComparison.Ordinal);
 
-    // The name alone is not enough, because many runs are called "run".
+    // A directory may have been reused for another job.
     private static string FormatMark(string directory)
     {
-        string identity = new DirectoryInfo(directory).Name + RunReader.ReadObject(directory, RunFiles.Configuration).GetRawText();
+        string fullPath = Path.TrimEndingDirectorySeparator(Path.GetFullPath(directory));
+        string identity = fullPath + RunReader.ReadObject(directory, RunFiles.Configuration).GetRawText();
         return $"<!-- run {Convert.ToHexStringLower(SHA256.HashData(Encoding.UTF8.GetBytes(identity)))} -->\n";
     }
 

@@ -1,0 +1,12 @@
+namespace Skein.Jobs;
+
+/// <summary>Creates the <see cref="LibraryBoundary"/> of a job's entry points, from the options of <see cref="JobSpec"/>.</summary>
+internal static class JobBoundary
+{
+    /// <summary>The boundary of the calls that take only a specification.</summary>
+    public static LibraryBoundary OfSpec { get; } = Create(static () => []);
+
+    /// <summary>Returns a boundary at which further properties take precedence.</summary>
+    public static LibraryBoundary Create(Func<IEnumerable<OptionProperty>> listOwn) =>
+        new(() => [.. listOwn(), .. JobOption.All.Select(static option => option.Property)]);
+}
