@@ -54,6 +54,7 @@
     - href: federate/simulate.md
     - href: federate/coordinate.md
     - href: federate/join.md
+    - href: federate/personal.md
     - href: federate/segmentation.md
     - href: federate/privacy.md
 - name: Reference

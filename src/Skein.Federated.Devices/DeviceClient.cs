@@ -22,6 +22,7 @@ public sealed class DeviceClient : IDisposable
     private readonly CoordinatorConnection coordinator;
     private readonly RunFollower runs;
     private ScoringMember? scoring;
+    private PersonalTerms? personal;
     private string? unitOfRounds;
 
     /// <summary>Locks the device's state directory and loads its privacy account. It does not connect yet.</summary>
@@ -168,16 +169,22 @@ public sealed class DeviceClient : IDisposable
     {
         await coordinator.EnrolAsync(cancellationToken).ConfigureAwait(false);
         // A traffic limit that fits a round need not fit the sums.
-        scoring = Scorer is null || options.MaxBytesPerDay is not null
-            ? null
-            : new(coordinator, state, policy, options, Scorer, trainer.Length, trainer.Signature.StatisticsLength);
-        await coordinator.JoinAsync(trainer.Signature, trainer.HasOwnData, cancellationToken, trainer.Optimizers, scoring is not null)
+        IHeldOutScorer? scorer = options.MaxBytesPerDay is null ? Scorer : null;
+        personal = await coordinator
+            .JoinAsync(trainer.Signature, trainer.HasOwnData, cancellationToken, trainer.Optimizers, scores: scorer is not null)
             .ConfigureAwait(false);
-        return await WithdrawOnErrorAsync(RunRoundsAsync(trainer, cancellationToken)).ConfigureAwait(false);
+        return await WithdrawOnErrorAsync(RunRoundsAsync(trainer, scorer, cancellationToken)).ConfigureAwait(false);
     }
 
-    private async Task<int> RunRoundsAsync(ILocalTrainer trainer, CancellationToken cancellationToken)
+    private int CountSharedStatistics(ILocalTrainer trainer) => personal is { HeadLength: > 0 } ? 0 : trainer.Signature.StatisticsLength;
+
+    private async Task<int> RunRoundsAsync(ILocalTrainer trainer, IHeldOutScorer? scorer, CancellationToken cancellationToken)
     {
+        await PersonalState.AttachAsync(trainer, personal, coordinator, state, cancellationToken).ConfigureAwait(false);
+        scoring = scorer is null
+            ? null
+            : new(coordinator, state, policy, options, scorer, trainer.Length, CountSharedStatistics(trainer), personal);
+
         // An earlier process may have left an update.
         int accepted = await DeliverAsync(cancellationToken).ConfigureAwait(false) ? 1 : 0;
         int missedRound = 0, leftQuery = 0;
@@ -265,11 +272,11 @@ public sealed class DeviceClient : IDisposable
             float[] change = update.Change.ToArray();
             noise?.Apply(change, random: null);
             return await SendAsync(task.HasCompression
-                ? UpdateCompression.Encode(task, update with { Change = change }, trainer.Signature.StatisticsLength, state)
+                ? UpdateCompression.Encode(task, update with { Change = change }, CountSharedStatistics(trainer), state)
                 : MemoryMarshal.AsBytes(change.AsSpan()).ToArray()).ConfigureAwait(false);
         }
 
-        var sum = new SumMember(coordinator, task, state.Identity, options.Members);
+        var sum = new SumMember(coordinator, task, state.Identity, options.Members, personal);
         try
         {
             byte[]? masked = await sum.HideAsync(
@@ -347,7 +354,7 @@ public sealed class DeviceClient : IDisposable
     private async Task<LocalRound?> DownloadRoundAsync(TrainingTask task, ILocalTrainer trainer, CancellationToken cancellationToken)
     {
         int length = trainer.Length;
-        int statistics = trainer.Signature.StatisticsLength;
+        int statistics = CountSharedStatistics(trainer);
         if (task.Length != length)
         {
             throw new FederatedException(
@@ -391,7 +398,7 @@ public sealed class DeviceClient : IDisposable
     }
 
     /// <summary>Returns the most bytes that a round transfers; for null, those of the final model.</summary>
-    private static long BytesOf(TrainingTask? task, ILocalTrainer trainer)
+    private long BytesOf(TrainingTask? task, ILocalTrainer trainer)
     {
         // A member's keys, shares and signatures, sent and received.
         const long MemberBytes = 1024;
@@ -402,7 +409,7 @@ public sealed class DeviceClient : IDisposable
             : task.HasCompression ? Compressed(task.Compression) : plain);
 
         long Compressed(string method) =>
-            CompressedVector.LargestLength(CompressionSpec.Parse(method), trainer.Length, trainer.Signature.StatisticsLength);
+            CompressedVector.LargestLength(CompressionSpec.Parse(method), trainer.Length, CountSharedStatistics(trainer));
     }
 
     private static async Task<Evaluation?> EvaluateAsync(ILocalTrainer trainer, float[] parameters, CancellationToken cancellationToken)

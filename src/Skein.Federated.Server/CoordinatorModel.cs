@@ -1,5 +1,8 @@
+using System.Runtime.InteropServices;
 using Skein.Federated.Devices;
+using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Server.Grains;
+using Skein.Federated.Server.Storage;
 using Skein.Training;
 using static TorchSharp.torch;
 
@@ -8,6 +11,8 @@ namespace Skein.Federated.Server;
 /// <summary>The model that a coordinator trains, and what is derived from its initial state. Owns the module.</summary>
 internal sealed class CoordinatorModel : IDisposable
 {
+    private readonly float[] head = [];
+
     /// <exception cref="FederatedException">The model is too large, cannot use the test data, or does not suit the privacy.</exception>
     public CoordinatorModel(
         nn.Module<Tensor, Tensor> module, Func<Tensor, Tensor, Tensor> loss, string? preprocessing, FederatedServerOptions options)
@@ -23,13 +28,17 @@ internal sealed class CoordinatorModel : IDisposable
 
         if (options.TestData is { } test) DataCheck.Run(module, loss, test, Enumerable.Range(0, test.Count), "the test data");
         Origin = TrainingOrigin.Of(Initial, preprocessing, options, Lora.IsApplied(module) ? Signature.Digest : null);
+        if (options.CreateStrategy().Personalization is not { } personal) return;
+        head = Initial[^MeasureHead(personal)..];
+        Initial = Initial[..^head.Length];
+        Personal = new() { HeadLength = head.Length, InitialHead = CoordinatorStore.HashOf(head), Proximity = personal.Proximity };
     }
 
     public GlobalModel Global { get; }
 
     public ModelSignature Signature { get; }
 
-    /// <summary>The parameters before the first round.</summary>
+    /// <summary>The shared parameters before the first round.</summary>
     public float[] Initial { get; }
 
     /// <summary>The text that devices get when the column statistics are complete; null if there are none.</summary>
@@ -37,7 +46,33 @@ internal sealed class CoordinatorModel : IDisposable
 
     public TrainingOrigin Origin { get; }
 
+    /// <summary>The terms of the devices' personal models; null if they keep none.</summary>
+    public PersonalTerms? Personal { get; }
+
+    /// <summary>The number of running statistics that end the shared parameters.</summary>
+    public int SharedStatistics => head is [] ? Signature.StatisticsLength : 0;
+
+    /// <summary>Returns the vector of <see cref="Global"/>, whose personal layers keep their initial values.</summary>
+    public float[] AppendHead(float[] shared) => head is [] ? shared : [.. shared, .. head];
+
+    /// <summary>Returns the initial values of the personal layers if they have this hash, or else null.</summary>
+    public byte[]? FindHead(string hash) => hash == Personal?.InitialHead ? MemoryMarshal.AsBytes(head.AsSpan()).ToArray() : null;
+
     public void Dispose() => Global.Dispose();
+
+    private int MeasureHead(Personalization personal)
+    {
+        try
+        {
+            return personal.MeasureHead(Global);
+        }
+        catch (ArgumentException error)
+        {
+            throw new FederatedException(
+                $"fedper:{personal.Layers} leaves no layer of this model to share: start a --new-run with fewer layers, or with ditto",
+                error);
+        }
+    }
 }
 
 /// <summary>Holds this process's model, which does not exist while column statistics are being computed. Thread-safe.</summary>

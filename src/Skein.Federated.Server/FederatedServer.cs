@@ -172,7 +172,7 @@ public sealed partial class FederatedServer : IAsyncDisposable
         }
 
         float[] final = await AskAsync(() => store.ReadVectorAsync(host.Watch.Current.Model), cancellationToken).ConfigureAwait(false);
-        model.Value.Global.Write(final);
+        model.Value.Global.Write(model.Value.AppendHead(final));
         await DeliverFinalModelAsync([.. members], cancellationToken).ConfigureAwait(false);
         try
         {

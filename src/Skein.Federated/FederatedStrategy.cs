@@ -84,6 +84,12 @@ public abstract class FederatedStrategy
         set { }
     }
 
+    /// <summary>The part of the model that each client keeps; null for none.</summary>
+    public Personalization? Personalization { get; private protected init; }
+
+    /// <summary>Whether only the clients train the last layers, so that the global model is incomplete.</summary>
+    internal bool HasPersonalHead => Personalization is { Layers: > 0 };
+
     /// <summary>True if <see cref="AdjustGradient"/> does anything, so that a client has to put its gradient together for it.</summary>
     internal bool AdjustsGradients => GetType().GetMethod(nameof(AdjustGradient))!.DeclaringType != typeof(FederatedStrategy);
 

@@ -52,4 +52,7 @@ public sealed class GlobalModel : IDisposable
 
     /// <summary>Frees the model.</summary>
     public void Dispose() => model.Dispose();
+
+    /// <inheritdoc cref="ClientModel.Personalize"/>
+    internal PersonalTraining Personalize(Personalization personal) => model.Personalize(personal);
 }

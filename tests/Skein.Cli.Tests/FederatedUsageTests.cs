@@ -46,7 +46,6 @@ public sealed class FederatedUsageTests
     [InlineData("--device-samples requires --privacy samples", "--device-samples 50")]
     [InlineData("--clip adaptive works only in skein federated simulate: …", "--noise-multiplier 1 --clip adaptive")]
     [InlineData("--strategy median cannot be used with --secure-aggregation …", "--strategy median --secure-aggregation")]
-    [InlineData("--strategy ditto works only in skein federated simulate: each client also has a personal model", "--strategy ditto")]
     [InlineData("…s3://BUCKET/PREFIX…", "--updates s3://")]
     [InlineData("--strategy krum:1 needs 5 … --min-clients is 2: … 5", "--strategy krum:1")]
     public Task What_a_coordinator_cannot_do_is_refused_before_it_starts(string message, string options) =>

@@ -48,7 +48,7 @@ internal static class ClientCommand
         "Accept that the sites in this file of 'member' lines join after trees were grown with required secure aggregation; if sites have "
         + "left, list exactly those that take part now [default: refuse any change]");
     private static readonly Option<string?> State = NewOption.Text(
-        "--state", "DIR", "Directory for the device's token and any undelivered update [default: in the user's cache]");
+        "--state", "DIR", "Directory for the device's token, personal model and undelivered update [default: in the user's cache]");
     private static readonly Option<string?> Name = NewOption.Text(
         "--name", "NAME", "Name of this device in the coordinator's log, device list and results [default: the machine's name]");
 
@@ -128,9 +128,10 @@ internal static class ClientCommand
         using var interruption = new Interruption();
         DeviceResult result = await Usage.Of(() => Read(parsed)).RunAsync(interruption.Token);
         if (result.ModelDirectory.Length == 0) return parsed.Print(result, DescribeScore(result));
+        string personal = result.PersonalChecksum is { } checksum ? $" and this site's personal model is {checksum[..12]}," : "";
         return parsed.Print(result,
             $"client {result.Client} took part in {result.Rounds} rounds with {result.Samples} samples; the final model is "
-                + $"{result.ParameterChecksum[..12]}, saved in {result.ModelDirectory}"
+                + $"{result.ParameterChecksum[..12]},{personal} saved in {result.ModelDirectory}"
                 + (result is { Epsilon: > 0 and var spent, PrivacyUnit: { } unit } ? $"\nepsilon {spent:0.####} per {unit} is spent" : "")
                 + (result.ComparisonText is { } table ? $"\n{table}" : ""));
     }

@@ -18,7 +18,7 @@ internal sealed class CoordinatorConnection : IDisposable
     public const string RevisionHeader = "skein-revision", RunHeader = "skein-run";
 
     /// <summary>The value of <see cref="RevisionHeader"/>.</summary>
-    public const int Revision = 3;
+    public const int Revision = 4;
 
     /// <summary>The header with <see cref="FederatedClientOptions.HasGroups"/>.</summary>
     public const string GroupsHeader = "skein-groups";
@@ -88,8 +88,9 @@ internal sealed class CoordinatorConnection : IDisposable
     }
 
     /// <summary>Starts this process's session, which ends any other with the same identity.</summary>
+    /// <returns>The terms of the device's personal model; null if it keeps none.</returns>
     /// <exception cref="FederatedException">The coordinator's model differs; the message names the tensor.</exception>
-    public async Task JoinAsync(
+    public async Task<PersonalTerms?> JoinAsync(
         ModelSignature model, bool hasOwnData, CancellationToken cancellationToken, OptimizerSupport optimizers = default,
         bool scores = false)
     {
@@ -101,11 +102,13 @@ internal sealed class CoordinatorConnection : IDisposable
         {
             JoinReply reply = await AskAsync(calls.JoinAsync, request, cancellationToken).ConfigureAwait(false);
             if (reply.Expected is { } expected) throw Differs(model, expected);
+            return reply.Personal;
         }
         catch (FederatedException error) when (error.InnerException is RpcException { StatusCode: StatusCode.Unimplemented })
         {
             options.Logger.LogWarning(
                 "the coordinator at {Server} runs an older version of Skein, which compares only the size of the model", options.Server);
+            return null;
         }
     }
 

@@ -14,6 +14,7 @@ namespace Skein.Federated.Devices;
 internal sealed class DeviceState : IDisposable
 {
     private const string RestName = "rest-", AnswerName = "answer-", IdentityFile = "identity.json", RunFile = "earlier-runs";
+    private const string PersonalName = "personal-";
 
     private static readonly StoredFormat Format = new("skein-device", 1);
 
@@ -96,16 +97,31 @@ internal sealed class DeviceState : IDisposable
     }
 
     /// <summary>Returns what compression has lost before a round, which is added to the next update; empty for nothing.</summary>
-    public float[] RestBefore(int round) => RestsBefore(round) is [var last, ..]
+    public float[] RestBefore(int round) => ListBefore(RestName, round) is [var last, ..]
         ? MemoryMarshal.Cast<byte, float>(File.ReadAllBytes(last)).ToArray()
         : [];
 
     /// <summary>Keeps what compression has lost in a round, beside that before it: the round may have to be done again.</summary>
     public void KeepRest(int round, ReadOnlySpan<float> rest)
     {
-        foreach (string old in RestsBefore(round).Skip(1)) DeviceFiles.Delete(old);
+        foreach (string old in ListBefore(RestName, round).Skip(1)) DeviceFiles.Delete(old);
         byte[] content = MemoryMarshal.AsBytes(rest).ToArray();
         DeviceFiles.Write(PathOf($"{RestName}{round}"), file => file.Write(content), ownerOnly: true);
+    }
+
+    /// <summary>Returns the file of the latest <see cref="PersonalState"/> before a round, or null.</summary>
+    public string? FindPersonalBefore(int round) => ListBefore(PersonalName, round).FirstOrDefault();
+
+    /// <summary>Stores a round's <see cref="PersonalState"/> beside the previous one, from which a repeated round starts.</summary>
+    public void KeepPersonal(int round, Action<FileStream> write)
+    {
+        string path = PathOf($"{PersonalName}{round}");
+        DeviceFiles.Write(path, write, ownerOnly: true);
+        string? previous = FindPersonalBefore(round);
+        foreach (string file in ListBefore(PersonalName, int.MaxValue))
+        {
+            if (file != path && file != previous) DeviceFiles.Delete(file);
+        }
     }
 
     /// <summary>Opens the update that is kept; null when there is none, or what is there is none.</summary>
@@ -137,7 +153,7 @@ internal sealed class DeviceState : IDisposable
     /// <summary>Forgets the update.</summary>
     public void Forget() => DeviceFiles.Delete(PathOf("update"));
 
-    /// <summary>Forgets the update, the answers and the compression errors of any other training.</summary>
+    /// <summary>Forgets the update, the answers, the compression errors and the personal model of any other training.</summary>
     /// <param name="run">The coordinator's <see cref="FederationInfo.Run"/>.</param>
     public void JoinRun(int run)
     {
@@ -147,7 +163,7 @@ internal sealed class DeviceState : IDisposable
 
         Forget();
         string[] files = [.. Directory.GetFiles(folder, $"{AnswerName}*"), .. Directory.GetFiles(folder, $"{RestName}*")];
-        Array.ForEach(files, DeviceFiles.Delete);
+        Array.ForEach([.. files, .. ListBefore(PersonalName, int.MaxValue)], DeviceFiles.Delete);
         DeviceFiles.Write(path, file => file.Write(Encoding.ASCII.GetBytes($"{run}")));
     }
 
@@ -164,11 +180,11 @@ internal sealed class DeviceState : IDisposable
     public static string DescribeMember(int client, ReadOnlySpan<byte> key) => $"{client} {Convert.ToHexStringLower(key)}";
 
     // The latest first. What a crash has left half written has no such name.
-    private string[] RestsBefore(int round) =>
+    private string[] ListBefore(string prefix, int round) =>
     [
-        .. Directory.EnumerateFiles(folder, $"{RestName}*")
-            .Select(static file => (
-                Round: int.TryParse(Path.GetFileName(file)[RestName.Length..], out int kept) ? kept : int.MaxValue, file))
+        .. Directory.EnumerateFiles(folder, $"{prefix}*")
+            .Select(file => (
+                Round: int.TryParse(Path.GetFileName(file)[prefix.Length..], out int kept) ? kept : int.MaxValue, file))
             .Where(one => one.Round < round).OrderByDescending(static one => one.Round).Select(static one => one.file),
     ];
 

@@ -22,8 +22,10 @@ internal sealed class SumMember
     /// <param name="task">The round, with a secure sum.</param>
     /// <param name="identity">Who the device is.</param>
     /// <param name="known">The file with the members that its user knows; null for whom the coordinator names.</param>
+    /// <param name="personal">The terms of the personal models, which all members must have too; null for none.</param>
     /// <exception cref="FederatedException">The coordinator names others than the file.</exception>
-    public SumMember(CoordinatorConnection coordinator, TrainingTask task, DeviceIdentity identity, string? known)
+    public SumMember(
+        CoordinatorConnection coordinator, TrainingTask task, DeviceIdentity identity, string? known, PersonalTerms? personal = null)
     {
         (this.coordinator, round, client) = (coordinator, task.Round, identity.Client!.Value);
         SecureSum sum = task.Protection.Sum;
@@ -34,7 +36,7 @@ internal sealed class SumMember
             HasLongNumbers = true,
             ThreatModel = sum.AssumesHonestServer ? ThreatModel.HonestButCurious : ThreatModel.Active,
         };
-        member = new SecureSumClient(plan, client, identity.ToSigner()) { Context = DigestOf(task) };
+        member = new SecureSumClient(plan, client, identity.ToSigner()) { Context = DigestOf(task, personal) };
     }
 
     /// <summary>Returns the signing key of each member.</summary>
@@ -113,9 +115,9 @@ internal sealed class SumMember
         coordinator.ExchangeAsync(new SumMessage { Round = round, Step = step++, Parts = { parts } }, cancellationToken);
 
     // A coordinator that gave the others a dead model, a learning rate of 0 or less noise would read this device's update off the sum.
-    private static byte[] DigestOf(TrainingTask task) => SHA256.HashData(new TrainingTask
+    private static byte[] DigestOf(TrainingTask task, PersonalTerms? personal) => SHA256.HashData(new TrainingTask
     {
-        Model = task.Model,
+        Model = task.Model + personal?.InitialHead,
         ModelCompression = task.ModelCompression,
         Epochs = task.Epochs,
         BatchSize = task.BatchSize,

@@ -7,7 +7,7 @@ namespace Skein.Federated.Devices;
 /// <summary>Answers a coordinator's queries about held-out rows. It owns none of its arguments.</summary>
 internal sealed class ScoringMember(
     CoordinatorConnection coordinator, DeviceState state, PolicyGuard policy, FederatedClientOptions options, IHeldOutScorer scorer,
-    int length, int statisticsLength)
+    int length, int statisticsLength, PersonalTerms? personal = null)
 {
     /// <summary>The number of the first query: far from those of the column statistics, which count down from -1.</summary>
     public const int FirstQuery = -1_000_000;
@@ -27,7 +27,7 @@ internal sealed class ScoringMember(
         var round = new TrainingTask
         {
             Round = task.Round,
-            Model = CoordinatorConnection.HashOf(task.ToByteArray()),
+            Model = CoordinatorConnection.HashOf(task.ToByteArray()) + personal?.InitialHead,
             Length = task.Length,
             Protection = new Protection { Sum = task.Sum },
         };
@@ -49,6 +49,7 @@ internal sealed class ScoringMember(
     {
         if (task.Stage == ScoringStage.Normalization)
         {
+            if (statisticsLength == 0) throw new FederatedException("the coordinator asks for running statistics, but the run shares none");
             if (await DownloadAsync(task.Latest, cancellationToken).ConfigureAwait(false) is not { } averaged) return null;
             return await scorer.MeasureStatisticsAsync(averaged, cancellationToken).ConfigureAwait(false);
         }

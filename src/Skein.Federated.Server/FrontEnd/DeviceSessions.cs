@@ -19,7 +19,7 @@ internal sealed class DeviceSessions(
     /// <summary>The header with the ID of a session.</summary>
     public const string SessionHeader = "skein-session";
 
-    private const int PixelRangeRevision = 3;
+    private const int PixelRangeRevision = 3, PersonalRevision = 4;
 
     // The time for this process to start training after another has seen the column statistics complete.
     private static readonly TimeSpan StartTime = TimeSpan.FromSeconds(15);
@@ -85,7 +85,7 @@ internal sealed class DeviceSessions(
         await grains.GetGrain<IDeviceGrain>(client)
             .BeginSessionAsync(session, request.HasName ? request.Name : null, request.Scores, request.FewestInSum).ConfigureAwait(false);
         delivery.Join(client, ConnectionOf(context));
-        return new JoinReply();
+        return new JoinReply { Personal = model.Value.Personal };
     }
 
     /// <summary>Returns the refusal of a device that can only train networks.</summary>
@@ -166,6 +166,11 @@ internal sealed class DeviceSessions(
             _ => null,
         };
         if (options.RequiresPixelRange && IgnoresPixelRange(context)) option ??= $"the pixel_range {options.PixelRange}";
+        if (strategy.Personalization is not null && RunGuard.RevisionOf(context) < PersonalRevision)
+        {
+            option ??= $"the personal models of {strategy.GetType().Name}";
+        }
+
         if (option is null) return;
         throw new RpcException(new Status(
             StatusCode.FailedPrecondition, $"this site runs an older version of Skein, which cannot follow {option}: upgrade it"));

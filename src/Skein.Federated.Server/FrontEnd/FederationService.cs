@@ -182,7 +182,8 @@ internal sealed class FederationService(
     {
         int client = await sessions.IdentifyAsync(context).ConfigureAwait(false);
         if (!UpdateReceiver.IsHash(request.Hash)) throw UpdateReceiver.Refusal("a vector's hash must have 64 hexadecimal digits");
-        byte[] content = await store.ReadAsync(CoordinatorStore.VectorName(request.Hash)).ConfigureAwait(false)
+        byte[] content = model.Value.FindHead(request.Hash)
+            ?? await store.ReadAsync(CoordinatorStore.VectorName(request.Hash)).ConfigureAwait(false)
             ?? throw new RpcException(new Status(StatusCode.NotFound, "the requested vector belongs to a round that has ended"));
         var progress = new TransferProgress(Training, new Transfer(client, request.Hash, IsUpload: false));
         for (long start = Math.Max(0, request.Offset); start < content.Length; start += RoundDeadline.PartBytes)

@@ -21,6 +21,11 @@ internal sealed class PackageSource(ModelSlot model, FederatedServerOptions opti
     public async Task SendAsync(PackageRequest request, IServerStreamWriter<PackagePart> parts, CancellationToken cancellationToken)
     {
         if (options.GrowsTrees) throw DeviceSessions.NeedsTrees();
+        if (options.CreateStrategy() is { Personalization: not null } strategy)
+        {
+            throw Refusal($"edge devices cannot keep the personal models of {strategy.GetType().Name}: use a LibTorch client");
+        }
+
         if (options.CreateTrainingPackage is null)
         {
             throw Refusal($"it serves only LibTorch clients, because its {nameof(options.CreateTrainingPackage)} option is not set");

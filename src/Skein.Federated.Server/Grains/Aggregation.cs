@@ -16,7 +16,7 @@ internal sealed class Aggregation(
     public ReadOnlyMemory<float> FirstModel => slot.Value.Initial;
 
     /// <summary>The number of running statistics that end a model and an update.</summary>
-    public int Statistics => slot.Value.Signature.StatisticsLength;
+    public int Statistics => slot.Value.SharedStatistics;
 
     /// <inheritdoc cref="StatisticsAveraging.AllowsMeasuring"/>
     public bool AllowsMeasuring { get; } = StatisticsAveraging.AllowsMeasuring(options.CreateStrategy(), options.MaxClientWeight);
@@ -131,7 +131,8 @@ internal sealed class Aggregation(
         }
 
         GlobalModel model = slot.Value.Global;
-        model.Write(parameters);
+        float[] complete = slot.Value.AppendHead(parameters);
+        model.Write(complete);
         var test = options.SkipsTestDataForOwnData && slot.HasSeenOwnData ? null : options.TestData;
         return state with
         {
@@ -139,7 +140,7 @@ internal sealed class Aggregation(
             Rounds =
             [
                 .. state.Rounds,
-                new RoundRecord(result, test is null ? null : model.Evaluate(parameters, test))
+                new RoundRecord(result, test is null ? null : model.Evaluate(complete, test))
                 {
                     Model = ParameterChecksum.Of(model.Module),
                     ClientsBefore = ClientEvaluation.Of(

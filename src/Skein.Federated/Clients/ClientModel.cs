@@ -173,9 +173,17 @@ internal sealed partial class ClientModel : IDisposable
         return sum;
     }
 
+    /// <summary>Returns the training of a strategy's personal parameters in this model.</summary>
+    /// <exception cref="ArgumentException">No layer would be shared.</exception>
+    public PersonalTraining Personalize(Personalization personal)
+    {
+        int headLength = personal.Layers > 0 ? Length - LengthBefore(personal.Layers) : 0;
+        return new(headLength, Statistics.Length, personal.Proximity);
+    }
+
     /// <summary>Returns how many of the parameters lie before the last layers, those modules that have parameters of their own.</summary>
     /// <exception cref="ArgumentException">It has no more layers than these.</exception>
-    public int LengthBefore(int layers)
+    private int LengthBefore(int layers)
     {
         string[] layerOf = [.. names.Select(static name => name[..Math.Max(0, name.LastIndexOf('.'))])], all = [.. layerOf.Distinct()];
         return layers < all.Length

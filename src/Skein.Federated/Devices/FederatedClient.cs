@@ -1,5 +1,7 @@
+using Microsoft.Extensions.Logging;
 using Skein.Federated.Devices;
 using Skein.Federated.Privacy;
+using Skein.Training;
 using Skein.Training.Data;
 using static TorchSharp.torch;
 
@@ -24,6 +26,7 @@ public sealed class FederatedClient : IDisposable
     private readonly ClientModel global;
     private readonly WorkerThreads thread;
     private DeviceClient? device;
+    private TorchTrainer? trainer;
 
     /// <summary>Creates a client, which takes ownership of the model but not of the data.</summary>
     /// <param name="model">
@@ -49,8 +52,20 @@ public sealed class FederatedClient : IDisposable
         thread = new WorkerThreads([global]);
     }
 
-    /// <summary>The model. After <see cref="RunAsync"/> it holds the final global parameters.</summary>
+    /// <summary>The model. After <see cref="RunAsync"/> it holds the personal model if any, or else the global one.</summary>
     public nn.Module<Tensor, Tensor> Model { get; }
+
+    /// <summary>
+    /// Whether <see cref="RunAsync"/> has ended with a personal model: the coordinator uses <see cref="FedPer"/> or <see cref="Ditto"/>,
+    /// and this device has trained in a round. That model is kept in the state directory, and never sent.
+    /// </summary>
+    public bool HasPersonalModel => trainer?.PersonalModel is not null;
+
+    /// <summary>The personal model's result on <see cref="TestData"/>; null without either.</summary>
+    public EvaluationReport? PersonalEvaluation { get; private set; }
+
+    /// <summary>Like <see cref="PersonalEvaluation"/>, for the model of <see cref="LoadSharedModel"/>.</summary>
+    public EvaluationReport? SharedEvaluation { get; private set; }
 
     /// <summary>The client's number; null before enrolment.</summary>
     public int? Client => device?.Client;
@@ -96,6 +111,12 @@ public sealed class FederatedClient : IDisposable
 
     /// <summary>Implements <see cref="IHeldOutScorer.CountAsync"/> for <see cref="Model"/>; null if the device answers no query.</summary>
     internal Func<HeldOutQuery, long[]>? CountHeldOut { get; init; }
+
+    /// <summary>Receives the warning that no round has trained a personal model, in place of the logger.</summary>
+    internal Action<string>? ReportMissingPersonalModel { get; init; }
+
+    /// <inheritdoc cref="FederatedStrategy.HasPersonalHead"/>
+    internal bool HasPersonalHead => trainer is { HasPersonalHead: true };
 
     /// <inheritdoc cref="DeviceClient.Settings"/>
     internal double[] Settings => device?.Settings ?? [];
@@ -156,7 +177,7 @@ public sealed class FederatedClient : IDisposable
     public async Task<int> RunAsync(CancellationToken cancellationToken = default)
     {
         await thread.RunAsync(1, (_, _) => CheckData(), cancellationToken).ConfigureAwait(false);
-        var trainer = new TorchTrainer(global, thread, data, samples)
+        trainer = new TorchTrainer(global, thread, data, samples)
         {
             Signature = global.Describe(),
             HasOwnData = hasOwnData,
@@ -171,14 +192,43 @@ public sealed class FederatedClient : IDisposable
         };
         using var running = new DeviceClient(options) { Scorer = CountHeldOut is null ? null : trainer };
         device = running;
-        return await running.RunAsync(trainer, cancellationToken).ConfigureAwait(false);
+        int accepted = await running.RunAsync(trainer, cancellationToken).ConfigureAwait(false);
+        await LoadPersonalModelAsync(trainer, cancellationToken).ConfigureAwait(false);
+        return accepted;
     }
+
+    /// <summary>
+    /// Replaces the personal model in <see cref="Model"/> by the final global one. With <see cref="FedPer"/>, its personal layers have
+    /// their initial values.
+    /// </summary>
+    /// <exception cref="InvalidOperationException"><see cref="RunAsync"/> has not finished.</exception>
+    public void LoadSharedModel() =>
+        global.Write(trainer?.SharedModel ?? throw new InvalidOperationException($"there is no model yet: await {nameof(RunAsync)}"));
 
     /// <summary>Frees the model.</summary>
     public void Dispose() => thread.Dispose();
 
     /// <summary>After a refit, gives <see cref="Model"/> the parameters that were scored.</summary>
     internal void RestoreScored() => global.Write(device!.Scored);
+
+    private async Task LoadPersonalModelAsync(TorchTrainer finished, CancellationToken cancellationToken)
+    {
+        SharedEvaluation = null;
+        PersonalEvaluation = null;
+        if (finished.PersonalModel is { } personal)
+        {
+            SharedEvaluation = await finished.TestAsync(finished.SharedModel!, cancellationToken).ConfigureAwait(false);
+            PersonalEvaluation = await finished.TestAsync(personal, cancellationToken).ConfigureAwait(false);
+            global.Write(personal);
+        }
+        else if (finished.Personal is not null)
+        {
+            string warning = "this site has trained in no round, so it has no personal model and gets the shared one"
+                + $"{(HasPersonalHead ? ", whose head is untrained" : "")}: ask for a --new-run that waits for it with --clients";
+            if (ReportMissingPersonalModel is { } report) report(warning);
+            else options.Logger.LogWarning("{Warning}", warning);
+        }
+    }
 
     private void CheckData()
     {

@@ -17,7 +17,7 @@ public sealed partial class FederatedSimulation
     public IReadOnlyList<int> MeasuredClients => [.. Spread(clients.Count, personal is null ? 10_000 : 100)];
 
     /// <summary>Whether clients keep layers or models of their own, as with <see cref="FedPer"/> and <see cref="Ditto"/>.</summary>
-    public bool HasPersonalModels => Strategy is FedPer or Ditto;
+    public bool HasPersonalModels => Strategy.Personalization is not null;
 
     /// <summary>Creates the model that a client uses: the global one, with its personal parameters. The caller disposes it.</summary>
     /// <param name="client">The client, from 0.</param>
@@ -25,7 +25,7 @@ public sealed partial class FederatedSimulation
     {
         ArgumentOutOfRangeException.ThrowIfGreaterThanOrEqual((uint)client, (uint)clients.Count, nameof(client));
         nn.Module<Tensor, Tensor> model = createModel();
-        new ClientModel(model, loss).Write(personal?.Of(client, parameters) ?? parameters);
+        new ClientModel(model, loss).Write(CombineFor(client));
         return model;
     }
 
@@ -111,6 +111,11 @@ public sealed partial class FederatedSimulation
         judged = default;
     }
 
+    /// <summary>Returns whether any round has trained a client's personal parameters.</summary>
+    internal bool HasPersonalModel(int client) => personalParameters.ContainsKey(client);
+
+    private float[] CombineFor(int client) => PersonalTraining.Combine(parameters, personalParameters.GetValueOrDefault(client));
+
     private static IEnumerable<int> Spread(int count, int most) =>
         Enumerable.Range(0, Math.Min(count, most)).Select(index => (int)((long)index * count / Math.Min(count, most)));
 
@@ -147,7 +152,7 @@ public sealed partial class FederatedSimulation
         void Measure(ClientModel model, int index)
         {
             int client = measured[index];
-            Verdicts verdicts = common ?? Judge(model, personal!.Of(client, parameters));
+            Verdicts verdicts = common ?? Judge(model, CombineFor(client));
             accuracies[index] = samples?[client] is { Count: > 0 } own ? verdicts.AccuracyOf(own) : verdicts.AccuracyFor(ClassesOf(client));
         }
 

@@ -1,3 +1,4 @@
+using System.Collections.Concurrent;
 using System.Diagnostics.CodeAnalysis;
 using System.Numerics.Tensors;
 using Skein.Federated.Devices;
@@ -27,9 +28,10 @@ public sealed partial class FederatedSimulation : IDisposable
     private readonly IReadOnlyList<IReadOnlyList<int>> clients;
     private readonly ClientModel global;
     private readonly float[] parameters;
+    private readonly ConcurrentDictionary<int, float[]> personalParameters = [];
     private WorkerThreads? threads;
     private Timeline? timeline;
-    private PersonalModels? personal;
+    private PersonalTraining? personal;
     private VectorCompression? uplink;
     private VectorCompression? downlink;
 
@@ -212,7 +214,7 @@ public sealed partial class FederatedSimulation : IDisposable
     private int ClientsAsked => (int)Math.Min(clients.Count, Math.Ceiling(ClientsPerRound * OverSelection));
 
     // Personal layers end the vector, so the statistics stay on the clients with them.
-    private int SharedStatistics => Strategy is FedPer ? 0 : global.Statistics.Length;
+    private int SharedStatistics => Strategy.HasPersonalHead ? 0 : global.Statistics.Length;
 
     private WorkerThreads Threads => threads ??= new WorkerThreads(
         [.. Enumerable.Range(0, Workers).Select(_ => new ClientModel(createModel(), loss) { CreateOptimizer = CreateOptimizer })]);
@@ -233,7 +235,7 @@ public sealed partial class FederatedSimulation : IDisposable
         int round = Rounds + 1;
         if (timeline is null) Prepare();
         samplePrivacy?.Begin(Strategy.Configure(Local), SamplesPerClient, isByGroup: Groups is not null);
-        int shared = personal?.Shared ?? parameters.Length;
+        int shared = parameters.Length - (personal?.HeadLength ?? 0);
         (float[] sent, long sentBytes) = SendModel(round, shared);
         Turn turn = Strategy.BufferSize is { } updates
             ? timeline.Collect(round, sent, updates)
@@ -286,7 +288,7 @@ public sealed partial class FederatedSimulation : IDisposable
         void Train(ClientModel model, int index)
         {
             (int client, float[] begin, int staleness) = arrivals[index];
-            ClientUpdate update = personal?.Train(client, begin, Strategy, Learn) ?? Learn(begin, begin, Strategy);
+            ClientUpdate update = TrainClient(client, begin, Learn);
             double weight = Profiles?.Invoke(client).Weight ?? 1;
             double capped = Math.Min(CountOf(client), MaxClientWeight ?? int.MaxValue);
             update = update with { Samples = (int)Math.Round(capped / weight), Staleness = staleness };
@@ -301,14 +303,14 @@ public sealed partial class FederatedSimulation : IDisposable
             if (hidden is null) aggregation.Receive(update);
             else hidden.Receive(update);
 
-            ClientUpdate Learn(float[] first, float[] common, FederatedStrategy strategy)
+            ClientUpdate Learn(float[] first, FederatedStrategy strategy)
             {
                 SplitMix64 random = LocalRound.OrderOf(Seed, round, client);
                 LocalTraining plan = PlanOf(client);
                 (ClientUpdate learnt, double losses, long seen) = samplePrivacy is null
-                    ? model.Train(client, first, common, data, clients[client], plan, strategy, random, cancellationToken)
+                    ? model.Train(client, first, begin, data, clients[client], plan, strategy, random, cancellationToken)
                     : model.TrainPrivately(
-                        client, first, common, data, clients[client], Groups, plan, strategy, samplePrivacy.Round!,
+                        client, first, begin, data, clients[client], Groups, plan, strategy, samplePrivacy.Round!,
                         samplePrivacy.Round!.SamplingRate * SamplesPerClient, samplePrivacy.GeneratorOf(client), cancellationToken);
                 trained[index] = (losses, seen, learnt.Steps, vectorBytes, 0);
                 return learnt;
@@ -366,10 +368,18 @@ public sealed partial class FederatedSimulation : IDisposable
             throw new NotSupportedException("secure aggregation masks every value, so it cannot be used with update compression");
         }
 
-        personal = PersonalModels.Of(Strategy, global);
+        if (Strategy.Personalization is { } kept) personal = global.Personalize(kept);
         timeline = new Timeline(Seed, clients.Count, ClientsPerRound, Dropout, Profiles, SecondsOf);
         if (Compression is not null) uplink = new VectorCompression(Compression, Seed, Compression.HasErrorFeedback, SharedStatistics);
         if (ModelCompression is not null) downlink = new VectorCompression(ModelCompression, ~Seed, keepsRest: false, SharedStatistics);
+    }
+
+    private ClientUpdate TrainClient(int client, float[] begin, PersonalTraining.Training train)
+    {
+        if (personal is null) return train(begin, Strategy);
+        (ClientUpdate update, float[] trained) = personal.Train(begin, personalParameters.GetValueOrDefault(client), Strategy, train);
+        personalParameters[client] = trained;
+        return update;
     }
 
     /// <summary>Returns the model as clients get it, and the bytes for each.</summary>

@@ -5,12 +5,15 @@ namespace Skein.Federated;
 /// (Li et al. 2021, "Ditto: fair and robust federated learning through personalization"). It doubles the local steps but not the
 /// communication.
 /// </summary>
-/// <param name="weight">λ, 0 or more: with 0 clients learn alone.</param>
-public sealed class Ditto(double weight) : FedAvg
+public sealed class Ditto : FedAvg
 {
-    /// <summary>The pull on the clients' own models.</summary>
-    internal FedProx Pull { get; } = new(weight);
+    /// <summary>Creates the strategy.</summary>
+    /// <param name="weight">λ, 0 or more: with 0 clients learn alone.</param>
+    public Ditto(double weight) => Personalization = new(layers: 0, new FedProx(weight).TermOf(client: 0).Proximity);
 
     /// <inheritdoc/>
-    public override string? NeedsSimulation => "each client also has a personal model";
+    public override IReadOnlyList<float> Settings => [Personalization!.Proximity];
+
+    /// <inheritdoc/>
+    public override string? NeedsSimulation => null;
 }

@@ -6,7 +6,7 @@ namespace Skein.Jobs;
 /// <summary>Makes the algorithms of <c>--strategy</c> in federated commands: a name, for some with a number after a colon.</summary>
 internal static class AlgorithmChoice
 {
-    private const string Hostile = "hostile clients";
+    private const string Hostile = "hostile clients", Layers = "LAYERS";
 
     private static readonly Algorithm[] All =
     [
@@ -21,7 +21,7 @@ internal static class AlgorithmChoice
         new("fednova", static (_, _) => new FedNova()),
         new("feddyn", static (weight, clients) => new FedDyn(weight, clients), "ALPHA", 0.1),
         new("fedbuff", static (updates, _) => new FedBuff(Whole(updates, "buffered updates")), "UPDATES", 5),
-        new("fedper", static (layers, _) => new FedPer(Whole(layers, "personal layers")), "LAYERS", 1),
+        new("fedper", static (layers, _) => new FedPer(Whole(layers, "personal layers")), Layers, 1),
         new("ditto", static (weight, _) => new Ditto(weight), "LAMBDA", 0.1),
         new("krum", static (hostile, _) => new Krum(Whole(hostile, Hostile)), "HOSTILE", 1),
         new("multi-krum", static (hostile, _) => new MultiKrum(Whole(hostile, Hostile)), "HOSTILE", 1),
@@ -34,10 +34,11 @@ internal static class AlgorithmChoice
         ", ", All.Select(static one => one.Number is null ? one.Name : $"{one.Name}[:{one.Number}={one.Usual}]"));
 
     /// <summary>Resolves the default of an algorithm's number; returns null if it has none, or is unknown.</summary>
-    public static double? ChooseParameter(string text, ResolvedGroup resolved)
+    public static double? ChooseParameter(string text, ResolvedGroup resolved, int headLayers)
     {
         Algorithm? chosen = Array.Find(All, one => one.Name == text.Split(':')[0]);
-        return chosen?.Number is null ? null : resolved.Choose(chosen.Name, chosen.Usual);
+        if (chosen?.Number is null) return null;
+        return resolved.Choose(chosen.Name, chosen.Number == Layers ? headLayers : chosen.Usual);
     }
 
     /// <summary>Makes the algorithm for that many clients, with any result of <see cref="ChooseParameter"/>.</summary>

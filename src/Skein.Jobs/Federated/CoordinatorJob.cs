@@ -229,11 +229,6 @@ public sealed record CoordinatorJob : FederatedJob
         Usage.AtLeast("--min-clients", MinimumClients, 1);
         int clients = (int)Usage.AtLeast("--clients", Clients ?? MinimumClients, MinimumClients);
         FederatedStrategy strategy = CreateStrategy(clients);
-        if (strategy.NeedsSimulation is { } reason)
-        {
-            throw new UsageException($"--strategy {Strategy} works only in skein federated simulate: {reason}");
-        }
-
         if (strategy.MinimumUpdates is var needed && MinimumClients < needed)
         {
             throw new UsageException(

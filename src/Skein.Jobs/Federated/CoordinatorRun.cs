@@ -36,7 +36,8 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task, Ini
             {
                 CreateScoring = () => new(Scoring.CalibrationLength, Scoring.Calibrate, Scoring.ScoreLength)
                 {
-                    ChoosesRound = task.ChoosesRound,
+                    // Personal models cannot return to an earlier round.
+                    ChoosesRound = task.ChoosesRound && options.CreateStrategy().Personalization is null,
                     NeedsTrainingRows = Scoring.NeedsTrainingRows,
                 },
             };
@@ -132,7 +133,14 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task, Ini
         // An audit compares the ledger with the summary.
         byte[] ledger = await File.ReadAllBytesAsync(Path.Combine(server.Folder, RunFiles.Ledger), cancellationToken);
         DurableFile.Write(Path.Combine(run.FullPath, RunFiles.Ledger), file => file.Write(ledger));
-        var outcome = new FederatedOutcome(summary, description, server.Model) { Privacy = privacy };
+        FederatedStrategy strategy = options.CreateStrategy();
+        if (strategy.HasPersonalHead) RoundNotices.UntrainedHead(scoresPersonalModels: server.DevicesHaveOwnData);
+        var outcome = new FederatedOutcome(summary, description, server.Model)
+        {
+            Privacy = privacy,
+            HasPersonalModels = strategy.Personalization is not null,
+            HasPersonalHead = strategy.HasPersonalHead,
+        };
         if (!server.DevicesHaveOwnData) outcome = outcome with { TestData = data?.Test };
         if (job.Schema is not null && privacy is null)
         {

@@ -201,7 +201,10 @@ public abstract record FederatedJob
 
         if (following.GrowsTrees) return following;
         string? preferred = job.CreateTask().PreferredStrategy;
-        return following with { Defaults = FederationDefaults.Choose(following.OpenFederation(), job.givenStrategy, preferred) };
+        // A detector ends with one layer for boxes and one for classes.
+        int headLayers = job.Schema is { HasBoxes: true } ? 2 : 1;
+        var defaults = FederationDefaults.Choose(following.OpenFederation(), job.givenStrategy, preferred, headLayers);
+        return following with { Defaults = defaults };
     });
 
     /// <summary>Opens the values that depend only on the kind of data.</summary>
@@ -287,7 +290,7 @@ public abstract record FederatedJob
     {
         FederatedStrategy strategy = Usage.Of(() => CreateAlgorithm(clients));
         Privacy.Check(Strategy, strategy);
-        if (Refit && (strategy.BufferSize is not null || strategy.NeedsSimulation is not null))
+        if (Refit && (strategy.BufferSize is not null || strategy.Personalization is not null))
         {
             throw new UsageException($"--refit repeats synchronous rounds of one shared model: remove it, or --strategy {Strategy}");
         }

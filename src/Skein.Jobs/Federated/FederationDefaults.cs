@@ -14,12 +14,13 @@ internal sealed record FederationDefaults(int Rounds, string Strategy, double? P
     /// <param name="resolved">The federation's values.</param>
     /// <param name="strategy">The algorithm that the user has chosen, or null.</param>
     /// <param name="preferred">The task's default algorithm, or null.</param>
+    /// <param name="headLayers">The number of the model's output layers, which <c>fedper</c> keeps by default.</param>
     /// <exception cref="ArgumentException">A stored value is invalid.</exception>
-    public static FederationDefaults Choose(ResolvedGroup resolved, string? strategy, string? preferred = null)
+    public static FederationDefaults Choose(ResolvedGroup resolved, string? strategy, string? preferred = null, int headLayers = 1)
     {
         int rounds = resolved.Choose("rounds", Usual.Rounds);
         if (rounds == 0) throw new ArgumentException("--resolved has rounds=0: remove it, and pass --rounds 0 to score a model");
         string usualStrategy = resolved.Choose("aggregation", preferred ?? Usual.Strategy);
-        return new(rounds, usualStrategy, AlgorithmChoice.ChooseParameter(strategy ?? usualStrategy, resolved));
+        return new(rounds, usualStrategy, AlgorithmChoice.ChooseParameter(strategy ?? usualStrategy, resolved, headLayers));
     }
 }

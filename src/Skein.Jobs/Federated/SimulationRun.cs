@@ -24,8 +24,16 @@ internal sealed class SimulationRun(
     {
         foreach (Notice warning in PrivacyWarnings.OfSimulation(job, simulation, data.Clients.Count)) NoticeLog.Raise(warning);
         TrainSummary trained = await TrainAsync(refit, cancellationToken);
+        var personal = PersonalScoring.Create(task, data, simulation);
+        if (simulation.Strategy.HasPersonalHead)
+        {
+            data.CreateModelWithHead = simulation.CreateClientModel;
+            data.HeadScoring = personal;
+            RoundNotices.UntrainedHead(scoresPersonalModels: personal is not null);
+        }
+
         FederatedOutcome outcome = data.Score(trained, simulation.Model, simulation.Privacy?.Round);
-        outcome = outcome with { HasPersonalModels = simulation.HasPersonalModels };
+        outcome = outcome with { HasPersonalModels = simulation.HasPersonalModels, HasPersonalHead = simulation.Strategy.HasPersonalHead };
         Comparison? comparison = null;
         FederatedResult result = await run.ConcludeAsync(outcome with { Model = (refit ?? simulation).Model, AfterSaving = ExtendAsync });
         bool showsAccuracies = simulation.Privacy is null && (job.Schema is null || simulation.HasPersonalModels);
@@ -34,7 +42,7 @@ internal sealed class SimulationRun(
 
         async Task<TrainSummary> ExtendAsync(TrainSummary summary)
         {
-            if (simulation.HasPersonalModels) WritePersonalModels(run.Results, outcome.Description);
+            if (simulation.HasPersonalModels) WritePersonalModels(run.Results, outcome.Description, personal);
             if (!job.Compare) return summary;
             summary = await data.CompareAsync(summary, simulation.Model, cancellationToken);
             if (summary.ClientAccuracies is null) return summary;
@@ -43,7 +51,7 @@ internal sealed class SimulationRun(
         }
     }
 
-    private void WritePersonalModels(PublishedResults results, ModelDescription description)
+    private void WritePersonalModels(PublishedResults results, ModelDescription description, PersonalScoring? scoring)
     {
         if (simulation.Privacy is not null)
         {
@@ -55,7 +63,10 @@ internal sealed class SimulationRun(
         foreach (int client in simulation.MeasuredClients)
         {
             using nn.Module<Tensor, Tensor> model = simulation.CreateClientModel(client);
-            results.WriteModel(description, model, client);
+            ModelDescription own = simulation.Strategy.HasPersonalHead
+                ? description with { HasUntrainedHead = !simulation.HasPersonalModel(client) }
+                : scoring?.Describe(client) ?? description;
+            results.WriteModel(own, model, client);
         }
 
         NoticeLog.Raise(NoticeCode.PersonalModels,
@@ -136,7 +147,8 @@ internal sealed class SimulationRun(
         else if (task.ChoosesRound)
         {
             if (simulation.Privacy is not null) RoundNotices.Private(hasPublicTestData: true);
-            RoundNotices.Saved(saved, evaluations, job.Rounds, hasOtherLoss: task.ValidationLoss is not null);
+            bool hasOtherLoss = task.ValidationLoss is not null;
+            if (!simulation.Strategy.HasPersonalHead) RoundNotices.Saved(saved, evaluations, job.Rounds, hasOtherLoss);
         }
 
         IReadOnlyList<double>? accuracies = await simulation.MeasureClientsAsync(data.Samples.Test, data.TestClients, cancellationToken);

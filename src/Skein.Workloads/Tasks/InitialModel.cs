@@ -20,7 +20,8 @@ internal sealed record InitialModel(string Folder, ModelDescription Description)
     public static InitialModel Open(string folder)
     {
         folder = Path.TrimEndingDirectorySeparator(Path.GetFullPath(folder));
-        return new(folder, ModelDescription.Read(folder));
+        // The model that is trained from it inherits the description.
+        return new(folder, ModelDescription.Read(folder) with { HasUntrainedHead = false });
     }
 
     /// <summary>Returns the options that a model with a target column fixes.</summary>

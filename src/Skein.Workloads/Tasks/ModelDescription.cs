@@ -70,6 +70,11 @@ public sealed record ModelDescription
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal IntervalCalibration? IntervalCalibration { get; init; }
 
+    /// <summary>Whether a federation has left the last layers to its sites, so that they have their initial values here.</summary>
+    [JsonInclude]
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
+    internal bool HasUntrainedHead { get; init; }
+
     /// <summary>Describes one of a workload's models.</summary>
     /// <param name="workload">A built-in workload or your own.</param>
     /// <param name="model">The name of one of its models.</param>

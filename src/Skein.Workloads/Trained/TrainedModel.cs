@@ -57,6 +57,12 @@ public sealed class TrainedModel : IDisposable
         string folder = ModelFolder.Find(path), weights = Path.Combine(folder, ModelFolder.WeightsFile);
         ModelDescription description = ModelFolder.Describe(folder);
         if (!File.Exists(weights)) throw new InvalidDataException($"{folder} is incomplete: {ModelFolder.WeightsFile} is missing");
+        if (description.HasUntrainedHead)
+        {
+            NoticeLog.Raise(NoticeCode.PersonalModels,
+                $"{folder} has an untrained head, because fedper trains the last layers only at the sites: predict with a site's model");
+        }
+
         nn.Module<Tensor, Tensor>? loaded, module;
         try
         {

@@ -85,6 +85,12 @@ internal sealed class OwnSimulationData(SchemaFederation task, SiteSplit sides, 
     protected override TrainSummary AddMetrics(TrainSummary summary, nn.Module<Tensor, Tensor> model)
     {
         if (names is not null) summary = summary with { ClientNames = summary.ClientIds?.Select(id => names[id]).ToArray() ?? names };
+        if (HeadScoring is not null)
+        {
+            (summary, Agreed) = HeadScoring.Pool(summary);
+            return summary;
+        }
+
         // Without validation rows, as under differential privacy, a detector's threshold comes from the test rows.
         SiteRows rows = task.Calibration is null || Validation is not null
             ? Rows

@@ -40,6 +40,12 @@ internal class SimulationData(FederatedTask task) : IDisposable
     public double UnitsPerClient =>
         Clients.Average(own => Groups.Train is { } groups ? own.DistinctBy(sample => groups[sample]).Count() : own.Count);
 
+    /// <summary>Creates a client's model, which is compared in place of a shared one that lacks its head; otherwise null.</summary>
+    public Func<int, nn.Module<Tensor, Tensor>>? CreateModelWithHead { get; set; }
+
+    /// <summary>Scores those models in place of the shared one; null if there are none, or their rows are unknown.</summary>
+    public PersonalScoring? HeadScoring { get; set; }
+
     /// <summary>Whether the user has named separate test data.</summary>
     protected virtual bool HasTestData => false;
 

@@ -10,7 +10,9 @@ namespace Skein.Jobs;
 /// <param name="ParameterChecksum">The checksum of the final global model.</param>
 /// <param name="Epsilon">The ε that the device has spent; null unless its policy has a maximum.</param>
 /// <param name="RunDirectory">The absolute path of the run directory.</param>
-/// <param name="ModelDirectory">The absolute path of the model folder; empty if the run only scored a model.</param>
+/// <param name="ModelDirectory">
+/// The absolute path of the model folder, which holds the personal model if there is one; empty if the run only scored a model.
+/// </param>
 public sealed record DeviceResult(
     int Client, int Samples, int Rounds, string ParameterChecksum, double? Epsilon, string RunDirectory, string ModelDirectory)
 {
@@ -25,21 +27,31 @@ public sealed record DeviceResult(
     /// <summary>With <see cref="DeviceJob.Compare"/>, the held-out metrics of a model trained on this device alone, or null.</summary>
     public IReadOnlyDictionary<string, double>? OwnMetrics { get; init; }
 
-    /// <summary>The metrics of the federation's model on the same rows.</summary>
+    /// <summary>The metrics of the federation's model on the same rows. With <c>fedper</c>, its head is untrained.</summary>
     public IReadOnlyDictionary<string, double>? SharedMetrics { get; init; }
 
-    /// <summary>With a schema, the metrics of the federation's model on this device's held-out rows; null if none were scored.</summary>
+    /// <summary>The held-out metrics of the device's personal model; null without one, or if no rows were scored.</summary>
+    public IReadOnlyDictionary<string, double>? PersonalMetrics { get; init; }
+
+    /// <summary>The checksum of the personal model that <c>fedper</c> or <c>ditto</c> has trained here; null without one.</summary>
+    public string? PersonalChecksum { get; init; }
+
+    /// <summary>With a schema, the metrics of the saved model on this device's held-out rows; null if none were scored.</summary>
     public IReadOnlyDictionary<string, double>? TestMetrics { get; init; }
 
     /// <summary>Whether the saved model was trained again on all rows, after the metrics were measured.</summary>
     public bool Refitted { get; init; }
 
-    /// <summary>The table of both for a terminal, or null.</summary>
+    /// <summary>The table of the compared models for a terminal, or null.</summary>
     internal string? ComparisonText { get; private init; }
 
     /// <summary>The totals of the site's record of messages; null if it has none.</summary>
     [JsonInclude]
     internal SentSummary? Sent { get; init; }
+
+    /// <inheritdoc cref="Federated.FederatedStrategy.HasPersonalHead"/>
+    [JsonInclude]
+    internal bool HasPersonalHead { get; init; }
 
     // The further fields of a TrainSummary that the report shows.
     [JsonInclude]
@@ -66,7 +78,9 @@ public sealed record DeviceResult(
     [JsonInclude]
     internal IReadOnlyList<string> Warnings => Notices.Texts(NoticeLevel.Warning);
 
-    private TaskScore? Score { get; init; }
+    internal TaskScore? Score { get; private init; }
+
+    private TaskScore? OwnScore { get; init; }
 
     internal DeviceResult With(TaskScore score) => this with { Score = score, TestMetrics = score.Metrics };
 
@@ -77,7 +91,21 @@ public sealed record DeviceResult(
         {
             OwnMetrics = comparison.Own.Metrics,
             SharedMetrics = comparison.Shared.Metrics,
-            ComparisonText = comparison.ForPeople(),
+            ComparisonText = SiteComparison.Tabulate(("own model", comparison.Own), ("shared model", comparison.Shared)),
+            OwnScore = comparison.Own,
+        };
+    }
+
+    internal DeviceResult WithPersonal(TaskScore personal, TaskScore shared)
+    {
+        string title = HasPersonalHead ? "shared model (untrained head)" : "shared model";
+        List<(string, TaskScore)> models = [("personal model", personal), (title, shared)];
+        if (OwnScore is not null) models.Add(("own model", OwnScore));
+        return With(personal) with
+        {
+            PersonalMetrics = personal.Metrics,
+            SharedMetrics = shared.Metrics,
+            ComparisonText = SiteComparison.Tabulate(models),
         };
     }
 }

@@ -60,7 +60,7 @@ internal sealed class FederatedRun : IDisposable
             PrivacyUnit = outcome.Privacy?.Unit,
             Delta = outcome.Privacy?.Delta,
             NoiseMultiplier = outcome.Privacy?.NoiseMultiplier,
-            ModelDirectory = Results.WriteModel(outcome.Description, outcome.Model),
+            ModelDirectory = Results.WriteModel(outcome.Description with { HasUntrainedHead = outcome.HasPersonalHead }, outcome.Model),
         };
         if (outcome.Sites is { } sites)
         {
@@ -111,6 +111,9 @@ internal sealed record FederatedOutcome(TrainSummary Summary, ModelDescription D
 
     /// <summary>Whether the clients keep models of their own.</summary>
     public bool HasPersonalModels { get; init; }
+
+    /// <inheritdoc cref="Federated.FederatedStrategy.HasPersonalHead"/>
+    public bool HasPersonalHead { get; init; }
 
     /// <summary>The names of the sites of a coordinator with a schema; otherwise null, and under differential privacy.</summary>
     public IEnumerable<string>? Sites { get; init; }

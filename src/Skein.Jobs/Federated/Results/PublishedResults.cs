@@ -20,6 +20,9 @@ internal sealed class PublishedResults(RunDirectory directory, JsonObject? confi
     /// <summary>The folder of a simulation's personal models.</summary>
     public const string ClientFolder = "clients";
 
+    /// <summary>The folder of the shared model at a site that also has a personal one.</summary>
+    public const string SharedFolder = "shared-model";
+
     // Settings, functions of the noisy models and the public test data, and resource use, which the threat model excludes.
     private static readonly HashSet<string> Covered =
     [
@@ -40,14 +43,15 @@ internal sealed class PublishedResults(RunDirectory directory, JsonObject? confi
 
     private readonly RunEvents events = new(configuration, directory.FullPath);
 
-    /// <summary>Removes the personal models that an earlier simulation left in a run directory, and nothing else.</summary>
+    /// <summary>Removes the further models that an earlier run with personal models left in a directory, and nothing else.</summary>
     public static void RemovePersonalModels(string run)
     {
         string root = Path.Combine(run, ClientFolder);
-        foreach (string client in Directory.Exists(root) ? Directory.GetDirectories(root) : [])
+        string[] clients = Directory.Exists(root) ? Directory.GetDirectories(root) : [];
+        IEnumerable<string> models = clients.Select(static client => Path.Combine(client, ModelFolder.Name));
+        foreach (string folder in models.Append(Path.Combine(run, SharedFolder)))
         {
-            string[] files = [.. ((string[])[RunFiles.ModelDescription, RunFiles.ModelWeights]).Select(
-                file => Path.Combine(client, ModelFolder.Name, file))];
+            string[] files = [Path.Combine(folder, RunFiles.ModelDescription), Path.Combine(folder, RunFiles.ModelWeights)];
             if (files.All(File.Exists)) Array.ForEach(files, File.Delete);
         }
     }

@@ -29,15 +29,19 @@ internal static class ClientComparisons
             using InMemoryDataset? validation = Subset(data.Validation, data.ValidationClients?[client]
                 ?? [.. Enumerable.Range(0, share).Select(row => (int)((client + ((long)row * heldOut / share)) % heldOut))]);
             var rows = new SiteRows(train, validation, test ?? data.Samples.Test);
-            SiteComparison comparison = await SiteComparison.RunAsync(task, description, shared, rows, options, cancellationToken);
+            using nn.Module<Tensor, Tensor>? personal = data.CreateModelWithHead?.Invoke(client);
+            personal?.eval();
+            SiteComparison comparison =
+                await SiteComparison.RunAsync(task, description, personal ?? shared, rows, options, cancellationToken);
             own.Add(comparison.Own.Metrics);
             common.Add(comparison.Shared.Metrics);
             together.Add(task.Score(trained.Description, pooled, rows).Metrics);
         }
 
         return summary with { OwnMetrics = own, SharedMetrics = common, PooledMetrics = together };
-
-        static InMemoryDataset? Subset(InMemoryDataset? all, IReadOnlyList<int>? rows) =>
-            rows is { Count: > 0 } ? all?.Subset([.. rows.Select(static row => (long)row)]) : null;
     }
+
+    /// <summary>Returns a client's rows, which the caller disposes; null if it has none.</summary>
+    public static InMemoryDataset? Subset(InMemoryDataset? all, IReadOnlyList<int>? rows) =>
+        rows is { Count: > 0 } ? all?.Subset([.. rows.Select(static row => (long)row)]) : null;
 }

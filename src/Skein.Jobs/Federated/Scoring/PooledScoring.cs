@@ -171,6 +171,8 @@ internal sealed class PooledScoring : SiteScoring
         }
     }
 
+    public override TaskScore Score(nn.Module<Tensor, Tensor> model, SiteRows rows) => task.Score(agreed, model, rows);
+
     public override IEnumerable<Notice> CheckModel(nn.Module<Tensor, Tensor> model, SiteRows rows) =>
         ModelChecks.Run(this, sums.Target, model, rows);
 

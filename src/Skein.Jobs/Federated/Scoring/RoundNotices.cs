@@ -12,6 +12,13 @@ internal static class RoundNotices
         "epsilon would not cover sums over the sites' held-out rows, so the last round is saved, no threshold is tuned, and the result has "
         + (hasPublicTestData ? "no baseline" : "no test metrics: each site can measure the model with --compare"));
 
+    /// <summary>Says that the shared model of <c>fedper</c> is incomplete, and which models the score describes.</summary>
+    public static void UntrainedHead(bool scoresPersonalModels) => NoticeLog.Raise(NoticeCode.PersonalModels,
+        "model/ has an untrained head, because fedper trains the last layers only at the sites: predict with a site's model. "
+        + (scoresPersonalModels
+            ? "Any test metrics pool the sites' personal models, each on its own rows"
+            : "The test figures describe model/, and not the personal models"));
+
     /// <summary>Names the saved round, and warns if it is clearly not the best on the test rows.</summary>
     /// <param name="best">The round that validation rows have chosen; null if the last one was saved without a choice.</param>
     /// <param name="evaluations">The test results after each round, where they are known.</param>

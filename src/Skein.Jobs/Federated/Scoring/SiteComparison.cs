@@ -51,14 +51,19 @@ internal sealed record SiteComparison(TaskScore Own, TaskScore Shared)
         }
     }
 
-    /// <summary>Returns a table of both models' metrics and their intervals.</summary>
-    public string ForPeople()
+    /// <summary>Returns a table of the metrics of several models on the same rows, with their intervals.</summary>
+    public static string Tabulate(params IReadOnlyList<(string Title, TaskScore Score)> models)
     {
-        string title = $"{Shared.Rows:N0} held-out {Shared.Unit}";
-        int width = Shared.Metrics.Keys.Append(title).Max(static name => name.Length);
-        return string.Join('\n', Shared.Metrics.Keys
-            .Select(name => $"{name.PadRight(width)}  {Cell(Own, name),-32}  {Cell(Shared, name)}")
-            .Prepend($"{title.PadRight(width)}  {"own model (95% interval)",-32}  shared model"));
+        TaskScore last = models[^1].Score;
+        string rows = $"{last.Rows:N0} held-out {last.Unit}";
+        int width = last.Metrics.Keys.Append(rows).Max(static name => name.Length);
+        string[] titles = [.. models.Select(static model => model.Title)];
+        if (models[0].Score.Intervals is not null) titles[0] += " (95% interval)";
+        IEnumerable<string> lines = last.Metrics.Keys.Select(name => Line(name, models.Select(model => Cell(model.Score, name))));
+        return string.Join('\n', lines.Prepend(Line(rows, titles)));
+
+        string Line(string name, IEnumerable<string> cells) =>
+            name.PadRight(width) + string.Concat(cells.Select(static cell => $"  {cell,-32}")).TrimEnd();
 
         static string Cell(TaskScore score, string name) => MetricTable.Text(score.Metrics.GetValueOrDefault(name, double.NaN))
             + (score.Intervals?.GetValueOrDefault(name) is [var low, var high]

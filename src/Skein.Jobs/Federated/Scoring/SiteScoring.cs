@@ -1,4 +1,5 @@
 using Skein.Data.Csv;
+using Skein.Data.Prediction;
 using Skein.Workloads;
 using static TorchSharp.torch;
 
@@ -61,6 +62,9 @@ internal abstract class SiteScoring(int minimumGroups)
 
     /// <summary>Adds the score that follows from the second sum, unless that has no rows.</summary>
     public abstract TrainSummary AddTo(TrainSummary summary, double[] settings, long[] total);
+
+    /// <summary>Scores a model on one site's test rows. It sends nothing.</summary>
+    public abstract TaskScore Score(nn.Module<Tensor, Tensor> model, SiteRows rows);
 
     /// <summary>Returns warnings if the shared model contradicts a site's labels. It sends nothing.</summary>
     public abstract IEnumerable<Notice> CheckModel(nn.Module<Tensor, Tensor> model, SiteRows rows);

@@ -44,6 +44,8 @@ internal sealed class TaskScoring(SchemaFederation task, FederatedScore sums, Mo
     public override TrainSummary AddTo(TrainSummary summary, double[] settings, long[] total) =>
         total is [> 0, ..] ? summary.With(Finish(total)) : summary;
 
+    public override TaskScore Score(nn.Module<Tensor, Tensor> model, SiteRows rows) => task.Score(agreed, model, rows);
+
     public override IEnumerable<Notice> CheckModel(nn.Module<Tensor, Tensor> model, SiteRows rows)
     {
         if (rows.Test is null) yield break;

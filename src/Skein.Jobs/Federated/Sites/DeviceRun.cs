@@ -3,6 +3,7 @@ using Skein.Federated.Devices;
 using Skein.Training;
 using Skein.Training.Recording;
 using Skein.Workloads;
+using static TorchSharp.torch;
 
 namespace Skein.Jobs;
 
@@ -34,19 +35,37 @@ internal sealed class DeviceRun(DeviceJob job, FederatedTask task, DeviceData da
             ValidationLoss = task.ValidationLoss,
             RefitData = data.All,
             CountHeldOut = scoring is null ? null : Count,
+            ReportMissingPersonalModel = static warning => NoticeLog.Raise(NoticeCode.PersonalModels, warning),
         };
         int rounds = await client.RunAsync(cancellationToken);
         client.Model.eval();
-        ModelDescription description = data.Calibration is null
-            ? scoring?.Describe(client.Settings) ?? data.Description
-            : task.Calibration!.Apply(data.Description, [task.Calibration.Count(client.Model, data.Calibration, null)], null);
-        var outcome = new SiteOutcome(client.Client!.Value, rounds, description) { Epsilon = client.Epsilon, Unit = client.PrivacyUnit };
+        using nn.Module<Tensor, Tensor>? personal = client.HasPersonalModel ? CopyModel() : null;
+        client.LoadSharedModel();
+        ModelDescription description = Describe(client.Model) with { HasUntrainedHead = client.HasPersonalHead };
+        var outcome = new SiteOutcome(client.Client!.Value, rounds, description)
+        {
+            Epsilon = client.Epsilon,
+            Unit = client.PrivacyUnit,
+            Personal = personal is null ? null : new(task, client, data with { Model = personal, Description = Describe(personal) }),
+        };
         if (data.All is null) return await ConcludeAsync(outcome, cancellationToken);
 
-        using var refitted = task.CreateModel(data.Description, job.Seed);
-        refitted.load_state_dict(client.Model.state_dict());
+        using nn.Module refitted = CopyModel();
         client.RestoreScored();
         return await ConcludeAsync(outcome with { Refitted = refitted }, cancellationToken);
+
+        ModelDescription Describe(nn.Module<Tensor, Tensor> model)
+        {
+            if (data.Calibration is { } rows)
+            {
+                return task.Calibration!.Apply(data.Description, [task.Calibration.Count(model, rows, null)], null);
+            }
+
+            if (scoring is null) return data.Description;
+            // The pooled calibration has seen a personal head, but never a second model.
+            bool isPooled = model == client.Model || client.HasPersonalHead;
+            return isPooled ? scoring.Describe(client.Settings) : scoring.DescribeFrom(scoring.SumCalibration(model, data.Rows));
+        }
 
         long[] Count(HeldOutQuery query)
         {
@@ -57,6 +76,14 @@ internal sealed class DeviceRun(DeviceJob job, FederatedTask task, DeviceData da
         }
     }
 
+    private nn.Module<Tensor, Tensor> CopyModel()
+    {
+        nn.Module<Tensor, Tensor> copy = task.CreateModel(data.Description, job.Seed);
+        copy.load_state_dict(data.Model.state_dict());
+        copy.eval();
+        return copy;
+    }
+
     private async Task<DeviceResult> ConcludeAsync(SiteOutcome outcome, CancellationToken cancellationToken)
     {
         // An earlier run's model stays until this one exists.
@@ -64,8 +91,17 @@ internal sealed class DeviceRun(DeviceJob job, FederatedTask task, DeviceData da
         directory.Round = outcome.Rounds;
         string folder = Path.Combine(directory.FullPath, ModelFolder.Name);
         var saved = outcome.Refitted ?? data.Model;
-        ModelFolder.Write(folder, outcome.Description, saved);
-        PublishedResults.RemovePersonalModels(directory.FullPath);
+        DeviceData shared = data with { Description = outcome.Description };
+        if (outcome.Personal is null)
+        {
+            ModelFolder.Write(folder, outcome.Description, saved);
+            PublishedResults.RemovePersonalModels(directory.FullPath);
+        }
+        else
+        {
+            outcome.Personal.Save(directory.FullPath, shared);
+        }
+
         RunResults.WriteConfiguration(directory.Writer, RunJson.ConfigurationOf(new
         {
             Workload = task.Name,
@@ -85,7 +121,9 @@ internal sealed class DeviceRun(DeviceJob job, FederatedTask task, DeviceData da
             outcome.Client, samples, outcome.Rounds, ParameterChecksum.Of(saved), outcome.Epsilon, directory.FullPath, folder);
         SiteHistory.AddModel(job.Options.StateDirectory, result.ParameterChecksum);
         result = result with { PrivacyUnit = outcome.Unit, Sent = SentSummary.Read(job.Options.StateDirectory) };
-        result = await task.JudgeAsync(result, job, data with { Description = outcome.Description }, cancellationToken);
+        bool isJudged = job.Compare || !shared.Description.HasUntrainedHead;
+        if (outcome.Personal is { } personal) result = await personal.JudgeAsync(result, job, shared, cancellationToken);
+        else if (isJudged) result = await task.JudgeAsync(result, job, shared, cancellationToken);
         result = result with { Refitted = outcome.Refitted is not null, Notices = NoticeLog.All };
         RunResults.WriteSummary(directory.Writer, result);
         directory.Finish();
@@ -104,6 +142,9 @@ internal sealed record SiteOutcome(int Client, int Rounds, ModelDescription Desc
     /// <inheritdoc cref="DeviceResult.PrivacyUnit"/>
     public string? Unit { get; init; }
 
+    /// <summary>Null if the site has no personal model.</summary>
+    public PersonalOutcome? Personal { get; init; }
+
     /// <summary>The model of all rows, which the receiver disposes; null without one.</summary>
-    public TorchSharp.torch.nn.Module? Refitted { get; init; }
+    public nn.Module? Refitted { get; init; }
 }

@@ -17,7 +17,8 @@ import { sentCards, unitOfEpsilon } from './sent.js';
  *   workload_metrics?: Metrics, test_loss?: number, test_accuracy?: number, perplexity?: number, test_rmse?: number, recall_at_10?: number,
  *   epsilon?: number, decision_threshold?: number, column_importance?: Importance, candidates?: Candidate[], task?: string, baseline?: string,
  *   units?: Record<string, string>, guessing_loss?: number,
- *   own_metrics?: Metrics | Metrics[], refitted?: boolean, privacy_unit?: string, sent?: import('./sent.js').Sent,
+ *   own_metrics?: Metrics | Metrics[], personal_metrics?: Metrics, shared_metrics?: Metrics, has_personal_head?: boolean,
+ *   refitted?: boolean, privacy_unit?: string, sent?: import('./sent.js').Sent,
  *   unseen_test_metrics?: Metrics, test_unit?: string, task_charts?: { detection?: import('./detection.js').DetectionCharts,
  *   mistakes?: import('./mistakes.js').Mistakes, segmentation?: import('./masks.js').MaskCharts,
  *   forecast?: import('./quality.js').ForecastChart },
@@ -209,9 +210,11 @@ function metricsCard(result) {
   const own = Array.isArray(result.own_metrics) ? undefined : result.own_metrics;
   /** @type {[string, unknown, (name: string) => string][]} */
   const all = [
-    ['Model', metrics, name => numberText(metrics[name])], ['95 % interval', intervals, name => intervalText(intervals?.[name])],
+    [result.personal_metrics ? 'Personal model' : 'Model', metrics, name => numberText(metrics[name])],
+    ['95 % interval', intervals, name => intervalText(intervals?.[name])],
     ['Baseline', baseline, name => numberText(baseline?.[name])], ['Previous', initial, name => numberText(initial?.[name])],
     ['Without overlap', result.unseen_test_metrics, name => numberText(result.unseen_test_metrics?.[name])],
+    [`Shared model${result.has_personal_head ? ' (untrained head)' : ''}`, result.personal_metrics, name => numberText(result.shared_metrics?.[name])],
     ['This site alone', own, name => numberText(own?.[name])],
   ];
   const columns = all.filter(([, source]) => source);
