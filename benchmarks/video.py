@@ -4,8 +4,8 @@
 usage: benchmarks/video.py DETECTOR.onnx CLIP [--rounds 3] [--parts frame speed memory]
 
 Needs Linux, ffmpeg, numpy, Pillow, onnxruntime, and a release build of Skein.Benchmarks. The network has one thread on every side, and
-times include starting ffmpeg but not loading the model. One peer resizes with Pillow, which gives the pixels of training; the other lets
-ffmpeg scale, which does not.
+times include starting ffmpeg, but neither loading the model nor warming it up on 50 frames. One peer resizes with Pillow, which gives the
+pixels of training; the other lets ffmpeg scale, which does not.
 """
 import argparse
 import json
@@ -44,6 +44,8 @@ def run_python(model: str, clip: str, uses_pillow: bool) -> dict[str, float]:
     full = (stream["width"], stream["height"])
     piped = full if uses_pillow else (width, height)
     scale = [] if uses_pillow else ["-vf", f"scale={width}:{height}:flags=bilinear"]
+    for _ in range(50):
+        session.run(None, {"image": np.zeros((1, height, width, 3), np.uint8)})
     frames = found = 0
     start = time.perf_counter()
     with subprocess.Popen([*FFMPEG, "-i", clip, *scale, "-f", "rawvideo", "-pix_fmt", "rgb24", "-"],

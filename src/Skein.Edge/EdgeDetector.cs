@@ -58,7 +58,8 @@ public sealed class EdgeDetector : IDisposable
     public IReadOnlyList<DetectedObject> Detect(VideoFrame frame)
     {
         ArgumentNullException.ThrowIfNull(frame);
-        return Detect(frame.Pixels.Span, frame.Height, frame.Width);
+        IReadOnlyDictionary<string, OnnxTensor> outputs = model.Run(frame.ConvertFor(input));
+        return ReadBoxes(model.Name, outputs, 1, Labels, frame.Height, frame.Width)[0];
     }
 
     /// <summary>Frees the model.</summary>

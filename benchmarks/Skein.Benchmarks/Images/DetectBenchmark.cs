@@ -8,7 +8,7 @@ namespace Skein.Benchmarks.Images;
 /// <summary>Times an exported detector on one thread, for <c>benchmarks/video.py</c>.</summary>
 internal static class DetectBenchmark
 {
-    private const int Calls = 300;
+    private const int Calls = 300, WarmUpFrames = 50;
 
     public static Command Command()
     {
@@ -29,6 +29,7 @@ internal static class DetectBenchmark
     private static async Task<object> TimeClipAsync(string model, VideoSource source)
     {
         using var detector = EdgeDetector.Open(model, threads: 1);
+        await foreach (VideoFrame frame in source.ReadFramesAsync().Take(WarmUpFrames)) detector.Detect(frame);
         long start = Stopwatch.GetTimestamp();
         long frames = 0, boxes = 0;
         await foreach (VideoFrame frame in source.ReadFramesAsync())
@@ -53,7 +54,7 @@ internal static class DetectBenchmark
         List<double> whole = [], alone = [];
         for (int call = 0; call < Calls; call++)
         {
-            whole.Add(Time(() => detector.Detect(frame)));
+            whole.Add(Time(() => detector.Detect(frame.Pixels.Span, frame.Height, frame.Width)));
             alone.Add(Time(() => network.Run(inputs)));
         }
 

@@ -15,7 +15,7 @@ internal static unsafe class RowResize
     // They load whole vectors, and so read up to this many bytes beyond a row.
     private const int Overrun = 16;
 
-    private const int HalfBits = FractionBits / 2;
+    private const int HalfBits = FractionBits / 2, CacheLine = 64;
 
     // A shuffle gives zero for this index on every processor.
     private const byte Zero = 0x80;
@@ -94,7 +94,13 @@ internal static unsafe class RowResize
         nint lastRow = 3 * stride;
         for (int* entry = filter.First; entry < filter.End; entry += filter.Stride, target++)
         {
-            byte* pixel = source + (entry[0] * filter.Channels);
+            nint offset = entry[0] * filter.Channels;
+            byte* pixel = source + offset;
+
+            // A large frame is not in the cache. These hints sweep the next block, and never fault.
+            byte* ahead = source + (BlockRows * (stride + offset));
+            Sse.Prefetch1(ahead);
+            Sse.Prefetch1(ahead + CacheLine);
             Vector256<int> upperLow = Vector256.Create(Rounding), lowerLow = upperLow;
             Vector256<int> upperHigh = Vector256<int>.Zero, lowerHigh = upperHigh;
             for (int* tap = entry + Header, end = tap + entry[1]; tap < end; tap += TapGroup, pixel += step)

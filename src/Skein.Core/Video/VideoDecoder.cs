@@ -30,6 +30,7 @@ internal sealed class VideoDecoder : IDisposable
     private readonly TimeSpan timeout;
     private readonly CancellationToken cancellationToken;
     private readonly ConcurrentQueue<byte[]> buffers = [];
+    private readonly string? cut;
     private readonly Stopwatch clock = new();
     private FfmpegProcess ffmpeg;
     private NutReader reader;
@@ -48,6 +49,7 @@ internal sealed class VideoDecoder : IDisposable
         this.framesPerSecond = framesPerSecond;
         this.timeout = timeout;
         this.cancellationToken = cancellationToken;
+        cut = input.FindCut();
         Start(FfmpegBuild.RateMode);
     }
 
@@ -55,8 +57,9 @@ internal sealed class VideoDecoder : IDisposable
     /// Describes the damage that ffmpeg has passed over in a file so far, or is null. A live source has none, since joining a stream
     /// between two key frames already causes errors.
     /// </summary>
-    public string? Damage =>
-        !input.IsLive && ffmpeg.FirstError is { } error ? $"{input.Name} is cut short or damaged ({input.Explain(error)})" : null;
+    public string? Damage => !input.IsLive && (cut ?? ffmpeg.FirstError) is { } error
+        ? $"{input.Name} is cut short or damaged ({input.Explain(error)})"
+        : null;
 
     /// <summary>Returns the next frame; null at the end, when <see cref="Damage"/> is final.</summary>
     /// <exception cref="InvalidDataException">The file has no readable frame.</exception>

@@ -18,6 +18,9 @@ internal abstract class VideoInput(string name, bool isLive)
     /// <summary>Returns ffmpeg's arguments, and the text for its standard input.</summary>
     public abstract (string[] Arguments, string Script) Prepare(CancellationToken cancellationToken);
 
+    /// <summary>Describes a cut that ffmpeg would not notice; null if there is none.</summary>
+    public virtual string? FindCut() => null;
+
     /// <summary>Makes a line of ffmpeg's log fit for a message.</summary>
     public virtual string Explain(string logged) => logged;
 }
@@ -35,6 +38,18 @@ internal sealed class FileInput(string path) : VideoInput(LocalPath.Checked(path
         if (Directory.Exists(fullPath)) throw new IOException($"{Name} is a folder: name a clip");
         if (!File.Exists(fullPath)) throw new FileNotFoundException($"{Name} does not exist", Name);
         return (["-protocol_whitelist", "file", "-format_whitelist", Containers, "-i", Url], "");
+    }
+
+    // MPEG-TS records no length, but consists of equal packets that start with a sync byte.
+    public override string? FindCut()
+    {
+        const int Packet = 188, Sync = 0x47;
+        Span<byte> start = stackalloc byte[3 * Packet];
+        if (!File.Exists(fullPath) || new FileInfo(fullPath).Length < start.Length) return null;
+        using var file = new FileStream(fullPath, FileMode.Open, FileAccess.Read, FileShare.ReadWrite);
+        file.ReadExactly(start);
+        bool isTransportStream = start[0] == Sync && start[Packet] == Sync && start[2 * Packet] == Sync;
+        return isTransportStream && file.Length % Packet != 0 ? "its last packet is incomplete" : null;
     }
 
     public override string Explain(string logged)

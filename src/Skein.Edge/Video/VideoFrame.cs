@@ -1,4 +1,6 @@
 using Skein.Core.Video;
+using Skein.Edge.Inputs;
+using Skein.Edge.Video;
 
 namespace Skein.Edge;
 
@@ -6,11 +8,15 @@ namespace Skein.Edge;
 public sealed class VideoFrame
 {
     private readonly DecodedFrame frame;
+    private readonly ResizeAhead ahead;
+    private readonly ResizedFrame? resized;
     private bool isExpired;
 
-    internal VideoFrame(DecodedFrame frame, long dropped)
+    internal VideoFrame(DecodedFrame frame, long dropped, ResizeAhead ahead, ResizedFrame? resized)
     {
         this.frame = frame;
+        this.ahead = ahead;
+        this.resized = resized;
         Dropped = dropped;
     }
 
@@ -34,6 +40,13 @@ public sealed class VideoFrame
     public ReadOnlyMemory<byte> Pixels => isExpired
         ? throw new InvalidOperationException($"the pixels of frame {Index} were reused: call Pixels.ToArray() before the next frame")
         : frame.Pixels;
+
+    internal Dictionary<string, OnnxTensor> ConvertFor(PixelInput input)
+    {
+        ReadOnlySpan<byte> pixels = Pixels.Span;
+        ahead.Request(input);
+        return resized?.Input == input ? resized.Tensors : input.Convert(pixels, Height, Width);
+    }
 
     internal void Expire() => isExpired = true;
 }

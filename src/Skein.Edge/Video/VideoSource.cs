@@ -1,6 +1,7 @@
 using System.Runtime.CompilerServices;
 using System.Threading.Channels;
 using Skein.Core.Video;
+using Skein.Edge.Video;
 
 namespace Skein.Edge;
 
@@ -56,8 +57,9 @@ public sealed class VideoSource
             () => new VideoDecoder(input, options.FramesPerSecond, options.Timeout, stop.Token), cancellationToken).ConfigureAwait(false);
         BoundedChannelFullMode whenFull = input.IsLive ? BoundedChannelFullMode.DropOldest : BoundedChannelFullMode.Wait;
         var newest = Channel.CreateBounded<Offer>(new(1) { FullMode = whenFull }, dropped => decoder.Recycle(dropped.Frame));
+        var ahead = new ResizeAhead();
         Task decoding = Task.Factory.StartNew(
-            () => Decode(decoder, newest.Writer, stop.Token),
+            () => Decode(decoder, ahead, newest.Writer, stop.Token),
             CancellationToken.None, TaskCreationOptions.LongRunning, TaskScheduler.Default);
         try
         {
@@ -65,7 +67,7 @@ public sealed class VideoSource
             await foreach (Offer offer in newest.Reader.ReadAllAsync(cancellationToken).ConfigureAwait(false))
             {
                 cancellationToken.ThrowIfCancellationRequested();
-                var frame = new VideoFrame(offer.Frame, dropped: offer.Number - expected);
+                var frame = new VideoFrame(offer.Frame, dropped: offer.Number - expected, ahead, offer.Resized);
                 expected = offer.Number + 1;
                 yield return frame;
                 frame.Expire();
@@ -84,11 +86,17 @@ public sealed class VideoSource
     /// <summary>Returns the path, the device, or a URL's scheme, host and port. It is safe to log.</summary>
     public override string ToString() => input.Name;
 
-    private static void Decode(VideoDecoder decoder, ChannelWriter<Offer> frames, CancellationToken stop)
+    private void Decode(VideoDecoder decoder, ResizeAhead ahead, ChannelWriter<Offer> frames, CancellationToken stop)
     {
         try
         {
-            for (long number = 0; decoder.Read() is { } frame; number++) frames.WriteAsync(new(number, frame), stop).AsTask().Wait(stop);
+            for (long number = 0; decoder.Read() is { } frame; number++)
+            {
+                // A live frame may be dropped, which would waste the work.
+                ResizedFrame? resized = input.IsLive ? null : ahead.Prepare(frame);
+                frames.WriteAsync(new(number, frame, resized), stop).AsTask().Wait(stop);
+            }
+
             if (decoder.Damage is { } damage) throw new InvalidDataException(damage);
         }
         catch (AggregateException) when (stop.IsCancellationRequested)
@@ -102,5 +110,5 @@ public sealed class VideoSource
     }
 
     /// <summary>A frame, numbered among those that <see cref="VideoOptions.FramesPerSecond"/> keeps.</summary>
-    private readonly record struct Offer(long Number, DecodedFrame Frame);
+    private readonly record struct Offer(long Number, DecodedFrame Frame, ResizedFrame? Resized);
 }

@@ -1,4 +1,5 @@
 using Skein.Edge;
+using Skein.Edge.Inputs;
 
 namespace Skein.Cli.Tests.Video;
 
@@ -48,6 +49,17 @@ public sealed class ClipReadingTests : IDisposable
     }
 
     [Fact]
+    public async Task Resizing_ahead_gives_each_model_its_own_input()
+    {
+        await foreach (VideoFrame frame in VideoSource.FromFile(clips.Make("a.mp4")).ReadFramesAsync())
+        {
+            PixelInput input = frame.Index < 10 ? new(16, 24, 3) : new(24, 16, 1);
+
+            Assert.Equal(input.Fit(frame.Pixels.Span, 48, 64), frame.ConvertFor(input)["image"].As<byte>());
+        }
+    }
+
+    [Fact]
     public async Task Frames_keep_the_first_size_when_the_resolution_changes()
     {
         string clip = clips.Make("a.h264");
@@ -62,6 +74,7 @@ public sealed class ClipReadingTests : IDisposable
     [InlineData("a.mp4", "", false)]
     [InlineData("a.mp4", " -movflags faststart", true)]
     [InlineData("a.mkv", "", true)]
+    [InlineData("a.ts", "", true)]
     [InlineData("a.avi", "", true)]
     public async Task A_cut_file_is_reported_after_its_readable_frames(string name, string arguments, bool hasFrames)
     {

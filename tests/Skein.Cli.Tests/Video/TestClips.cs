@@ -29,7 +29,7 @@ internal sealed class TestClips : IDisposable
     public static void Cut(string path)
     {
         using FileStream file = File.OpenWrite(path);
-        file.SetLength(file.Length * 7 / 10);
+        file.SetLength((file.Length * 7 / 10) | 1);
     }
 
     public string PathOf(string name) => folder.PathOf(name);
