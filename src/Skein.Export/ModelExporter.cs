@@ -174,12 +174,8 @@ public static class ModelExporter
 
     private static string[] CompareSpeed(ModelProto unquantized, OnnxModel quantized, Batch batch)
     {
-        const double Noticeable = 1.15;
         using OnnxModel runtime = Verifier.Open(OnnxFormat.Serialize(unquantized));
-        (double before, double after) = ModelComparison.Time(() => runtime.Run(batch.Inputs), () => quantized.Run(batch.Inputs));
-        return after > Noticeable * before
-            ? [$"quantization makes the export slower on this machine: it takes {after / before:F2} times as long as in float32"]
-            : [];
+        return ModelComparison.CompareSpeed(() => runtime.Run(batch.Inputs), () => quantized.Run(batch.Inputs));
     }
 
     /// <summary>A module as a graph, with the largest difference that its capture has measured.</summary>

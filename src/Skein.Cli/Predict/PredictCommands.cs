@@ -54,7 +54,7 @@ internal static class PredictCommands
 
     /// <summary>The decision threshold, which <c>skein export</c> takes too.</summary>
     public static Option<float?> Threshold { get; } = NewOption.Number<float?>(
-        "--threshold", "P", "Predict the positive class of two from this probability upwards [default: the model's threshold]");
+        "--threshold", "P", "Predict the positive class of two, or a box, from this score upwards [default: the model's threshold]");
 
     /// <summary>A detector's limit, which <c>skein export</c> takes too.</summary>
     public static Option<int?> MaxBoxes { get; } =

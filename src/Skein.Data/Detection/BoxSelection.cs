@@ -3,7 +3,7 @@ namespace Skein.Data.Detection;
 /// <summary>Turns a detector's candidates into boxes. An exported file does the same with ONNX operators, and breaks ties alike.</summary>
 internal static class BoxSelection
 {
-    /// <summary>The default score that a box must exceed, as in torchvision. It is low, as average precision needs.</summary>
+    /// <summary>The score above which average precision counts a box, as in torchvision; also for a model without its own.</summary>
     public const float Threshold = 0.05f;
 
     /// <summary>Of two boxes of one class whose intersection over union exceeds this, the weaker one is suppressed.</summary>

@@ -12,22 +12,23 @@ internal static class DetectionCharts
 
     private static readonly JsonSerializerOptions Json = new() { PropertyNamingPolicy = JsonNamingPolicy.SnakeCaseLower };
 
-    public static JsonObject Of(AveragePrecision precision, AnnotatedImage[] images, Box[][] found, PixelRange? range)
+    public static JsonObject Of(AveragePrecision precision, AnnotatedImage[] images, Box[][] found, DetectorSpec spec)
     {
+        float threshold = spec.Threshold ?? ShownScore;
         // Evenly spaced, so that they show the failures as often as these occur.
         int[] withObjects = [.. Enumerable.Range(0, images.Length).Where(index => images[index].Boxes.Length > 0)];
         int count = Math.Min(Samples, withObjects.Length);
         var detection = new
         {
             Classes = precision.ByClass.Select(static one => new { one.Label, Boxes = one.Objects, AveragePrecision = one.Precision }),
-            Threshold = ShownScore,
+            Threshold = threshold,
             Samples = Enumerable.Range(0, count).Select(sample => withObjects[sample * withObjects.Length / count])
-                .Select(index => Sample(images[index], found[index], range)),
+                .Select(index => Sample(images[index], found[index].Where(box => box.Score > threshold), spec.Input.Shape.Mapping)),
         };
         return JsonSerializer.SerializeToNode(new { Detection = detection }, Json)!.AsObject();
     }
 
-    private static object Sample(AnnotatedImage image, Box[] found, PixelRange? range)
+    private static object Sample(AnnotatedImage image, IEnumerable<Box> found, PixelRange? range)
     {
         double scale = Math.Min(1, (double)LongerSide / Math.Max(image.Size.Height, image.Size.Width));
         var shape = new ImageShape(Math.Max(1, (int)(image.Size.Height * scale)), Math.Max(1, (int)(image.Size.Width * scale)), 3);
@@ -40,7 +41,7 @@ internal static class DetectionCharts
             shape.Height,
             Jpeg = Thumbnail.Encode(pixels, shape, Math.Max(shape.Height, shape.Width), JpegQuality),
             Truth = Describe(image.Boxes),
-            Found = Describe(found.Where(static box => box.Score >= ShownScore)),
+            Found = Describe(found),
         };
     }
 

@@ -45,7 +45,9 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
         IEnumerable<AnnotatedImage> share = ScoresOwnedImages
             ? images.Where(image => image.Entry.Owner == peers.Rank)
             : peers.ShareOf([.. Chunks(images)]).SelectMany(static chunk => chunk);
-        IEnumerable<Box[][]> chunks = Run(share, options, chunk => detect(Pixels(chunk), options.Threshold, most));
+        // A threshold that was chosen for predictions would cut off the precision-recall curve.
+        float? least = options.Threshold ?? (spec.Threshold is null ? null : BoxSelection.Threshold);
+        IEnumerable<Box[][]> chunks = Run(share, options, chunk => detect(Pixels(chunk), least, most));
         return Merge(peers.Together(() => chunks.SelectMany(static boxes => boxes).ToArray()), peers);
     }
 
@@ -98,7 +100,7 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
             BaselineMetrics = spec.Baseline is [] ? null : baseline.Metrics(),
             Intervals = own.Intervals(),
             Doubts = [.. warnings.OfType<Notice>()],
-            Charts = withCharts ? DetectionCharts.Of(own, images, found, Shape.Mapping) : null,
+            Charts = withCharts ? DetectionCharts.Of(own, images, found, spec) : null,
         };
     }
 

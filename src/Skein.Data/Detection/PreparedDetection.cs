@@ -9,17 +9,20 @@ namespace Skein.Data.Detection;
 /// <summary>Annotated images, checked and split for training a detector. Every image is decoded once. Immutable.</summary>
 internal sealed class PreparedDetection
 {
-    // An object of two cells of the network's grid is still found well.
-    private const int UsualSide = 256, LargestSide = 640, SmallObjectPixels = 16;
+    /// <summary>An object of two cells of the network's grid is still found, and one of three cells much more often.</summary>
+    public const int SmallObjectPixels = 16, ClearObjectPixels = 24;
+
+    private const int UsualSide = 256, LargestSide = 640;
 
     private readonly List<Notice> notices = [];
 
     /// <param name="path">As for <see cref="AnnotatedImages.Open"/>.</param>
     /// <param name="task">How to split and resize the images.</param>
     /// <param name="initial">The model whose input and classes are kept, or null.</param>
+    /// <param name="objectPixels">The side that the smallest class's usual box should keep when the images shrink.</param>
     /// <exception cref="FileNotFoundException">The path does not exist.</exception>
     /// <exception cref="InvalidDataException">An image or an annotation is bad, or there are too few.</exception>
-    public PreparedDetection(string path, ImageTask task, DetectorSpec? initial)
+    public PreparedDetection(string path, ImageTask task, DetectorSpec? initial, int objectPixels = ClearObjectPixels)
     {
         Name = path;
         AnnotatedImage[][] listed = List(task);
@@ -33,7 +36,7 @@ internal sealed class PreparedDetection
                 $"--group-column {ImageGroups.Subfolder} gives no image of {path} a group: give the images of each group their own folder");
         }
 
-        ImagePreprocessing input = initial?.Input ?? ImagePreprocessing.ForImageNet(ChooseShape(listed[0], task));
+        ImagePreprocessing input = initial?.Input ?? ImagePreprocessing.ForImageNet(ChooseShape(listed[0], task, objectPixels));
         long count = listed.Sum(static images => (long)images.Length);
         IsLarge = count >= task.Large?.Images && count * input.Shape.Length >= task.Large?.Bytes;
         Owners = IsLarge && !task.NeedsAllImages && task.Group.Size > 1 ? task.Group : null;
@@ -155,7 +158,7 @@ internal sealed class PreparedDetection
             + "if they are versions of the same photos, the score is too high, so remove them");
     }
 
-    private ImageShape ChooseShape(AnnotatedImage[] images, ImageTask task)
+    private ImageShape ChooseShape(AnnotatedImage[] images, ImageTask task, int objectPixels)
     {
         int? requested = task.CheckSize();
         double aspect = Median(images.Select(static image => (double)image.Size.Width / image.Size.Height));
@@ -165,7 +168,8 @@ internal sealed class PreparedDetection
         (string label, double size) = images.SelectMany(static image => image.Boxes).GroupBy(static box => box.Label)
             .Select(boxes => (boxes.Key, Size: Median(boxes.Select(box => Math.Sqrt(box.Area * width * height)))))
             .MinBy(static one => one.Size);
-        int side = Round(requested ?? Math.Clamp(SmallObjectPixels / size, Math.Min(original, UsualSide), LargestSide));
+        double withoutEnlarging = Math.Min(original, Math.Clamp(objectPixels / size, UsualSide, LargestSide));
+        int side = Round(requested ?? Math.Clamp(SmallObjectPixels / size, withoutEnlarging, LargestSide));
         var shape = new ImageShape(Round(side * height), Round(side * width), 3);
         string reason = requested is null ? "; --image-size changes that" : $", as the sides must be multiples of {DetectorSpec.SideStep}";
         if (side != requested) notices.Add(NoticeCode.AdjustedImages, $"images are resized to {shape.Width}×{shape.Height}{reason}");

@@ -6,10 +6,12 @@ using Skein.Data.Prediction;
 using Skein.Edge;
 using Skein.Export.Capture;
 using Skein.Export.Graphs;
+using Skein.Export.Quantizing;
 using Skein.Export.Verification;
 using Skein.Workloads;
 using Skein.Workloads.Detection;
-using Skein.Workloads.Tasks;
+using Skein.Workloads.Images;
+using static TorchSharp.torch;
 
 namespace Skein.Export.Models;
 
@@ -18,25 +20,42 @@ internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
 {
     private const string Boxes = "boxes", Scores = "scores", Classes = "classes", Candidates = "candidates";
     private const string ThresholdKey = "skein.box_threshold";
-    private const int MostImages = 500;
 
     // Below every logit, and its sigmoid is 0.
     private const float Suppressed = -1e30f;
 
     private readonly DetectorSpec spec = DetectionTask.SpecOf(description);
+    private ModelProto? captured;
+    private DetectionImages? data;
 
     public override bool TakesThreshold => true;
+
+    public override bool Quantizes => true;
+
+    private float LeastScore => Threshold ?? spec.Threshold ?? BoxSelection.Threshold;
 
     private ImageShape Shape => spec.Input.Shape;
 
     private long Cells => Shape.Height / Detector.Stride * (Shape.Width / Detector.Stride);
 
-    public override ModelProto Build(TrainedModel model, Dictionary<string, string> metadata)
+    public override ModelProto Build(TrainedModel model, Dictionary<string, string> metadata) => BuildAround(Capture(model), metadata);
+
+    public override ModelProto BuildQuantized(
+        TrainedModel model, Dictionary<string, string> metadata, ModelExportOptions options, ICollection<string> notices)
     {
-        float least = BoxSelection.LogitOf(Threshold);
+        var calibration = new Calibration(ReadCalibrationBatches(model, options), description.ActivationRanges)
+        {
+            // They cost little, and rounded logits would tie.
+            FloatModules = Detector.Heads,
+            LargestWeight = description.ActivationRanges is null ? IntegerWeights.ReducedRange : IntegerWeights.FullRange,
+        };
+        return BuildAround(Quantizer.Apply(Capture(model), options.Quantization, calibration, notices), metadata);
+    }
+
+    private ModelProto BuildAround(ModelProto network, Dictionary<string, string> metadata)
+    {
+        float least = BoxSelection.LogitOf(LeastScore);
         var image = new ImageFormat(description);
-        ModelProto network =
-            ModelCapture.Run(model.Module, [image.Synthesize(2).Features()], new() { DynamicAxes = image.DynamicAxes }).Model;
         var graph = new GraphBuilder([.. image.Names, Boxes, Scores, Classes, Candidates]) { Scope = "preprocessing" };
         Value candidates = graph.Inline(network, image.Preprocess(graph))[0];
 
@@ -57,7 +76,7 @@ internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
         graph.Output(Classes, isFound.Where(label, label.Like(-1)), ModelGraph.BatchAxis, most);
         graph.Output(Candidates, candidates, ModelGraph.BatchAxis, Cells, width);
         metadata["labels"] = JsonSerializer.Serialize(spec.Labels);
-        metadata[ThresholdKey] = JsonSerializer.Serialize(Threshold ?? BoxSelection.Threshold);
+        metadata[ThresholdKey] = JsonSerializer.Serialize(LeastScore);
         metadata[ModelGraph.ImageResizeKey] = ModelGraph.ImageResize;
         return graph.Build(metadata);
     }
@@ -66,8 +85,7 @@ internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
     // compared with the model's, and the file's boxes must be exactly those that follow from its own candidates.
     public override ExportCheck Verify(TrainedModel model, OnnxModel export, ModelExportOptions options)
     {
-        (AnnotatedImage[] all, string? notice) = FindImages(model, options.CalibrationData);
-        AnnotatedImage[] images = [.. TensorFormat.Spread(all.Length, MostImages).Select(index => all[index])];
+        (AnnotatedImage[] images, _, string? notice) = FindImages(model, options);
         byte[] synthetic = new ImageFormat(description).Synthesize(2).Inputs.Values.Single().As<byte>();
         using DetectionPredictor original = DetectionTask.PredictorOf(model.Module, spec), exported = PredictorOf(export, owned: null);
         (double difference, int most, int capped) = (0, BoxSelection.LimitOf(MaxBoxes), 0);
@@ -75,20 +93,21 @@ internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
         {
             options.CancellationToken.ThrowIfCancellationRequested();
             (float[] candidates, Box[][] boxes) = Run(export, pixels);
-            Box[][] expected = BoxSelection.Select(candidates, boxes.Length, spec.Labels, Threshold, MaxBoxes);
+            Box[][] expected = BoxSelection.Select(candidates, boxes.Length, spec.Labels, LeastScore, MaxBoxes);
             if (pixels != synthetic) capped += boxes.Count(found => found.Length == most);
-            difference = Math.Max(difference, Math.Max(
-                Difference.Between<float>(DetectionTask.Run(model.Module, spec, pixels), candidates),
-                Difference.Between<float>(Flatten(expected), Flatten(boxes))));
+            ModelComparison.RequireEqual(Difference.Between<float>(Flatten(expected), Flatten(boxes)));
+            // Noise lies outside the calibrated ranges, and says little about an approximation.
+            if (pixels == synthetic && images is not [] && options.Quantization != Quantization.None) continue;
+            difference = Math.Max(difference, Difference.Between<float>(DetectionTask.Run(model.Module, spec, pixels), candidates));
         }
 
-        var scoring = new PredictionOptions { MaxBoxes = MaxBoxes };
+        var scoring = new PredictionOptions { Threshold = Threshold, MaxBoxes = MaxBoxes };
         OriginalAndExport<IReadOnlyDictionary<string, double>> metrics = AnnotatedImage.HasObjects(images)
-            ? new(original.Score(images, scoring with { Threshold = Threshold }).Metrics, exported.Score(images, scoring).Metrics)
+            ? new(original.Score(images, scoring).Metrics, exported.Score(images, scoring).Metrics)
             : new(new Dictionary<string, double>(), new Dictionary<string, double>());
         return new(
             difference, images.Length, metrics, TimedRows: 2,
-            () => BoxSelection.Select(DetectionTask.Run(model.Module, spec, synthetic), 2, spec.Labels, Threshold, MaxBoxes),
+            () => BoxSelection.Select(DetectionTask.Run(model.Module, spec, synthetic), 2, spec.Labels, LeastScore, MaxBoxes),
             () => Run(export, synthetic))
         {
             Notices = notice is not null ? [notice] : capped > 0 ? [BoxSelection.DescribeLimit(capped, images.Length, most)] : [],
@@ -127,19 +146,35 @@ internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
         }
     }
 
-    private (AnnotatedImage[] Images, string? Notice) FindImages(TrainedModel model, string? given)
+    private ModelProto Capture(TrainedModel model)
     {
-        if (given is not null) return (AnnotatedImages.OpenHeldOut(given, skipBad: false, static _ => { }), null);
-        try
+        var image = new ImageFormat(description);
+        captured ??= ModelCapture.Run(model.Module, [image.Synthesize(2).Features()], new() { DynamicAxes = image.DynamicAxes }).Model;
+        return captured;
+    }
+
+    private DetectionImages FindImages(TrainedModel model, ModelExportOptions options) =>
+        data ??= DetectionImages.Find(model.Folder, spec, options.CalibrationData);
+
+    private IEnumerable<OnnxTensor[]> ReadCalibrationBatches(TrainedModel model, ModelExportOptions options)
+    {
+        AnnotatedImage[] images = FindImages(model, options).Calibrating;
+        if (images is [])
         {
-            var run = TaskOptions.OfRun(model.Folder);
-            if (run.Data == "") return ([], ExportData.NoticeOfMissingData(null));
-            var data = new PreparedDetection(run.Data, DetectionTask.SettingsOf(run) with { CacheBytes = 0 }, spec);
-            return (data.Test.Length > 0 ? data.Test : data.Validation, null);
+            throw new InvalidDataException(
+                "int8 needs images to calibrate on, but the run's data is not available: pass annotated ones as --calibration-data, or "
+                + "use --quantize fp16");
         }
-        catch (Exception error) when (ExportData.IsUnreadable(error))
+
+        foreach (AnnotatedImage image in images) yield return Read(image);
+
+        OnnxTensor[] Read(AnnotatedImage image)
         {
-            return ([], ExportData.NoticeOfMissingData(error));
+            options.CancellationToken.ThrowIfCancellationRequested();
+            using var scope = NewDisposeScope();
+            Tensor pixels = empty([1, Shape.Height, Shape.Width, Shape.Channels], uint8);
+            image.Read(Shape, pixels.bytes);
+            return [OnnxFormat.ToRuntime(ImageDataset.Standardize(pixels, spec.Input))];
         }
     }
 

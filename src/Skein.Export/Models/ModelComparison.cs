@@ -42,6 +42,16 @@ internal sealed class ModelComparison(nn.Module<Tensor, Tensor> module, OnnxMode
         }
     }
 
+    /// <summary>Returns a notice if a quantized export is noticeably slower than that in float32.</summary>
+    public static string[] CompareSpeed(Action runFloat, Action runQuantized)
+    {
+        const double Noticeable = 1.15;
+        (double before, double after) = Time(runFloat, runQuantized);
+        return after > Noticeable * before
+            ? [$"quantization makes the export slower on this machine: it takes {after / before:F2} times as long as in float32"]
+            : [];
+    }
+
     /// <summary>Compares all rows.</summary>
     public void Run(IEnumerable<Batch> batches)
     {

@@ -17,6 +17,9 @@ internal abstract class TaskFormat
     /// <summary>Whether the export takes a <see cref="Threshold"/>.</summary>
     public virtual bool TakesThreshold => false;
 
+    /// <summary>Whether the format implements <see cref="BuildQuantized"/>.</summary>
+    public virtual bool Quantizes => false;
+
     /// <summary>The requested threshold, or null.</summary>
     protected float? Threshold { get; private set; }
 
@@ -39,6 +42,11 @@ internal abstract class TaskFormat
     /// <param name="metadata">The entries that the file must have, such as <c>model.json</c>.</param>
     public abstract ModelProto Build(TrainedModel model, Dictionary<string, string> metadata);
 
+    /// <summary>Returns the whole graph in the requested number format, and adds what the user should know to the notices.</summary>
+    public virtual ModelProto BuildQuantized(
+        TrainedModel model, Dictionary<string, string> metadata, ModelExportOptions options, ICollection<string> notices) =>
+        throw new NotSupportedException();
+
     /// <summary>Runs the model and its export on the same data.</summary>
     public abstract ExportCheck Verify(TrainedModel model, OnnxModel export, ModelExportOptions options);
 
@@ -51,7 +59,7 @@ internal abstract class TaskFormat
     public ModelExportResult Export(TrainedModel model, string path, ModelExportOptions options)
     {
         string? refused = options.Prune > 0 ? "--prune"
-            : options.Quantization != Quantization.None ? "--quantize"
+            : options.Quantization != Quantization.None && !Quantizes ? "--quantize"
             : options.Threshold is not null && !TakesThreshold ? "--threshold" : null;
         if (refused is not null)
         {
@@ -61,12 +69,32 @@ internal abstract class TaskFormat
         using var scope = NewDisposeScope();
         using var noGradients = no_grad();
         (Threshold, MaxBoxes) = (options.Threshold, options.MaxBoxes);
-        byte[] content = OnnxFormat.Serialize(
-            Build(model, new() { [OnnxModel.DescriptionKey] = Encoding.UTF8.GetString(model.Description.ToJson()) }));
-        content = FileChecksum.Append(content);
+        Dictionary<string, string> metadata = new() { [OnnxModel.DescriptionKey] = Encoding.UTF8.GetString(model.Description.ToJson()) };
+        byte[] content = FileChecksum.Append(OnnxFormat.Serialize(Build(model, metadata)));
         using OnnxModel runtime = Verifier.Open(content);
-        ExportCheck check = Verify(model, runtime, options);
-        ModelComparison.RequireEqual(check.MaxDifference);
+        // The float32 graph must equal the model before it is approximated.
+        ExportCheck exact = Verify(model, runtime, options with { Quantization = Quantization.None });
+        ModelComparison.RequireEqual(exact.MaxDifference);
+        if (options.Quantization == Quantization.None) return Write(model, content, runtime, exact, path, options);
+
+        List<string> notices = [];
+        content = FileChecksum.Append(OnnxFormat.Serialize(BuildQuantized(model, metadata, options, notices)));
+        using OnnxModel quantized = Verifier.Open(content);
+        ExportCheck check = Verify(model, quantized, options);
+        if (!double.IsFinite(check.MaxDifference)) ModelComparison.RequireEqual(check.MaxDifference);
+        notices.AddRange(ModelComparison.CompareSpeed(exact.RunExport, check.RunExport));
+        ModelExportResult result = Write(model, content, quantized, check, path, options);
+        return result with
+        {
+            VerifiedDifference = exact.MaxDifference,
+            Quantization = options.Quantization,
+            Notices = [.. result.Notices, .. notices, .. ModelComparison.Regressions(result.Metrics, result.LatencySeconds)],
+        };
+    }
+
+    private static ModelExportResult Write(
+        TrainedModel model, byte[] content, OnnxModel runtime, ExportCheck check, string path, ModelExportOptions options)
+    {
         OriginalAndExport<double> latency = ModelComparison.Time(check.RunOriginal, check.RunExport);
         options.CancellationToken.ThrowIfCancellationRequested();
         DurableFile.Write(path, file => file.Write(content));

@@ -11,9 +11,17 @@ namespace Skein.Export.Quantizing;
 /// <param name="Steps">The values of the scales.</param>
 internal sealed record IntegerWeight(string Values, string Scales, string ZeroPoints, float[] Steps);
 
-/// <summary>Rounds weights to the levels -127 to 127, as quantization-aware training does. A tied weight is stored once.</summary>
-internal sealed class IntegerWeights(GraphRewrite rewrite)
+/// <summary>Rounds weights to the levels within ±<paramref name="largestLevel"/>. A tied weight is stored once.</summary>
+internal sealed class IntegerWeights(GraphRewrite rewrite, int largestLevel = IntegerWeights.FullRange)
 {
+    /// <summary>The range that quantization-aware training simulates.</summary>
+    public const int FullRange = 127;
+
+    /// <summary>
+    /// Two products with such weights fit into 16 bits, so x64 without VNNI keeps its fast kernels, which would otherwise saturate.
+    /// </summary>
+    public const int ReducedRange = 63;
+
     // A narrower table saves little beside its scales.
     private const int NarrowestTable = 16;
 
@@ -26,7 +34,7 @@ internal sealed class IntegerWeights(GraphRewrite rewrite)
     public IntegerWeight Of(TensorProto weight, int axis, Tensor? smallestScales = null)
     {
         using var scope = NewDisposeScope();
-        Tensor channels = GraphIndex.ToTensor(weight).transpose(0, axis), scales = channels.flatten(1).abs().amax([1]) / 127;
+        Tensor channels = GraphIndex.ToTensor(weight).transpose(0, axis), scales = channels.flatten(1).abs().amax([1]) / largestLevel;
         if (!scales.isfinite().all().item<bool>())
         {
             throw new ExportException(ExportFailure.InvalidModel, $"'{weight.Name}' has infinite values, which int8 cannot represent");

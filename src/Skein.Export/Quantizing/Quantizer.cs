@@ -6,10 +6,17 @@ using static TorchSharp.torch;
 
 namespace Skein.Export.Quantizing;
 
-/// <summary>The sources of the activation ranges for static int8.</summary>
+/// <summary>The settings of static int8, and the sources of its activation ranges.</summary>
 /// <param name="Batches">Values for the network's inputs, in their order.</param>
 /// <param name="Learned">Input ranges by module path, which take precedence; null for none.</param>
-internal sealed record Calibration(IEnumerable<OnnxTensor[]> Batches, IReadOnlyDictionary<string, ActivationRange>? Learned);
+internal sealed record Calibration(IEnumerable<OnnxTensor[]> Batches, IReadOnlyDictionary<string, ActivationRange>? Learned)
+{
+    /// <summary>The paths of the modules that stay float32.</summary>
+    public IReadOnlyList<string> FloatModules { get; init; } = [];
+
+    /// <summary>The level of each channel's largest weight.</summary>
+    public int LargestWeight { get; init; } = IntegerWeights.FullRange;
+}
 
 /// <summary>Converts a verified float32 network to a smaller number format.</summary>
 internal static class Quantizer
@@ -29,7 +36,7 @@ internal static class Quantizer
                 break;
             case Quantization.Int8:
                 BatchNormFolding.Apply(model.Graph);
-                new StaticInt8(model).Apply(calibration);
+                new StaticInt8(model, calibration).Apply();
                 break;
             case Quantization.DynamicInt8:
                 MultiplyIntegers(model.Graph);

@@ -9,7 +9,7 @@ namespace Skein.Export.Quantizing;
 /// Rewrites a float graph in the QDQ format (Jacob et al. 2018). A runtime fuses an operator into an integer kernel when all its inputs
 /// come from DequantizeLinear and its output goes to QuantizeLinear, so the pairs surround whole runs of convolutions, sums and pooling.
 /// </summary>
-internal sealed class StaticInt8(ModelProto model)
+internal sealed class StaticInt8(ModelProto model, Calibration calibration)
 {
     // A bias is an int32 in units of the input's scale times the weight's, and shares its range with the sum of the products.
     private const double LargestBias = 1 << 30;
@@ -31,7 +31,7 @@ internal sealed class StaticInt8(ModelProto model)
     private GraphIndex Index => rewrite.Index;
 
     /// <inheritdoc cref="RangeCalibration.Measure" path="/exception"/>
-    public void Apply(Calibration calibration)
+    public void Apply()
     {
         foreach (NodeProto node in model.Graph.Node) MoveReluBeforePooling(node);
         foreach (NodeProto node in model.Graph.Node) Plan(node);
@@ -45,7 +45,7 @@ internal sealed class StaticInt8(ModelProto model)
             grids[source] = (rewrite.Constant($"{source}_scale", tensor(step)), rewrite.Constant($"{source}_zero", zero), step);
         }
 
-        var weights = new IntegerWeights(rewrite);
+        var weights = new IntegerWeights(rewrite, calibration.LargestWeight);
         foreach (NodeProto node in model.Graph.Node)
         {
             if ((node.OpType == "Relu" && fusedRelus.ContainsKey(node.Input[0])) || weights.TryLookUp(node)) continue;
@@ -59,7 +59,7 @@ internal sealed class StaticInt8(ModelProto model)
                 }
             }
 
-            if (Index.AsLayer(node) is { } layer) RoundWeights(layer, copy, weights);
+            if (AsIntegerLayer(node) is { } layer) RoundWeights(layer, copy, weights);
             copy.Output[0] = fusedRelus.GetValueOrDefault(copy.Output[0], copy.Output[0]);
             rewrite.Keep(copy);
         }
@@ -78,15 +78,15 @@ internal sealed class StaticInt8(ModelProto model)
 
     private void Plan(NodeProto node)
     {
-        if (Index.AsLayer(node) is { } layer)
+        if (AsIntegerLayer(node) is { } layer)
         {
             integerNodes.Add(node);
             sources.TryAdd(node.Input[0], node.Input[0]);
             // Integer matrix products can return floats, which keeps logits and residual streams exact.
             string result = ReluAfter(node)?.Output[0] ?? node.Output[0];
-            if (layer.IsConvolution || Index.ConsumersOf(result).All(next => Index.AsLayer(next) is not null)) PlanResult(node);
+            if (layer.IsConvolution || Index.ConsumersOf(result).All(next => AsIntegerLayer(next) is not null)) PlanResult(node);
         }
-        else if (node.OpType is "MaxPool" or "Flatten" or "Reshape" or "Transpose" && node.Output.Count == 1)
+        else if (OnlyMovesValues(node))
         {
             if (!integerResults.Contains(node.Input[0])) return;
             sources[node.Output[0]] = sources[node.Input[0]];
@@ -99,6 +99,13 @@ internal sealed class StaticInt8(ModelProto model)
             PlanResult(node);
         }
     }
+
+    private static bool OnlyMovesValues(NodeProto node) => node.OpType == "Resize"
+        ? GraphIndex.Attribute(node, "mode")?.S.ToStringUtf8() == "nearest"
+        : node is { OpType: "MaxPool" or "Flatten" or "Reshape" or "Transpose", Output.Count: 1 };
+
+    private WeightedLayer? AsIntegerLayer(NodeProto node) =>
+        Index.AsLayer(node) is { } layer && !calibration.FloatModules.Contains(GraphIndex.ModuleOf(node)) ? layer : null;
 
     private NodeProto? ReluAfter(NodeProto node) => Index.OnlyConsumerOf(node.Output[0]) is { OpType: "Relu" } relu ? relu : null;
 
@@ -113,7 +120,7 @@ internal sealed class StaticInt8(ModelProto model)
     private Dictionary<string, ActivationRange> LearnedRanges(IReadOnlyDictionary<string, ActivationRange>? byModule)
     {
         Dictionary<string, ActivationRange> ranges = [];
-        foreach (NodeProto node in model.Graph.Node.Where(node => Index.AsLayer(node) is not null))
+        foreach (NodeProto node in model.Graph.Node.Where(node => AsIntegerLayer(node) is not null))
         {
             if (byModule is null || !byModule.TryGetValue(GraphIndex.ModuleOf(node), out ActivationRange range)) continue;
             if (range is not { Minimum: <= 0, Maximum: >= 0 } || !float.IsFinite(range.Maximum - range.Minimum))

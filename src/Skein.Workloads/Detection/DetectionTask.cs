@@ -57,8 +57,8 @@ internal sealed class DetectionTask : LearningTask
     /// <summary>Returns a predictor for a detector, which owns <paramref name="owned"/>.</summary>
     public static DetectionPredictor PredictorOf(nn.Module<Tensor, Tensor> module, DetectorSpec spec, IDisposable? owned = null) => new(
         spec,
-        (pixels, threshold, most) =>
-            BoxSelection.Select(Run(module, spec, pixels), pixels.Length / spec.Input.Shape.Length, spec.Labels, threshold, most),
+        (pixels, threshold, most) => BoxSelection.Select(
+            Run(module, spec, pixels), pixels.Length / spec.Input.Shape.Length, spec.Labels, threshold ?? spec.Threshold, most),
         owned);
 
     /// <exception cref="ArgumentException">Annotated images have no such groups.</exception>
@@ -93,7 +93,8 @@ internal sealed class DetectionTask : LearningTask
             ? new(backbone, options.Resolved.Choose("group-norm", false, earlier: true))
             : DetectorArchitecture.Read(initial.Description);
         PreparedDetection images = PrepareImages(options);
-        DetectorSpec spec = images.Spec;
+        bool choosesThreshold = options.Resolved.Choose("chooses-threshold", true, earlier: false);
+        DetectorSpec spec = images.Spec with { Threshold = choosesThreshold ? BoxSelection.Threshold : null };
         Hyperparameters classic = DetectionRecipe.ChooseClassic(model, images.Training.Length);
         int steps = DetectionRecipe.CountEpochSteps(images.Training.Length, classic.BatchSize);
         var loss = new DetectionLoss(spec, images.Training.SelectMany(static image => image.Boxes));
@@ -129,7 +130,7 @@ internal sealed class DetectionTask : LearningTask
                 Checksum = ChecksumOf(images.Training, withLabels: options.Rules.ChecksumsBoxLabels),
                 IsLarge = images.IsLarge,
                 HasAlikeShares = true,
-                PreprocessingDigest = Describe(spec with { Baseline = [] }, model).DigestPreprocessing(),
+                PreprocessingDigest = Describe(images.Spec with { Baseline = [] }, model).DigestPreprocessing(),
             };
             return new(training, images.Test.Length == 0 ? validation : new(layout, images.Test, loss))
             {
@@ -171,6 +172,17 @@ internal sealed class DetectionTask : LearningTask
     public override Predictor CreatePredictor(string folder, ModelDescription description, nn.Module<Tensor, Tensor> module) =>
         PredictorOf(module, SpecOf(description), module);
 
+    public override ModelDescription Calibrate(ScoreContext context)
+    {
+        DetectorSpec spec = SpecOf(context.Description);
+        if (spec.Threshold is null || context.Splits.Validation?.Data is not DetectionDataset validation) return context.Description;
+        using DetectionPredictor predictor = PredictorOf(context.Model, spec);
+        predictor.ScoresOwnedImages = validation.Division is not null;
+        Box[][] found = predictor.FindAll(validation.Images, new(), context.Peers);
+        spec = spec with { Threshold = BoxThreshold.Choose(validation.Images, found) };
+        return context.Description with { Preprocessing = spec.ToJson() };
+    }
+
     public override TaskScore Score(ScoreContext context)
     {
         using DetectionPredictor predictor = PredictorOf(context.Model, SpecOf(context.Description));
@@ -199,13 +211,15 @@ internal sealed class DetectionTask : LearningTask
         // Dividing a set changes the order of its epochs.
         bool divides = options.Resolved.Choose("divides-images", true, earlier: false);
         if (divides) settings = settings with { Large = (ImageClassificationTask.LargeImages, ImageClassificationTask.LargeBytes) };
-        var images = new PreparedDetection(options.Data, settings, initial);
+        int objectPixels =
+            options.Resolved.Choose("object-pixels", PreparedDetection.ClearObjectPixels, earlier: PreparedDetection.SmallObjectPixels);
+        var images = new PreparedDetection(options.Data, settings, initial, objectPixels);
         if (!settings.OrientsBoxesBySize) return images;
 
         // Release 331e1596 never oriented boxes by size. Only the checksum tells its runs from earlier ones with the same data rules.
         uint? resumed = options.ReadResumedChecksum?.Invoke();
         if (resumed is null || resumed == ChecksumOf(images.Training, withLabels: false)) return images;
-        return new(options.Data, settings with { OrientsBoxesBySize = false }, initial);
+        return new(options.Data, settings with { OrientsBoxesBySize = false }, initial, objectPixels);
     }
 
     private static uint ChecksumOf(AnnotatedImage[] images, bool withLabels) => images
@@ -223,8 +237,11 @@ internal sealed class DetectionTask : LearningTask
         [
             $"{images.Name}: {images.Training.Length:N0} training and {images.Validation.Length:N0} validation images{test}",
             $"  {"boxes",-11} {DataReport.Some(classes, DataReport.MostLabels)}",
+            $"  {"no boxes",-11} {CountEmpty(images.Training):N0} training and {CountEmpty(images.Validation):N0} validation images",
             $"  {"input",-11} {images.Spec.Input.Shape}",
         ], DataReport.NotesFirst(images.Notices));
+
+        static int CountEmpty(AnnotatedImage[] split) => split.Count(static image => image.Boxes is []);
     }
 
     private static (string Model, ResNetWeights? Pretrained) BackboneOf(TaskOptions options) =>

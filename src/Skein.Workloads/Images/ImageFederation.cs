@@ -65,7 +65,7 @@ internal static class ImageFederation
             DefaultsAlone = (_, count, _) => ImageWorkload.DefaultsFor(count, isPretrained),
             SgdRate = isPretrained ? 0.01 : 0.03,
             AdamWDecay = model == ImageModels.Cnn && options.Rules.TrainsFederatedImagesLikePooled ? CnnDecay : null,
-            CreateModel = start is null ? null : () => start.CreateModel(schema.ToTarget().Width),
+            CreateModel = start is null ? null : _ => start.CreateModel(schema.ToTarget().Width),
             LacksWeights = isPretrained && start is null,
         };
     }

@@ -60,7 +60,7 @@ internal sealed record FederatedRecipe(
     public Func<LoraOptions, LoraOptions> ConfigureLora { get; init; } = static lora => lora;
 
     /// <summary>Replaces <see cref="LearningTask.CreateModel"/>.</summary>
-    public Func<nn.Module<Tensor, Tensor>>? CreateModel { get; init; }
+    public Func<ModelDescription, nn.Module<Tensor, Tensor>>? CreateModel { get; init; }
 
     /// <summary>Whether the model is a pretrained architecture whose weights this party has not loaded.</summary>
     public bool LacksWeights { get; init; }

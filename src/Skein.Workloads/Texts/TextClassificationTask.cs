@@ -65,7 +65,7 @@ internal sealed class TextClassificationTask : FineTuningTask
             DefaultsAlone = (_, _, hasLora) => (hasLora ? classifier.WithLora : classifier.Whole).Defaults,
             LoraRate = classifier.WithLora.Defaults.LearningRate,
             ConfigureLora = classifier.WithLora.ConfigureLora!,
-            CreateModel = classifier.CreateModel,
+            CreateModel = _ => classifier.CreateModel(),
             Tokenizer = TextPreprocessing.Of(classifier.Description).TokenizerSha256,
         };
 

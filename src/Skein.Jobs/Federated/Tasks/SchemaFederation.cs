@@ -23,6 +23,7 @@ internal sealed class SchemaFederation : FederatedTask
     private readonly FederatedRecipe recipe;
     private SiteSettings? sites;
     private ModelDescription? inherited;
+    private ModelArchitecture? initialArchitecture;
     private Func<Tensor, Tensor, Tensor>? loss;
 
     private SchemaFederation(string json, string source, TaskOptions options, SiteSettings? sites)
@@ -239,6 +240,8 @@ internal sealed class SchemaFederation : FederatedTask
         InitialSchema.CheckImages(initial, Images);
         SharedPixelRange.NoteOverride(Schema, sites);
         if (Plan is not null) inherited = InitialSchema.Inherit(initial, Model);
+        // A detector of an earlier release has other layers under the same name.
+        if (Schema.HasBoxes && initial.Description.Architecture.Model == Model) initialArchitecture = initial.Description.Architecture;
         if (Schema.Image is not null && Rules.TrainsFederatedImagesLikePooled)
         {
             sites = sites! with { Pixels = PixelScaling.FindDifferent(initial.Description, recipe.Describe(null)) };
@@ -318,6 +321,7 @@ internal sealed class SchemaFederation : FederatedTask
 
         ModelDescription agreed = inherited ?? recipe.Describe(
             statistics is null ? null : ColumnPooling.Fit(Schema, statistics, recipe.IsLinear, Learner is not null, MinimumGroups));
+        if (initialArchitecture is not null) agreed = agreed with { Architecture = initialArchitecture };
         if (sites?.Pixels is { } scaling) agreed = scaling.ApplyTo(agreed);
         Adopt(agreed, own: null);
         if (CountsGroups && statistics is not null && inherited is null) agreed = SharedPreprocessing.Mark(agreed, MinimumGroups);
@@ -338,7 +342,7 @@ internal sealed class SchemaFederation : FederatedTask
         chosen =>
         {
             random.manual_seed(chosen);
-            return recipe.CreateModel is { } create ? PretrainedChoice.Opening(create) : task.CreateModel(agreed!);
+            return recipe.CreateModel is { } create ? PretrainedChoice.Opening(() => create(agreed!)) : task.CreateModel(agreed!);
         },
         seed);
 

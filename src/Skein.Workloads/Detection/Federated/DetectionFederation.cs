@@ -44,7 +44,7 @@ internal static class DetectionFederation
             AdamWDecay = 0.05,
             MaxGradientNorm = 10,
             Strategy = "fedavgm",
-            CreateModel = start is null ? null : () => Detector.Create(new(model), spec.Labels.Count, start),
+            CreateModel = start is null ? null : agreed => Detector.Create(DetectorArchitecture.Read(agreed), spec.Labels.Count, start),
             LacksWeights = isPretrained && start is null,
             HasFrozenStatistics = isPretrained,
             ListImages = party.List,
