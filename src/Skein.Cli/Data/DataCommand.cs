@@ -57,9 +57,10 @@ internal static class DataCommand
         string source = parsed.GetRequiredValue(Source);
         LakeTables.BeginJob();
         long? version = LakeTables.Pin(source, ReadingGroup.Alone);
+        bool writesSchema = parsed.GetResult(WriteSchema) is not null;
         Table table = ImageSet.Holds(source)
             ? ImageSet.ToTable(source)
-            : Table.Open(source, TableFlags.Read(parsed) with { TypesPartitionValues = true });
+            : Table.Open(source, TableFlags.Read(parsed) with { TypesPartitionValues = true, InfersUnits = !writesSchema });
         IEnumerable<string> listed = (parsed.GetValue(Ignore) ?? []).SelectMany(table.ColumnsIn);
         string[] ignored = [.. listed.Where(static name => !string.IsNullOrWhiteSpace(name))];
         TableProfile profile = TableProfile.Infer(table, types, ignored);

@@ -18,6 +18,12 @@ internal static class CellConverter
     /// <summary>Reads a program's value as a number. Only a string can have the decimal comma of the training data.</summary>
     public static string? ReadNumber(ReadOnlySpan<char> text, bool isString, ColumnReading? trained, out double value)
     {
+        if (trained?.Unit is { } unit && ColumnUnit.Applies(text))
+        {
+            value = unit.Read(text);
+            return double.IsNaN(value) && !unit.SkipsOthers ? unit.Explain(text) : null;
+        }
+
         if (isString && trained?.DecimalMark == ',' && Comma.TryParse(text, out value)) return null;
         return trained?.HasTimes == true ? ReadSeconds(text, Point, out value) : ReadNumber(text, Point, out value);
     }

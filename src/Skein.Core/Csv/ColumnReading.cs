@@ -13,6 +13,9 @@ internal sealed record ColumnReading(string Name)
     /// <summary>The currency and percent signs of the numbers, or null.</summary>
     public string? Signs { get; init; }
 
+    /// <summary>Any other currency or unit of the numbers, or null.</summary>
+    public ColumnUnit? Unit { get; init; }
+
     /// <summary>Whether the numbers were fractions from -1 to 1.</summary>
     public bool IsFraction { get; init; }
 

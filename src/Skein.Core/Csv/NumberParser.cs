@@ -143,6 +143,9 @@ public sealed class NumberParser(char mark = '\0', char fallback = '.')
         Span<char> text = stackalloc char[cell.Length];
         for (int at = 0; at < cell.Length; at++) text[at] = CellText.Narrow(cell[at]);
         text = text.Trim(Decoration);
+        // In a price such as 450,- the dash stands for the cents.
+        Span<char> undashed = text.TrimEnd("-\u2013\u2014");
+        if (undashed is [.., >= '0' and <= '9', var last] && last == point) text = undashed;
         int sign = text is ['(', .., ')'] or ['-', ..] or [.., '-'] ? -1 : 1;
         text = (text switch { ['(', .., ')'] => text[1..^1], ['-' or '+', ..] => text[1..], [.., '-'] => text[..^1], _ => text })
             .Trim(Decoration);

@@ -47,6 +47,13 @@ public sealed class TableHeader
         else if (head[0].StartsWith("# ", StringComparison.Ordinal) && head.Length > 1 && !head[0].Contains("of ")) head[0] = head[0][2..];
         else if (HasRowNames(head, rows, quotesFirstField)) head = ["", .. head];
 
+        if (isNamed && hasHeader is null && trained is null && FindRepeatedName(head, rows) is { } label)
+        {
+            notices.Add(NoticeCode.TableLayout,
+                $"the first row of {file} is read as the header, although {CellText.Quote(label)} is also a value of its column: if that "
+                + "row is data, --header false names the columns column_1, column_2 and so on");
+        }
+
         Records = top + (isNamed ? 1 : 0);
         if (isUnderlined)
         {
@@ -154,6 +161,14 @@ public sealed class TableHeader
         if (HasIndex(head, rows) || NamesMeasurements(head, rows, values)) return false;
         int[] counted = [.. values.Select(static cell => int.TryParse(cell, CultureInfo.InvariantCulture, out int value) ? value : -1)];
         return !(counted is [0, _, _, ..] or [> 1900 and < 2100, _, ..] && counted.Index().All(at => at.Item == counted[0] + at.Index));
+    }
+
+    // Without numbers, only a label that recurs shows a first row to be data. Joined files repeat their whole header instead.
+    private static string? FindRepeatedName(string[] head, string[][] rows)
+    {
+        string[][] others = Array.FindAll(rows, row => !row.SequenceEqual(head));
+        string? repeated = head.Where((name, field) => name != "" && others.Any(row => At(row, field) == name)).FirstOrDefault();
+        return repeated is null || Enumerable.Range(0, head.Length).Any(field => IsNumeric(rows, field)) ? null : repeated;
     }
 
     // pandas leaves the name of its index empty, and numbers columns that have no names.

@@ -1,3 +1,4 @@
+using System.Globalization;
 using Skein.Data.Csv;
 using Skein.Data.Preprocessing;
 
@@ -12,9 +13,11 @@ internal sealed class ModelCells
     private readonly NameLookup inputs;
     private readonly HashSet<string> needed;
     private readonly TypedCells target;
+    private readonly TableReading? reading;
 
     public ModelCells(TablePreprocessor preprocessor)
     {
+        reading = preprocessor.Reading;
         monitors = ColumnMonitor.Of(preprocessor.ToJson(), preprocessor.Reading);
         string[] names = Array.ConvertAll(monitors, static monitor => monitor.Name);
         inputs = new([.. names, preprocessor.Target.Name]);
@@ -30,6 +33,8 @@ internal sealed class ModelCells
     public string? CellOf(string column, string text, Type type)
     {
         if (inputs.IndexOf(column) is not (>= 0 and var at)) return text;
+        double quantity = type == typeof(string) && reading?.Find(column)?.Unit is { } unit ? unit.Read(text) : double.NaN;
+        if (!double.IsNaN(quantity)) return quantity.ToString(CultureInfo.InvariantCulture);
         if (at == monitors.Length) return target.CellOf(text, type);
         if (type != typeof(string))
         {

@@ -20,6 +20,26 @@ internal static class TargetStatistics
     /// <param name="warnings">Receives the warnings.</param>
     public static Target Check(Target target, NumberSketch values, List<Notice> warnings)
     {
+        CheckRange(target, values, warnings);
+        // The bulk is that of the distinct values, so one common value, such as the zero of most insurance claims, can lie outside it.
+        if (values.FindBulk(ExtremeGap) is not var (low, high, outside) || outside > values.Count / 2) return target;
+        string extreme = Format((double)values.Maximum - high > (double)low - values.Minimum ? values.Maximum : values.Minimum);
+        bool clamps = AreFew(outside, values.Count);
+        warnings.Add(NoticeCode.TargetRange,
+            $"{Plural.Count(outside, "value")} of '{target.Name}', such as {extreme}, "
+            + $"{Plural.Choose(outside, "is an extreme outlier", "are extreme outliers")}: "
+            + $"all others lie between {Format(low)} and {Format(high)}. "
+            + $"{(clamps ? "Training clamps them to that range" : "They will dominate the training")}, and the metrics count them in full; "
+            + "if they are errors or placeholders, remove their rows");
+        return clamps ? target with { Low = low, High = high } : target;
+    }
+
+    /// <summary>Returns whether so many outliers are clamped. A larger share may be a real group of rows.</summary>
+    public static bool AreFew(long outliers, long rows) => outliers <= Math.Max(2, MostExtremeShare * rows);
+
+    /// <summary>Warns of a range of values that the model cannot predict.</summary>
+    public static void CheckRange(Target target, NumberSketch values, List<Notice> warnings)
+    {
         if (values.IsNarrow() && values.Maximum - values.Minimum < 10 * NumberSketch.NarrowestRange * Math.Abs(values.Minimum))
         {
             warnings.Add(NoticeCode.TargetRange,
@@ -32,19 +52,6 @@ internal static class TargetStatistics
             warnings.Add(NoticeCode.TargetRange,
                 $"'{target.Name}' has negative values, which the initial model cannot predict: train without --init-from");
         }
-
-        // The bulk is that of the distinct values, so one common value, such as the zero of most insurance claims, can lie outside it.
-        if (values.FindBulk(ExtremeGap) is not var (low, high, outside) || outside > values.Count / 2) return target;
-        string extreme = Format((double)values.Maximum - high > (double)low - values.Minimum ? values.Maximum : values.Minimum);
-        // A larger share may be a real group of rows.
-        bool clamps = outside <= Math.Max(2, MostExtremeShare * values.Count);
-        warnings.Add(NoticeCode.TargetRange,
-            $"{Plural.Count(outside, "value")} of '{target.Name}', such as {extreme}, "
-            + $"{Plural.Choose(outside, "is an extreme outlier", "are extreme outliers")}: "
-            + $"all others lie between {Format(low)} and {Format(high)}. "
-            + $"{(clamps ? "Training clamps them to that range" : "They will dominate the training")}, and the metrics count them in full; "
-            + "if they are errors or placeholders, remove their rows");
-        return clamps ? target with { Low = low, High = high } : target;
     }
 
     /// <summary>Returns the target with the scale of its clamped values. Without their sketch it does not count as skewed.</summary>

@@ -127,6 +127,7 @@ public sealed record DataSchema
     internal TableOptions Follow(TableOptions options)
     {
         if (!options.InfersFormatsAlike) return options;
+        options = options with { InfersUnits = false };
         IEnumerable<SchemaColumn> categories = Inputs.Append(Target).Where(static column => column.Type == ColumnType.Category);
         return options with { KnownWords = TableReading.OfWords(categories.Select(static column => (column.Name, column.Values))) };
     }

@@ -15,6 +15,8 @@ internal static class SchemaInference
 
     public static DataSchema OfTable(TablePlan plan, Table table)
     {
+        // A schema records no units, so sites could not tell that theirs differ.
+        table = table.WithoutUnits();
         TableDraft draft = TablePreparation.RunAlone(plan, new(table), plan.Stages.Schema);
         TableProfile profile = draft.Profile;
         string[] groups = plan.Rules.CountsGroupsEverywhere ? table.GetColumns(plan.Roles.Group) : [];

@@ -115,7 +115,7 @@ internal sealed record SchemaRows(DataSchema Schema, Table Table, Column[] Input
     {
         TablePlan plan = Plan(asked, Table, Schema.Inputs.Select(static column => (column.Name, column.Type)), Schema.ToTarget());
         // The federation fits the encoders, from the statistics of all sites.
-        TableStage[] stages = [.. plan.Stages.Splitting.Select(WithoutFolds), .. plan.Stages.Checks, new VariationCheck()];
+        TableStage[] stages = [.. plan.Stages.Splitting.Select(AdaptToSite), .. plan.Stages.Checks, new VariationCheck()];
         TableDraft draft = TablePreparation.RunAlone(plan, new(Table, test) { Validation = Validation }, stages);
         foreach (Notice found in draft.Notices.Where(static found => !OfOwnModel.Contains(found.Kind)))
         {
@@ -132,10 +132,17 @@ internal sealed record SchemaRows(DataSchema Schema, Table Table, Column[] Input
         return draft;
     }
 
-    // A federation has no --folds to advise.
-    private TableStage WithoutFolds(TableStage stage) => stage is SplitStage split && Schema.HasTarget
-        ? new SplitStage { DefaultShare = split.DefaultShare, EffectOfFewGroups = "the metrics on them are uncertain: add further groups" }
-        : stage;
+    // A federation has no --folds to advise, and its coordinator finds the target's limits.
+    private TableStage AdaptToSite(TableStage stage) => stage switch
+    {
+        SplitStage split when Schema.HasTarget => new SplitStage
+        {
+            DefaultShare = split.DefaultShare,
+            EffectOfFewGroups = "the metrics on them are uncertain: add further groups",
+        },
+        TargetStage => new TargetStage(),
+        _ => stage,
+    };
 
     /// <summary>Returns each row's name of its group.</summary>
     public static string[] Combine(Column[] groups) =>

@@ -6,7 +6,8 @@ namespace Skein.Data;
 
 /// <summary>Converts stored cells to the requested kinds, by the same rules for every format.</summary>
 internal sealed class BatchConverter(
-    ColumnSpec[] specs, int[] indices, TableOptions options, DateOrders dateOrders, TimeColumns timeColumns, Action<Notice> notify)
+    ColumnSpec[] specs, int[] indices, TableOptions options, DateOrders dateOrders, TimeColumns timeColumns,
+    Func<string, ColumnUnit?> findUnit, Action<Notice> notify)
 {
     // Leaves room for the products with losses in float32.
     private const double LargestWeight = 1e30;
@@ -15,9 +16,15 @@ internal sealed class BatchConverter(
     private const double SmallestRoundedKey = 1e15;
 
     private readonly ColumnReading?[] trained = Array.ConvertAll(specs, spec => options.Trained?.Find(spec.Name));
+    private readonly ColumnUnit?[] units =
+        Array.ConvertAll(specs, spec => spec.Kind is ColumnKind.Number or ColumnKind.WholeNumber ? findUnit(spec.Name) : null);
+
     private readonly bool[] isNoted = new bool[specs.Length];
 
     public int[] Indices => indices;
+
+    /// <summary>The column whose type the task decides, so that an error must not advise <c>--column</c>; or null.</summary>
+    public string? RegressionTarget { get; set; }
 
     public static InvalidDataException BadRow(string problem) => new($"{problem}, or skip such rows (--skip-bad-rows)");
 
@@ -37,6 +44,13 @@ internal sealed class BatchConverter(
         return isBad;
     }
 
+    /// <summary>Finds the bad rows of a batch, and returns its cells with plain numbers in place of those that have a unit.</summary>
+    public Cells[] Check(RawBatch batch, out bool[]? isBad)
+    {
+        Column[] columns = Convert(batch, out isBad);
+        return [.. batch.Columns.Select((cells, at) => units[at] is null ? cells : new(columns[at], null, cells.Numbers))];
+    }
+
     private Column[] Convert(RawBatch batch, out bool[]? isBad)
     {
         bool[]? bad = null;
@@ -46,7 +60,7 @@ internal sealed class BatchConverter(
             ReadOnlySpan<char> text = batch.Columns[at].TextOf(row);
             if (!options.SkipBadRows)
             {
-                throw BadRow($"{batch.Places.Describe(row)}, column '{spec.Name}': {CellText.Quote(text)} {Explain(spec, text)}");
+                throw BadRow($"{batch.Places.Describe(row)}, column '{spec.Name}': {CellText.Quote(text)} {Explain(at, text)}");
             }
 
             (bad ??= new bool[batch.Count])[row] = true;
@@ -116,6 +130,15 @@ internal sealed class BatchConverter(
     private static Column FromCodes(string name, int[] codes, string?[] values) =>
         new(name, ColumnKind.Text, Array.ConvertAll(codes, code => values[code])) { Coded = (codes, values) };
 
+    private string Explain(int at, ReadOnlySpan<char> text)
+    {
+        ColumnSpec spec = specs[at];
+        if (units[at] is { } unit && ColumnUnit.Applies(text)) return $"{unit.Explain(text)}; convert the cell";
+        string problem = Explain(spec, text);
+        if (spec.Name == RegressionTarget) return problem;
+        return $"{problem}, change the type for training (--column {ShellWord.Quote($"{spec.Name}:category")})";
+    }
+
     private static string Explain(ColumnSpec spec, ReadOnlySpan<char> text) => spec.Kind switch
     {
         ColumnKind.Number when NumberParser.IsNumber(text) =>
@@ -124,7 +147,7 @@ internal sealed class BatchConverter(
         ColumnKind.DateTime => "is not a date in the column's order of day and month; correct the cell",
         ColumnKind.WholeNumber => "is not a valid integer; correct the cell",
         _ => $"is not a valid {spec.Kind.ToString().ToLowerInvariant()}; correct the cell",
-    } + $", change the type for training (--column {ShellWord.Quote($"{spec.Name}:category")})";
+    };
 
     private Column Convert(int at, Cells cells, RawBatch batch, Action<int> reject)
     {
@@ -156,7 +179,8 @@ internal sealed class BatchConverter(
         }
 
         double[] numbers = GC.AllocateUninitializedArray<double>(count);
-        if (kind == ColumnKind.Number && cells.TryParseAll?.Invoke(numbers) == true) return new(name, kind, numbers);
+        ColumnUnit? unit = units[at];
+        if (kind == ColumnKind.Number && unit is null && cells.TryParseAll?.Invoke(numbers) == true) return new(name, kind, numbers);
         if (cells.Typed?.Kind == ColumnKind.WholeNumber && kind == ColumnKind.Number)
         {
             ReadOnlySpan<long?> stored = cells.Typed.Integers;
@@ -177,6 +201,7 @@ internal sealed class BatchConverter(
             {
                 ColumnKind.Boolean => CellConverter.ReadBoolean(text, out value),
                 ColumnKind.DateTime => CellConverter.ReadDate(text, row, isDayFirst!, out value),
+                _ when unit is not null && ColumnUnit.Applies(text) => ReadQuantity(at, unit, text, out value),
                 _ => CellConverter.ReadNumber(text, cells.Numbers, out value),
             };
             if (problem is not null && kind == ColumnKind.Number && TryReadTime(at, text, ref value)) continue;
@@ -193,6 +218,19 @@ internal sealed class BatchConverter(
         }
 
         return new(name, kind, (Array?)integers ?? numbers);
+    }
+
+    private string? ReadQuantity(int at, ColumnUnit unit, ReadOnlySpan<char> text, out double value)
+    {
+        value = unit.Read(text);
+        if (!double.IsNaN(value)) return null;
+        if (!unit.SkipsOthers) return unit.Explain(text);
+        if (trained[at] is not null && !isNoted[at])
+        {
+            Note(at, $"has cells that are not numbers in {CellText.Quote(unit.Name)}; as in training, they count as missing");
+        }
+
+        return null;
     }
 
     // A stray 12:30 among plain numbers is a bad cell.

@@ -49,6 +49,7 @@ internal sealed record DataRuleSet(int Version)
     public bool DetectsCsvDialect => Since(4);
     public bool ReadsFormatsAlike => Since(5);
     public bool InfersTimeSpellings => Since(5);
+    public bool InfersUnits => Since(6);
 
     // The split of images and texts. The earlier draws are in the Compatibility folders.
     public bool SharesHoldOut => Since(6);
@@ -77,6 +78,8 @@ internal sealed record DataRuleSet(int Version)
     public bool ProbesText => Since(5);
     public bool NormalizesText => Since(5);
     public bool CountsCategoriesExactly => Since(5);
+    public bool FindsIntegerKeys => Since(6);
+    public bool TestsTailsForOutliers => Since(6);
 
     // Fitting and scoring
     public bool BlendsLeastSquares => Since(3);

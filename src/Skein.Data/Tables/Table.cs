@@ -323,6 +323,23 @@ public sealed class Table
     /// <summary>Returns this table as some data rules read it.</summary>
     internal Table Under(DataRuleSet rules) => Reopen(Options.Under(rules));
 
+    /// <summary>Returns this table without <see cref="TableOptions.InfersUnits"/>.</summary>
+    internal Table WithoutUnits() => Options.InfersUnits ? Reopen(Options with { InfersUnits = false }) : this;
+
+    /// <summary>Records the inferred unit of a column, for all later passes over these files.</summary>
+    internal void SettleUnit(string column, ColumnUnit unit) => source.Units[column] = unit;
+
+    /// <summary>Returns the unit in which a column's numbers are read, or null.</summary>
+    internal ColumnUnit? FindUnit(string column)
+    {
+        if (Options.Trained?.Find(column) is not { } trained)
+        {
+            return Options.InfersUnits ? source.Units.GetValueOrDefault(GetColumn(column)) : null;
+        }
+
+        return trained.Unit is { } unit ? unit with { DecimalMark = Options.DecimalMark ?? unit.DecimalMark } : null;
+    }
+
     /// <summary>Returns this table with the columns of a window. A share hands its parsed columns over.</summary>
     internal Table With(SeriesWindow window)
     {
@@ -379,7 +396,7 @@ public sealed class Table
         ArgumentNullException.ThrowIfNull(columns);
         return new(
             [.. columns.Select(WithDateOrder)], [.. columns.Select(column => IndexOf(column.Name))], Options, DateOrders, timeColumns,
-            notice => conversionNotices.TryAdd(notice, true));
+            FindUnit, notice => conversionNotices.TryAdd(notice, true));
 
         ColumnSpec WithDateOrder(ColumnSpec column) => column is { Kind: ColumnKind.DateTime, DayFirst: null }
             && Options.InitialInputs.FirstOrDefault(input => FindColumn(input.Name) == FindColumn(column.Name)) is { } known
@@ -441,6 +458,8 @@ public sealed class Table
     private sealed record Source(
         string Name, DataFile[] Files, Func<DataFile, TableOptions, FileReader> Open, List<Notice> Notices, bool IsStored = true)
     {
+        public ConcurrentDictionary<string, ColumnUnit> Units { get; } = [];
+
         // Any length that has a byte for each rank divides the rows evenly.
         public static Source InMemory(string name, Func<TableOptions, FileReader> open) =>
             new(name, [new(name, int.MaxValue, static () => Stream.Null)], (_, options) => open(options), [], IsStored: false);

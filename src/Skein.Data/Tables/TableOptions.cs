@@ -94,6 +94,9 @@ public sealed record TableOptions
     /// <summary>Whether times of day, durations and the <see cref="DateSpellings"/> are words, as under data rules 1 to 4.</summary>
     internal bool SkipsTimeSpellings { get; init; }
 
+    /// <summary>Whether inference finds numbers with a currency or unit. Those of <see cref="Trained"/> are always read.</summary>
+    internal bool InfersUnits { get; init; }
+
     /// <summary>How the model that will read the table read its training data. The other options take precedence.</summary>
     internal TableReading? Trained { get; init; }
 
@@ -217,5 +220,6 @@ public sealed record TableOptions
         KeepsPadding = !rules.ReadsFormatsAlike,
         KeepsUnderline = !rules.ReadsFormatsAlike,
         SkipsTimeSpellings = !rules.InfersTimeSpellings,
+        InfersUnits = rules.InfersUnits,
     };
 }

@@ -78,6 +78,8 @@ internal sealed class InputColumn
             // A program may give a Boolean as a number of any type, such as 1.00m.
             string? problem = CellConverter.ReadNumber(text, isString, Monitor.Reading, out double value);
             if (problem is not null) throw Invalid(batch, row, text, isBoolean ? CellConverter.NotBoolean : problem);
+            bool hasOtherUnit = double.IsNaN(value) && ColumnUnit.Applies(text);
+            if (hasOtherUnit) batch.Report(row, Monitor.Count(UnusualKind.Notation));
             WriteNumber(batch, row, value, text);
         }
         else if (batch[position] is float[] elements)

@@ -5,7 +5,7 @@ namespace Skein.Workloads.Recommending;
 /// <summary>Warns if the weights of interactions look like ratings, because a low one still counts in an item's favour.</summary>
 internal static partial class RatingCheck
 {
-    private const int LongestScale = 10;
+    private const int ShortestScale = 4, LongestScale = 10;
 
     /// <summary>Returns the warning, or nothing.</summary>
     /// <param name="column">The column of the weights, or null.</param>
@@ -16,7 +16,7 @@ internal static partial class RatingCheck
         if (column is null || weights is not [var lowest, .., var highest] || 2 * lowest > highest) return [];
 
         // Most quantities are small, whereas most ratings are good.
-        bool isScale = highest is 5 or LongestScale && weights.All(static weight => float.IsInteger(2 * weight));
+        bool isScale = highest is >= ShortestScale and <= LongestScale && weights.All(static weight => float.IsInteger(2 * weight));
         bool leansHigh = weights.Average() > 0.55 * (lowest + highest);
         if (!(isScale && leansHigh) && !RatingName().IsMatch(column)) return [];
         return

@@ -6,6 +6,7 @@ public sealed class RatingCheckTests
 {
     [Theory]
     [InlineData("overall", true, 1f, 3f, 4f, 5f, 5f)]
+    [InlineData("column_3", true, 0.5f, 3f, 3.5f, 4f, 4f)]
     [InlineData("user_rating", true, 1f, 1f, 2f, 7f)]
     [InlineData("rating", false, 4f, 4f, 5f)]
     [InlineData("quantity", false, 1f, 1f, 2f, 5f)]

@@ -25,6 +25,35 @@ internal sealed class ExplainedVariance(double[] targets, bool areClasses)
         return share >= standardErrors * standardError ? share : 0;
     }
 
+    /// <summary>
+    /// Estimates the same share from the differences between consecutive sets alone. It is near 0 if the target changes smoothly along
+    /// them. The standard error comes from the differences themselves, so a few steps or special values are never significant.
+    /// </summary>
+    public (double Share, double StandardErrors) BetweenNeighbors(IEnumerable<int[]> orderedSets)
+    {
+        // Beyond this, a pair's precision hardly grows, and frequent values would decide alone.
+        const double LargestWeight = 10;
+        int[][] sets = [.. orderedSets.Where(static set => set.Length > 1)];
+        double[] within = Array.ConvertAll(sets, SumSquares);
+        double sum = 0, squares = 0, weights = 0;
+        for (int at = 1; at < sets.Length; at++)
+        {
+            double precision = 1 / ((1.0 / sets[at - 1].Length) + (1.0 / sets[at].Length));
+            double squaredDifference = (SumSquares([.. sets[at - 1], .. sets[at]]) - within[at - 1] - within[at]) / precision;
+            double weight = Math.Min(precision, LargestWeight);
+            double excess = weight * (squaredDifference - VarianceOfMean(at - 1) - VarianceOfMean(at)) / 2;
+            sum += excess;
+            squares += excess * excess;
+            weights += weight;
+        }
+
+        if (sum <= 0) return (0, 0);
+        int[] members = [.. sets.SelectMany(static set => set)];
+        return (sum / weights / (SumSquares(members) / (members.Length - 1)), sum / Math.Sqrt(squares));
+
+        double VarianceOfMean(int set) => within[set] / (sets[set].Length - 1) / sets[set].Length;
+    }
+
     private static double[] Rank(double[] numbers)
     {
         double[] sorted = [.. numbers.Order()];

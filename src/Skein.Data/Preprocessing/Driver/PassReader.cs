@@ -51,7 +51,7 @@ internal static class PassReader
     /// <summary>Returns the function that takes each row's target in order, and gives its role; null before the split.</summary>
     private static Func<double, RowRole>? StartRoles(TableDraft draft, TablePass pass) => pass switch
     {
-        TablePass.Training or TablePass.Refinement => draft.Split.Sides.StartRoles(draft.Table.Name),
+        TablePass.Screening or TablePass.Training or TablePass.Refinement => draft.Split.Sides.StartRoles(draft.Table.Name),
         TablePass.Test when draft.Target.IsClassification => static label => label < 0 ? RowRole.LeftOut : RowRole.Test,
         TablePass.Test => static _ => RowRole.Test,
         _ => null,

@@ -18,6 +18,9 @@ internal enum TablePass
     /// <summary>The same of the test data, once the classes are known.</summary>
     TestLabels,
 
+    /// <summary>The rows of <see cref="Training"/>, for decisions that change the inputs or the target of that pass.</summary>
+    Screening,
+
     /// <summary>The rows that have a target, with their roles in the split.</summary>
     Training,
 

@@ -113,13 +113,16 @@ internal sealed class NumberFit(ColumnProfile input, DataRuleSet rules) : Encode
     protected override ColumnSummary? SummarizeLinear()
     {
         if (rounded is not null && !NeedsOffset()) return rounded.SummarizeLinear();
-        if (sketch.Count == 0 || sketch.FindBulk(TargetStatistics.ExtremeGap) is not null) return null;
+        if (sketch.Count == 0 || HasOutliers()) return null;
         (float mean, float deviation) = ((float, float))sketch.Moments();
         if (!NumberEncoder.IsScale(mean, deviation) || Summarize(sketch.Count, []) is not { } robust) return null;
         ColumnSummary linear = robust with { Scales = [(mean, deviation)], Knots = [], LogScale = null, IsLinear = true };
         if (!rules.LeavesOutLinearInfinities) return linear;
         return linear with { SkipsInfinite = true, HasMissing = linear.HasMissing || hasInfinite };
     }
+
+    private bool HasOutliers() =>
+        (rules.TestsTailsForOutliers ? Outliers.FindBulk(sketch) : sketch.FindBulk(TargetStatistics.ExtremeGap)) is not null;
 
     // A column that mostly repeats one value only seemed narrow.
     private bool NeedsOffset() => (sketch.Quantiles(0.1, 0.9) is [var low, var high] && low < high)

@@ -161,7 +161,8 @@ internal sealed class NumberSketch(int capacity = 2048) : IMergeable
     /// <summary>Returns whether float32 has fewer than about 100 values between the first and the last decile.</summary>
     public bool IsNarrow() => Quantiles(0.1, 0.9) is [var low, var high] && (double)high - low < NarrowestRange * Math.Abs(low);
 
-    private (float Value, long Count)[] Buckets()
+    /// <summary>Returns the different values in ascending order, with their counts.</summary>
+    public (float Value, long Count)[] Buckets()
     {
         Bucket[] filled = Filled();
         uint[] keys = Array.ConvertAll(filled, static bucket => bucket.Key);

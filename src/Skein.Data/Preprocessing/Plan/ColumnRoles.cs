@@ -72,6 +72,8 @@ internal sealed record ColumnRoles(string Target)
             types[target] = hasClasses ? ColumnType.Category : ColumnType.Number;
         }
 
+        survey.Target = target;
+        survey.IsRegression = IsClassification == false;
         return TableProfile.Infer(survey, types, Ignored);
     }
 

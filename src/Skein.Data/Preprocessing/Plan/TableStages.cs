@@ -20,13 +20,15 @@ internal sealed record TableStages(
             new TypeStage(),
             new InputStage(),
             new TargetKindStage(),
-            new TargetStage(),
+            new TargetStage { PrecedesOutlierStage = true },
             new KeyStage(),
             new TestKeyStage(),
             new SplitStage(),
         ],
         Fitting:
         [
+            new OutlierStage(),
+            new IntegerKeyStage(),
             new ColumnStatisticsStage(),
             new TrainingSampleStage(),
             new TargetScaleStage(),

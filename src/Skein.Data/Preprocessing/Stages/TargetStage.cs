@@ -8,6 +8,9 @@ internal sealed class TargetStage : StatisticStage<TargetCensus>
 {
     public override TablePass Pass => TablePass.Labels;
 
+    /// <summary>Whether an <see cref="OutlierStage"/> finds the limits instead, under the rules that have one.</summary>
+    public bool PrecedesOutlierStage { get; init; }
+
     protected override IEnumerable<TargetCensus> CreateStatistics(TableDraft draft) => [new(draft.Table.Options.SkipBadRows)];
 
     protected override void Apply(TableDraft draft, TargetCensus[] statistics)
@@ -25,13 +28,15 @@ internal sealed class TargetStage : StatisticStage<TargetCensus>
         draft.Notices.Add(NoticeCode.UnusedRows, $"skipped {Plural.Count(skipped, "row")} without a value in '{name}'{weight}");
     }
 
-    private static (Target Target, long[] Rows) FindLimits(TableDraft draft, string name, TargetCensus census)
+    private (Target Target, long[] Rows) FindLimits(TableDraft draft, string name, TargetCensus census)
     {
         TablePlan plan = draft.Plan;
         if (census.Least == census.Most) throw Constant(draft, name, census.Least.ToString(CultureInfo.InvariantCulture), census.Rows);
         if (plan.PositiveLabel is not null) throw new ArgumentException($"--positive needs classes, but '{name}' is a number");
         Target target = (plan.InitialTarget ?? new(name)) with { Low = null, High = null };
-        if (plan.Rules.ClampsExtremeTargets) target = TargetStatistics.Check(target, census.Numbers, draft.Notices);
+        draft.Set(census);
+        if (PrecedesOutlierStage && plan.Rules.TestsTailsForOutliers) TargetStatistics.CheckRange(target, census.Numbers, draft.Notices);
+        else if (plan.Rules.ClampsExtremeTargets) target = TargetStatistics.Check(target, census.Numbers, draft.Notices);
         return (target, [census.Rows]);
     }
 

@@ -49,6 +49,9 @@ internal sealed partial class ColumnStatistics(string name, int columns, bool? d
     public MissingWordStatistics MissingWords { get; } = new();
     public TimeStatistics Times { get; } = new();
 
+    /// <summary>Null unless numbers with a currency or unit are inferred.</summary>
+    public UnitStatistics? Units { get; init; }
+
     /// <summary>Whether some integers are too long for a double.</summary>
     public bool HasRoundedIntegers => seen.RoundedIntegers > 0;
 
@@ -163,6 +166,7 @@ internal sealed partial class ColumnStatistics(string name, int columns, bool? d
         Notation.Write(writer);
         MissingWords.Write(writer);
         Times.Write(writer);
+        Units?.Write(writer);
         NumberSpellings?.Write(writer);
     }
 
@@ -184,6 +188,7 @@ internal sealed partial class ColumnStatistics(string name, int columns, bool? d
         Notation.Merge(reader);
         MissingWords.Merge(reader);
         Times.Merge(reader);
+        Units?.Merge(reader);
         NumberSpellings?.Merge(reader);
 
         void Widen(ref int min, ref int max) => (min, max) = (Math.Min(min, reader.ReadInt32()), Math.Max(max, reader.ReadInt32()));
@@ -331,6 +336,7 @@ internal sealed partial class ColumnStatistics(string name, int columns, bool? d
         }
 
         if (NumberParser.IsNumber(text)) seen.OtherNotation += times;
+        else Units?.Add(text, times);
         // Scripts without spaces have about one word per two characters.
         seen.Words += times * (text.Count(' ') + 1 + (text[0] >= '\u3040' ? text.Length / 2 : 0));
         seen.Characters += times * text.Length;

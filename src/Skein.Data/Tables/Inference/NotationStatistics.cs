@@ -11,6 +11,9 @@ internal sealed class NotationStatistics
     private bool hasPlainNumbers, hasCommaMark, hasPointMark, hasCommas, hasTimes, lacksOffsets;
     private int minOffset = int.MaxValue, maxOffset = int.MinValue;
 
+    /// <summary>Whether any number has a currency or percent sign.</summary>
+    public bool HasSigns => signs != "";
+
     /// <summary>Adds a number with its text, and the decimal mark by which it was read or 0.</summary>
     public void AddNumber(double value, ReadOnlySpan<char> text, char mark)
     {

@@ -66,7 +66,7 @@ public sealed class TableProfile
         ColumnReading[] readings =
         [
             .. usable.Statistics.Zip(columns, (column, profile) =>
-                ToReading(column, profile, table.Options) with { HasTimes = times.Contains(column.Name) }),
+                ToReading(column, profile, table) with { HasTimes = times.Contains(column.Name) }),
         ];
         return new(usable.Rows, usable.SkippedRows, columns, [.. notices.Distinct()])
         {
@@ -75,8 +75,22 @@ public sealed class TableProfile
         };
     }
 
-    private static ColumnReading ToReading(ColumnStatistics column, ColumnProfile profile, TableOptions options)
+    /// <summary>Returns this profile with one column replaced.</summary>
+    internal TableProfile With(ColumnProfile column) =>
+        new(Rows, SkippedRows, [.. Columns.Select(other => other.Name == column.Name ? column : other)], [.. Findings])
+        {
+            IsOverridden = IsOverridden,
+            Reading = Reading,
+        };
+
+    private static ColumnReading ToReading(ColumnStatistics column, ColumnProfile profile, Table table)
     {
+        if (profile.Type == ColumnType.Number && table.FindUnit(column.Name) is { } unit)
+        {
+            return new(column.Name) { Unit = unit, DecimalMark = unit.DecimalMark };
+        }
+
+        TableOptions options = table.Options;
         ColumnReading reading = column.Notation.ToReading(profile, options.DecimalMark);
         // A target of yes, no and N/A is inferred as Boolean, but has three classes.
         bool mayBeText = profile.Type == ColumnType.Boolean || profile.Type.ToKind() == ColumnKind.Text;

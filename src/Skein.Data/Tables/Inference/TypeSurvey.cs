@@ -15,6 +15,15 @@ internal sealed class TypeSurvey(Table table, bool? infersTimeSpellings = null)
 
     public Table Table => table;
 
+    /// <summary>The column to predict, as the table spells it; or null.</summary>
+    public string? Target { get; set; }
+
+    /// <summary>Whether the user has asked for a regression, so that no other type can be advised for the target.</summary>
+    public bool IsRegression { get; set; }
+
+    /// <summary>Returns whether a column that has been read has no cell that is bad as a number.</summary>
+    public bool HasOnlyNumbers(string column) => scanned[table.IndexOf(column)].Fits(ColumnType.Number);
+
     /// <summary>Adds columns to the next scan, so that asking for them later takes no pass. They need not be readable.</summary>
     public void Expect(IEnumerable<string> columns) => expected = [.. columns.Select(table.IndexOf)];
 
@@ -58,12 +67,32 @@ internal sealed class TypeSurvey(Table table, bool? infersTimeSpellings = null)
     /// <summary>Chooses the type of a column that has been read, unless it is given. Times without a date are always numbers.</summary>
     public ColumnType ChooseType(int column, ColumnType? given, List<Notice> notices)
     {
+        if (FindUnitRules(scanned[column]) is not { } units) return ChooseWithoutUnits(column, given, notices);
+        List<Notice> ofText = [];
+        ColumnType type = given is null && units.IsNumber ? ColumnType.Number : ChooseWithoutUnits(column, given, ofText);
+        if (type == ColumnType.Number)
+        {
+            string name = scanned[column].Name;
+            table.SettleUnit(name, units.ToUnit(name == Target));
+            notices.Add(NoticeCode.ColumnType, units.DescribeNumbers(name == Target));
+        }
+        else if (given is null && units.DescribeDoubt(type) is { } doubt) notices.Add(NoticeCode.ColumnType, doubt);
+        else notices.AddRange(ofText);
+        return type;
+    }
+
+    private UnitRules? FindUnitRules(ColumnStatistics column) =>
+        table.Options.Trained?.Find(column.Name) is null ? UnitRules.For(column, table.Options.DecimalMark) : null;
+
+    private ColumnType ChooseWithoutUnits(int column, ColumnType? given, List<Notice> notices)
+    {
         ColumnStatistics statistics = scanned[column];
         if (given == ColumnType.DateTime && statistics.Dates == 0 && statistics.Times.HasTimesWithoutDate) return ColumnType.Number;
         if (given is { } type) return type;
+        if (table.Options.Trained?.Find(statistics.Name)?.Unit is not null) return ColumnType.Number;
         if (column < table.KnownTypes.Length) return table.KnownTypes[column];
         if (statistics.Name == table.IndexColumn) return TypeRules.ChooseForIndex(statistics, notices);
-        if (table.Options.Strings.Contains(statistics.Name)) return TypeRules.ChooseForString(statistics, notices);
+        if (table.IsProgramString(statistics.Name)) return TypeRules.ChooseForString(statistics, notices);
         if (table.IsLakeString(column) && HasOnlyAmbiguousDates(statistics)) return TypeRules.ChooseForAmbiguousDates(statistics, notices);
         if (statistics.NumberSpellings is not null) return TypeRules.ChooseForStoredString(statistics, table.Options.SkipBadRows, notices);
         return TypeRules.Choose(statistics, notices);
@@ -76,7 +105,9 @@ internal sealed class TypeSurvey(Table table, bool? infersTimeSpellings = null)
         bool hasDoubtfulCells = all.Statistics.Where((column, at) => !column.Fits(types[at])).Any();
         if (!hasDoubtfulCells) return all;
         ColumnSpec[] specs = Array.ConvertAll(all.Summarize(types), static column => column.ToSpec());
-        return Scan(all.Indices, table.ConverterFor(specs));
+        BatchConverter converter = table.ConverterFor(specs);
+        converter.RegressionTarget = IsRegression ? Target : null;
+        return Scan(all.Indices, converter);
     }
 
     private bool HasOnlyAmbiguousDates(ColumnStatistics column) => table.Options.DayFirst is null
@@ -112,8 +143,9 @@ internal sealed class TypeSurvey(Table table, bool? infersTimeSpellings = null)
 
         void Add(RawBatch batch)
         {
-            bool[]? isBad = converter?.FindBadRows(batch);
-            foreach ((ColumnStatistics column, Cells cells) in statistics.Zip(batch.Columns))
+            bool[]? isBad = null;
+            Cells[] all = converter?.Check(batch, out isBad) ?? batch.Columns;
+            foreach ((ColumnStatistics column, Cells cells) in statistics.Zip(all))
             {
                 column.Add(packer?.Pack(cells, batch.Count) ?? cells, batch, isBad);
             }
@@ -127,6 +159,7 @@ internal sealed class TypeSurvey(Table table, bool? infersTimeSpellings = null)
         table.ColumnNames[column], table.ColumnNames.Count, table.Options.DayFirst,
         isString: table.Options.KeepsStringsApart && table.IsDeclaredAsText(column))
     {
+        Units = table.Options.InfersUnits ? new() : null,
         InfersFormatsAlike = table.Options.InfersFormatsAlike,
         InfersTimeSpellings = infersTimeSpellings ?? !table.Options.SkipsTimeSpellings,
     };

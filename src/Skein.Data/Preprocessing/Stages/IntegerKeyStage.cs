@@ -1,0 +1,113 @@
+namespace Skein.Data.Preprocessing;
+
+/// <summary>
+/// Finds the columns of repeated integers that are keys, such as stores or users, in a sample of the training rows. Rows with the same key
+/// have similar targets, but rows with neighboring keys do not. A clear key becomes a category, and a doubtful one gets a note.
+/// </summary>
+internal sealed class IntegerKeyStage : StatisticStage<KeySample>
+{
+    // The piecewise-linear encoding of a number tells fewer values apart anyway.
+    private const int FewestValues = 17;
+    private const int MostCells = 500_000, FewestRows = 500, MostRows = 50_000;
+    private const double LeastShareOfVariance = 0.02;
+
+    public override TablePass Pass => TablePass.Screening;
+
+    protected override IEnumerable<KeySample> CreateStatistics(TableDraft draft)
+    {
+        if (ListCandidates(draft).Count == 0) yield break;
+        ColumnProfile[] sampled = ListSampled(draft);
+        long interval = 1 + (draft.Split.Sides.TrainingRows / Math.Clamp(MostCells / sampled.Length, FewestRows, MostRows));
+        yield return new(Array.ConvertAll(sampled, static input => input.ToSpec()), interval, draft.Split.FirstTrainingRow);
+    }
+
+    protected override void Apply(TableDraft draft, KeySample[] statistics)
+    {
+        if (statistics is not [var sample]) return;
+        ColumnProfile[] sampled = ListSampled(draft);
+        HashSet<string> candidates = ListCandidates(draft);
+        int[] rows = ListOriginalRows(sample, sampled);
+        var variance = new ExplainedVariance(sample.CopyTargets(), draft.Target.IsClassification);
+        foreach ((int column, ColumnProfile input) in sampled.Index().Where(input => candidates.Contains(input.Item.Name)))
+        {
+            double[] keys = sample.CopyKeys(column);
+            IGrouping<double, int>[] byValue =
+                [.. rows.Where(row => double.IsFinite(keys[row])).GroupBy(row => keys[row]).OrderBy(static same => same.Key)];
+            Judge(draft, input, byValue, variance);
+        }
+    }
+
+    private static void Judge(TableDraft draft, ColumnProfile input, IGrouping<double, int>[] byValue, ExplainedVariance variance)
+    {
+        int[][] sets = Array.ConvertAll(byValue, static same => same.ToArray());
+        double explained = variance.Between(sets);
+        if (explained < LeastShareOfVariance) return;
+        (double unordered, double standardErrors) = variance.BetweenNeighbors(sets);
+        if (unordered < Math.Max(LeastShareOfVariance, explained / 2) || standardErrors < 2) return;
+
+        string finding = $"equal values have a similar '{draft.Target.Name}', but neighboring values do not";
+        bool isClear = standardErrors >= 3 && IsNumbering(byValue[0].Key, byValue[^1].Key, byValue.Length);
+        if (!isClear || !MayChangeType(draft, input))
+        {
+            draft.Notices.Add(NoticeCode.ColumnType,
+                $"column '{input.Name}' is read as a number, although {finding}: if it holds keys, pass --column "
+                + ShellWord.Quote($"{input.Name}:category"));
+            return;
+        }
+
+        ColumnProfile key = input with { Type = ColumnType.Category };
+        draft.Inputs = [.. draft.Inputs.Select(other => other == input ? key : other)];
+        draft.Set(draft.Profile.With(key));
+        draft.Notices.Add(NoticeCode.ColumnType,
+            $"column '{input.Name}' is read as a category, since {finding}: if it holds amounts, pass --column "
+            + ShellWord.Quote($"{input.Name}:number"));
+    }
+
+    // A store's area identifies it too, but must stay a number for new stores. Keys count from the start, or have a fixed width.
+    private static bool IsNumbering(double first, double last, int count)
+    {
+        bool countsUp = first >= 0 && first <= Math.Max(1, last / 100) && last <= 10.0 * count;
+        bool hasFixedWidth = first >= 100 && Math.Floor(Math.Log10(first)) == Math.Floor(Math.Log10(last));
+        return countsUp || hasFixedWidth;
+    }
+
+    // The values may identify the declared groups, which are new at prediction time. And a row with a bad number must stay skipped.
+    private static bool MayChangeType(TableDraft draft, ColumnProfile input) =>
+        draft.Roles.Group is null && draft.Types.HasOnlyNumbers(input.Name);
+
+    private static HashSet<string> ListCandidates(TableDraft draft)
+    {
+        if (!draft.Plan.Rules.FindsIntegerKeys || draft.Plan.Initial is not null || draft.Table.Window is not null) return [];
+        TableProfile profile = draft.Profile;
+        IEnumerable<string> repeatedIntegers =
+            from input in draft.Inputs
+            where input is { Type: ColumnType.Number, IsInteger: true, Distinct: >= FewestValues }
+            where 2 * input.Distinct <= profile.Rows - input.Missing
+            where profile.Reading.Find(input.Name) is { Unit: null, Signs: null, HasTimes: false }
+            select input.Name;
+        IEnumerable<string> declared = draft.Roles.Types.Keys.Concat(draft.Roles.ListSplitColumns(draft.Table));
+        return [.. repeatedIntegers.Except(declared.Select(draft.Table.GetColumn))];
+    }
+
+    private static ColumnProfile[] ListSampled(TableDraft draft) =>
+        [.. draft.Inputs.Where(static input => input.Type is not (ColumnType.Text or ColumnType.Sequence or ColumnType.Vector))];
+
+    // Copies of a row would make every column look like a key. With few possible rows, however, equal ones arise by chance.
+    private static int[] ListOriginalRows(KeySample sample, ColumnProfile[] columns)
+    {
+        ulong[] hashes = Array.ConvertAll(sample.CopyTargets(), BitConverter.DoubleToUInt64Bits);
+        double possibleRows = hashes.Distinct().Count();
+        for (int column = 0; column < columns.Length; column++)
+        {
+            possibleRows *= Math.Max(1, columns[column].Distinct);
+            double[] keys = sample.CopyKeys(column);
+            for (int row = 0; row < keys.Length; row++)
+            {
+                hashes[row] = ValidationSplit.Mix(hashes[row]) ^ BitConverter.DoubleToUInt64Bits(keys[row]);
+            }
+        }
+
+        IEnumerable<int> rows = Enumerable.Range(0, hashes.Length);
+        return possibleRows < 10.0 * hashes.Length ? [.. rows] : [.. rows.DistinctBy(row => hashes[row])];
+    }
+}

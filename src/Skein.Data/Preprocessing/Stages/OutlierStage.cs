@@ -1,0 +1,52 @@
+using System.Globalization;
+
+namespace Skein.Data.Preprocessing;
+
+/// <summary>Gives a regression's target limits from its training rows, and names the outliers among all rows.</summary>
+internal sealed class OutlierStage : StatisticStage<TargetExtremes>
+{
+    private const int MostPlaces = 3;
+
+    public override TablePass Pass => TablePass.Screening;
+
+    protected override IEnumerable<TargetExtremes> CreateStatistics(TableDraft draft) =>
+        draft.Plan.Rules.TestsTailsForOutliers && !draft.Target.IsClassification ? [new()] : [];
+
+    protected override void Apply(TableDraft draft, TargetExtremes[] statistics)
+    {
+        if (statistics is not [{ Training: { Count: > 0 } training } extremes]) return;
+        NumberSketch all = draft.Get<TargetCensus>().Numbers;
+        (float Low, float High, long Outside)? ofTraining = FindBulk(training);
+        if ((FindBulk(all) ?? ofTraining) is not var (low, high, outside)) return;
+
+        // The full range changes no training row, but keeps a held-out outlier from deciding when training stops.
+        (float least, float most, long clamped) = ofTraining ?? (training.Minimum, training.Maximum, 0);
+        if (TargetStatistics.AreFew(clamped, training.Count)) draft.Set(draft.Target with { Low = least, High = most });
+
+        (double Value, string Place)[] rows = extremes.ListFarthest(low, high, outside);
+        bool clamps = Array.TrueForAll(rows, row => (float)draft.Target.Clamp(row.Value) != (float)row.Value);
+        string places = string.Join("; ", rows.Take(MostPlaces).Select(static row => $"{Format(row.Value)} in {row.Place}"));
+        string option = rows.Length == outside ? SuggestOption(draft, rows.Select(static row => row.Value)) : "";
+        draft.Notices.Add(NoticeCode.TargetRange, string.Create(CultureInfo.InvariantCulture,
+            $"{Plural.Count(outside, "value")} of '{draft.Target.Name}' "
+            + $"{Plural.Choose(outside, "is an extreme outlier", "are extreme outliers")} ({places}{(outside > MostPlaces ? "; …" : "")}): "
+            + $"all others lie between {low} and {high}. {(clamps ? "Training clamps them" : "They will dominate the training")}, and the "
+            + $"metrics count them in full; if they are errors or placeholders, remove their rows{option}"));
+    }
+
+    // One common value, such as the zero of most insurance claims, can lie far from all others.
+    private static (float Low, float High, long Outside)? FindBulk(NumberSketch values) =>
+        Outliers.FindBulk(values) is { } bulk && bulk.Outside <= values.Count / 2 ? bulk : null;
+
+    // --missing matches only plain numbers, and does so in every column.
+    private static string SuggestOption(TableDraft draft, IEnumerable<double> outliers)
+    {
+        double[] values = [.. outliers.Distinct()];
+        bool isPlain = draft.Profile.Reading.Find(draft.Target.Name) is { Unit: null, Signs: null, DecimalMark: null, HasTimes: false };
+        if (!isPlain || values.Contains(0)) return "";
+        string list = string.Join(',', draft.Table.Options.Missing.Concat(values.Select(Format)));
+        return $", or pass --missing {ShellWord.Quote(list)} --skip-bad-rows";
+    }
+
+    private static string Format(double value) => value.ToString(CultureInfo.InvariantCulture);
+}
