@@ -103,6 +103,24 @@ public sealed partial class SharedModelTests : IDisposable
         Assert.False(SharedPreprocessing.Meets(ModelFolder.Describe(summary.RunDirectory), schema.MinimumCount));
     }
 
+    [Fact]
+    [Trait("Platform", "Linux")]
+    [Trait("Tier", "Full")]
+    public async Task Columns_that_initial_trees_do_not_use_get_the_sites_values()
+    {
+        string data = Write(0), initial = federation.PathOf("initial");
+        const string Options = "--target sick --ignore patient,born,note,cost --model trees --trees 1 --tree-option num_leaves=2";
+        await InProcess.SucceedsAsync(["train", data, .. Options.Split(' '), "--run-dir", initial]);
+        DataSchema schema = SchemaOf("sick") with { Columns = [new("marker", ColumnType.Number), new("ward", ColumnType.Category)] };
+        CoordinatorJob job = HospitalFederation.JobOf("trees", 1) with { Schema = schema, InitFrom = initial };
+
+        (TrainSummary summary, _) = await federation.RunAsync(job, _ => federation.Device("site", data) with { GroupColumn = "patient" });
+
+        Assert.Empty(ModelFolder.Describe(initial).Preprocessing!["columns"]![1]!["values"]!.AsArray());
+        Assert.NotEmpty(ModelFolder.Describe(summary.RunDirectory).Preprocessing!["columns"]![1]!["values"]!.AsArray());
+        Assert.Empty(Search([federation.PathOf("run")], summary.RunDirectory));
+    }
+
     [Theory]
     [InlineData("min_data_in_leaf=1", "min_data_in_leaf=1")]
     [InlineData("min_child_weight=0.5", "min_sum_hessian_in_leaf=0.5")]

@@ -1,5 +1,4 @@
 using System.Text.Json.Nodes;
-using Skein.Data;
 using Skein.Data.Csv;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;

@@ -33,6 +33,7 @@ internal static class ColumnChecks
             string? difference = encoder switch
             {
                 _ when isEmpty => "is empty at this site: check the export",
+                { IsUnused: true } => null,
                 NumberEncoder => CompareUnits(own.NumbersOf(column.Name), agreed.Quantiles?.GetValueOrDefault(column.Name) ?? []),
                 CategoryEncoder known => CompareCodes(own.CategoriesOf(column.Name).Rows, column, known, rows.Schema.MinimumCount),
                 _ => null,

@@ -1,9 +1,10 @@
 import { detectionCards } from './detection.js';
+import { forecastCard } from './forecast.js';
 import { fineTuningCards, fineTuningVerdict, isFromScratch, languageGoal } from './language.js';
 import { maskCards, maskClassCards } from './masks.js';
 import { mistakesCard } from './mistakes.js';
 import { barsNode, cardNode, htmlNode, numberText, percentText, tableNode } from './nodes.js';
-import { classifierCards, forecastCard, residualCards } from './quality.js';
+import { classifierCards, residualCards } from './quality.js';
 import { sentCards, unitOfEpsilon } from './sent.js';
 
 /**
@@ -21,7 +22,7 @@ import { sentCards, unitOfEpsilon } from './sent.js';
  *   refitted?: boolean, privacy_unit?: string, sent?: import('./sent.js').Sent,
  *   unseen_test_metrics?: Metrics, test_unit?: string, task_charts?: { detection?: import('./detection.js').DetectionCharts,
  *   mistakes?: import('./mistakes.js').Mistakes, segmentation?: import('./masks.js').MaskCharts,
- *   forecast?: import('./quality.js').ForecastChart },
+ *   forecast?: import('./forecast.js').ForecastChart },
  *   test_charts?: import('./quality.js').QualityCharts, test_residuals?: import('./quality.js').Residuals }
  *   & import('./language.js').LanguageResult} Summary
  * @typedef {{ name: string, detail: { result?: Summary, target?: string, has_test_data?: boolean } }} ShownRun
