@@ -26,15 +26,16 @@ internal sealed class ImageFormat(ModelDescription description, ImagePreprocessi
     public override Value Preprocess(GraphBuilder graph)
     {
         Value pixels = graph.Input(Names[0], DataType.Uint8, [ModelGraph.BatchAxis, .. Pixels.Cast<object>()]).Cast(DataType.Float);
-        // Planes come first, because ONNX Runtime broadcasts slowly along a short last axis. In an int8 graph it would move a Transpose
-        // past the arithmetic, which a Reshape prevents.
-        Value planes = Pixels is [var height, var width, 1] ? pixels.Reshape(0, 1, height, width) : pixels.Transpose(0, 3, 1, 2);
-        planes = (planes - PerPlane(Mean)) * PerPlane(Scale);
+        long height = Pixels[0], width = Pixels[1], channels = Pixels[2];
+        // ONNX Runtime broadcasts slowly along a short last axis, so whole rows are standardized. Transposing first would not help: in an
+        // int8 graph it moves the Transpose past the arithmetic.
+        Value rows = (pixels.Reshape(0, height, width * channels) - AlongRow(Mean)) * AlongRow(Scale);
+        Value planes = channels == 1 ? rows.Reshape(0, 1, height, width) : rows.Reshape(0, height, width, channels).Transpose(0, 3, 1, 2);
         return Shape.Length == 3 ? planes : planes.Reshape([0, .. Shape]);
 
-        Value PerPlane(float[] values) => values is [var only]
+        Value AlongRow(float[] values) => values is [var only]
             ? pixels.Like(only)
-            : graph.Constant(OnnxFormat.ToProto<float>(DataType.Float, values, values.Length, 1, 1));
+            : graph.Floats([.. Enumerable.Repeat(values, (int)width).SelectMany(static pixel => pixel)]);
     }
 
     // Verification goes to several times the example's size, which is slow for images.
