@@ -49,6 +49,9 @@ public sealed class TaskScore
     /// <summary>The counts behind the metrics of a classifier or a regression model; null for another.</summary>
     internal Evaluation? Evaluation { get; }
 
+    /// <summary>The score that a detector's predicted boxes must exceed, or null.</summary>
+    internal float? BoxThreshold { get; init; }
+
     /// <summary>The result of an <see cref="UnseenScore"/>, or null.</summary>
     internal IReadOnlyDictionary<string, double>? UnseenMetrics { get; set; }
 

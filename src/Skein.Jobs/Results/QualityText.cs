@@ -25,7 +25,7 @@ internal static class QualityText
         Verdict.Describe(run),
         Verdict.ExplainAccuracy(run),
         DescribeDecisions(run),
-        run.DecisionThreshold is { } least ? $"It predicts {NamePositive(run)} from a probability of {least:G3} upwards." : null,
+        DescribeThreshold(run),
     ];
 
     /// <summary>Leaves out the loss, which is in the model's internal units, unless it is the only metric or a language model's.</summary>
@@ -66,6 +66,13 @@ internal static class QualityText
 
     private static bool LacksPositiveRows(EvaluationCharts charts) =>
         charts.Labels.Zip(charts.Confusion).Any(row => row.First == charts.PositiveLabel && row.Second.Sum() == 0);
+
+    private static string? DescribeThreshold(TrainSummary run) => run.DecisionThreshold switch
+    {
+        null => null,
+        var least when run.Task == Workloads.ModelTasks.Detection => $"It predicts the boxes that score above {least:G3}.",
+        var least => $"It predicts {NamePositive(run)} from a probability of {least:G3} upwards.",
+    };
 
     private static string NamePositive(TrainSummary run) =>
         run.TestCharts?.PositiveLabel is { } label ? Notice.Printable(CellText.Quote(label)) : "the positive class";

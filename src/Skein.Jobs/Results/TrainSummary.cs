@@ -447,7 +447,7 @@ public sealed record TrainSummary
     /// <summary>The <see cref="JobSpec.PauseAt"/> that ended the run; null if training is complete.</summary>
     public double? PausedAt { get; init; }
 
-    /// <summary>The probability from which the positive class is predicted; null if the most probable class is.</summary>
+    /// <summary>The score from which the positive class or a detector's box is predicted; null if the most probable class is.</summary>
     public float? DecisionThreshold { get; init; }
 
     /// <summary>A classifier's confusion matrix, and its ROC and precision-recall curves.</summary>
@@ -546,7 +546,7 @@ public sealed record TrainSummary
         Target = score.Target,
         Baseline = score.Evaluation is null ? score.Baseline : null,
         BaselineMetrics = score.BaselineMetrics,
-        DecisionThreshold = score.Evaluation?.Target.Threshold,
+        DecisionThreshold = score.Evaluation?.Target.Threshold ?? score.BoxThreshold,
         TestCharts = score.Evaluation is null ? null : EvaluationCharts.Of(score.Evaluation),
         TestResiduals = score.Evaluation is null ? null : ResidualCharts.Of(score.Evaluation),
         TaskCharts = score.Charts,

@@ -2,7 +2,9 @@ using System.Globalization;
 using System.Text.Json;
 using Skein.Data.Detection;
 using Skein.Edge;
+using Skein.Export;
 using Skein.Workloads.Detection;
+using Skein.Workloads.Tasks;
 using SkiaSharp;
 using static TorchSharp.torch;
 
@@ -41,8 +43,8 @@ public sealed class DetectionTests : IDisposable
             new() { Workload = WriteSquares(folder, 120), Task = "detection", ImageSize = 32, Epochs = 20, RunDirectory = run });
         using SKBitmap large = Draw(160, 96, SKRectI.Create(70, 12, 60, 36), isRed: false, new Random(2));
         Save(photo, large.Copy());
-        await NewTaskTests.JsonAsync("predict", run, photo, "--output", $"{photo}.csv", "--threshold", "0.3");
-        await NewTaskTests.JsonAsync("export", run, "--output", onnx, "--threshold", "0.3");
+        await NewTaskTests.JsonAsync("predict", run, photo, "--output", $"{photo}.csv");
+        await NewTaskTests.JsonAsync("export", run, "--output", onnx);
         using var edge = EdgeDetector.Open(onnx);
 
         Assert.InRange(summary.TestMetrics!["map_50"], 0.9, 1);
@@ -59,6 +61,16 @@ public sealed class DetectionTests : IDisposable
 
         JsonElement evaluated = await NewTaskTests.JsonAsync("evaluate", onnx, Path.Combine(folder, "squares"));
         Assert.InRange(evaluated.GetProperty("metrics").GetProperty("map_50").GetDouble(), 0.9, 1);
+
+        // The chosen threshold is the default of the model and of its files, and leaves an empty frame empty.
+        ModelExportResult small = await ModelExporter.ExportAsync(run, $"{run}-int8.onnx", new() { Quantization = Quantization.Int8 });
+        using var quantized = EdgeDetector.Open(small.Files[0]);
+        byte[] gray = [.. Enumerable.Repeat((byte)110, 32 * 32)];
+        Assert.InRange(summary.DecisionThreshold!.Value, 0.2, 0.8);
+        Assert.Empty(edge.Detect(gray, 32, 32).Concat(quantized.Detect(gray, 32, 32)));
+        Assert.Equal(found.X, Assert.Single(quantized.Detect(rgb, 96, 160)).X, 3.0);
+        Assert.Equal(summary.TestMetrics["map_50"], small.Metrics.Export["map_50"], 0.01);
+        Assert.InRange(small.Bytes, 0, small.OriginalBytes / 3);
 
         // A higher limit than the file's own keeps the file's threshold.
         await NewTaskTests.JsonAsync("export", run, "--output", $"{run}-2.onnx", "--threshold", "0.00001", "--max-boxes", "2");
@@ -84,6 +96,64 @@ public sealed class DetectionTests : IDisposable
         JsonElement warning = Assert.Single(
             flipped.GetProperty("notices").EnumerateArray(), static one => one.GetProperty("code").ValueEquals("mirrored-classes"));
         Assert.Contains("the class 'turnLeft' may have a direction", warning.GetProperty("text").GetString(), StringComparison.Ordinal);
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    [Trait("Platform", "x64")]
+    public async Task A_quantization_aware_detector_is_exported_in_int8()
+    {
+        string run = Path.Combine(folder, "run");
+        var job = new JobSpec { Workload = WriteSquares(folder, 24), Task = "detection", ImageSize = 32, Epochs = 2, RunDirectory = run };
+        await NewTaskTests.TrainAsync(job with { QuantizationAware = true });
+
+        ModelExportResult small = await ModelExporter.ExportAsync(run, $"{run}.onnx", new() { Quantization = Quantization.Int8 });
+
+        Assert.InRange(small.MaxDifference, 0, 0.05);
+        Assert.InRange(small.Bytes, 0, small.OriginalBytes / 3);
+    }
+
+    [Theory]
+    [InlineData(512, false, 384)]
+    [InlineData(320, false, 320)]
+    [InlineData(512, true, 256)]
+    public void Small_objects_keep_24_pixels_if_the_images_have_them(int side, bool isReleased, long expected)
+    {
+        for (int image = 0; image < 5; image++)
+        {
+            Save($"{folder}/{image}.png", Draw(side, side / 4, SKRectI.Create(50 * image, 0, 40, 40), isRed: true, new Random(image)));
+            File.WriteAllText($"{folder}/{image}.txt", "0 0.5 0.5 0.0625 0.25");
+        }
+
+        ResolvedGroup resolved = isReleased ? ResolvedGroup.CreateReleased() : ResolvedGroup.CreateEmpty();
+        using TaskData data = new DetectionTask().Prepare(new() { Data = folder, Resolved = resolved });
+
+        Assert.Equal(expected, data.Describe("cnn").Input!.Shape[2]);
+    }
+
+    [Theory]
+    [InlineData(false)]
+    [InlineData(true)]
+    public void Only_with_GroupNorm_do_the_scores_of_a_faint_region_depend_on_a_distant_object(bool hasGroupNorm)
+    {
+        using var scope = NewDisposeScope();
+        using Detector detector = Detector.Create(new("cnn", hasGroupNorm), labels: 1);
+        Tensor frames = (randn([1, 3, 32, 384], generator: new Generator(1)) / 10).repeat(2, 1, 1, 1);
+        frames[1].narrow(2, 352, 32).fill_(2);
+
+        Tensor leftCells = detector.call(frames).narrow(1, 0, 8).select(2, BoxSelection.Edges);
+
+        Assert.Equal(hasGroupNorm, (leftCells[0] - leftCells[1]).abs().max().item<float>() > 1e-5);
+    }
+
+    [Fact]
+    public void An_object_that_augmentation_cuts_is_ignored()
+    {
+        Box[] boxes = [new("whole", 0, 0, 0.25f, 1), new("cut", 0.5f, 0, 1, 1), new("gone", 0.875f, 0, 1, 1)];
+
+        IReadOnlyList<Box> shifted = DetectionAugmentation.Usual.Apply(new(1, 1, ShiftX: 0.25f, 0, 1, []), boxes);
+
+        Assert.Equal([new("whole", 0.25f, 0, 0.5f, 1), new("cut", 0.75f, 0, 1, 1) { IsCrowd = true }], shifted);
     }
 
     [Fact]

@@ -205,6 +205,15 @@ public sealed class AnnotatedImagesTests : IDisposable
     public void YOLO_lines_may_have_commas_and_semicolons(string line) =>
         Assert.Equal(Cat, Describe(Open(Write("a.png", $"a.txt={line}", "classes.txt=dog\ncat"))[0]));
 
+    [Theory]
+    [InlineData("17")]
+    [InlineData("0.93")]
+    public void A_sixth_number_in_a_YOLO_line_is_ignored_with_a_note(string extra)
+    {
+        Assert.Equal(Cat, Describe(Open(Write("a.png", $"a.txt=1 0.5 0.375 0.5 0.25 {extra}", "classes.txt=dog\ncat"))[0]));
+        Assert.Contains("sixth number", Assert.Single(notices), StringComparison.Ordinal);
+    }
+
     [Fact]
     public void Retraining_names_the_classes_that_it_forgets()
     {
