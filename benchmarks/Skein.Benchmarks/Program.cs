@@ -47,6 +47,7 @@ return await new RootCommand("Benchmarks of whole processes")
     FederatedCommand.Create(),
     CheckpointBenchmark.Command(),
     ImageReadingBenchmark.Command(),
+    DetectBenchmark.Command(),
     ScanDump.Command(),
     DashboardBenchmark.Command(),
     NetworkBenchmark.Command(),

@@ -1,5 +1,6 @@
 using System.IO.Enumeration;
 using System.Text.RegularExpressions;
+using Skein.Core.Video;
 
 namespace Skein.Data;
 
@@ -57,7 +58,8 @@ internal static partial class LocalFiles
         ILookup<bool, string> isTable = names.ToLookup(name => Likelihood(name) == best);
         if (!isTable[true].Any())
         {
-            throw new FileNotFoundException($"{path} has no CSV, TSV, Parquet, Arrow, JSON Lines or xlsx files", path);
+            throw new FileNotFoundException(
+                $"{path} has no CSV, TSV, Parquet, Arrow, JSON Lines or xlsx files{ClipNames.AdviseOn(names)}", path);
         }
 
         if (isTable[false].Any())
