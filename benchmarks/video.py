@@ -66,6 +66,7 @@ def measure_frame(model: str, clip: str, folder: str) -> None:
     subprocess.run([*FFMPEG, "-i", clip, "-frames:v", "1", "-s", "1920x1080", large], check=True)
     times = run_skein(model, large, "--one-frame")
     print(f"Detect at 1080p: {times['detect']:.2f} ms, network {times['network']:.2f} ms, ratio {times['detect'] / times['network']:.2f}")
+    print(f"The ratio of the fastest calls, which other programs disturb least: {times['fastest']:.2f}", flush=True)
 
 
 def measure_speed(model: str, clip: str, rounds: int) -> None:

@@ -58,7 +58,8 @@ internal static class DetectBenchmark
             alone.Add(Time(() => network.Run(inputs)));
         }
 
-        return new { detect = whole.Order().ElementAt(Calls / 2), network = alone.Order().ElementAt(Calls / 2) };
+        double detect = whole.Order().ElementAt(Calls / 2);
+        return new { detect, network = alone.Order().ElementAt(Calls / 2), fastest = whole.Min() / alone.Min() };
     }
 
     private static double Time(Action work)

@@ -27,7 +27,8 @@ internal readonly struct ResizeWeights : IDisposable
         Count = count;
         table = ArrayPool<int>.Shared.Rent(count * Stride);
         Table.Clear();
-        for (int i = 0; i < count; i++) Weigh((first + i + 0.5) * scale, radius, length, table.AsSpan(i * Stride, Stride));
+        var triangle = new double[Stride];
+        for (int i = 0; i < count; i++) Weigh((first + i + 0.5) * scale, radius, length, triangle, table.AsSpan(i * Stride, Stride));
     }
 
     public int Count { get; }
@@ -43,16 +44,20 @@ internal readonly struct ResizeWeights : IDisposable
 
     public void Dispose() => ArrayPool<int>.Shared.Return(table);
 
-    private static void Weigh(double center, double radius, int length, Span<int> entry)
+    private static void Weigh(double center, double radius, int length, Span<double> triangle, Span<int> entry)
     {
         int first = Math.Max(0, (int)(center - radius + 0.5));
         int count = Math.Min(length, (int)(center + radius + 0.5)) - first;
         entry[0] = first;
         entry[1] = count;
         double total = 0;
-        for (int k = 0; k < count; k++) total += Triangle(k);
-        for (int k = 0; k < count; k++) entry[Header + k] = (int)((Triangle(k) / total * (1 << FractionBits)) + 0.5);
+        for (int k = 0; k < count; k++)
+        {
+            double height = 1 - (Math.Abs(first + k + 0.5 - center) / radius);
+            triangle[k] = height > 0 ? height : 0;
+            total += triangle[k];
+        }
 
-        double Triangle(int k) => Math.Max(0, 1 - (Math.Abs(first + k + 0.5 - center) / radius));
+        for (int k = 0; k < count; k++) entry[Header + k] = (int)((triangle[k] / total * (1 << FractionBits)) + 0.5);
     }
 }

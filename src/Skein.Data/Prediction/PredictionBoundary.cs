@@ -42,5 +42,9 @@ internal static class PredictionBoundary
     });
 
     private static IEnumerable<OptionProperty> ListOwn() =>
-        [.. OptionProperty.ListOf<PredictionOptions>(), .. OptionProperty.ListOf<TableOptions>("Table.")];
+    [
+        .. OptionProperty.ListOf<PredictionOptions>(),
+        .. OptionProperty.ListOf<TableOptions>("Table."),
+        new("--fps", nameof(PredictionOptions.FramesPerSecond), typeof(double)),
+    ];
 }

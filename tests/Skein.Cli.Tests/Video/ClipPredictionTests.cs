@@ -133,9 +133,11 @@ public sealed class ClipPredictionTests : IDisposable
         Assert.Throws<ArgumentException>(() => detector.Predict(image, clips.PathOf("b.mp4")));
         Assert.Throws<ArgumentException>(() => classifier.Predict(clip, clips.PathOf("b.mp4"), new() { Explain = true }));
         Assert.Throws<ArgumentException>(() => Predict(detector, image, new() { FramesPerSecond = 1 }));
-        Assert.Throws<ArgumentException>(() => Predict(detector, clip, new() { FramesPerSecond = 0 }));
+        Assert.StartsWith(
+            "FramesPerSecond", Assert.Throws<ArgumentException>(() => Predict(detector, clip, new() { FramesPerSecond = 0 })).Message);
         Assert.Contains(ClipNames.Advice, Assert.Throws<InvalidDataException>(() => detector.Score(clip)).Message);
         Assert.Contains(ClipNames.Advice, Assert.Throws<InvalidDataException>(() => Table.Open(clip)).Message);
+        Assert.Contains(ClipNames.Advice, Assert.Throws<FileNotFoundException>(() => Table.Open(clips.PathOf(""))).Message);
     }
 
     private static Box[] FindSpot(byte[] pixels)
