@@ -11,6 +11,7 @@
 - name: Tasks
   items:
     - href: tasks/tables.md
+    - href: tasks/features.md
     - href: tasks/holding-out.md
     - href: tasks/models.md
     - href: tasks/text.md

@@ -60,6 +60,9 @@ public sealed record ColumnSpec(string Name, ColumnKind Kind)
     /// <summary>Whether Parquet records that a program declared the column as strings, whose digits are not numbers.</summary>
     internal bool IsProgramString { get; init; }
 
+    /// <summary>Whether no cell is missing, so that Parquet need not store which ones are.</summary>
+    internal bool IsRequired { get; init; }
+
     /// <summary>The type as which a format with typed values writes the cells of a text column, or seconds; otherwise null.</summary>
     internal StoredType? Stored { get; init; }
 

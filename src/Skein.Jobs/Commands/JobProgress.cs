@@ -19,7 +19,7 @@ public readonly record struct JobProgress(long Step, double Loss)
 
     /// <summary>
     /// What the job counts: <c>step</c> for a network, <c>round</c> for trees, forecasts and federations, <c>candidate</c> for a blend,
-    /// <c>iteration</c> for a recommender, and <c>pass</c> for spikes.
+    /// <c>iteration</c> for a recommender, <c>pass</c> for spikes, and <c>part</c> for a map.
     /// </summary>
     public string StepName { get => field ?? StepPlan.OptimizerStep; internal init; }
 

@@ -136,9 +136,18 @@ internal sealed class ParquetFile : FileReader
     private static Func<int, ReadOnlySpan<char>>? AsciiOf(IArrowArray array, int start)
     {
         if (array is not BinaryArray { Values.Length: <= Csv.TextBlocks.MaxRowBytes } cells || !Ascii.IsValid(cells.Values)) return null;
-        (string text, int[] bounds) = (System.Text.Encoding.ASCII.GetString(cells.Values), cells.ValueOffsets[start..].ToArray());
+        // One string for the whole batch would be a large object, and those cause full collections.
+        const int ChunkRows = 512;
+        int[] bounds = cells.ValueOffsets[start..].ToArray();
+        var chunks = new string[((bounds.Length - 1) / ChunkRows) + 1];
+        for (int first = 0; first < bounds.Length; first += ChunkRows)
+        {
+            int end = Math.Min(first + ChunkRows, bounds.Length - 1);
+            chunks[first / ChunkRows] = System.Text.Encoding.ASCII.GetString(cells.Values[bounds[first]..bounds[end]]);
+        }
+
         // Parquet stores no bytes for a null.
-        return row => text.AsSpan(bounds[row]..bounds[row + 1]);
+        return row => chunks[row / ChunkRows].AsSpan(bounds[row] - bounds[row - (row % ChunkRows)], bounds[row + 1] - bounds[row]);
     }
 
     private static long CharactersOf(RawBatch batch) => batch.Columns.Where(static cells => cells.Typed is null)

@@ -55,7 +55,7 @@ internal sealed class RecordColumns<T>
 
     public Array[] Allocate(int rows) => Array.ConvertAll(cellTypes, type => Array.CreateInstance(type, rows));
 
-    /// <summary>Returns the first rows of the arrays, which must not change afterwards.</summary>
+    /// <summary>Returns the first rows of the arrays, without copying full ones.</summary>
     public Column[] ToColumns(Array[] arrays, int rows) =>
         [.. Columns.Zip(arrays, (spec, cells) => new Column(spec.Name, spec.Kind, cells).Slice(0, rows))];
 
@@ -78,7 +78,11 @@ internal sealed class RecordColumns<T>
             _ => As(ColumnKind.Text) with { KeepsEmptyTexts = true, IsProgramString = type == typeof(string) },
         };
 
-        ColumnSpec As(ColumnKind kind, StoredType? stored = null) => new(member.Name, kind) { Stored = stored };
+        ColumnSpec As(ColumnKind kind, StoredType? stored = null) => new(member.Name, kind)
+        {
+            Stored = stored,
+            IsRequired = member.Type == type && kind is ColumnKind.WholeNumber or ColumnKind.Boolean or ColumnKind.DateTime,
+        };
     }
 
     private Expression ReadCell(RecordMember<T> member, MemberInfo declared, ColumnKind kind)

@@ -1,6 +1,7 @@
+using System.Buffers;
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
-using System.Text;
+using System.Text.Unicode;
 using Apache.Arrow;
 using Apache.Arrow.Types;
 
@@ -48,14 +49,20 @@ internal static class ArrowArrays
     {
         var present = new Validity(cells.Length);
         Span<int> offsets = Allocate<int>(cells.Length + 1, out byte[] buffer);
-        string joined = string.Concat(cells);
-        bool isAscii = Ascii.IsValid(joined);
-        byte[] bytes = isAscii ? Encoding.ASCII.GetBytes(joined) : new byte[Encoding.UTF8.GetMaxByteCount(joined.Length)];
+        int characters = 0;
+        foreach (string? text in cells) characters = checked(characters + (text?.Length ?? 0));
+        var bytes = new byte[characters];
         for (int row = 0; row < cells.Length; row++)
         {
             ReadOnlySpan<char> text = cells[row];
             if (text.IsEmpty && (!keepsEmpty || cells[row] is null)) present.Clear(row);
-            offsets[row + 1] = offsets[row] + (isAscii ? text.Length : Encoding.UTF8.GetBytes(text, bytes.AsSpan(offsets[row])));
+            int written;
+            while (Utf8.FromUtf16(text, bytes.AsSpan(offsets[row]), out _, out written) == OperationStatus.DestinationTooSmall)
+            {
+                System.Array.Resize(ref bytes, checked(2 * bytes.Length));
+            }
+
+            offsets[row + 1] = offsets[row] + written;
         }
 
         return Build(StringType.Default, present, buffer, bytes);

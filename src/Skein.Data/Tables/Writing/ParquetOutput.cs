@@ -10,10 +10,11 @@ internal static class ParquetOutput
     /// <summary>The key in a field's metadata that stands for <see cref="ColumnSpec.IsProgramString"/>.</summary>
     public const string StringKey = "skein.string";
 
-    private const int WideColumns = 500;
+    /// <summary>The most columns for which each batch is consumed before the next is requested.</summary>
+    public const int WideColumns = 500;
 
-    // The default of 1 MiB holds a whole row group of distinct numbers, so the writer would never stop hashing them.
-    private const int DictionaryBytes = 64 << 10;
+    // A page stays in the processor's cache. With the default of 1 MiB, a dictionary would take a whole row group of distinct numbers.
+    private const int PageBytes = 64 << 10;
 
     public static void Write(Stream stream, IReadOnlyList<ColumnSpec> columns, IEnumerable<IReadOnlyList<Column>> batches)
     {
@@ -21,7 +22,7 @@ internal static class ParquetOutput
         int groupRows = Math.Clamp((4 << 20) / columns.Count, 256, 128 << 10);
         using var builder = new WriterPropertiesBuilder();
         using WriterProperties properties = builder.Compression(Compression.Snappy).EnablePageChecksum().MaxRowGroupLength(groupRows)
-            .DictionaryPagesizeLimit(DictionaryBytes).Build();
+            .DictionaryPagesizeLimit(PageBytes).DataPagesize(PageBytes).Build();
         using var arrowBuilder = new ParquetSharp.Arrow.ArrowWriterPropertiesBuilder();
         // Parquet's own types have no time zones, durations or metadata.
         if (columns.Any(static column => column.Stored is not null || column.IsProgramString)) arrowBuilder.StoreSchema();
@@ -72,7 +73,7 @@ internal static class ParquetOutput
     }
 
     private static Field ToField(ColumnSpec column) =>
-        new(column.Name, TypeOf(column), nullable: true, column.IsProgramString ? [new(StringKey, "true")] : null);
+        new(column.Name, TypeOf(column), nullable: !column.IsRequired, column.IsProgramString ? [new(StringKey, "true")] : null);
 
     private static IArrowType TypeOf(ColumnSpec column) => column.Kind switch
     {

@@ -53,8 +53,9 @@ internal sealed class MapJob(string input, string output, IRecordFunction functi
 
         void ReportProgress(long done, int total)
         {
-            JobHost.Report(new(done, double.NaN));
-            if (ranks.Rank == 0) Messages.Inform($"part {done}/{total}");
+            var progress = new JobProgress(done, double.NaN) { Steps = total, StepName = "part" };
+            JobHost.Report(progress);
+            if (ranks.Rank == 0) Messages.Inform(progress.ToString());
         }
     }
 

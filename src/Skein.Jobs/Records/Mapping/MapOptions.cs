@@ -7,21 +7,8 @@ namespace Skein.Jobs;
 /// <summary>The settings of <see cref="TableMapping.MapAsync"/>. Immutable.</summary>
 public sealed partial record MapOptions
 {
-    private static readonly Dictionary<string, string> PropertiesOfFlags = new()
-    {
-        ["--skip-bad-rows"] = "Reading.SkipBadRows",
-        ["--separator"] = "Reading.Separator",
-        ["--decimal"] = "Reading.DecimalMark",
-        ["--date-order"] = "Reading.DayFirst",
-        ["--header"] = "Reading.HasHeader",
-        ["--encoding"] = "Reading.Encoding",
-        ["--sheet"] = "Reading.Sheet",
-        ["--missing"] = "Reading.Missing",
-        ["--quote"] = "Reading.Quote",
-        ["--escape"] = "Reading.Escape",
-        ["--s3-endpoint"] = nameof(S3Endpoint),
-        ["--ignore"] = "remove its member",
-    };
+    private static readonly LibraryBoundary Boundary =
+        new(static () => [.. OptionProperty.ListOf<MapOptions>(), .. OptionProperty.ListOf<TableOptions>($"{nameof(Reading)}.")]);
 
     /// <summary>The number of threads that call the function in each process; at least 1. Default: 1.</summary>
     public int Workers { get; init; } = 1;
@@ -42,12 +29,9 @@ public sealed partial record MapOptions
     internal ProcessGroupOptions? Place { get; init; }
 
     /// <summary>Rewords a reader's message, whose advice names the flags of <c>skein train</c>.</summary>
-    internal static string Explain(string message) =>
-        Flag().Replace(TrainingAdvice().Replace(message, ""), static flag => PropertiesOfFlags.GetValueOrDefault(flag.Value, flag.Value));
+    internal static string Explain(string message) => Boundary.Reword(TrainingAdvice().Replace(message, ""));
 
-    [GeneratedRegex(@"(?<![\w-])--[a-z0-9-]+")]
-    private static partial Regex Flag();
-
-    [GeneratedRegex(@", change the type for training \(.*:category.?\)|, or pass --local-data.*|(?<=--date-order) dmy or mdy")]
+    [GeneratedRegex(
+        @", change the type for training \(.*:category.?\)|, or pass --local-data.*| \(--ignore\)|(?<=--date-order dmy) or mdy")]
     private static partial Regex TrainingAdvice();
 }

@@ -16,7 +16,7 @@ internal interface IRecordFunction
     /// <summary>Identifies the build of the function's assembly.</summary>
     Guid Build { get; }
 
-    /// <summary>Maps one part lazily, and adds its counts to the receipt.</summary>
+    /// <summary>Maps one part lazily for the Parquet writer, and adds its counts to the receipt.</summary>
     IEnumerable<Column[]> Apply(IEnumerable<MapBatch> batches, PartReceipt receipt, bool skipsBadRows, CancellationToken token);
 }
 
@@ -50,7 +50,7 @@ internal sealed class RecordFunction<TRow, TResult>(Func<TRow, IEnumerable<TResu
                 Advance(cursor, batch, skipsBadRows, token);
                 if (cursor.Stored < BatchRecords) continue;
                 yield return Take();
-                cursor.Arrays = writer.Allocate(BatchRecords);
+                if (Outputs.Count > ParquetOutput.WideColumns) cursor.Arrays = writer.Allocate(BatchRecords);
                 cursor.Stored = 0;
             }
 
@@ -93,7 +93,13 @@ internal sealed class RecordFunction<TRow, TResult>(Func<TRow, IEnumerable<TResu
         for (; cursor.Row < batch.Rows.RowCount; cursor.Row++)
         {
             token.ThrowIfCancellationRequested();
-            cursor.Records ??= function(reader.Create(batch.Cells, cursor.Row))?.GetEnumerator() ?? throw NullResult();
+            if (cursor.Records is null)
+            {
+                IEnumerable<TResult> records = function(reader.Create(batch.Cells, cursor.Row)) ?? throw NullResult();
+                if (records is IList<TResult> list && TryStoreAll(cursor, list)) continue;
+                cursor.Records = records.GetEnumerator();
+            }
+
             while (cursor.Records.MoveNext())
             {
                 writer.Store(cursor.Records.Current ?? throw NullResult(), cursor.Arrays, cursor.Stored++);
@@ -103,6 +109,15 @@ internal sealed class RecordFunction<TRow, TResult>(Func<TRow, IEnumerable<TResu
             cursor.Records.Dispose();
             cursor.Records = null;
         }
+    }
+
+    // Most functions return a short list, which needs no enumerator.
+    private bool TryStoreAll(Cursor cursor, IList<TResult> records)
+    {
+        int count = records.Count;
+        if (count >= BatchRecords - cursor.Stored) return false;
+        for (int at = 0; at < count; at++) writer.Store(records[at] ?? throw NullResult(), cursor.Arrays, cursor.Stored++);
+        return true;
     }
 
     private static InvalidOperationException NullResult() => new("it returned null; to drop a row, return []");
