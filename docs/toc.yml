@@ -48,6 +48,7 @@
   items:
     - href: deploy/export.md
     - href: deploy/serve.md
+    - href: deploy/video.md
     - href: deploy/chat.md
     - href: deploy/gguf.md
 - name: Federate
