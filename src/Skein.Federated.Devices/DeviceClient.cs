@@ -363,7 +363,8 @@ public sealed class DeviceClient : IDisposable
         }
 
         string optimizer = task.Optimizer.Length > 0 ? task.Optimizer : LocalTraining.Sgd;
-        if (!LocalTraining.Optimizers.Contains(optimizer))
+        bool isKnown = optimizer == LocalTraining.Muon ? trainer.HasMuon : LocalTraining.Optimizers.Contains(optimizer);
+        if (!isKnown)
         {
             throw new FederatedException(
                 $"the coordinator at {options.Server} asks for the unknown optimizer '{optimizer}': upgrade Skein");

@@ -22,6 +22,9 @@ public interface ILocalTrainer
     /// <summary>The optimizers that it trains with. A coordinator that needs another refuses the device. Default: plain SGD only.</summary>
     OptimizerSupport Optimizers => OptimizerSupport.SgdOnly;
 
+    /// <summary>Whether it also has <see cref="LocalTraining.Muon"/>.</summary>
+    internal bool HasMuon => false;
+
     /// <summary>Runs a round's local training.</summary>
     /// <returns>The update, whose memory the trainer does not reuse, and the mean training loss.</returns>
     /// <exception cref="FederatedException">This trainer cannot train as the round asks.</exception>

@@ -5,10 +5,9 @@ namespace Skein.Data.Detection;
 /// several sites add up. Boxes within one bin count as tied.
 /// </summary>
 /// <param name="labels">The detector's classes.</param>
-internal sealed class BoxHistogram(IReadOnlyList<string> labels)
+/// <param name="overlaps">The number of overlaps, from 0.5 on. The metrics need all, and a threshold only the first.</param>
+internal sealed class BoxHistogram(IReadOnlyList<string> labels, int overlaps = AveragePrecision.Overlaps)
 {
-    private const int Overlaps = AveragePrecision.Overlaps;
-
     // Up to 250 classes, the counts take at most 4 MB.
     private const int FewestBins = 100, MostBins = 1000, BinsOfAllClasses = 25_000;
 
@@ -24,7 +23,7 @@ internal sealed class BoxHistogram(IReadOnlyList<string> labels)
         foreach ((int label, string name) in labels.Index())
         {
             counts[label] = objects.GetValueOrDefault(name);
-            for (int overlap = 0; overlap < Overlaps; overlap++)
+            for (int overlap = 0; overlap < overlaps; overlap++)
             {
                 foreach ((float score, bool isHit) in matched.ListBoxes(name, overlap))
                 {
@@ -45,6 +44,15 @@ internal sealed class BoxHistogram(IReadOnlyList<string> labels)
     public IReadOnlyDictionary<string, double> ComputeMetrics(double[] counts) => AveragePrecision.Average(overlap =>
         labels.Select((_, label) => AveragePrecision.Integrate(ListBins(counts, label, overlap), (long)counts[label])));
 
+    /// <summary>Returns the <see cref="BoxThreshold"/>, as if each box had the score in the middle of its bin.</summary>
+    public float ChooseThreshold(double[] counts)
+    {
+        return BoxThreshold.Choose(labels.Select((_, label) => new BoxThreshold.ClassCounts((long)counts[label], [.. ListScores(label)])));
+
+        IEnumerable<(float, long, long)> ListScores(int label) =>
+            ListBins(counts, label, overlap: 0).Select((bin, fromBest) => (1 - ((fromBest + 0.5f) / bins), bin.Hits, bin.FalseBoxes));
+    }
+
     private IEnumerable<(long Hits, long FalseBoxes)> ListBins(double[] counts, int label, int overlap)
     {
         for (int bin = bins - 1; bin >= 0; bin--)
@@ -56,7 +64,7 @@ internal sealed class BoxHistogram(IReadOnlyList<string> labels)
 
     private int Locate(int label, int overlap, int bin)
     {
-        int curve = (label * Overlaps) + overlap;
+        int curve = (label * overlaps) + overlap;
         return labels.Count + (2 * ((curve * bins) + bin));
     }
 }

@@ -9,6 +9,9 @@ public sealed record LocalTraining(int Epochs, int BatchSize, double LearningRat
     /// <summary>The name of plain SGD, the default <see cref="Optimizer"/>.</summary>
     public const string Sgd = "sgd";
 
+    /// <summary>A further <see cref="Optimizer"/>, which only Skein's own LibTorch clients have.</summary>
+    internal const string Muon = "muon";
+
     /// <summary>The values of <see cref="Optimizer"/>: <c>sgd</c>, <c>momentum</c> (0.9), <c>adam</c> and <c>adamw</c>.</summary>
     public static IReadOnlyList<string> Optimizers { get; } = [Sgd, "momentum", "adam", "adamw"];
 
@@ -46,7 +49,7 @@ public sealed record LocalTraining(int Epochs, int BatchSize, double LearningRat
     public string Optimizer
     {
         get;
-        init => field = Optimizers.Contains(value)
+        init => field = value == Muon || Optimizers.Contains(value)
             ? value
             : throw new ArgumentException($"unknown optimizer '{value}'; choose one of: {string.Join(", ", Optimizers)}", nameof(value));
     } = Sgd;

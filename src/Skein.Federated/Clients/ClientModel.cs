@@ -199,7 +199,7 @@ internal sealed partial class ClientModel : IDisposable
     public void Dispose() => model.Dispose();
 
     private optim.Optimizer NewOptimizer(LocalTraining plan) =>
-        CreateOptimizer?.Invoke(parameters, plan.LearningRate) ?? LocalOptimizers.Create(plan, parameters);
+        CreateOptimizer?.Invoke(parameters, plan.LearningRate) ?? LocalOptimizers.Create(plan, model, parameters);
 
     private float[] ChangeSince(ReadOnlySpan<float> begin)
     {

@@ -45,6 +45,8 @@ internal sealed class TorchTrainer(
 
     public OptimizerSupport Optimizers => global.CreateOptimizer is null ? OptimizerSupport.Named : OptimizerSupport.Custom;
 
+    bool ILocalTrainer.HasMuon => true;
+
     private float[] InitialHead => Personal?.InitialHead ?? [];
 
     public Task<(ClientUpdate Update, double Loss)> TrainAsync(LocalRound round, CancellationToken cancellationToken) => RunAsync(

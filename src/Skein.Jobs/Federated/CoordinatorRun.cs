@@ -112,14 +112,15 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task, Ini
             TestLoss = evaluations[(best ?? rounds.Count) - 1]?.Loss ?? double.NaN,
             TestAccuracy = evaluations[(best ?? rounds.Count) - 1]?.Accuracy,
         };
-        if (task.ChoosesRound)
+        if (task.PoolsScore)
         {
             summary = summary with { DecisionThreshold = description.ReadTarget().Threshold };
             if (privacy is null) summary = AddScore(summary, heldOut, rounds);
             else RoundNotices.Private(hasPublicTestData: false);
         }
 
-        if (server.DevicesHaveOwnData && task.Calibration is null && !job.Refit)
+        bool lossRanksRounds = job.Schema is null || task.ChoosesRound;
+        if (server.DevicesHaveOwnData && lossRanksRounds && !job.Refit)
         {
             RoundNotices.Saved(best, evaluations, job.Rounds, hasOtherLoss: task.ValidationLoss is not null);
         }

@@ -57,7 +57,7 @@ public abstract record FederatedJob
 
     /// <summary>
     /// The epochs that a client trains in a round, 1 or more. Default null: 5 for a workload, 2 for a table, 4 for images, and 1 for a
-    /// pretrained model. A segmenter has 2 for volumes and 8 for photos.
+    /// pretrained model. A segmenter has 2 for volumes and 8 for photos, and an object detector 8.
     /// </summary>
     public int? LocalEpochs { get => Spec.LocalEpochs; init => Spec = Spec with { LocalEpochs = value }; }
 
@@ -66,7 +66,7 @@ public abstract record FederatedJob
 
     /// <summary>
     /// The clients' optimizer, one of <see cref="LocalTraining.Optimizers"/>. Default null: <c>adam</c> for a table and <c>adamw</c> for
-    /// images if the strategy allows it, otherwise <c>sgd</c>.
+    /// images if the strategy allows it, otherwise <c>sgd</c>. An object detector that is neither pretrained nor private has <c>muon</c>.
     /// </summary>
     public string? Optimizer { get => Spec.Optimizer; init => Spec = Spec with { Optimizer = value }; }
 

@@ -144,11 +144,12 @@ internal sealed class SimulationRun(
 
             training += clock.Elapsed - start;
         }
-        else if (task.ChoosesRound)
+        else if (task.PoolsScore)
         {
             if (simulation.Privacy is not null) RoundNotices.Private(hasPublicTestData: true);
             bool hasOtherLoss = task.ValidationLoss is not null;
-            if (!simulation.Strategy.HasPersonalHead) RoundNotices.Saved(saved, evaluations, job.Rounds, hasOtherLoss);
+            bool lossRanksRounds = task.ChoosesRound && !simulation.Strategy.HasPersonalHead;
+            if (lossRanksRounds) RoundNotices.Saved(saved, evaluations, job.Rounds, hasOtherLoss);
         }
 
         IReadOnlyList<double>? accuracies = await simulation.MeasureClientsAsync(data.Samples.Test, data.TestClients, cancellationToken);

@@ -49,7 +49,7 @@ public sealed partial record JobSpec
         "Optimizer: sgd, momentum, adam, adamw or muon [default: set by the workload; not muon if --learning-rate is set]",
         Choices = ["sgd", "momentum", "adam", "adamw", "muon"], For = Strategies.All,
         FederatedHelp = "Optimizer of local training, restarted in each round: sgd, momentum, adam, adamw [default: sgd; adam for a "
-        + "table; adamw for BERT]")]
+        + "table; adamw for BERT and images; muon, which only an object detector has]")]
     public string? Optimizer { get; init; }
 
     /// <summary>Model to use, from those the workload offers, or the path of pretrained weights to fine-tune.</summary>

@@ -27,7 +27,7 @@ internal sealed record FederatedRecipe(
     /// <summary>Returns the loss that replaces <see cref="Loss"/> once the scale of a regression's target is known.</summary>
     public Func<Target, Func<Tensor, Tensor, Tensor>>? LossFor { get; init; }
 
-    /// <summary>The defaults of local training. The learning rate is that of Adam and AdamW.</summary>
+    /// <summary>The defaults of local training. The learning rate is that of Adam, AdamW and Muon.</summary>
     public required Hyperparameters Defaults { get; init; }
 
     /// <summary>Replaces <see cref="Defaults"/> under differential privacy, where every step costs; null if they are the same.</summary>
@@ -45,11 +45,14 @@ internal sealed record FederatedRecipe(
     /// <summary>The default learning rate of plain SGD.</summary>
     public double SgdRate { get; init; } = 0.05;
 
-    /// <summary>The default weight decay of AdamW without differential privacy; null for that of the optimizer.</summary>
+    /// <summary>The default weight decay of AdamW and Muon without differential privacy; null for that of the optimizer.</summary>
     public double? AdamWDecay { get; init; }
 
     /// <summary>The default norm to which gradients are clipped without differential privacy; null for none.</summary>
     public double? MaxGradientNorm { get; init; }
+
+    /// <summary>Whether the validation loss is too poor a guide to choose a round.</summary>
+    public bool KeepsLastRound { get; init; }
 
     /// <summary>The default algorithm without differential privacy; null for the usual one.</summary>
     public string? Strategy { get; init; }

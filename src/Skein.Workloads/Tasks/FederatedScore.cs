@@ -18,6 +18,9 @@ internal sealed record FederatedScore(
     /// <summary>The number of sums, from the first, that are whole numbers. Those take far less space in a message.</summary>
     public int Counts { get; init; }
 
+    /// <summary>How the parties choose the model's threshold; null if it has none.</summary>
+    public FederatedThreshold? Threshold { get; init; }
+
     /// <summary>Returns the keys of so many scored samples of a party.</summary>
     public static RowKeys CollectKeys(ScoreContext context, int samples)
     {
@@ -40,3 +43,13 @@ internal sealed record FederatedScore(
         return sum;
     }
 }
+
+/// <summary>Chooses a threshold from counts that a federation adds up over its parties' validation rows.</summary>
+/// <param name="Length">The number of counts.</param>
+/// <param name="Count">Returns the counts over some rows of one party.</param>
+/// <param name="AreTooFew">Returns whether the total counts need those of the training rows too.</param>
+/// <param name="Choose">Returns the threshold for the total counts.</param>
+/// <param name="Apply">Returns a description with a threshold.</param>
+internal sealed record FederatedThreshold(
+    int Length, Func<ScoreContext, double[]> Count, Func<double[], bool> AreTooFew, Func<double[], float> Choose,
+    Func<ModelDescription, float, ModelDescription> Apply);

@@ -6,6 +6,7 @@ using Skein.Federated;
 using Skein.Federated.Privacy;
 using Skein.TestKit;
 using Skein.Workloads;
+using Skein.Workloads.Detection;
 
 namespace Skein.Cli.Tests;
 
@@ -33,15 +34,17 @@ public sealed class FederatedBoxTests : IDisposable
     public async Task Secure_sums_of_unlike_cameras_give_the_score_of_all_their_frames()
     {
         Camera[] cameras = [Usual, new("red") { Classes = null, Scale = 2 }, new([null])];
-        int[] frames = [40, 12, 4];
+        int[] frames = [32, 16, 16];
         string pooled = federation.PathOf("pooled");
-        CoordinatorJob job = Job with { MinimumClients = 3, Rounds = 3, LocalEpochs = 3, Privacy = new() { SecureAggregation = true } };
+        CoordinatorJob job = Job with { MinimumClients = 3, Rounds = 4, LocalEpochs = 6, Privacy = new() { SecureAggregation = true } };
 
         (TrainSummary shared, DeviceResult[] sites) = await federation.RunAsync(job, Join);
 
         JsonElement expected = (await NewTaskTests.JsonAsync("evaluate", sites[2].RunDirectory, pooled)).GetProperty("metrics");
         Assert.InRange(shared.TestMetrics!["map_50"], 0.3, 1);
         Assert.All(expected.EnumerateObject(), metric => Assert.Equal(metric.Value.GetDouble(), shared.TestMetrics[metric.Name], 0.01));
+        float? threshold = ChooseThreshold(shared.RunDirectory, "own0/val", "own1/val", "own2/val");
+        Assert.Equal([threshold, threshold], [ReadThreshold(shared.RunDirectory), ReadThreshold(sites[2].RunDirectory)]);
         Assert.Equal(60, shared.TestRows);
         Assert.Contains(sites[2].Notices, static notice => notice.Code == "missing-labels");
         Assert.DoesNotContain("NaN", File.ReadAllText($"{sites[2].RunDirectory}/summary.json"));
@@ -62,6 +65,33 @@ public sealed class FederatedBoxTests : IDisposable
             (cameras[site] with { Classes = ["blue", "red"] }).Write(pooled, 20, first + 50);
             return federation.Device($"site{site}", data);
         }
+    }
+
+    [Fact]
+    public async Task Without_validation_frames_the_training_frames_set_the_threshold()
+    {
+        string test = Usual.Write(federation.PathOf("new"), frames: 5, first: 50);
+
+        (TrainSummary shared, _) = await federation.RunAsync(
+            Job with { LocalEpochs = 8 }, _ => federation.Device("site", Write("data", 15)) with { TestData = test });
+
+        Assert.True(ReadThreshold(shared.RunDirectory) > BoxSelection.Threshold);
+        Assert.Equal(ChooseThreshold(shared.RunDirectory, "data"), ReadThreshold(shared.RunDirectory));
+    }
+
+    [Theory]
+    [InlineData("fedper", "boxes classes")]
+    [InlineData("ditto", "boxes classes laterals mergers stages")]
+    public async Task A_site_keeps_a_personal_detector(string strategy, string personalParts)
+    {
+        (TrainSummary shared, DeviceResult[] sites) =
+            await federation.RunAsync(Job with { Strategy = strategy, Rounds = 2 }, _ => federation.Device("site", Write("data", 15)));
+
+        using TrainedModel common = TrainedModel.Load(shared.RunDirectory), personal = TrainedModel.Load(sites[0].RunDirectory);
+        var changed = personal.Module.state_dict().Where(one => !one.Value.Equals(common.Module.state_dict()[one.Key]));
+        Assert.Equal(personalParts.Split(' '), changed.Select(static one => one.Key.Split('.')[0]).Distinct().Order());
+        Assert.Contains("map_50", sites[0].PersonalMetrics!);
+        Assert.NotNull(ReadThreshold(sites[0].RunDirectory));
     }
 
     [Fact]
@@ -212,6 +242,17 @@ public sealed class FederatedBoxTests : IDisposable
 
     private static DataSchema Edit(string written, string edited) =>
         DataSchema.Parse(SchemaText.Replace(written, edited, StringComparison.Ordinal), "schema.json");
+
+    private static float? ReadThreshold(string run) => DetectionTask.SpecOf(ModelFolder.Describe(run)).Threshold;
+
+    // From the exact scores, as skein train does.
+    private float ChooseThreshold(string run, params string[] folders)
+    {
+        using TrainedModel model = TrainedModel.Load(run);
+        using DetectionPredictor predictor = DetectionTask.PredictorOf(model.Module, DetectionTask.SpecOf(model.Description));
+        AnnotatedImage[] images = [.. folders.SelectMany(name => AnnotatedImages.Open(federation.PathOf(name), false, static _ => { }))];
+        return BoxThreshold.Choose(images, predictor.FindAll(images, new()));
+    }
 
     private string Write(string name, int frames) => Usual.Write(federation.PathOf(name), frames);
 }

@@ -13,7 +13,7 @@ internal sealed class PersonalScoring(SiteScoring scoring, SimulationData data, 
     /// <summary>Returns null if the clients have no personal models or no held-out rows of their own, or may not pool sums.</summary>
     public static PersonalScoring? Create(FederatedTask task, SimulationData data, FederatedSimulation simulation)
     {
-        if (!simulation.HasPersonalModels || simulation.Privacy is not null || data.TestClients is null || !task.ChoosesRound) return null;
+        if (!simulation.HasPersonalModels || simulation.Privacy is not null || data.TestClients is null || !task.PoolsScore) return null;
         return task.CreateScoring(data.Describe(isPrivate: false)) is { } scoring ? new(scoring, data, simulation) : null;
     }
 

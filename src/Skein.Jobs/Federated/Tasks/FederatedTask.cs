@@ -70,6 +70,9 @@ internal abstract class FederatedTask
     /// <inheritdoc cref="FederatedRecipe.Learner"/>
     public virtual IFederatedLearner? Learner => null;
 
+    /// <summary>Whether the sites' test rows give the result's metrics.</summary>
+    public virtual bool PoolsScore => false;
+
     /// <summary>Whether validation rows choose the round. A detector's set its threshold, so they must not also choose its model.</summary>
     public virtual bool ChoosesRound => false;
 

@@ -86,7 +86,9 @@ internal sealed class SchemaFederation : FederatedTask
     /// <inheritdoc cref="FederatedRecipe.ListImages"/>
     public Func<string, ImageTask, List<Notice>, PartyListing>? ListImages => recipe.ListImages;
 
-    public override bool ChoosesRound => Calibration is null;
+    public override bool PoolsScore => Calibration is null;
+
+    public override bool ChoosesRound => PoolsScore && !recipe.KeepsLastRound;
 
     public override IFederatedLearner? Learner => sites?.Initial is { } packed ? recipe.Learner?.StartFrom(packed) : recipe.Learner;
 
@@ -355,7 +357,7 @@ internal sealed class SchemaFederation : FederatedTask
         _ => (Lora is null ? null : recipe.LoraRate) ?? Defaults.LearningRate,
     })
     {
-        WeightDecay = optimizer == "adamw" && Privacy is null ? recipe.AdamWDecay : null,
+        WeightDecay = OptimizerChoice.DecouplesDecay(optimizer) && Privacy is null ? recipe.AdamWDecay : null,
         MaxGradientNorm = Privacy is null ? recipe.MaxGradientNorm : null,
     };
 

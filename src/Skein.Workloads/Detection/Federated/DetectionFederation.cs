@@ -14,7 +14,8 @@ internal static class DetectionFederation
 {
     private const int PrivateEpochs = 2;
 
-    private static readonly Hyperparameters FromScratch = new(Epochs: 5, BatchSize: 8, "adamw", 2e-3);
+    // On validation clips of road traffic, Muon reached about twice the average precision of AdamW, and higher rates did worse.
+    private static readonly Hyperparameters FromScratch = new(Epochs: 8, BatchSize: 8, "muon", 4e-3);
     private static readonly Hyperparameters FineTuning = new(Epochs: 2, BatchSize: 8, "adamw", 3e-4);
 
     /// <exception cref="ArgumentException">An option does not suit a detector.</exception>
@@ -38,11 +39,13 @@ internal static class DetectionFederation
         return new(model, ComputeLoss, party.ReadScored, _ => DetectionTask.Describe(spec, new(model)))
         {
             Defaults = defaults,
-            PrivateDefaults = defaults with { Epochs = PrivateEpochs },
-            DefaultsAlone = static (agreed, images, _) => DetectionRecipe.ChooseClassic(DetectorArchitecture.Read(agreed), images),
+            PrivateDefaults = defaults with { Epochs = PrivateEpochs, Optimizer = "adamw" },
+            DefaultsAlone = static (agreed, images, _) => ChooseAlone(DetectorArchitecture.Read(agreed), images),
             SgdRate = 0.01,
-            AdamWDecay = 0.05,
+            AdamWDecay = 0.2,
             MaxGradientNorm = 10,
+            // As in skein train. On new cameras, models with nearly the same loss differed twofold in average precision.
+            KeepsLastRound = true,
             Strategy = "fedavgm",
             CreateModel = start is null ? null : agreed => Detector.Create(DetectorArchitecture.Read(agreed), spec.Labels.Count, start),
             LacksWeights = isPretrained && start is null,
@@ -64,4 +67,7 @@ internal static class DetectionFederation
         IEnumerable<string> labels = all.SelectMany(static image => image.Boxes).Select(static box => box.Label).Distinct();
         return BoxSchema.Describe(images.Spec.Input.Shape, [.. LocalFiles.InNaturalOrder(labels)]);
     }
+
+    private static Hyperparameters ChooseAlone(DetectorArchitecture model, int images) =>
+        DetectionRecipe.ChoosePreferred(model, images)?.Settings ?? DetectionRecipe.ChooseClassic(model, images);
 }
