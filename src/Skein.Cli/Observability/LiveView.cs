@@ -9,6 +9,8 @@ internal sealed class LiveView : IJobView
 {
     private static readonly TimeSpan Interval = TimeSpan.FromMilliseconds(500);
 
+    // Spectre takes its two locks in opposite orders to write and to redraw, so those must not overlap.
+    private readonly object gate = new();
     private readonly CancellationTokenSource end = new();
     private readonly IAnsiConsole console;
     private readonly Task showing;
@@ -22,7 +24,8 @@ internal sealed class LiveView : IJobView
         messages = TextWriter.Synchronized(new LineWriter(Write));
         Console.SetError(messages);
         AppDomain.CurrentDomain.ProcessExit += ShowCursor;
-        showing = Task.Run(() => ShowAsync(directory));
+        showing = Task.Factory.StartNew(
+            () => Show(directory), CancellationToken.None, TaskCreationOptions.LongRunning, TaskScheduler.Default);
     }
 
     /// <summary>Begins, if there is a terminal; else returns null.</summary>
@@ -35,12 +38,16 @@ internal sealed class LiveView : IJobView
     }
 
     /// <summary>Writes a line above the view.</summary>
-    public void Write(string line) => console.Write(new Line(line));
+    public void Write(string line)
+    {
+        lock (gate) console.Write(new Line(line));
+    }
 
     public async ValueTask DisposeAsync()
     {
         if (end.IsCancellationRequested) return;
         await end.CancelAsync();
+        lock (gate) Monitor.Pulse(gate);
         try
         {
             await showing;
@@ -55,7 +62,12 @@ internal sealed class LiveView : IJobView
         end.Dispose();
     }
 
-    private Task ShowAsync(string directory) => console.Live(new Text("")).AutoClear(true).StartAsync(async context =>
+    private void Show(string directory)
+    {
+        lock (gate) console.Live(new Text("")).AutoClear(true).Start(context => RedrawUntilEnd(context, directory));
+    }
+
+    private void RedrawUntilEnd(LiveDisplayContext context, string directory)
     {
         while (!end.IsCancellationRequested)
         {
@@ -71,9 +83,9 @@ internal sealed class LiveView : IJobView
                 // The ranks have not begun, or are restarting.
             }
 
-            await Task.Delay(Interval, end.Token).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+            Monitor.Wait(gate, Interval);
         }
-    });
+    }
 
     private void ShowCursor(object? sender, EventArgs arguments) => console.Cursor.Show();
 
