@@ -21,6 +21,9 @@ namespace Skein.Export;
 /// </summary>
 public static class ModelExporter
 {
+    private static readonly LibraryBoundary Boundary =
+        new(static () => [.. OptionProperty.ListOf<ModelExportOptions>(), .. Data.Prediction.PredictionBoundary.ListOfTraining()]);
+
     /// <summary>Exports the model of a run.</summary>
     /// <param name="model">A run directory, or its <c>model</c> folder.</param>
     /// <param name="path">The <c>.onnx</c> file to write. It is replaced atomically, and only by a verified export.</param>
@@ -39,7 +42,14 @@ public static class ModelExporter
 
     /// <summary>Exports a loaded model, such as one whose module is your own.</summary>
     /// <inheritdoc cref="ExportAsync(string, string, ModelExportOptions)"/>
-    public static async Task<ModelExportResult> ExportAsync(TrainedModel model, string path, ModelExportOptions? options = null)
+    public static Task<ModelExportResult> ExportAsync(TrainedModel model, string path, ModelExportOptions? options = null) =>
+        Boundary.RunAsync(async reword =>
+        {
+            ModelExportResult result = await CheckAndExportAsync(model, path, options).ConfigureAwait(false);
+            return result with { Notices = [.. result.Notices.Select(reword)] };
+        });
+
+    private static async Task<ModelExportResult> CheckAndExportAsync(TrainedModel model, string path, ModelExportOptions? options)
     {
         ArgumentNullException.ThrowIfNull(model);
         CheckPath(path);

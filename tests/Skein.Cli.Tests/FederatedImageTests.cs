@@ -163,7 +163,7 @@ public sealed class FederatedImageTests : IDisposable
         Assert.Equal((2, begun.ParameterChecksum), (resumed.Epochs, resumed.ParameterChecksum));
         Assert.Equal((4, next.ParameterChecksum), (again.Epochs, again.ParameterChecksum));
         var error = await Assert.ThrowsAsync<FederatedException>(() => federation.StartAsync(Job with { Augment = "flip" }));
-        Assert.Contains("--augment shift", error.Message, StringComparison.Ordinal);
+        Assert.Contains("Augment = \"shift\"", error.Message, StringComparison.Ordinal);
 
         async Task<TrainSummary> RunAsync(CoordinatorJob job) =>
             (await federation.RunAsync(job, _ => federation.Device("site", data))).Summary;

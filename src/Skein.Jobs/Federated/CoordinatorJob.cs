@@ -13,6 +13,12 @@ namespace Skein.Jobs;
 /// <summary>Coordinates devices over the network, as <c>skein federated server</c> does.</summary>
 public sealed record CoordinatorJob : FederatedJob
 {
+    private static readonly LibraryBoundary Boundary = JobBoundary.Create(static () =>
+    [
+        .. OptionProperty.ListOf<CoordinatorJob>(),
+        .. OptionProperty.ListOf<PrivacySettings>("Privacy."),
+    ]);
+
     /// <summary>Creates a job with the default settings.</summary>
     /// <exception cref="UsageException">The program does not reference <c>Skein.Federated.Server</c>.</exception>
     public CoordinatorJob() => OptionalPackages.RequireFederatedServer();
@@ -85,10 +91,14 @@ public sealed record CoordinatorJob : FederatedJob
 
     /// <summary>Checks the settings as <see cref="RunAsync"/> does, without connecting to anything or loading LibTorch.</summary>
     /// <exception cref="UsageException">A setting is invalid.</exception>
-    public void Validate() => (OnlyScores ? ScoreRequest.Of(this).Adapt(this) : Follow(Inherit(OpenInitialModel()))).Resolve();
+    public void Validate() =>
+        Boundary.Run(_ => (OnlyScores ? ScoreRequest.Of(this).Adapt(this) : Follow(Inherit(OpenInitialModel()))).Resolve());
 
     /// <inheritdoc/>
-    public override async Task<FederatedResult> RunAsync(CancellationToken cancellationToken = default)
+    public override Task<FederatedResult> RunAsync(CancellationToken cancellationToken = default) =>
+        Boundary.RunAsync(async reword => (await TrainOrScoreAsync(cancellationToken)).Reword(reword));
+
+    private async Task<FederatedResult> TrainOrScoreAsync(CancellationToken cancellationToken)
     {
         NoticeLog.Begin();
         if (OnlyScores) return await ScoreAsync(cancellationToken);

@@ -1,6 +1,7 @@
 using System.Collections.Concurrent;
 using Skein.Cli.Tests.Faults;
 using Skein.Data.Prediction;
+using Skein.Export;
 using Skein.Jobs.Tuning;
 using Skein.TestKit;
 
@@ -76,10 +77,13 @@ public sealed class LibraryMessageTests : IDisposable
         using TableModel model = await runner.TrainAsync(data, Job with { Transport = "tcp" }, Token);
 
         var predicting = Assert.Throws<UsageException>(() => model.PredictMany<int>(data, new() { Top = 3 }));
+        var exporting = await Assert.ThrowsAsync<ArgumentException>(
+            () => ModelExporter.ExportAsync(model.Path, Path.Combine(folder, "a.onnx"), new() { Prune = 0.5 }));
 
         MessageAssert.Names("Transport…Strategy", model.Summary!.ForPeople());
         MessageAssert.Names("Transport…Strategy", string.Join('\n', lines));
         MessageAssert.Names("Top…JobSpec.Task = \"recommend\"", predicting.Message);
+        MessageAssert.Names("Prune…Quantization", exporting.Message);
     }
 
     [Fact]
@@ -89,9 +93,11 @@ public sealed class LibraryMessageTests : IDisposable
 
         var tuning = await Assert.ThrowsAsync<UsageException>(() => new JobTuner().RunAsync(study, Job, Token));
         var simulating = await Assert.ThrowsAsync<UsageException>(() => new SimulationJob { InitFrom = "run" }.RunAsync(Token));
+        var coordinating = Assert.Throws<UsageException>(new CoordinatorJob { Rounds = 0 }.Validate);
 
         MessageAssert.Names("Parallel", tuning.Message);
         MessageAssert.Names("InitFrom…Rounds = 0", simulating.Message);
+        MessageAssert.Names("Rounds…InitFrom", coordinating.Message);
     }
 
     [Fact]

@@ -42,6 +42,7 @@ internal sealed class PublishedResults(RunDirectory directory, JsonObject? confi
     ];
 
     private readonly RunEvents events = new(configuration, directory.FullPath);
+    private readonly StepPlan plan = StepPlan.Read(JsonElement.Parse(configuration?.ToJsonString() ?? "{}"));
 
     /// <summary>Removes the further models that an earlier run with personal models left in a directory, and nothing else.</summary>
     public static void RemovePersonalModels(string run)
@@ -72,7 +73,7 @@ internal sealed class PublishedResults(RunDirectory directory, JsonObject? confi
         events.AddIfKnown(round.Round, "epsilon", round.Privacy?.Epsilon);
         if (evaluation is not null) events.Add(evaluation, round.Round);
         directory.Round = round.Round;
-        JobHost.Report(new JobProgress(round.Round, round.Privacy is null ? round.Loss ?? double.NaN : double.NaN));
+        JobHost.Report(JobProgress.At(plan, round.Round, round.Privacy is null ? round.Loss : null));
         object metrics = FederatedSummary.MetricsOf(round, evaluation, elapsed, before, after, validationLoss);
         directory.AddMetrics(round.Privacy is { } privacy ? Withhold(privacy, metrics) : metrics);
     }
