@@ -70,7 +70,8 @@ internal static class QualityText
     private static string? DescribeThreshold(TrainSummary run) => run.DecisionThreshold switch
     {
         null => null,
-        var least when run.Task == Workloads.ModelTasks.Detection => $"It predicts the boxes that score above {least:G3}.",
+        // A classifier has no unit.
+        var least when run.TestUnit is not null => $"Its predictions must score above {least:G3}.",
         var least => $"It predicts {NamePositive(run)} from a probability of {least:G3} upwards.",
     };
 

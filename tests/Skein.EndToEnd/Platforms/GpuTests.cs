@@ -190,7 +190,7 @@ public sealed class GpuTests : IDisposable
     [InlineData("{penguins} --target species", "Float")]
     [InlineData("{penguins} --task anomaly --tf32", "Float")]
     [InlineData("{images} --precision bf16-mixed", "BFloat16")]
-    [InlineData("{images} --task detection --image-size 32", null)]
+    [InlineData("{images} --task detection --image-size 32 --optimizer adamw", null)]
     [InlineData("{topics} --target topic --model {bert} --precision bf16", "BFloat16")]
     [InlineData("{texts} --model {llama3}", "Float")]
     [InlineData("{texts} --model {llama3} --lora 2 --precision bf16-mixed --gradient-accumulation 2", "BFloat16")]
