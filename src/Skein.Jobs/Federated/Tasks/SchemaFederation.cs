@@ -23,7 +23,6 @@ internal sealed class SchemaFederation : FederatedTask
     private readonly FederatedRecipe recipe;
     private SiteSettings? sites;
     private ModelDescription? inherited;
-    private ModelArchitecture? initialArchitecture;
     private Func<Tensor, Tensor, Tensor>? loss;
 
     private SchemaFederation(string json, string source, TaskOptions options, SiteSettings? sites)
@@ -242,8 +241,8 @@ internal sealed class SchemaFederation : FederatedTask
         InitialSchema.CheckImages(initial, Images);
         SharedPixelRange.NoteOverride(Schema, sites);
         if (Plan is not null) inherited = InitialSchema.Inherit(initial, Model);
-        // A detector of an earlier release has other layers under the same name.
-        if (Schema.HasBoxes && initial.Description.Architecture.Model == Model) initialArchitecture = initial.Description.Architecture;
+        ModelArchitecture architecture = initial.Description.Architecture;
+        if (Schema.HasBoxes && architecture.Model == Model) sites = sites! with { Architecture = architecture };
         if (Schema.Image is not null && Rules.TrainsFederatedImagesLikePooled)
         {
             sites = sites! with { Pixels = PixelScaling.FindDifferent(initial.Description, recipe.Describe(null)) };
@@ -323,7 +322,7 @@ internal sealed class SchemaFederation : FederatedTask
 
         ModelDescription agreed = inherited ?? recipe.Describe(
             statistics is null ? null : ColumnPooling.Fit(Schema, statistics, recipe.IsLinear, Learner is not null, MinimumGroups));
-        if (initialArchitecture is not null) agreed = agreed with { Architecture = initialArchitecture };
+        if (sites?.Architecture is { } architecture) agreed = agreed with { Architecture = architecture };
         if (sites?.Pixels is { } scaling) agreed = scaling.ApplyTo(agreed);
         Adopt(agreed, own: null);
         if (CountsGroups && statistics is not null && inherited is null) agreed = SharedPreprocessing.Mark(agreed, MinimumGroups);

@@ -1,5 +1,6 @@
 using System.Text.Json.Serialization;
 using Skein.Federated.Privacy;
+using Skein.Workloads;
 using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
@@ -36,6 +37,10 @@ internal sealed record SiteSettings(
     /// <summary>The scaling of an initial image model, if it is not the federation's; otherwise null.</summary>
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public PixelScaling? Pixels { get; init; }
+
+    /// <summary>The layers of an initial detector, which differ between releases; otherwise null.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public ModelArchitecture? Architecture { get; init; }
 
     /// <summary>The pixel range of all sites, if it is not the schema's; otherwise null.</summary>
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
