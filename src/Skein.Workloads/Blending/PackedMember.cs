@@ -9,6 +9,7 @@ namespace Skein.Workloads.Blending;
 /// Holds the bytes of a member's tensors in one array. Those of a small member are Base64 strings in a JSON object. Those of a large one
 /// follow a line of JSON, each after its name, because Base64 would take a third more and end at 1.6 GB.
 /// </summary>
+/// <remarks>That line has the format and the version. Every name and tensor follows its length, a 32-bit integer.</remarks>
 internal static class PackedMember
 {
     private const string Source = "the checkpoint";

@@ -4,6 +4,10 @@ using System.Text.Json.Serialization;
 namespace Skein.Data.Preprocessing;
 
 /// <summary>Encodes a text as its token ids, followed by the <see cref="NgramLength"/> ids of its <see cref="NgramVocabulary"/>.</summary>
+/// <remarks>
+/// An id is the n-gram's index plus 1, or 0 for padding. A model gives each n-gram its IDF, and scales the vector to a length of 2, or of
+/// 10 / √C if all C inputs are such texts.
+/// </remarks>
 internal class NgramEncoder : TextEncoder
 {
     public NgramEncoder() { }
@@ -60,6 +64,10 @@ internal class NgramEncoder : TextEncoder
 }
 
 /// <summary>A text beside other columns, in a linear model that is scaled and trained like one of text alone.</summary>
+/// <remarks>
+/// The model scales each of T texts to a length of 10 / √T, and multiplies N numbers, or N categories, by <see cref="OtherScale"/> / √N.
+/// With products, each of them, times 2 / √N, also has a matrix that maps the texts' logits to further logits.
+/// </remarks>
 internal sealed class LeadingTextEncoder : NgramEncoder
 {
     public LeadingTextEncoder() { }
