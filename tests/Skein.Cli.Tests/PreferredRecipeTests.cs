@@ -80,6 +80,21 @@ public sealed class PreferredRecipeTests : IDisposable
     }
 
     [Theory]
+    [InlineData("workers 8", "muon", 8)]
+    [InlineData("workers 12", "adamw", 12)]
+    [InlineData("workers 4 gradient-accumulation 3", "adamw", 12)]
+    [InlineData("workers 2 elastic 2:10", "adamw", 12)]
+    [InlineData("workers 12 batch-size 12", "muon", 12)]
+    public void A_detector_keeps_the_classic_recipe_if_only_its_batch_can_be_divided(string options, string optimizer, int batch)
+    {
+        string data = DetectionTests.WriteSquares(folder, 30);
+
+        TrainOptions job = JobResolver.PrepareData(Resolve(data, $"task detection {options}"));
+
+        Assert.Equal((optimizer, batch), (job.Optimizer, job.BatchSize));
+    }
+
+    [Theory]
     [InlineData("", "use --optimizer muon with a --learning-rate below 0.018")]
     [InlineData("learning-rate 0.1", "use a --learning-rate below 0.1")]
     public void Advice_on_the_rate_keeps_the_optimizer(string options, string advice) =>

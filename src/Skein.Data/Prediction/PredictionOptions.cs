@@ -10,8 +10,8 @@ public sealed record PredictionOptions
     public IReadOnlyList<string> CopyColumns { get; init; } = [];
 
     /// <summary>
-    /// Of two classes, the positive one is predicted from this probability upwards: above 0 and below 1. Other models refuse it. Default
-    /// null: the model's own <see cref="Target.Threshold"/>.
+    /// Of two classes, the positive one is predicted from this probability upwards: above 0 and below 1. A detector's boxes must score
+    /// above it. Other models refuse it. Default null: the model's own threshold, or 0.05 for a detector's average precision.
     /// </summary>
     public float? Threshold { get; init; }
 

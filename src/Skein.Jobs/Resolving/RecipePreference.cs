@@ -65,7 +65,17 @@ internal static class RecipePreference
     {
         if (job.Spec.Epochs > preferred.MostEpochs) return $"more than {preferred.MostEpochs} epochs on so little data";
         if (job.Spec.BatchSize < preferred.SmallestBatch) return $"a --batch-size below {preferred.SmallestBatch}";
+        if (NeedsClassicBatch(job, preferred)) return $"more than {preferred.Settings.BatchSize} workers or micro-batches in a step";
         JobSpec spec = DataParallelTraining.Compresses(job) ? job.Spec : job.Spec with { Compression = null };
         return job.StrategyKind.FindObstacleToMuon(spec) ?? NeedManySteps.Concat(ChangeSchedule).FirstOrDefault(spec.Has);
+    }
+
+    // Every micro-batch of every worker needs a sample, and a detector's classic batch is the larger one.
+    private static bool NeedsClassicBatch(TrainOptions job, Recipe preferred)
+    {
+        if (job.Spec.BatchSize is not null) return false;
+        int workers = job.Elastic?.Most ?? job.Strategy.DataWorkers(job.WorldSize);
+        long samples = (long)workers * job.GradientAccumulation;
+        return samples > preferred.Settings.BatchSize && samples <= job.Workload.DefaultsOf(job.Model).BatchSize;
     }
 }
