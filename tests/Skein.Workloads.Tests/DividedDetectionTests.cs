@@ -42,7 +42,10 @@ public sealed class DividedDetectionTests : IDisposable
     }
 
     private static DetectionDataset CreateDataset(PreparedDetection images) => new(
-        images, images.Training, new(images.Spec, images.Training.SelectMany(static image => image.Boxes)), ImageAugmentation.Flip);
+        new(images.Spec.Input, images.IsLarge, images.Owners),
+        images.Training,
+        new(images.Spec, images.Training.SelectMany(static image => image.Boxes)),
+        ImageAugmentation.Flip);
 
     // The model always finds the left half, and is surer in a brighter image.
     private static double Score(PreparedDetection images)

@@ -1,4 +1,3 @@
-using Skein.Data;
 using Skein.Data.Images;
 using Skein.Data.Preprocessing;
 
