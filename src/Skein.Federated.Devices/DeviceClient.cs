@@ -38,7 +38,7 @@ public sealed class DeviceClient : IDisposable
         try
         {
             sent.Open();
-            if (options.Run is { } run) state.JoinRun(run);
+            if (options.Run is { } run) state.JoinRun(run, options.Logger);
             policy = new PolicyGuard(options, state);
             coordinator = new CoordinatorConnection(options, state);
             runs = new RunFollower(coordinator, state, Schema, policy, options.Logger);
@@ -180,7 +180,7 @@ public sealed class DeviceClient : IDisposable
 
     private async Task<int> RunRoundsAsync(ILocalTrainer trainer, IHeldOutScorer? scorer, CancellationToken cancellationToken)
     {
-        await PersonalState.AttachAsync(trainer, personal, coordinator, state, cancellationToken).ConfigureAwait(false);
+        await PersonalState.AttachAsync(trainer, personal, coordinator, state, options.Logger, cancellationToken).ConfigureAwait(false);
         scoring = scorer is null
             ? null
             : new(coordinator, state, policy, options, scorer, trainer.Length, CountSharedStatistics(trainer), personal);
@@ -388,14 +388,18 @@ public sealed class DeviceClient : IDisposable
             },
             task.Proximity == 0 && correction.Length == 0 ? null : new GradientTerm(task.Proximity, correction),
             steps is null ? null : new(PrivacyScope.Samples, steps.SamplingRate, steps.Multiplier, steps.Count, steps.Clip, 0, 0),
-            steps?.ExpectedBatch > 0 ? steps.ExpectedBatch : task.BatchSize);
+            steps?.ExpectedBatch > 0 ? steps.ExpectedBatch : task.BatchSize)
+        {
+            HasNoise = HasNoise(task),
+        };
     }
+
+    private static bool HasNoise(TrainingTask task) => task.Protection is { Noise: not null } or { Steps: not null };
 
     // A coordinator refuses this too, but a device does not take its word.
     private static void RefuseUncoveredStatistics(TrainingTask task, ModelSignature model)
     {
-        bool hasNoise = task.Protection is { Noise: not null } or { Steps: not null };
-        if (hasNoise && model.PrivacyConflict is { } conflict) throw new FederatedException(conflict);
+        if (HasNoise(task) && model.PrivacyConflict is { } conflict) throw new FederatedException(conflict);
     }
 
     /// <summary>Returns the most bytes that a round transfers; for null, those of the final model.</summary>

@@ -65,6 +65,9 @@ public sealed record LocalRound(
     int Round, int Client, long Seed, float[] Parameters, LocalTraining Plan, GradientTerm? Term, Privacy.RoundPrivacy? PrivateSteps,
     double ExpectedBatch)
 {
+    /// <summary>Whether the round has any kind of differential privacy.</summary>
+    internal bool HasNoise { get; init; }
+
     /// <summary>Returns the generator that shuffles a client's samples in a round, on a device and in a simulation alike.</summary>
     public static SplitMix64 OrderOf(long seed, int round, int client) => new(seed, ((long)round << 32) + client);
 }

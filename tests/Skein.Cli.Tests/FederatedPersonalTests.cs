@@ -43,36 +43,74 @@ public sealed class FederatedPersonalTests : IDisposable
         TrainedModel.LoadPredictor(pooled.RunDirectory).Dispose();
         Assert.Equal(hasHead, NoticeLog.All.Any(static notice => notice.Code == "personal-models"));
 
+        string? personal = sites[0].PersonalChecksum;
+        await federation.RunAsync(job, Join);
+        Assert.Empty(Directory.GetDirectories(sites[0].RunDirectory, "personal-model-*"));
+
         (pooled, sites) = await federation.RunAsync(Job with { Rounds = 1, NewRun = true, InitFrom = pooled.RunDirectory }, Join);
         Assert.False(ModelFolder.Describe(pooled.RunDirectory).HasUntrainedHead);
         Assert.Empty(Directory.GetFiles(federation.PathOf("site0-state"), "personal-*"));
         Assert.Null(sites[0].PersonalChecksum);
-        Assert.Single(Directory.GetFiles(sites[0].RunDirectory, ModelFolder.WeightsFile, SearchOption.AllDirectories));
+        Assert.Empty(Directory.GetFiles(Path.Combine(sites[0].RunDirectory, "shared-model")));
+        Assert.True(File.Exists(federation.PathOf("site0-state/before-run-1.personal-4")));
+        string kept = Assert.Single(Directory.GetDirectories(sites[0].RunDirectory, "personal-model-*"));
+        Assert.Equal(personal, JobFederation.ChecksumOf(kept));
+        Assert.Contains(sites[0].Notices, notice => notice.Text.Contains(kept, StringComparison.Ordinal));
     }
 
     [Fact]
-    public async Task A_simulation_of_FedPer_scores_each_head_on_its_own_rows()
+    public async Task A_diverged_personal_model_does_not_show_in_a_private_run()
     {
-        var job = new SimulationJob
+        var marker = Job.Schema!.Columns.Single(static column => column.Name == "marker");
+        CoordinatorJob job = HospitalFederation.JobOf("mlp", sites: 1) with
         {
-            Schema = Job.Schema,
-            Model = "mlp",
-            Strategy = "fedper",
-            Data = Write("train", 0, 1, 2),
-            Partition = "column:site",
-            Rounds = 4,
-            LocalEpochs = 3,
-            LearningRate = 0.01,
-            Workers = 1,
-            RunDirectory = federation.PathOf("simulation"),
+            Schema = Job.Schema with { Columns = [marker with { Minimum = 0, Maximum = 300_000 }] },
+            Strategy = "ditto:1e30",
+            Optimizer = "sgd",
+            Rounds = 2,
+            LocalEpochs = 5,
+            Privacy = new() { Scope = PrivacyScope.Updates, NoiseMultiplier = 0.5, Clip = 0.1 },
         };
+
+        (_, DeviceResult[] sites) = await federation.RunAsync(job, Join);
+
+        Assert.Equal(2, sites[0].Rounds);
+        Assert.Null(sites[0].PersonalChecksum);
+    }
+
+    [Theory]
+    [InlineData("iid", "site,", "site,")]
+    [InlineData("dirichlet:0.1", "site,", "site,")]
+    [InlineData("column:site", "site,", "other,")]
+    [InlineData("column:site", "s0,", ",")]
+    [InlineData("column:site", "s0,", "new,")]
+    public async Task Test_rows_without_a_client_are_divided_among_the_heads(string partition, string written, string edited)
+    {
+        string test = Write("test", 0, 1);
+        File.WriteAllText(test, File.ReadAllText(test).Replace(written, edited, StringComparison.Ordinal));
+        SimulationJob job = CreateSimulation(0, 1) with { Partition = partition, TestData = test };
+        if (ClientSplit.ColumnOf(partition) is null) job = job with { Clients = 3 };
+
+        TrainSummary summary = (await job.RunAsync()).Summary;
+
+        Assert.Equal(240, summary.TestRows);
+        Assert.InRange(summary.TestMetrics!["accuracy"], 0.95, 1);
+        Assert.Contains(summary.Notices, static notice => notice.Text.Contains("without a client", StringComparison.Ordinal));
+    }
+
+    [Theory]
+    [InlineData(false)]
+    [InlineData(true)]
+    public async Task A_simulation_of_FedPer_scores_each_head_on_its_own_rows(bool hasTestData)
+    {
+        SimulationJob job = CreateSimulation(0, 1, 2) with { TestData = hasTestData ? Write("test", 0, 1, 2) : null };
 
         TrainSummary summary = (await job.RunAsync()).Summary;
 
         // One model for all sites gets about two thirds.
         Assert.InRange(summary.TestMetrics!["accuracy"], 0.95, 1);
         Assert.InRange(MeasureAccuracy($"{job.RunDirectory}/clients/2", site: 2), 0.95, 1);
-        Assert.True(ModelFolder.Describe(job.RunDirectory).HasUntrainedHead);
+        Assert.True(ModelFolder.Describe(summary.RunDirectory).HasUntrainedHead);
     }
 
     [Theory]
@@ -125,8 +163,22 @@ public sealed class FederatedPersonalTests : IDisposable
         CoordinatorJob[] jobs = [HospitalFederation.JobOf("trees", sites: 3), Job with { Refit = true }];
 
         Assert.All(jobs, static job =>
-            Assert.Matches("--strategy ditto", Assert.Throws<UsageException>((job with { Strategy = "ditto" }).Validate).Message));
+            Assert.Matches("Strategy = \"ditto\"", Assert.Throws<UsageException>((job with { Strategy = "ditto" }).Validate).Message));
     }
+
+    private SimulationJob CreateSimulation(params int[] sites) => new()
+    {
+        Schema = Job.Schema,
+        Model = "mlp",
+        Strategy = "fedper",
+        Data = Write("train", sites),
+        Partition = "column:site",
+        Rounds = 4,
+        LocalEpochs = 3,
+        LearningRate = 0.01,
+        Workers = 1,
+        RunDirectory = federation.PathOf("simulation"),
+    };
 
     private double MeasureAccuracy(string model, int site)
     {

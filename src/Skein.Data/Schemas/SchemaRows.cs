@@ -35,7 +35,8 @@ internal sealed record SchemaRows(DataSchema Schema, Table Table, Column[] Input
     /// <remarks>Its last files may be those of <paramref name="validation"/>.</remarks>
     /// <exception cref="InvalidDataException">A column is missing, a label is unknown, or a row is bad.</exception>
     public static SchemaRows Read(
-        DataSchema schema, Table table, string? sourceColumn, Action<Notice> notice, ColumnRoles? roles = null, Table? validation = null)
+        DataSchema schema, Table table, string? sourceColumn, Action<Notice> notice, ColumnRoles? roles = null, Table? validation = null,
+        bool requiresSources = true)
     {
         SchemaColumn[] inputs = [.. schema.Inputs];
         var reader = new TargetReader(schema.ToTarget());
@@ -88,7 +89,8 @@ internal sealed record SchemaRows(DataSchema Schema, Table Table, Column[] Input
                 if (length > 0 && length != inputs[i].Length) return $"'{inputs[i].Name}' has {length} numbers, not {inputs[i].Length}";
             }
 
-            return sourceColumn is not null && batch[inputs.Length].Texts[row] is null ? $"'{sourceColumn}' is missing" : null;
+            bool lacksSource = sourceColumn is not null && batch[inputs.Length].Texts[row] is null;
+            return requiresSources && lacksSource ? $"'{sourceColumn}' is missing" : null;
         }
     }
 

@@ -4,6 +4,7 @@ using System.Text;
 using System.Text.Json;
 using System.Text.Json.Serialization;
 using Google.Protobuf;
+using Microsoft.Extensions.Logging;
 using Skein.Collectives.Files;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Privacy.SecureAggregation;
@@ -153,15 +154,17 @@ internal sealed class DeviceState : IDisposable
     /// <summary>Forgets the update.</summary>
     public void Forget() => DeviceFiles.Delete(PathOf("update"));
 
-    /// <summary>Forgets the update, the answers, the compression errors and the personal model of any other training.</summary>
+    /// <summary>Forgets the update, the answers and the compression errors of any other training, and sets its model aside.</summary>
     /// <param name="run">The coordinator's <see cref="FederationInfo.Run"/>.</param>
-    public void JoinRun(int run)
+    /// <param name="logger">Receives the warning about a personal model.</param>
+    public void JoinRun(int run, ILogger logger)
     {
         string path = PathOf(RunFile);
         string joined = File.Exists(path) ? File.ReadAllText(path) : "0";
         if (joined == $"{run}") return;
 
         Forget();
+        SetPersonalAside(run, logger);
         string[] files = [.. Directory.GetFiles(folder, $"{AnswerName}*"), .. Directory.GetFiles(folder, $"{RestName}*")];
         Array.ForEach([.. files, .. ListBefore(PersonalName, int.MaxValue)], DeviceFiles.Delete);
         DeviceFiles.Write(path, file => file.Write(Encoding.ASCII.GetBytes($"{run}")));
@@ -178,6 +181,15 @@ internal sealed class DeviceState : IDisposable
 
     /// <summary>Returns the line by which a list of members names a device.</summary>
     public static string DescribeMember(int client, ReadOnlySpan<byte> key) => $"{client} {Convert.ToHexStringLower(key)}";
+
+    private void SetPersonalAside(int run, ILogger logger)
+    {
+        if (FindPersonalBefore(int.MaxValue) is not { } latest) return;
+        string aside = PathOf($"before-run-{run}.{Path.GetFileName(latest)}");
+        DeviceFiles.Write(aside, file => file.Write(File.ReadAllBytes(latest)), ownerOnly: true);
+        logger.LogWarning(
+            "the coordinator's new run does not continue this device's personal model, whose parameters are now in {Path}", aside);
+    }
 
     // The latest first. What a crash has left half written has no such name.
     private string[] ListBefore(string prefix, int round) =>

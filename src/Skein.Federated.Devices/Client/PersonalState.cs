@@ -2,6 +2,7 @@ using System.Runtime.InteropServices;
 using System.Security.Cryptography;
 using System.Text;
 using Google.Protobuf;
+using Microsoft.Extensions.Logging;
 using Skein.Federated.Devices.Protocol;
 
 namespace Skein.Federated.Devices;
@@ -17,7 +18,7 @@ internal interface IPersonalTrainer : ILocalTrainer
 /// A device's personal parameters, which are stored after each round's training and before its update. A file has a checksum, a byte that
 /// is 1 if only DP-SGD has trained them, and the float32 values.
 /// </summary>
-internal sealed class PersonalState(DeviceState state, PersonalTerms terms, float[] initialHead)
+internal sealed class PersonalState(DeviceState state, PersonalTerms terms, float[] initialHead, ILogger? logger = null)
 {
     private const int FlagOffset = HMACSHA256.HashSizeInBytes;
 
@@ -29,7 +30,7 @@ internal sealed class PersonalState(DeviceState state, PersonalTerms terms, floa
     /// <summary>Gives a trainer the state that the terms of a training call for.</summary>
     /// <exception cref="FederatedException">The trainer cannot follow the terms.</exception>
     public static async Task AttachAsync(
-        ILocalTrainer trainer, PersonalTerms? terms, CoordinatorConnection coordinator, DeviceState state,
+        ILocalTrainer trainer, PersonalTerms? terms, CoordinatorConnection coordinator, DeviceState state, ILogger logger,
         CancellationToken cancellationToken)
     {
         var personalizing = trainer as IPersonalTrainer;
@@ -44,7 +45,7 @@ internal sealed class PersonalState(DeviceState state, PersonalTerms terms, floa
         float[] head = terms.HeadLength == 0
             ? []
             : await DownloadHeadAsync(trainer, terms, coordinator, cancellationToken).ConfigureAwait(false);
-        personalizing.Personal = new(state, terms, head);
+        personalizing.Personal = new(state, terms, head, logger);
     }
 
     /// <summary>Reads the parameters before a round, or else the latest; null if no round has trained any.</summary>
@@ -68,13 +69,18 @@ internal sealed class PersonalState(DeviceState state, PersonalTerms terms, floa
         return MemoryMarshal.Cast<byte, float>(content[(FlagOffset + 1)..]).ToArray();
     }
 
-    /// <exception cref="FederatedException">The training has diverged.</exception>
+    /// <exception cref="FederatedException">The training has diverged in a round without differential privacy.</exception>
     public void Write(LocalRound round, float[] parameters)
     {
         if (!Array.TrueForAll(parameters, float.IsFinite))
         {
-            throw new FederatedException(
-                $"this device's personal model has diverged in round {round.Round}: ask for a lower learning rate or ditto:LAMBDA");
+            string problem =
+                $"this device's personal model has diverged in round {round.Round}: ask for a lower learning rate or ditto:LAMBDA";
+            if (!round.HasNoise) throw new FederatedException(problem);
+
+            // The coordinator would see the device leave because of its data, which epsilon does not cover.
+            logger?.LogWarning("{Problem}. It keeps its earlier parameters", problem);
+            return;
         }
 
         byte[] content = [Convert.ToByte(round.PrivateSteps is not null), .. MemoryMarshal.AsBytes(parameters.AsSpan())];

@@ -57,7 +57,7 @@ internal sealed class RunFollower(
             }
 
             policy.JoinRun(info.Run);
-            state.JoinRun(info.Run);
+            state.JoinRun(info.Run, logger);
             coordinator.Run = info.Run;
             Entered = info.Run;
             return await takePart(info).ConfigureAwait(false);

@@ -159,14 +159,16 @@ internal sealed record PartyFile(string Path, TableOptions Options, string? Sour
         throw new InvalidDataException($"images have no columns to split by: use --partition iid or {partition}");
     }
 
-    /// <summary>Reads a table. Test data may lack the group columns, and then has no groups.</summary>
+    /// <summary>Reads a table. Test data may lack the group columns or the source column, and then has no groups or sources.</summary>
     public SchemaRows ReadTable(DataSchema schema)
     {
         TableOptions options = schema.Follow(Options);
         Table table = Files is null ? Table.Open(Path, options) : Table.FromFiles(Path, [.. Files, .. ValidationFiles], options);
         Table? validation = ValidationFiles is [] ? null : Table.FromFiles(SplitFiles.NameOf(ValidationFiles), ValidationFiles, options);
         bool lacksGroups = Training is not null && table.ColumnsIn(Roles?.Group).Any(name => table.FindColumn(name) is null);
-        return SchemaRows.Read(schema, table, SourceColumn, Notice, lacksGroups ? Roles! with { Group = null } : Roles, validation);
+        ColumnRoles? roles = lacksGroups ? Roles! with { Group = null } : Roles;
+        string? source = Training is null || SourceColumn is null ? SourceColumn : table.FindColumn(SourceColumn);
+        return SchemaRows.Read(schema, table, source, Notice, roles, validation, requiresSources: Training is null);
     }
 }
 

@@ -64,6 +64,30 @@ public sealed class FederatedMaskTests : IDisposable
         };
     }
 
+    [Fact]
+    public async Task The_score_of_FedPer_is_the_Dice_of_the_personal_segmenter()
+    {
+        Phantom[] tested = [new(20), new(21)];
+        string data = Write("data", 4), test = Phantom.Write(federation.PathOf("tested"), tested), run = federation.PathOf("simulation");
+        var job = new SimulationJob { Schema = Schema, Data = data, TestData = test, Strategy = "fedper", Clients = 1, Rounds = 1 };
+
+        TrainSummary simulated = (await (job with { LocalEpochs = 8, RunDirectory = run }).RunAsync()).Summary;
+        (TrainSummary shared, DeviceResult[] sites) = await federation.RunAsync(
+            Job with { Strategy = "fedper", LocalEpochs = 8 }, _ => federation.Device("site", data) with { TestData = test });
+
+        Assert.Equal(await MeasureDiceAsync($"{run}/clients/0"), simulated.TestMetrics!["dice"], 1e-9);
+        Assert.Equal(await MeasureDiceAsync(sites[0].RunDirectory), shared.TestMetrics!["dice"], 1e-9);
+        Assert.NotEqual(sites[0].SharedMetrics!["dice"], sites[0].PersonalMetrics!["dice"]);
+
+        async Task<double> MeasureDiceAsync(string model)
+        {
+            string masks = $"{model}-masks";
+            await InProcess.SucceedsAsync("predict", model, $"{test}/images", "--output", masks);
+            var dice = tested.SelectMany(one => one.Compare(one.ReadPrediction(masks))).ToLookup(one => one.Value, one => one.Dice);
+            return dice.Average(static own => own.Average());
+        }
+    }
+
     [Theory]
     [InlineData(null)]
     [InlineData("patient")]

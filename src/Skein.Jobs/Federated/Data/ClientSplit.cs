@@ -83,6 +83,9 @@ public sealed class ClientSplit
     /// <summary>Whether clients draw their samples independently, and so share some.</summary>
     internal bool Overlaps => SamplesDrawn(Partition) is not null;
 
+    /// <summary>Whether a sample's class decides its client.</summary>
+    internal bool FollowsClasses => Clients is not null && !Overlaps && DataPartition.Parse(Partition) is { NeedsClasses: true };
+
     /// <summary>Returns each client's number of samples per label; null if the labels are not classes.</summary>
     public static int[][]? CountLabels(WorkloadData data, IReadOnlyList<IReadOnlyList<int>> clients)
     {

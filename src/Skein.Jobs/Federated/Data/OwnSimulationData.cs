@@ -18,6 +18,9 @@ internal sealed class OwnSimulationData(SchemaFederation task, SiteSplit sides, 
 
     protected override bool HasTestData => sides.Test!.Samples != train.Samples;
 
+    /// <summary>The class of each training row, if the partition follows the classes; otherwise null.</summary>
+    private double[]? PartitionClasses { get; init; }
+
     /// <summary>Reads the data, holds out the validation and test samples, and splits the others.</summary>
     /// <exception cref="UsageException">The data is bad, or cannot be split as asked.</exception>
     public static OwnSimulationData Read(SimulationJob job, SchemaFederation task, ClientSplit split)
@@ -34,7 +37,8 @@ internal sealed class OwnSimulationData(SchemaFederation task, SiteSplit sides, 
             long[] classes = Array.ConvertAll(sides.Train.Rows, row => areClasses ? (long)all.Targets[row] : 0);
             int[]? ofSamples = task.CountsGroups ? RowGroups.Number(sides.Train) : null;
             IReadOnlyList<IReadOnlyList<int>> clients = sides.Train.Expand(ClientGroups.Divide(split, classes, areClasses, ofSamples));
-            return new(task, sides, null) { Clients = clients, TestClients = null, Groups = groups };
+            double[]? followed = split.FollowsClasses ? [.. classes] : null;
+            return new(task, sides, null) { Clients = clients, TestClients = null, Groups = groups, PartitionClasses = followed };
         }
 
         string[] names = [.. sides.Train.BySource().Select(static source => source.Key).Order(StringComparer.Ordinal)];
@@ -77,6 +81,21 @@ internal sealed class OwnSimulationData(SchemaFederation task, SiteSplit sides, 
                 ? ColumnPooling.ColumnsOf(task.Schema, train.Samples.Rows!, rows)
                 : GroupColumns.Of(task.Schema, train.Samples.Rows!, rows, hasNoise: privacy is not null);
         }
+    }
+
+    public override HeldOutOwners AssignHeldOutRows()
+    {
+        int unnamed = sides.Test!.Rows.Length - (TestClients?.Sum(static rows => rows.Count) ?? 0);
+        if (unnamed > 0)
+        {
+            string shares = PartitionClasses is null ? "sizes" : "shares of each class, so the score holds only for clients with that mix";
+            NoticeLog.Raise(NoticeCode.ScoreCaveat,
+                $"dividing {Plural.Count(unnamed, "test sample")} without a client among the personal models, by the clients' {shares}");
+        }
+
+        return new(
+            sides.Validation is null ? null : HeldOutOwners.Assign(sides.Validation, ValidationClients, Clients, PartitionClasses),
+            HeldOutOwners.Assign(sides.Test, TestClients, Clients, PartitionClasses));
     }
 
     public override Task<TrainSummary> CompareAsync(TrainSummary summary, nn.Module<Tensor, Tensor> model, CancellationToken stopping) =>

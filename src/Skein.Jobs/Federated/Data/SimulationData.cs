@@ -43,7 +43,7 @@ internal class SimulationData(FederatedTask task) : IDisposable
     /// <summary>Creates a client's model, which is compared in place of a shared one that lacks its head; otherwise null.</summary>
     public Func<int, nn.Module<Tensor, Tensor>>? CreateModelWithHead { get; set; }
 
-    /// <summary>Scores those models in place of the shared one; null if there are none, or their rows are unknown.</summary>
+    /// <summary>Scores those models in place of the shared one; null if there are none, or they cannot be pooled.</summary>
     public PersonalScoring? HeadScoring { get; set; }
 
     /// <summary>Whether the user has named separate test data.</summary>
@@ -59,6 +59,9 @@ internal class SimulationData(FederatedTask task) : IDisposable
     public virtual void Prepare(DifferentialPrivacy? privacy, bool secureAggregation)
     {
     }
+
+    /// <summary>Gives every held-out row to one client; returns null for a workload.</summary>
+    public virtual HeldOutOwners? AssignHeldOutRows() => null;
 
     public nn.Module<Tensor, Tensor> CreateModel(long seed) => task.CreateModel(Agreed, seed);
 

@@ -15,6 +15,9 @@ internal sealed record SiteSources(SchemaFederation Task, OwnFiles Files, TableO
     /// <inheritdoc cref="PartyFile.SourceColumn"/>
     public string? SourceColumn { get; init; }
 
+    /// <summary>The column that names the clients of separate test rows, if they have it; null to read none.</summary>
+    public string? TestSourceColumn { get; init; }
+
     /// <summary>The value of <c>--validation-split</c>, or null.</summary>
     public double? Share { get; init; }
 
@@ -133,7 +136,7 @@ internal sealed record SiteSources(SchemaFederation Task, OwnFiles Files, TableO
     private Selection ReadTest(PartyFile file, PartySamples own)
     {
         ColumnRoles withheld = new ColumnRoles(Task.Schema.Target.Name) { Group = file.Roles?.Group }.Ignore(own.Rows?.Withheld ?? []);
-        return new(Task.Read(file with { SourceColumn = null, Roles = withheld, Training = own }));
+        return new(Task.Read(file with { SourceColumn = TestSourceColumn, Roles = withheld, Training = own }));
     }
 
     private SplitSides<DataFile> ListTables()

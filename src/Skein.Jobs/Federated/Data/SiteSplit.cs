@@ -46,9 +46,11 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         TablePlan asked = PlanSplit(task, job.GroupColumn, job.TimeColumn, job.Seed) with { ValidationSplit = job.ValidationSplit };
         ColumnRoles? roles = task.Rules.CountsGroupsOfCategories || task.Schema.Image is not null ? asked.Roles : null;
         if (job.ValidationSplit is not null && !task.Rules.SharesHoldOut) files = files with { Test = null };
+        bool hasPersonalModels = Usage.Of(() => job.CreateAlgorithm(clients: 1)).Personalization is not null;
         var sources = new SiteSources(task, files, job.TableOptions, task.Rules)
         {
             SourceColumn = sourceColumn,
+            TestSourceColumn = hasPersonalModels ? sourceColumn : null,
             Share = job.ValidationSplit,
             WithoutRounds = task.Privacy is null ? null : UnderPrivacy,
             MayScoreValidation = task.Privacy is null,

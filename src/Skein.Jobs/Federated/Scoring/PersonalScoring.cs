@@ -8,13 +8,18 @@ using Tensor = TorchSharp.torch.Tensor;
 namespace Skein.Jobs;
 
 /// <summary>Calibrates and scores a simulation's personal models as real sites do: each on its client's rows. It owns nothing.</summary>
-internal sealed class PersonalScoring(SiteScoring scoring, SimulationData data, FederatedSimulation simulation)
+internal sealed class PersonalScoring(SiteScoring scoring, SimulationData data, FederatedSimulation simulation, HeldOutOwners owners)
 {
     /// <summary>Returns null if the clients have no personal models or no held-out rows of their own, or may not pool sums.</summary>
     public static PersonalScoring? Create(FederatedTask task, SimulationData data, FederatedSimulation simulation)
     {
-        if (!simulation.HasPersonalModels || simulation.Privacy is not null || data.TestClients is null || !task.PoolsScore) return null;
-        return task.CreateScoring(data.Describe(isPrivate: false)) is { } scoring ? new(scoring, data, simulation) : null;
+        if (!simulation.HasPersonalModels || simulation.Privacy is not null || !task.PoolsScore) return null;
+        if (task.CreateScoring(data.Describe(isPrivate: false)) is not { } scoring) return null;
+        HeldOutOwners? named = data.TestClients is null ? null : new(data.ValidationClients, data.TestClients);
+
+        // Without a head, the shared model can score no row, so each needs a client.
+        HeldOutOwners? owners = simulation.Strategy.HasPersonalHead ? data.AssignHeldOutRows() : named;
+        return owners is null ? null : new(scoring, data, simulation, owners);
     }
 
     /// <summary>Returns the summary with the pooled score of all personal models, and their common description.</summary>
@@ -45,14 +50,17 @@ internal sealed class PersonalScoring(SiteScoring scoring, SimulationData data, 
     private long[] Count(int client, Func<nn.Module<Tensor, Tensor>, SiteRows, long[]> count)
     {
         IReadOnlyList<int> trained = data.Clients[client];
-        IReadOnlyList<int> validated = data.ValidationClients?[client] ?? [];
-        IReadOnlyList<int> tested = data.TestClients![client];
+        IReadOnlyList<int> validated = owners.Validation?[client] ?? [];
+        IReadOnlyList<int> tested = owners.Test[client];
         using InMemoryDataset train = ClientComparisons.Subset(data.Samples.Train, trained)!;
         using InMemoryDataset? validation = ClientComparisons.Subset(data.Validation, validated);
         using InMemoryDataset? test = ClientComparisons.Subset(data.Samples.Test, tested);
+
+        // A segmenter's blocks are those of whole volumes, and its pooled score uses none.
+        bool hasRowBlocks = data.TestBlocks?.Length == data.Samples.Test.Count;
         var rows = new SiteRows(train, validation, test)
         {
-            TestBlocks = Pick(data.TestBlocks, tested),
+            TestBlocks = hasRowBlocks ? Pick(data.TestBlocks, tested) : null,
             Groups = new(Pick(data.Groups.Train, trained), Pick(data.Groups.Validation, validated), Pick(data.Groups.Test, tested), null),
         };
         using nn.Module<Tensor, Tensor> model = simulation.CreateClientModel(client);

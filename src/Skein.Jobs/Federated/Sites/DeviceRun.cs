@@ -92,16 +92,7 @@ internal sealed class DeviceRun(DeviceJob job, FederatedTask task, DeviceData da
         string folder = Path.Combine(directory.FullPath, ModelFolder.Name);
         var saved = outcome.Refitted ?? data.Model;
         DeviceData shared = data with { Description = outcome.Description };
-        if (outcome.Personal is null)
-        {
-            ModelFolder.Write(folder, outcome.Description, saved);
-            PublishedResults.RemovePersonalModels(directory.FullPath);
-        }
-        else
-        {
-            outcome.Personal.Save(directory.FullPath, shared);
-        }
-
+        EarlierPersonalModel.Replace(directory.FullPath, SaveModels);
         RunResults.WriteConfiguration(directory.Writer, RunJson.ConfigurationOf(new
         {
             Workload = task.Name,
@@ -128,6 +119,19 @@ internal sealed class DeviceRun(DeviceJob job, FederatedTask task, DeviceData da
         RunResults.WriteSummary(directory.Writer, result);
         directory.Finish();
         return result;
+
+        void SaveModels()
+        {
+            if (outcome.Personal is null)
+            {
+                ModelFolder.Write(folder, outcome.Description, saved);
+                PublishedResults.RemovePersonalModels(directory.FullPath);
+            }
+            else
+            {
+                outcome.Personal.Save(directory.FullPath, shared);
+            }
+        }
     }
 }
 
