@@ -195,6 +195,21 @@ public sealed class TablePreprocessor
         ? this
         : new(Columns, numbers == NumberFeatures.Raw ? Target.Unscaled() : Target, numbers) { Reading = Reading, Quantiles = Quantiles };
 
+    /// <summary>Returns whether each feature depends on values that <see cref="UnusedValues"/> has removed.</summary>
+    internal bool[] MarkPlaceholders()
+    {
+        var marks = new bool[Width];
+        foreach (ColumnEncoder column in Columns.Where(static column => column.IsUnused))
+        {
+            if (offsets.TryGetValue(column, out int offset)) marks.AsSpan(offset, column.Width).Fill(true);
+            if (column is NumberEncoder { Offset: 0 } or VectorEncoder) continue;
+            // Of a date's raw features, only the first counts from a training value.
+            if (rawOffsets.TryGetValue(column, out offset)) marks[offset] = true;
+        }
+
+        return marks;
+    }
+
     /// <summary>Returns whether a column is a detector's machine or clock, which is not scored itself.</summary>
     internal bool IsContext(ColumnEncoder column) => Reading?.IsContext(column.Name) == true;
 

@@ -24,6 +24,9 @@ internal sealed record SavedModel(string? Folder, ModelDescription Description)
     /// <summary>The result of <see cref="TaskData.CheckOverlap"/>.</summary>
     public Notice[] Overlap { get; init; } = [];
 
+    /// <summary>The result of <see cref="TrainedSamples.HashWithoutPlaceholders"/>.</summary>
+    public long[]? SampleHashes { get; private init; }
+
     private TaskScore? Validation { get; init; }
 
     private FineTuneOutcome? FineTune { get; init; }
@@ -38,6 +41,8 @@ internal sealed record SavedModel(string? Folder, ModelDescription Description)
         SavedModel scored = Score(folder, context);
         try
         {
+            long[]? hashes = TrainedSamples.HashWithoutPlaceholders(context with { Description = scored.Description });
+            scored = scored with { SampleHashes = hashes };
             if (context.Options.Initial is not { } initial) return scored;
             // A second large model must not fill the memory of every rank.
             if (context.Data.Task.Traits.HasLargeModels)

@@ -208,7 +208,9 @@ internal sealed class WorkerJob : IAsyncDisposable
         if (scoresTogether && group is { WorldSize: > 1 }) peers = new SharedReading(group);
 
         TrainedSamples? samples = peers is null ? null : data.Record(peers);
-        return new(await fit.SaveAsync(folder, peers), samples);
+        SavedModel saved = await fit.SaveAsync(folder, peers);
+        if (samples is not null && saved.SampleHashes is { } hashes) samples = samples with { Hashes = hashes };
+        return new(saved, samples);
     }
 
     /// <summary>Rank 0 summarizes and commits the run. The other ranks keep their state until it has, so they can take over.</summary>

@@ -39,6 +39,11 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
         return samples with { Groups = [.. SmallestGroups(split.TrainingKeys(), MostKept).Union(inherited).Order().Take(MostKept)] };
     }
 
+    /// <summary>Returns the <see cref="Hashes"/> for a model with placeholders, or null for any other. Collective.</summary>
+    public static long[]? HashWithoutPlaceholders(ScoreContext trained) => FindPlaceholders(trained.Description) is { } placeholders
+        ? HashesOf(trained.Splits.Train, MostKept, features => Hide(features, placeholders), trained.Peers)
+        : null;
+
     public void Write(string directory) =>
         DurableFile.Write(Path.Combine(directory, FileName), file => JsonSerializer.Serialize(file, this, RunWriter.Json));
 
@@ -50,7 +55,9 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
         const string Incomparable = "the initial model's run cannot show whether it learned the held-out text; if it did, the metrics are "
             + "too good";
         InitialModel initial = data.Options.Initial!;
-        long[] heldOut = HashesOf(data.Scored, MostCompared, data.Task.InputOf(initial), peers);
+        bool[]? placeholders = FindPlaceholders(initial.Description);
+        Func<Tensor, Tensor> toInput = data.Task.InputOf(initial);
+        long[] heldOut = HashesOf(data.Scored, MostCompared, features => Hide(toInput(features), placeholders), peers);
         RowKeys? keys = data.Splits!.Split?.Of(data.IsCrossValidated ? RowRole.Training : RowRole.Test);
         // The last collective call: the hosts may differ in what they have of the earlier run.
         int[] groups = keys is { HasGroups: true } ? SmallestGroups(keys, MostCompared) : [];
@@ -61,7 +68,8 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
             return learned < NotableOverlap ? [] : [Warn($"was trained on about {100 * learned:0}% of the held-out text, {Remedy}")];
         }
 
-        bool keepsCopiesTogether = keys is { Units: not null, HasGroups: false };
+        // Rows that differ only in hidden features are not copies to the split.
+        bool keepsCopiesTogether = keys is { Units: not null, HasGroups: false } && placeholders is null;
         if (trained?.ShareOf(heldOut, allowsChance: !keepsCopiesTogether) is >= NotableOverlap and var rows)
         {
             return [Warn($"was trained on about {100 * rows:0}% of the held-out rows, {Remedy}")];
@@ -97,11 +105,22 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
                 "the model has no record of its training rows. If any are scored now, the metrics are too good: score newer data")];
         }
 
-        long[] hashes = HashesOf(scored, MostCompared, static features => features, ReadingGroup.Alone);
+        bool[]? placeholders = FindPlaceholders(model.Description);
+        long[] hashes = HashesOf(scored, MostCompared, features => Hide(features, placeholders), ReadingGroup.Alone);
         double share = trained.ShareOf(hashes, allowsChance: true);
         return share < NotableOverlap ? [] : [new(NoticeCode.AlreadyTrained,
             $"the model was trained on about {100 * share:0}% of the scored rows, so the metrics are too good: score newer data")];
     }
+
+    // A later run cannot compute these features as the model's own run did.
+    private static bool[]? FindPlaceholders(ModelDescription description)
+    {
+        if (description.PreprocessingKind != TablePreprocessor.Kind) return null;
+        bool[] marks = TablePreprocessor.FromJson(description.Preprocessing!).MarkPlaceholders();
+        return marks.Contains(true) ? marks : null;
+    }
+
+    private static Tensor Hide(Tensor features, bool[]? marks) => marks is null ? features : features.masked_fill(tensor(marks), 0);
 
     // Group hashes are random, so the smallest are a sample that does not depend on the ranks.
     private static int[] SmallestGroups(RowKeys keys, int most) =>

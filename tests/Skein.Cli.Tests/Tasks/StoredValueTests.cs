@@ -78,6 +78,20 @@ public sealed class StoredValueTests : IDisposable
         Assert.Equal("mail", FindPlanted(Directory.GetFiles(At("run/model"))));
     }
 
+    [Theory]
+    [InlineData(false)]
+    [InlineData(true)]
+    public async Task Retraining_recognizes_trained_rows_despite_unused_columns(bool isWarned)
+    {
+        await TrainAsync($"--target y {Stumps} --ignore z", "first");
+        string[] test = isWarned ? ["--test-data", TaskSamples.Lines(folder, "seen.csv", File.ReadLines(At("table.csv")).Take(150))] : [];
+
+        JsonElement run = await NewTaskTests.JsonAsync(
+            ["train", At("table.csv"), "--init-from", At("first"), "--trees", "1", "--run-dir", At("run"), .. test]);
+
+        Assert.Equal(isWarned, run.GetProperty("warnings").ToString().Contains("was trained on about", StringComparison.Ordinal));
+    }
+
     private static string FindPlanted(string[] files)
     {
         string content = string.Concat(files.Select(static file => File.ReadAllText(file, Encoding.Latin1)));
