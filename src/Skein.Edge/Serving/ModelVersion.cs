@@ -20,6 +20,7 @@ internal sealed class ModelVersion
 {
     private readonly IDisposable runner;
     private readonly ModelContract first;
+    private readonly SpareColumns spare;
     private int users = 1;
     private volatile bool isRunOnTensors;
 
@@ -28,7 +29,9 @@ internal sealed class ModelVersion
         (Model, this.runner, Labels, first) = (model, runner, own.Labels, previous?.first ?? own);
         PixelRange = PixelInput.Of(model)?.ScanRange;
         isRunOnTensors = previous?.isRunOnTensors == true;
-        if ((first.FindBreach(own) ?? previous?.FindBreachForRun(model)) is not { } breach) return;
+        spare = previous?.spare ?? new((runner as EdgeForecaster)?.Forecaster.Plan.OmittedColumns ?? []);
+        ModelContract supplied = first with { Inputs = [.. first.Inputs, .. spare.Names] };
+        if ((supplied.FindBreach(own) ?? previous?.FindBreachForRun(model)) is not { } breach) return;
         throw new InvalidDataException($"{model.Name} {breach}: if that is intended, restart the program");
     }
 
@@ -110,6 +113,17 @@ internal sealed class ModelVersion
     {
         isRunOnTensors = true;
         return Model.Run(inputs);
+    }
+
+    /// <summary>Forecasts, and records which of the <see cref="SpareColumns"/> the caller supplies.</summary>
+    public IReadOnlyList<Forecast> Forecast(IEnumerable<IReadOnlyDictionary<string, object?>> history, Action<string>? notice)
+    {
+        ArgumentNullException.ThrowIfNull(history);
+        IReadOnlyDictionary<string, object?>[] rows = [.. history];
+        IReadOnlyList<Forecast> forecasts = As<EdgeForecaster>().Predict(rows, notice);
+        // Planned rows at the end may have fewer columns.
+        foreach (IReadOnlyDictionary<string, object?> row in rows.Take(1).Concat(rows.TakeLast(1))) spare.RemoveAbsent(row);
+        return forecasts;
     }
 
     /// <summary>Returns false if the model is disposed, in which case another version is already current.</summary>

@@ -83,7 +83,7 @@ public sealed class ServedModel : IDisposable
 
     /// <inheritdoc cref="EdgeForecaster.Predict"/>
     public IReadOnlyList<Forecast> Forecast(IEnumerable<IReadOnlyDictionary<string, object?>> history, Action<string>? notice = null) =>
-        Use((history, notice), static (version, call) => version.As<EdgeForecaster>().Predict(call.history, call.notice));
+        Use((history, notice), static (version, call) => version.Forecast(call.history, call.notice));
 
     /// <inheritdoc cref="EdgeDetector.Detect(ReadOnlySpan{byte}, int, int)"/>
     public IReadOnlyList<DetectedObject> Detect(ReadOnlyMemory<byte> pixels, int height, int width) => Use(

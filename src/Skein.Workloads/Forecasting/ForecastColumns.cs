@@ -64,7 +64,8 @@ internal static class ForecastColumns
     {
         List<ForecastColumn> kept = [.. plan.Columns.ExceptBy(unused.Select(static one => one.Name), static one => one.Name)];
         EffectTerm[]? effects = plan.Effects?.Select(term => term with { Column = kept.IndexOf(plan.Columns[term.Column]) }).ToArray();
-        return plan with { Columns = kept, Effects = effects };
+        string[] omitted = [.. plan.OmittedColumns ?? [], .. unused.Select(static one => one.Name)];
+        return plan with { Columns = kept, Effects = effects, OmittedColumns = omitted };
     }
 
     private static string[] ListFeatures(ForecastPlan plan) => [.. ForecastFeatures.Describe(plan).Select(static feature => feature.Name)];

@@ -39,6 +39,8 @@ internal sealed class ForecastPreparation
         if (options.Initial is { } initial)
         {
             Plan = ForecastPlan.Of(initial.Description.Preprocessing);
+            // No later retraining could bring back a column that this one removed.
+            Plan = Plan with { Columns = [.. Plan.Columns.Select(static column => column with { IsProvisional = false })] };
             (rows, sums) = (SeriesFiles.ReadRows(Plan, tables, notices.Add), Plan.Sums);
             PlanBacktest(rows, Plan.Horizon);
         }
@@ -69,6 +71,7 @@ internal sealed class ForecastPreparation
             TracksCoverage = options.Rules.TracksForecastCoverage,
             AllowsShortBlocks = options.Rules.ShortensBacktestBlocks,
             FollowsLevelShifts = options.Rules.FollowsLevelShifts,
+            OmittedColumns = unhelpful is [] ? null : unhelpful,
         };
         if (options.Rules.ComparesNaiveBaselines)
         {
@@ -127,7 +130,7 @@ internal sealed class ForecastPreparation
     {
         string[] named = [.. ColumnRoles.SplitLists(options.KnownColumns, table).Concat(roles.Types.Keys).Select(table.GetColumn)];
         ForecastColumn[] unnamed = Array.FindAll(columns, column => !named.Contains(column.Name));
-        ForecastColumn[] details = sums is null ? [] : TransactionDetails.Find(unnamed, rows, TestFrom);
+        ForecastColumn[] details = options.Frequency is { } period ? TransactionDetails.Find(unnamed, rows, TestFrom, period) : [];
         LeaveOut(details, $"details of single rows, which do not describe a whole {options.Frequency}");
         return [.. columns.Except(details).Select(one => one with { IsProvisional = unnamed.Contains(one) && one.Use != ColumnUse.Known })];
     }

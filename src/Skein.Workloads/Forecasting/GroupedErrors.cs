@@ -46,22 +46,31 @@ internal sealed class GroupedErrors(int strata, int groups)
         double between = 0, within = 0, betweenDegrees = 0, withinDegrees = 0;
         foreach (long[] stratum in cells.Chunk(groups * Fields))
         {
-            // A value that occurs once would explain any outlier.
-            long[][] repeated = [.. stratum.Chunk(Fields).Where(static cell => cell[CountField] > 1)];
-            if (repeated is []) continue;
-            double count = repeated.Sum(static cell => cell[CountField]);
-            double sum = repeated.Sum(static cell => cell[SumField]);
-            double explained = repeated.Sum(static cell => (double)cell[SumField] * cell[SumField] / cell[CountField]);
+            long[][] compared = PoolSingles([.. stratum.Chunk(Fields)]);
+            if (compared is []) continue;
+            double count = compared.Sum(static cell => cell[CountField]);
+            double sum = compared.Sum(static cell => cell[SumField]);
+            double explained = compared.Sum(static cell => (double)cell[SumField] * cell[SumField] / cell[CountField]);
             between += explained - (sum * sum / count);
-            within += repeated.Sum(static cell => cell[SquaresField]) - explained;
-            betweenDegrees += repeated.Length - 1;
-            withinDegrees += count - repeated.Length;
+            within += compared.Sum(static cell => cell[SquaresField]) - explained;
+            betweenDegrees += compared.Length - 1;
+            withinDegrees += count - compared.Length;
         }
 
         if (betweenDegrees == 0 || withinDegrees < FewestDegrees) return false;
         double byChance = betweenDegrees * Math.Max(within, 1) / withinDegrees;
         if (between - byChance < LeastShare * (between + within)) return false;
         return ToNormalScore(between / byChance, betweenDegrees, withinDegrees) > Math.Sqrt(2 * Math.Log(Strictness * tests));
+    }
+
+    // Apart, the values that occur once would explain any outlier. Together they can still mark events, such as one year's holidays.
+    private static long[][] PoolSingles(long[][] stratum)
+    {
+        long[][] singles = Array.FindAll(stratum, static cell => cell[CountField] == 1);
+        long[][] repeated = Array.FindAll(stratum, static cell => cell[CountField] > 1);
+        if (singles is []) return repeated;
+        long[] pooled = [.. Enumerable.Range(0, Fields).Select(field => singles.Sum(cell => cell[field]))];
+        return [.. repeated, pooled];
     }
 
     // The cube root of an F statistic is nearly normal (Paulson 1942).

@@ -70,6 +70,52 @@ public sealed class ForecastChoiceTests : IDisposable
         Assert.Equal("fair", Assert.Single(prepared.Plan.Columns).Name);
     }
 
+    [Fact]
+    public void A_category_that_describes_whole_hours_stays_in_hourly_totals()
+    {
+        var random = new Random(1);
+        IEnumerable<string> rows =
+            from hour in Enumerable.Range(0, 200)
+            let tariff = random.Next(3)
+            from order in Enumerable.Range(0, 3)
+            select $"{DateTime.UnixEpoch.AddHours(hour).AddMinutes(order):s},buyer{order},tariff{tariff},{(50 * tariff) + random.Next(9)}";
+        string data = TaskSamples.Lines(folder, "orders.csv", ["time,buyer,tariff,sales", .. rows]);
+
+        var prepared = ForecastData.Open(new() { Data = data, Target = "sales", TimeColumn = "time", Horizon = 2, Frequency = "hour" });
+
+        Assert.Equal("tariff", Assert.Single(prepared.Plan.Columns).Name);
+    }
+
+    [Fact]
+    public async Task One_past_holiday_moves_the_forecast_of_the_next()
+    {
+        var random = new Random(1);
+        IEnumerable<string> rows =
+            from day in Enumerable.Range(0, 200)
+            let holiday = day == 90 ? 1 : 0
+            select $"a,{day},{holiday},{95 + random.Next(11) - (70 * holiday)}";
+        string data = TaskSamples.Lines(folder, "days.csv", ["shop,day,holiday,sales", .. rows]);
+        await TrainAsync(data, "--horizon 2 --trees 2");
+        await File.AppendAllLinesAsync(data, ["a,200,0,", "a,201,1,"]);
+
+        string[][] forecasts = await PredictAsync(data);
+
+        Assert.Equal([100, 30], forecasts.Select(static row => Parse(row[2])), static (a, b) => Math.Abs(a - b) < 10);
+    }
+
+    [Fact]
+    public async Task Retraining_keeps_a_column_that_does_not_help_this_time()
+    {
+        string data = WriteShops();
+        await TrainAsync(data, "--horizon 2 --trees 2 --tree-option num_leaves=3 --tree-option learning_rate=0.8");
+        IEnumerable<string> rows = File.ReadLines(data).Select(static (row, at) => at == 0 ? row : $"{row[..row.LastIndexOf(',')]},5");
+        string flat = TaskSamples.Lines(folder, "flat.csv", rows);
+
+        JsonElement run = await NewTaskTests.JsonAsync("train", flat, "--init-from", Run, "--trees", "1", "--run-dir", $"{Run}2");
+
+        Assert.True(run.GetProperty("used_columns").TryGetProperty("ads", out _));
+    }
+
     [Theory]
     [InlineData(5, false)]
     [InlineData(6, true)]

@@ -35,6 +35,25 @@ public sealed class ServedTaskTests : IDisposable
         static own => own.Predict(History), static served => served.Forecast(History));
 
     [Fact]
+    public async Task A_later_forecast_may_need_an_omitted_column_unless_a_caller_lacks_it()
+    {
+        const string Job = "--task forecast --target sales --time-column day --group-column shop --horizon 2 --trees 2";
+        var random = new Random(1);
+        string data = TaskSamples.Lines(folder, "a.csv", [$"{Sales[0]},wind", .. Sales.Skip(1).Select(row => $"{row},{random.Next(9)}.5")]);
+        Dictionary<string, object?>[] windy = Array.ConvertAll(History, row => new Dictionary<string, object?>(row) { ["Wind"] = 1 });
+        File.Copy(await ExportAsync(data, Job), Served);
+        using ServiceProvider first = Start(), second = Start();
+        ServedModel complete = first.GetRequiredService<ServedModel>(), lacking = second.GetRequiredService<ServedModel>();
+        Assert.Equal(Json(lacking.Forecast(History)), Json(complete.Forecast(windy)));
+
+        File.Copy(await ExportAsync(data, $"{Job} --column wind:number"), Served, overwrite: true);
+
+        Assert.True(complete.Reload());
+        Assert.False(lacking.Reload());
+        Assert.Equal(lacking.Forecast(History).Count, complete.Forecast(windy).Count);
+    }
+
+    [Fact]
     public void A_shorter_horizon_is_refused()
     {
         var first = new Skein.Edge.Serving.ModelContract("forecast", "sales", [], [], Horizon: 6);

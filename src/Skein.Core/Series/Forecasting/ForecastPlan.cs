@@ -113,6 +113,10 @@ internal sealed record ForecastPlan(
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public int? BaselineSeason { get; init; }
 
+    /// <summary>The names of the columns that did not help, but that another run on such data may read; null for none.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public IReadOnlyList<string>? OmittedColumns { get; init; }
+
     internal PeriodSums? Sums => SummedBy is null ? null : new(SummedBy, PerPeriod);
 
     /// <summary>The <see cref="Target"/>, or null if it is no column.</summary>
@@ -151,6 +155,7 @@ internal sealed record ForecastPlan(
                 .All(static steps => steps is >= 1 and <= LongestSeason)
             && plan is { Effects: null or { Count: <= ColumnEffects.MostTerms }, Time.Periods: null or { Count: > 0, Digits: 1 or 2 } }
             && plan.Effects?.All(term => term is { Column: >= 0, Reach: >= 0 } && term.Column < plan.Columns.Count) != false
+            && plan.OmittedColumns?.Contains(null) != true
             && plan.Sums?.Fits(plan.Time) != false
             && (plan.Frequency.Opening is null || plan.Frequency.Opening.Step == plan.Frequency.Step)
             && plan.Columns.All(static column => column is not null && (column.Categories is null || column.IdsOf([]) is [])));
