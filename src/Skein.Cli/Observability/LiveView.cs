@@ -1,3 +1,4 @@
+using Skein.Core.Runs;
 using Skein.Hosting.Observability;
 using Spectre.Console;
 using Spectre.Console.Rendering;
@@ -9,17 +10,19 @@ internal sealed class LiveView : IJobView
 {
     private static readonly TimeSpan Interval = TimeSpan.FromMilliseconds(500);
 
-    // Spectre takes its two locks in opposite orders to write and to redraw, so those must not overlap.
+    // Spectre takes its two locks in opposite orders to write and to redraw, so those must not overlap (spectre.console#435).
     private readonly object gate = new();
     private readonly CancellationTokenSource end = new();
+    private readonly DateTimeOffset? previousChange;
     private readonly IAnsiConsole console;
     private readonly Task showing;
     private readonly TextWriter standardError = Console.Error;
     private readonly TextWriter messages;
 
-    private LiveView(IAnsiConsole console, string directory)
+    public LiveView(IAnsiConsole console, string directory, bool isStarting)
     {
         this.console = console;
+        if (isStarting) previousChange = File.GetLastWriteTimeUtc(Path.Combine(directory, RunFiles.Metrics));
         // The next redraw would erase a warning that this process wrote directly to the terminal.
         messages = TextWriter.Synchronized(new LineWriter(Write));
         Console.SetError(messages);
@@ -30,11 +33,12 @@ internal sealed class LiveView : IJobView
 
     /// <summary>Begins, if there is a terminal; else returns null.</summary>
     /// <param name="directory">The run's folder, which may not be there yet.</param>
-    public static LiveView? TryStart(string directory)
+    /// <param name="isStarting">Whether the job is only starting, so that any steps in the folder are a previous run's.</param>
+    public static LiveView? TryStart(string directory, bool isStarting = false)
     {
         if (Console.IsOutputRedirected || Console.IsErrorRedirected) return null;
         IAnsiConsole console = AnsiConsole.Create(new AnsiConsoleSettings { Out = new AnsiConsoleOutput(Console.Error) });
-        return console.Profile.Capabilities is { Ansi: true, Interactive: true } ? new LiveView(console, directory) : null;
+        return console.Profile.Capabilities is { Ansi: true, Interactive: true } ? new LiveView(console, directory, isStarting) : null;
     }
 
     /// <summary>Writes a line above the view.</summary>
@@ -76,7 +80,8 @@ internal sealed class LiveView : IJobView
                 var state = RunState.Read(directory);
                 // A learner's first step may be a large part of the job.
                 bool hasBegun = state is { Step: > 0 } or { Phase: RunPhase.Running, Plan.HasBatches: false };
-                if (hasBegun) context.UpdateTarget(RunTable.Of(state, RankState.ReadAll(directory)));
+                bool isPreviousRun = state.Step > 0 && state.Changed == previousChange;
+                if (hasBegun && !isPreviousRun) context.UpdateTarget(RunTable.Of(state, RankState.ReadAll(directory)));
             }
             catch (Exception error) when (error is IOException or InvalidDataException or UnauthorizedAccessException)
             {

@@ -36,7 +36,7 @@ internal static class TrainCommand
             Json = json,
             Verbose = verbose,
             InstallLibTorch = LibTorchFetch.EnsureThereAsync,
-            StartView = directory => json || verbose ? null : LiveView.TryStart(directory),
+            StartView = directory => json || verbose ? null : LiveView.TryStart(directory, isStarting: true),
             Finished = summary => Console.WriteLine(
                 json ? JsonSerializer.Serialize(summary, TrainSummary.Json) : SummaryText.WriteForCommand(summary, spec)),
         };

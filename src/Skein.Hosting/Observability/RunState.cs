@@ -120,7 +120,7 @@ public sealed class RunState
         double step = lines.Count == 0 ? 0 : Mean(static line => line.StepSeconds);
         var plan = StepPlan.Read(asked);
         long done = last?.Step ?? last?.Round ?? 0;
-        RunPhase phase = PhaseOf(directory, result, changed);
+        RunPhase phase = PhaseOf(directory, asked, result, changed);
         bool hasTimeLeft = phase == RunPhase.Running && plan.HasKnownDuration && step > 0 && plan.Steps > done;
         double? loss = result.Number("test_loss") ?? last?.Loss;
         double? accuracy = result.Number("test_accuracy") ?? last?.TestAccuracy;
@@ -158,7 +158,14 @@ public sealed class RunState
         && TimeProvider.System.GetUtcNow() - File.GetLastWriteTimeUtc(Path.Combine(directory, RunFiles.Status)) < StatusSilence
         && RunReader.ReadObject(directory, RunFiles.Status).Text("state") == "running";
 
-    private static RunPhase PhaseOf(string directory, JsonElement result, DateTimeOffset changed)
+    // A single worker writes no recorder, so it leaves that of the workers whose run it resumes.
+    private static bool IsOfPreviousRun(FlightRecording leader, string directory, JsonElement asked)
+    {
+        DateTimeOffset started = File.GetLastWriteTimeUtc(Path.Combine(directory, RunFiles.Configuration));
+        return asked.Number("world_size") == 1 && leader.WorldSize > 1 && leader.Alive / 1_000_000 < started.ToUnixTimeMilliseconds();
+    }
+
+    private static RunPhase PhaseOf(string directory, JsonElement asked, JsonElement result, DateTimeOffset changed)
     {
         if (result.EnumerateObject().Any()) return RunPhase.Finished;
         if (IsCopyOfLiveRun(directory)) return RunPhase.Running;
@@ -166,9 +173,9 @@ public sealed class RunState
         try
         {
             string recorder = Path.Combine(directory, RunFiles.RankRecorder(0));
-            if (File.Exists(recorder))
+            FlightRecording? leader = File.Exists(recorder) ? FlightRecording.Read(recorder) : null;
+            if (leader is not null && !IsOfPreviousRun(leader, directory, asked))
             {
-                FlightRecording leader = FlightRecording.Read(recorder);
                 if (leader.Ending is not null) return leader.Ending == EndChecks.RecorderFarewell ? RunPhase.Finished : RunPhase.Stopped;
                 if (leader.Host == Environment.MachineName) return leader.IsRunning ? RunPhase.Running : RunPhase.Stopped;
                 return DateTimeOffset.FromUnixTimeMilliseconds(leader.Alive / 1_000_000) > silent ? RunPhase.Running : RunPhase.Stopped;
