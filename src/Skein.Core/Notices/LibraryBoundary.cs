@@ -96,6 +96,11 @@ internal sealed class LibraryBoundary(Func<IEnumerable<OptionProperty>> listProp
         };
         if (restated is null || restated.GetType() != error.GetType()) return null;
         // An exception that has changed itself keeps its stack trace if it is not caught.
-        return restated == error ? null : ExceptionDispatchInfo.SetRemoteStackTrace(restated, error.StackTrace ?? "");
+        if (restated == error) return null;
+
+        restated.HResult = error.HResult;
+        restated.Source = error.Source;
+        foreach (object key in error.Data.Keys) restated.Data[key] = error.Data[key];
+        return ExceptionDispatchInfo.SetRemoteStackTrace(restated, error.StackTrace ?? "");
     }
 }

@@ -42,9 +42,5 @@ internal static class PredictionBoundary
     });
 
     private static IEnumerable<OptionProperty> ListOwn() =>
-    [
-        .. OptionProperty.ListOf<PredictionOptions>(),
-        .. OptionProperty.ListOf<TableOptions>("Table."),
-        new("--fps", nameof(PredictionOptions.FramesPerSecond), typeof(double)),
-    ];
+        [.. OptionProperty.ListOf<PredictionOptions>(), .. OptionProperty.ListOf<TableOptions>("Table.")];
 }

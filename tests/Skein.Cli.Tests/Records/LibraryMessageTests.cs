@@ -43,10 +43,12 @@ public sealed class LibraryMessageTests : IDisposable
     [Fact]
     public void A_reworded_exception_keeps_its_type_and_its_details()
     {
-        var original = new FileNotFoundException("pass --test-data", "a.csv", new IOException());
+        var original = new FileNotFoundException("pass --test-data", "a.csv", new IOException()) { HResult = 2, Data = { ["row"] = 7 } };
         var error = Assert.Throws<FileNotFoundException>(() => JobBoundary.OfSpec.Run(Fail));
 
         Assert.Equal(("set TestData", "a.csv", original.InnerException), (error.Message, error.FileName, error.InnerException));
+        Assert.Equal((2, 7), (error.HResult, (int?)error.Data["row"]));
+        Assert.Contains(nameof(Fail), error.StackTrace, StringComparison.Ordinal);
 
         void Fail() => throw original;
     }
