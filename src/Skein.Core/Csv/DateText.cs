@@ -1,5 +1,6 @@
 using System.ComponentModel;
 using System.Globalization;
+using System.Runtime.CompilerServices;
 using System.Text.RegularExpressions;
 using Skein.Data.Csv;
 
@@ -19,6 +20,7 @@ public static partial class DateText
     public static double Seconds(DateTimeOffset time) => (time - DateTimeOffset.UnixEpoch).Ticks / 10 / 1e6;
 
     /// <summary>Converts seconds to whole microseconds.</summary>
+    [MethodImpl(MethodImplOptions.AggressiveInlining)]
     public static long Microseconds(double seconds) =>
         ((long)Math.Floor(seconds) * 1_000_000) + (long)Math.Round((seconds - Math.Floor(seconds)) * 1e6);
 
@@ -58,6 +60,7 @@ public static partial class DateText
     /// <summary>Returns the offset from UTC, in minutes, at the end of a valid date; null if it has none.</summary>
     internal static int? OffsetOf(ReadOnlySpan<char> cell)
     {
+        if (cell is [>= '0' and <= '9', _, _, _, '-', _, _, '-', _, _, _, _, _, ':', _, _, ':', >= '0', >= '0' and <= '9']) return null;
         if ((cell = cell.Trim()) is [.., 'Z' or 'z'] or [.., 'U', 'T', 'C'] or [.., 'G', 'M', 'T']) return 0;
         if (!IsStandard(cell) && DateSpellings.Parse(cell) is { } spelled) return spelled.Offset;
         int time = cell.IndexOf(':'), sign = cell.LastIndexOfAny('+', '-');
@@ -75,6 +78,7 @@ public static partial class DateText
         DateTimeOffset.TryParse(cell, culture ?? CultureInfo.InvariantCulture, Utc, out DateTimeOffset time) ? Seconds(time) : double.NaN;
 
     // The general parser takes ten times as long for the most common spellings: 2024-01-31 and 2024-01-31 12:30:00.
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     private static double? ParseIso(ReadOnlySpan<char> cell)
     {
         if (cell is not [_, _, _, _, '-', _, _, '-', _, _, .. var time]) return null;
@@ -83,9 +87,11 @@ public static partial class DateText
         (int year, int month, int day) = ((100 * Pair(cell, 0)) + Pair(cell, 2), Pair(cell, 5), Pair(cell, 8));
         (int hour, int minute, int second) = time.IsEmpty ? default : (Pair(time, 1), Pair(time, 4), Pair(time, 7));
         bool isValid = year is >= 1000 and <= 9999 && month is >= 1 and <= 12 && day >= 1 && day <= DateTime.DaysInMonth(year, month);
-        return isValid && hour < 24 && minute < 60 && second < 60 ? Seconds(new(year, month, day, hour, minute, second, default)) : null;
+        if (!isValid || hour >= 24 || minute >= 60 || second >= 60) return null;
+        return Min + (new DateOnly(year, month, day).DayNumber * TimeSpan.SecondsPerDay) + ((hour * 3600) + (minute * 60) + second);
 
         // Anything but two digits is out of every range.
+        [MethodImpl(MethodImplOptions.AggressiveInlining)]
         static int Pair(ReadOnlySpan<char> text, int at) =>
             char.IsAsciiDigit(text[at]) && char.IsAsciiDigit(text[at + 1]) ? (10 * (text[at] - '0')) + text[at + 1] - '0' : 10_000;
     }

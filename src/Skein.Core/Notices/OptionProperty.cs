@@ -53,6 +53,7 @@ internal sealed record OptionProperty(string Flag, string Name, Type Type)
             return $"\"{value.Replace(@"\", @"\\", StringComparison.Ordinal).Replace("\"", "\\\"", StringComparison.Ordinal)}\"";
         }
 
+        if (Type == typeof(char) && value == "none") return @"'\0'";
         if (Type == typeof(char)) return value.Length == 1 ? $"'{value}'" : null;
         if (Type == typeof(bool)) return FormatBoolean(value);
         if (Type.IsEnum)

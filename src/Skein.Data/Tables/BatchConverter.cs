@@ -20,6 +20,7 @@ internal sealed class BatchConverter(
         Array.ConvertAll(specs, spec => spec.Kind is ColumnKind.Number or ColumnKind.WholeNumber ? findUnit(spec.Name) : null);
 
     private readonly bool[] isNoted = new bool[specs.Length];
+    private RecentStrings? recent;
 
     public int[] Indices => indices;
 
@@ -164,6 +165,9 @@ internal sealed class BatchConverter(
             case ColumnKind.Text when cells.Packed?.Factorize() is var (rows, first):
                 string?[] values = [.. first.Select(row => cells.TextOf(row) is { IsEmpty: false } text ? text.ToString() : null)];
                 return FromCodes(name, rows, values);
+            case ColumnKind.Text when options.SharesStrings:
+                recent ??= new();
+                return new(name, kind, cells.Strings ?? recent.Read(cells, count));
             case ColumnKind.Text:
                 var texts = new string?[count];
                 for (int row = 0; row < count; row++) texts[row] = cells.TextOf(row) is { IsEmpty: false } text ? text.ToString() : null;

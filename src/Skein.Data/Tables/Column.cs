@@ -190,7 +190,14 @@ public sealed class Column
         return new(parts[0].Name, parts[0].Kind, all);
     }
 
-    private static T[] Take<T>(T[] all, int[] rows, T missing) => Array.ConvertAll(rows, row => row < 0 ? missing : all[row]);
+    private static T[] Take<T>(T[] all, int[] rows, T missing)
+    {
+        var taken = new T[rows.Length];
+        // A span checks the type of its elements once, and an array at every store.
+        Span<T> cells = taken;
+        for (int at = 0; at < rows.Length; at++) cells[at] = rows[at] < 0 ? missing : all[rows[at]];
+        return taken;
+    }
 
     private static string FormatNumber(double value) => value.ToString(System.Globalization.CultureInfo.InvariantCulture);
 

@@ -112,6 +112,9 @@ public sealed record TableOptions
     /// <summary>Whether a second thread may decode the next batch of a Parquet file.</summary>
     internal bool Prefetches { get; init; }
 
+    /// <summary>Whether equal cells may share a string, which is faster for a caller that needs a string for every cell.</summary>
+    internal bool SharesStrings { get; init; }
+
     /// <summary>Whether files are opened on first use, so that <see cref="Table.ShareOf"/> opens only those of its share.</summary>
     internal bool DefersOpening { get; init; }
 

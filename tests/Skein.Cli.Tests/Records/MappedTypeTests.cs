@@ -40,6 +40,22 @@ public sealed class MappedTypeTests : IDisposable
         }
     }
 
+    [Theory]
+    [InlineData(200, null)]
+    [InlineData(200, "none")]
+    [InlineData(5000, null)]
+    public async Task Repeated_strings_are_stored_compactly_and_read_back(int distinct, string? first)
+    {
+        var random = new Random(0);
+        string?[] names = [first, "Zoë", .. Enumerable.Range(0, distinct).Select(_ => random.GetHexString(16))];
+        string?[] values = random.GetItems(names, 50_000);
+
+        string mapped = await WriteAsync(values.Select(static value => new { Value = value }));
+
+        Assert.InRange(new FileInfo(Assert.Single(Directory.GetFiles(mapped))).Length, 0, 4 * values.Length);
+        Assert.Equal(values, (await ReadAsync<Cell<string?>>(mapped)).Select(static cell => cell.Value));
+    }
+
     [Fact]
     public async Task Members_follow_the_notation_of_a_raw_export()
     {

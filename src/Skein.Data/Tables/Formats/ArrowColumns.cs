@@ -88,7 +88,7 @@ internal static class ArrowColumns
         LargeBinaryArray values => Column.FromTexts(name, Map(array, row => Text(values.GetBytes(row)))),
         BinaryViewArray values => Column.FromTexts(name, Map(array, row => Text(values.GetBytes(row)))),
         FixedSizeBinaryArray values => Column.FromTexts(name, Map(array, row => Convert.ToHexStringLower(values.GetBytes(row)))),
-        DictionaryArray values => Lookup(ToColumn(name, values.Dictionary), ToColumn(name, values.Indices)),
+        DictionaryArray values => Lookup(ToColumn(name, values.Dictionary), values.Indices),
         ListArray values => Lists(name, array, values.Values, members, row => (values.ValueOffsets[row], values.GetValueLength(row))),
         LargeListArray values =>
             Lists(name, array, values.Values, members, row => (checked((int)values.ValueOffsets[row]), values.GetValueLength(row))),
@@ -199,8 +199,15 @@ internal static class ArrowColumns
         return new(name, ColumnKind.Number, numbers) { Digits = losesDigits ? digits : null };
     }
 
-    private static Column Lookup(Column dictionary, Column indices) =>
-        dictionary.Take([.. indices.Numbers.ToArray().Select(static index => double.IsNaN(index) ? -1 : checked((int)index))]);
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    private static Column Lookup(Column dictionary, IArrowArray indices)
+    {
+        if (indices is Int32Array { NullCount: 0 } plain) return dictionary.Take(plain.Values.ToArray());
+        ReadOnlySpan<double> numbers = ToColumn(dictionary.Name, indices).Numbers;
+        var rows = new int[numbers.Length];
+        for (int row = 0; row < rows.Length; row++) rows[row] = double.IsNaN(numbers[row]) ? -1 : checked((int)numbers[row]);
+        return dictionary.Take(rows);
+    }
 
     private static Column Lists(
         string name, IArrowArray array, IArrowArray flat, DeltaField[]? members, Func<int, (int Start, int Length)> range)

@@ -83,7 +83,7 @@ internal abstract class FileReader(string name, TableOptions options, string fol
         if (column.Digits is { } digits && !options.RoundsDecimals) return new(null, row => digits[row], new NumberParser('.'));
         if (column.Kind == ColumnKind.DateTime) column = WithinCalendar(column);
         if (column.Kind != ColumnKind.Text) return new(column, null, null!) { Zone = Zones is null ? TimeZoneInfo.Utc : Zones[index] };
-        return CellsOf(index, column.Length, row => column.Texts[row]);
+        return CellsOf(index, column.Length, row => column.Texts[row]) with { Strings = column.As<string?>() };
     }
 
     protected Cells CellsOf(int column, int rows, Func<int, ReadOnlySpan<char>> text) => new(null, text, parsers.GetOrAdd(column, _ =>
@@ -154,9 +154,10 @@ internal abstract class FileReader(string name, TableOptions options, string fol
     private Column WithinCalendar(Column times)
     {
         double[]? kept = null;
-        for (int row = 0; row < times.Length; row++)
+        ReadOnlySpan<double> seconds = times.Numbers;
+        for (int row = 0; row < seconds.Length; row++)
         {
-            if (times.Numbers[row] is < DateText.Min or >= DateText.Max) (kept ??= times.Numbers.ToArray())[row] = double.NaN;
+            if (seconds[row] is < DateText.Min or >= DateText.Max) (kept ??= seconds.ToArray())[row] = double.NaN;
         }
 
         if (kept is null) return times;

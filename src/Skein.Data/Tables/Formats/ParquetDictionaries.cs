@@ -16,7 +16,10 @@ internal sealed class ParquetDictionaries(DataFile file, Func<Stream, int, Parqu
     // A batch of shorter entries always fits, so they need no look.
     private const int ShortBytes = 8 << 10;
 
-    private readonly ConcurrentDictionary<(int Group, int Leaf), long> longest = [];
+    // Every batch comes with a copy of the dictionary.
+    private const int SmallEntries = 1024, SmallEntryBytes = 256;
+
+    private readonly ConcurrentDictionary<(int Group, int Leaf), Size> sizes = [];
 
     /// <summary>Returns the length of a leaf column's longest dictionary entry, and its mean number of values per row.</summary>
     /// <returns>A length of zero if the leaf has no dictionary, or a small one.</returns>
@@ -29,10 +32,21 @@ internal sealed class ParquetDictionaries(DataFile file, Func<Stream, int, Parqu
         long perRow = Math.Clamp(chunk.NumValues / rows.MetaData.NumRows, 1, int.MaxValue);
         return chunk.Type switch
         {
-            PhysicalType.ByteArray => (longest.GetOrAdd((group, leaf), ReadLongest), perRow),
+            PhysicalType.ByteArray => (sizes.GetOrAdd((group, leaf), ReadSize).Longest, perRow),
             PhysicalType.FixedLenByteArray => (parquet.FileMetaData.Schema.Column(leaf).TypeLength, perRow),
             _ => (0, 1),
         };
+    }
+
+    /// <summary>Returns whether <see cref="Measure"/> has found a flat column with a few short entries.</summary>
+    public bool IsSmall(ParquetSharp.Arrow.FileReader reader, int group, int leaf)
+    {
+        if (sizes.GetValueOrDefault((group, leaf)) is not { Entries: > 0 and <= SmallEntries, Longest: <= SmallEntryBytes }) return false;
+        using ParquetFileReader parquet = reader.ParquetReader;
+        using RowGroupReader rows = parquet.RowGroup(group);
+        using ColumnChunkMetaData chunk = rows.MetaData.GetColumnChunkMetaData(leaf);
+        // A larger chunk may continue with plain values, which the reader would add to the dictionary.
+        return chunk.TotalUncompressedSize / sizeof(short) <= chunk.NumValues;
     }
 
     private static bool IsDictionary(Encoding encoding) => encoding is Encoding.RleDictionary or Encoding.PlainDictionary;
@@ -50,12 +64,16 @@ internal sealed class ParquetDictionaries(DataFile file, Func<Stream, int, Parqu
     };
 
     // The first row comes with the whole dictionary.
-    private long ReadLongest((int Group, int Leaf) place)
+    private Size ReadSize((int Group, int Leaf) place)
     {
         using Stream stream = file.Open();
         using ParquetSharp.Arrow.FileReader reader = open(stream, place.Leaf);
         using IArrowArrayStream batches = reader.GetRecordBatchReader([place.Group], [place.Leaf]);
         using RecordBatch? first = batches.ReadNextRecordBatchAsync().AsTask().Result;
-        return first is null ? 0 : LongestIn(first.Column(0).Data);
+        if (first is null) return default;
+        ArrayData column = first.Column(0).Data;
+        return new(LongestIn(column), column.Dictionary?.Length ?? 0);
     }
+
+    private readonly record struct Size(long Longest, int Entries);
 }

@@ -97,8 +97,10 @@ internal sealed class ParquetFile : FileReader
             : group.Line < range.End && group.Line + group.Rows > range.First))
         {
             int rows = BatchRowsOf(reader, group, columns);
-            using ParquetSharp.Arrow.FileReader? smaller = rows < batchRows ? Guard(Format, () => Open(stream, rows)) : null;
-            using IArrowArrayStream batches = Guard(Format, () => Select(smaller ?? reader, group, columns));
+            int[] coded = Options.SharesStrings ? FindCodedLeaves(reader, group, columns) : [];
+            bool isUsual = rows == batchRows && coded is [];
+            using ParquetSharp.Arrow.FileReader? adapted = isUsual ? null : Guard(Format, () => Open(stream, rows, coded));
+            using IArrowArrayStream batches = Guard(Format, () => Select(adapted ?? reader, group, columns));
             long characters = 0;
             for (long row = group.Line; row < Math.Min(range.End, group.Line + group.Rows);)
             {
@@ -110,13 +112,13 @@ internal sealed class ParquetFile : FileReader
                 }
                 catch (InvalidDataException error)
                 {
-                    int damaged = columns.FirstOrDefault(column => IsDamaged(smaller ?? reader, group, column), -1);
+                    int damaged = columns.FirstOrDefault(column => IsDamaged(adapted ?? reader, group, column), -1);
                     string place = $", rows {row} to {group.Line + group.Rows - 1}{(damaged < 0 ? "" : $", column '{Names[damaged]}'")}";
                     string cause = (error.InnerException ?? error).GetBaseException().Message.Split('\n')[0];
                     throw new InvalidDataException($"{Name}{place} cannot be read: {cause}", error);
                 }
 
-                if (smaller is not null && (characters += CharactersOf(batch)) > Math.Max(MaxBatchBytes, 1000 * file.Length))
+                if (rows < batchRows && (characters += CharactersOf(batch)) > Math.Max(MaxBatchBytes, 1000 * file.Length))
                 {
                     throw new InvalidDataException(
                         $"{Name}, row {row}: long repeated cells expand to over 1,000 times the file's size, which is the limit; shorten "
@@ -173,6 +175,9 @@ internal sealed class ParquetFile : FileReader
 
         return (int)Math.Clamp(DictionaryBatchBytes / rowBytes, 1, batchRows);
     }
+
+    private int[] FindCodedLeaves(ParquetSharp.Arrow.FileReader reader, TablePart group, int[] columns) =>
+        [.. ListLeaves(columns).Select(static one => one.Leaf).Where(leaf => dictionaries.IsSmall(reader, (int)group.Position, leaf))];
 
     private bool IsAllNull(ParquetFileReader parquet, TablePart group, int column) => Guard(Format, () =>
     {
@@ -240,7 +245,7 @@ internal sealed class ParquetFile : FileReader
         }
     }
 
-    private static ParquetSharp.Arrow.FileReader Open(Stream stream, int batchRows, int? dictionaryLeaf = null)
+    private static ParquetSharp.Arrow.FileReader Open(Stream stream, int batchRows, params int[] dictionaryLeaves)
     {
         using var properties = ReaderProperties.GetDefaultReaderProperties();
         properties.EnablePageChecksumVerification();
@@ -249,7 +254,7 @@ internal sealed class ParquetFile : FileReader
         properties.BufferSize = 128 << 10;
         using var arrow = ArrowReaderProperties.GetDefault();
         (arrow.BatchSize, arrow.PreBuffer, arrow.UseThreads) = (batchRows, false, false);
-        if (dictionaryLeaf is { } leaf) arrow.SetReadDictionary(leaf, true);
+        foreach (int leaf in dictionaryLeaves) arrow.SetReadDictionary(leaf, true);
         // In nanoseconds, Spark's timestamps after the year 2262 would overflow.
         arrow.CoerceInt96TimestampUnit = Apache.Arrow.Types.TimeUnit.Microsecond;
         return new(stream, properties, arrow, leaveOpen: true);

@@ -17,6 +17,9 @@ internal sealed record Cells(Column? Typed, Func<int, ReadOnlySpan<char>>? Text,
     /// <summary>The same text cells once they are parsed, or null.</summary>
     public PackedCells? Packed { get; init; }
 
+    /// <summary>The same text cells, if they already are strings; otherwise null.</summary>
+    public string?[]? Strings { get; init; }
+
     /// <summary>Spells typed times with all their digits, for <see cref="TableOptions.KeepsExactTimes"/>; otherwise null.</summary>
     public Func<int, string?>? Exact { get; init; }
 

@@ -68,6 +68,7 @@ internal sealed class MemberCells(Column column, Cells stored, int[]? storedRows
     public DateTimeOffset ReadInstant(int row) =>
         new DateTimeOffset(ReadTicks<DateTimeOffset>(row), TimeSpan.Zero).ToOffset(TimeSpan.FromMinutes(FindOffset(row) ?? 0));
 
+    [MethodImpl(MethodImplOptions.AggressiveInlining)]
     public DateTime ReadDateTime(int row)
     {
         bool hasOffset = stored.Typed is null ? FindOffset(row) is not null : stored.Zone is not null;
@@ -105,9 +106,11 @@ internal sealed class MemberCells(Column column, Cells stored, int[]? storedRows
 
     private int? FindOffset(int row) => stored.OffsetOf(FindStored(row));
 
+    [MethodImpl(MethodImplOptions.AggressiveInlining)]
     private double Require<T>(int row) => IsMissing(row) ? throw Misfit(row, typeof(T)) : ReadNumber(row);
 
     // A float64 rounds the last instant of the year 9999 up.
+    [MethodImpl(MethodImplOptions.AggressiveInlining)]
     private long ReadTicks<T>(int row) => Math.Min(
         DateTime.UnixEpoch.Ticks + (DateText.Microseconds(Require<T>(row)) * TimeSpan.TicksPerMicrosecond), DateTime.MaxValue.Ticks);
 

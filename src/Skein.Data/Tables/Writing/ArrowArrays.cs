@@ -56,6 +56,8 @@ internal static class ArrowArrays
         {
             ReadOnlySpan<char> text = cells[row];
             if (text.IsEmpty && (!keepsEmpty || cells[row] is null)) present.Clear(row);
+            offsets[row + 1] = offsets[row] + text.Length;
+            if (TryCopyShortAscii(text, bytes.AsSpan(offsets[row]))) continue;
             int written;
             while (Utf8.FromUtf16(text, bytes.AsSpan(offsets[row]), out _, out written) == OperationStatus.DestinationTooSmall)
             {
@@ -82,6 +84,21 @@ internal static class ArrowArrays
 
         IArrowArray values = FromDoubles(CollectionsMarshal.AsSpan(elements));
         return new ListArray(new ListType(DoubleType.Default), cells.Length, new(buffer), values, present.Buffer, present.Nulls);
+    }
+
+    // The general encoder takes longer to start than such a text takes to copy.
+    [MethodImpl(MethodImplOptions.AggressiveInlining)]
+    private static bool TryCopyShortAscii(ReadOnlySpan<char> text, Span<byte> bytes)
+    {
+        if (text.Length > 16 || text.Length > bytes.Length) return false;
+        char all = default;
+        for (int at = 0; at < text.Length; at++)
+        {
+            all |= text[at];
+            bytes[at] = (byte)text[at];
+        }
+
+        return char.IsAscii(all);
     }
 
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]

@@ -13,26 +13,27 @@ internal static class ParquetOutput
     /// <summary>The most columns for which each batch is consumed before the next is requested.</summary>
     public const int WideColumns = 500;
 
-    // A page stays in the processor's cache. With the default of 1 MiB, a dictionary would take a whole row group of distinct numbers.
+    // A page stays in the processor's cache.
     private const int PageBytes = 64 << 10;
 
     public static void Write(Stream stream, IReadOnlyList<ColumnSpec> columns, IEnumerable<IReadOnlyList<Column>> batches)
     {
         var schema = new Apache.Arrow.Schema(columns.Select(ToField), null);
         int groupRows = Math.Clamp((4 << 20) / columns.Count, 256, 128 << 10);
-        using var builder = new WriterPropertiesBuilder();
-        using WriterProperties properties = builder.Compression(Compression.Snappy).EnablePageChecksum().MaxRowGroupLength(groupRows)
-            .DictionaryPagesizeLimit(PageBytes).DataPagesize(PageBytes).Build();
+        // A buffered row group keeps an encoder open for every column, so those of a wide table are written one column after another.
+        bool isWide = columns.Count > WideColumns;
+        batches = batches.Where(static batch => batch[0].Length > 0);
+        using IEnumerator<IReadOnlyList<Column>> remaining = (isWide ? Join(batches, groupRows) : batches).GetEnumerator();
+        bool hasBatch = remaining.MoveNext();
+        using WriterProperties properties = ChooseProperties(columns, hasBatch ? remaining.Current : [], groupRows);
         using var arrowBuilder = new ParquetSharp.Arrow.ArrowWriterPropertiesBuilder();
         // Parquet's own types have no time zones, durations or metadata.
         if (columns.Any(static column => column.Stored is not null || column.IsProgramString)) arrowBuilder.StoreSchema();
         using ParquetSharp.Arrow.ArrowWriterProperties arrow = arrowBuilder.Build();
         using var writer = new ParquetSharp.Arrow.FileWriter(stream, schema, properties, arrow, leaveOpen: true);
-        // A buffered row group keeps an encoder open for every column, so those of a wide table are written one column after another.
-        bool isWide = columns.Count > WideColumns;
-        batches = batches.Where(static batch => batch[0].Length > 0);
-        foreach (IReadOnlyList<Column> batch in isWide ? Join(batches, groupRows) : batches)
+        for (; hasBatch; hasBatch = remaining.MoveNext())
         {
+            IReadOnlyList<Column> batch = remaining.Current;
             if (isWide)
             {
                 writer.NewRowGroup();
@@ -50,6 +51,34 @@ internal static class ParquetOutput
         }
 
         writer.Close();
+    }
+
+    private static WriterProperties ChooseProperties(IReadOnlyList<ColumnSpec> columns, IReadOnlyList<Column> first, int groupRows)
+    {
+        using var builder = new WriterPropertiesBuilder();
+        foreach ((ColumnSpec spec, Column column) in columns.Zip(first))
+        {
+            // A dictionary of distinct numbers is slow to build, and larger than the numbers.
+            if (HasDistinctNumbers(column)) builder.DisableDictionary(spec.Name);
+        }
+
+        return builder.Compression(Compression.Snappy).EnablePageChecksum().MaxRowGroupLength(groupRows).DataPagesize(PageBytes)
+            .SetSizeStatisticsLevel(SizeStatisticsLevel.None).Build();
+    }
+
+    private static bool HasDistinctNumbers(Column column)
+    {
+        const int SampleRows = 2048;
+        const double DistinctShare = 0.95;
+        if (column.Length < SampleRows || column.Kind is ColumnKind.Text or ColumnKind.Vector) return false;
+        var distinct = new HashSet<long>(SampleRows);
+        for (int row = 0; row < SampleRows; row++)
+        {
+            if (column.Kind == ColumnKind.WholeNumber) distinct.Add(column.Integers[row] ?? 0);
+            else distinct.Add(BitConverter.DoubleToInt64Bits(column.Numbers[row]));
+        }
+
+        return distinct.Count > DistinctShare * SampleRows;
     }
 
     private static IEnumerable<IReadOnlyList<Column>> Join(IEnumerable<IReadOnlyList<Column>> batches, int rows)

@@ -34,7 +34,7 @@ internal sealed class MapJob(string input, string output, IRecordFunction functi
         CheckOptions();
         ReadingGroup ranks = SharedReading.Of(group);
         if (group is not null && !AreAtSameCall(ranks, group.Generation)) return null;
-        Table table = ranks.Together(OpenTable);
+        Table table = OpenTable(ranks);
         table.CheckCopies(ranks);
         MapManifest manifest = Plan(table, ranks);
         var parts = MapInput.Open(table, manifest.Cuts, function.Inputs, ranks);
@@ -79,11 +79,18 @@ internal sealed class MapJob(string input, string output, IRecordFunction functi
         throw new UsageException($"rank 0 writes {calls[0]}, but rank {other} writes {calls[other]}: make the same call on every rank");
     }
 
-    private Table OpenTable()
+    private Table OpenTable(ReadingGroup ranks)
+    {
+        ranks.Together(PreparePaths);
+        LakeTables.Pin(input, ranks);
+        TableOptions reading = options.Reading.Under(DataRuleSet.Latest) with { DefersOpening = true, SharesStrings = true };
+        return ranks.Together(() => Table.Open(input, reading));
+    }
+
+    private void PreparePaths()
     {
         if (options.S3Endpoint is not null || LacksStore(input) || LacksStore(output)) S3Data.Register(options.S3Endpoint);
         folder.RefuseInside(input);
-        return Table.Open(input, options.Reading.Under(DataRuleSet.Latest) with { DefersOpening = true });
 
         static bool LacksStore(string path) => LocalPath.SchemeOf(path) is not null && ObjectStore.Of(path) is null;
     }

@@ -50,6 +50,7 @@ public static class TableMapping
         {
             options ??= new();
             NoticeLog.Begin();
+            LakeTables.BeginJob();
             try
             {
                 ProcessGroupOptions? place = options.Place ?? (LauncherEnvironment.HasRank() ? LauncherEnvironment.Read() : null);
