@@ -1,9 +1,9 @@
 """Compares MapAsync with Dask's map_partitions on 10 million rows and two workers. Needs Linux, dask and pyarrow.
 
-Usage: python benchmarks/map_table.py, after ./skein has built the checkout.
+Usage: python benchmarks/map_table.py [ROWS], after ./skein has built the checkout.
 
-Every run is a new process. "call" leaves out Python's imports and loading LibTorch, but includes .NET's JIT.
-Dask runs with threads and with processes.
+Every run is a new process on two cores, and the result compares whole processes. "call" leaves out Python's imports and
+loading LibTorch, but includes .NET's JIT. Dask runs with threads and with processes, and the faster one counts.
 """
 
 import os
@@ -21,7 +21,7 @@ import pyarrow as pa
 import pyarrow.csv
 import pyarrow.parquet as pq
 
-ROWS, GROUP_ROWS, ROUNDS = 10_000_000, 500_000, 2
+ROWS, GROUP_ROWS, ROUNDS = 10_000_000, 500_000, 3
 HERE = Path(__file__).resolve().parent
 BUILT = HERE.parent / "artifacts/bin/Skein.Cli/release"
 PROJECT = f"""<Project Sdk="Microsoft.NET.Sdk">
@@ -29,6 +29,7 @@ PROJECT = f"""<Project Sdk="Microsoft.NET.Sdk">
     <OutputType>Exe</OutputType>
     <TargetFramework>net10.0</TargetFramework>
     <ImplicitUsings>enable</ImplicitUsings>
+    <NoWarn>MSB3277</NoWarn>
   </PropertyGroup>
   <ItemGroup>
     <Compile Include="{HERE}/map_table.cs" />
@@ -109,7 +110,7 @@ def measure(command: list[str], source: str, output: str) -> tuple[float, ...]:
 def report(name: str, runs: list[tuple[float, ...]]) -> tuple[float, float]:
     call, process, cpu, memory = map(statistics.median, zip(*runs, strict=True))
     print(f"  {name}: call {call:.2f} s, process {process:.2f} s, CPU {cpu:.2f} s, {memory:.0f} MiB", flush=True)
-    return call, memory
+    return process, memory
 
 
 def check_equal(own: str, peer: str) -> None:
@@ -126,9 +127,12 @@ def compare(skein: list[str], folder: str, extension: str) -> None:
     _, small_memory = report("Skein, a tenth of the rows", [measure(skein, f"{folder}/small.{extension}", own)])
     pairs = [(measure(skein, large, own), measure([*dask, "threads"], large, peer)) for _ in range(ROUNDS)]
     seconds, memory = report("Skein", [pair[0] for pair in pairs])
+    report("Skein without TieredPGO", [measure(["env", "DOTNET_TieredPGO=0", *skein], large, own)])
     threads, _ = report("Dask, threads", [pair[1] for pair in pairs])
     processes, _ = report("Dask, processes", [measure([*dask, "processes"], large, peer)])
     check_equal(own, peer)
+    sizes = [sum(part.stat().st_size for part in Path(output).glob("*.parquet")) >> 20 for output in (own, peer)]
+    print(f"  equal outputs: Skein {sizes[0]} MiB, Dask {sizes[1]} MiB")
     speed = min(threads, processes) / seconds
     print(f"  {speed:.2f}x Dask's speed; {memory / small_memory:.2f}x the memory for ten times the rows")
 
@@ -137,9 +141,11 @@ def main() -> None:
     if sys.argv[1:2] == ["--dask"]:
         run_dask(*sys.argv[2:])
         return
+    rows = int(sys.argv[1]) if sys.argv[1:] else ROWS
+    os.sched_setaffinity(0, sorted(os.sched_getaffinity(0))[:2])
     with tempfile.TemporaryDirectory() as folder:
-        write_orders(f"{folder}/small", ROWS // 10)
-        write_orders(f"{folder}/large", ROWS)
+        write_orders(f"{folder}/small", rows // 10)
+        write_orders(f"{folder}/large", rows)
         skein = build(Path(folder))
         os.sync()
         for extension in ("parquet", "csv"):

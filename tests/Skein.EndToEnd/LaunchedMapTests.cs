@@ -1,6 +1,3 @@
-using Microsoft.CodeAnalysis;
-using Microsoft.CodeAnalysis.CSharp;
-using Skein.Data;
 using Skein.TestKit;
 
 namespace Skein.EndToEnd;
@@ -10,57 +7,9 @@ namespace Skein.EndToEnd;
 [Trait("Platform", "Linux")]
 public sealed class LaunchedMapTests : IDisposable
 {
-    private const int Rows = 5000;
-
-    // Maps each argument to the next, and adds 1 each time. The first rank to reach KILL_AT, a map and a value, is killed.
-    private const string Source =
-        """
-        using System;
-        using System.Diagnostics;
-        using System.IO;
-        using Skein.Jobs;
-
-        string killAt = Environment.GetEnvironmentVariable("KILL_AT");
-        try
-        {
-            for (int at = 1; at < args.Length; at++)
-            {
-                await new JobRunner { UseConsole = true }.MapAsync<Row, Row>(args[at - 1], args[at], row =>
-                {
-                    if (killAt == $"{at}:{row.Id}" && !Directory.Exists("killed"))
-                    {
-                        Directory.CreateDirectory("killed");
-                        Process.GetCurrentProcess().Kill();
-                    }
-
-                    return [new(row.Id + 1)];
-                });
-            }
-
-            return 0;
-        }
-        catch (UsageException error)
-        {
-            Console.WriteLine(error.Message);
-            return 2;
-        }
-
-        record Row(int Id);
-        """;
-
-    private static readonly Lazy<byte[]> Compiled = new(Compile);
-
     private readonly string folder = Directory.CreateTempSubdirectory("skein-map-").FullName;
 
-    public LaunchedMapTests()
-    {
-        File.WriteAllBytes($"{folder}/Map.dll", Compiled.Value);
-        File.WriteAllLines($"{folder}/rows.csv", ["id,note", .. Enumerable.Range(0, Rows).Select(static id => $"{id},x{id:D80}")]);
-        foreach (string entry in Directory.GetFileSystemEntries(AppContext.BaseDirectory))
-        {
-            File.CreateSymbolicLink(Path.Combine(folder, Path.GetFileName(entry)), entry);
-        }
-    }
+    public LaunchedMapTests() => MapProgram.Install(folder);
 
     public void Dispose() => Directory.Delete(folder, recursive: true);
 
@@ -104,28 +53,13 @@ public sealed class LaunchedMapTests : IDisposable
             ["-n", "1", "--nodes", "2", "--node-rank", $"{node}", "--rendezvous", rendezvous], "result");
     }
 
-    private static byte[] Compile()
-    {
-        IEnumerable<MetadataReference> references = ((string)AppContext.GetData("TRUSTED_PLATFORM_ASSEMBLIES")!).Split(Path.PathSeparator)
-            .Select(static path => MetadataReference.CreateFromFile(path));
-        var compilation = CSharpCompilation.Create("Map", [CSharpSyntaxTree.ParseText(Source)], references);
-        using var image = new MemoryStream();
-        Assert.DoesNotContain(compilation.Emit(image).Diagnostics, static found => found.Severity == DiagnosticSeverity.Error);
-        return image.ToArray();
-    }
-
     private SkeinProcess Launch(string host, (string, string?)[] variables, string[] options, params string[] outputs) =>
         SkeinProcess.StartIn(host, "dotnet", variables,
-        [
-            SkeinProcess.Program, "launch", .. options, "--", "dotnet", "exec", "--runtimeconfig", $"{folder}/Skein.Cli.runtimeconfig.json",
-            "--depsfile", $"{folder}/Skein.Cli.deps.json", $"{folder}/Map.dll", $"{folder}/rows.csv", .. outputs,
-        ]);
+            [SkeinProcess.Program, "launch", .. options, "--", "dotnet", .. MapProgram.ListArguments(folder, outputs)]);
 
     private async Task AssertMappedTwiceAsync(SkeinProcess job)
     {
         Assert.True(await job.ExitAsync() == 0, string.Join('\n', [.. job.Output, .. job.Errors]));
-        IEnumerable<TableBatch> result = Table.Open($"{folder}/result").Read(new ColumnSpec("Id", ColumnKind.Number));
-        IEnumerable<double> expected = Enumerable.Range(2, Rows).Select(static id => (double)id);
-        Assert.Equal(expected, result.SelectMany(static batch => batch[0].Numbers.ToArray()));
+        MapProgram.AssertMappedTwice(folder);
     }
 }

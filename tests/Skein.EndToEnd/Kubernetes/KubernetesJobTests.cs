@@ -189,6 +189,25 @@ public sealed class KubernetesJobTests(KubernetesTestCluster cluster) : IAsyncLi
         Assert.Equal(["[0] same", "[0] same", "[0] last"], output);
     }
 
+    [Fact]
+    public async Task A_map_resumes_after_an_eviction()
+    {
+        MapProgram.Install(folder);
+        Start(new ClusterJob
+        {
+            Program = "dotnet",
+            Arguments = MapProgram.ListArguments(folder, $"{folder}/first", $"{folder}/result"),
+            Nodes = 2,
+            Environment = new Dictionary<string, string> { ["HANG_AT"] = "2:4900" },
+        });
+        await UntilAsync(() => Directory.Exists($"{folder}/rows.csv.hanging"));
+
+        Assert.True(await EvictAsync(index: 1));
+
+        Assert.Equal(JobState.Succeeded, (await FinishAsync()).State);
+        MapProgram.AssertMappedTwice(folder);
+    }
+
     private void Start(ClusterJob job, Func<KubernetesOptions, KubernetesOptions>? change = null)
     {
         var options = new KubernetesOptions { Image = "skein", KubeConfig = cluster.Plane.Config, Namespace = space };
