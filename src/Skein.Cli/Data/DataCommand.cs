@@ -57,10 +57,11 @@ internal static class DataCommand
         string source = parsed.GetRequiredValue(Source);
         LakeTables.BeginJob();
         long? version = LakeTables.Pin(source, ReadingGroup.Alone);
-        bool writesSchema = parsed.GetResult(WriteSchema) is not null;
+        // A converted file keeps the text of its units, and a schema records none.
+        bool infersUnits = parsed.GetResult(Output) is null && parsed.GetResult(WriteSchema) is null;
         Table table = ImageSet.Holds(source)
             ? ImageSet.ToTable(source)
-            : Table.Open(source, TableFlags.Read(parsed) with { TypesPartitionValues = true, InfersUnits = !writesSchema });
+            : Table.Open(source, TableFlags.Read(parsed) with { TypesPartitionValues = true, InfersUnits = infersUnits });
         IEnumerable<string> listed = (parsed.GetValue(Ignore) ?? []).SelectMany(table.ColumnsIn);
         string[] ignored = [.. listed.Where(static name => !string.IsNullOrWhiteSpace(name))];
         TableProfile profile = TableProfile.Infer(table, types, ignored);

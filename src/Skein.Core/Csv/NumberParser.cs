@@ -17,7 +17,7 @@ internal delegate ReadOnlySpan<char> ColumnCell(int row);
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class NumberParser(char mark = '\0', char fallback = '.')
 {
-    private const string Signs = "$€£¥₹%";
+    private const string Signs = "$€£¥₹%", Decoration = " \t\u00A0\u202F" + Signs, Dashes = "-\u2013\u2014\u2212\uFF0D";
     private static readonly SearchValues<char> AnySign = SearchValues.Create(Signs + "\uFF04\uFF05");
 
     // Most words, identifiers and times have one of these, but no exponent or spelling of infinity does.
@@ -28,6 +28,9 @@ public sealed class NumberParser(char mark = '\0', char fallback = '.')
 
     /// <summary>Takes the mark that the first number with one suggests, or 0, and returns the mark of the whole column.</summary>
     private Func<char, char>? Settle { get; init; }
+
+    /// <summary>If set, <c>450,-</c> is negative, as under data rules 1 to 5, and this is called for each such number.</summary>
+    private Action? OnDashAsMinus { get; init; }
 
     /// <summary>Creates each column's parser from sample cells. In CSV, a column without evidence follows the others.</summary>
 #if NET9_0_OR_GREATER
@@ -59,6 +62,24 @@ public sealed class NumberParser(char mark = '\0', char fallback = '.')
     /// <summary>Parses a number, which may have thousands separators, a currency or percent sign, or an accountant's minus.</summary>
     public bool TryParse(ReadOnlySpan<char> cell, out double value)
     {
+        if (mark != 0 && TryParsePlain(cell, mark, out value)) return true;
+        if (!HasDashedCents(cell)) return TryParseAsWritten(cell, out value);
+        if (OnDashAsMinus is null) return TryParseAsWritten(cell.TrimEnd(Decoration).TrimEnd(Dashes), out value);
+        bool isNumber = TryParseAsWritten(cell, out value);
+        if (isNumber) OnDashAsMinus();
+        return isNumber;
+    }
+
+    /// <summary>Returns whether a dash stands for the cents of a price, as in <c>450,-</c>.</summary>
+    internal static bool HasDashedCents(ReadOnlySpan<char> cell)
+    {
+        if (cell is [] or [.., >= '0' and <= '9']) return false;
+        ReadOnlySpan<char> bare = cell.TrimEnd(Decoration), undashed = bare.TrimEnd(Dashes);
+        return undashed.Length < bare.Length && undashed is [.., >= '0' and <= '9', '.' or ','];
+    }
+
+    private bool TryParseAsWritten(ReadOnlySpan<char> cell, out double value)
+    {
         if (mark != 0) return TryParse(cell, mark, out value);
         if (!cell.ContainsAny('.', ',')) return TryParse(cell, '.', out value);
         bool point = TryParse(cell, '.', out _), comma = TryParse(cell, ',', out _);
@@ -69,7 +90,8 @@ public sealed class NumberParser(char mark = '\0', char fallback = '.')
     }
 
     /// <summary>Returns a parser in the same state, which leaves an unknown mark to <see cref="Settle"/> if that is given.</summary>
-    internal NumberParser Copy(Func<char, char>? settle = null) => new(mark, fallback) { Settle = settle };
+    internal NumberParser Copy(Func<char, char>? settle = null, Action? onDashAsMinus = null) =>
+        new(mark, fallback) { Settle = settle, OnDashAsMinus = onDashAsMinus ?? OnDashAsMinus };
 
     /// <summary>Returns the currency or percent sign of a number, or 0 if it has none.</summary>
     internal static char SignOf(ReadOnlySpan<char> cell) => cell.IndexOfAny(AnySign) is >= 0 and var at ? CellText.Narrow(cell[at]) : '\0';
@@ -139,13 +161,9 @@ public sealed class NumberParser(char mark = '\0', char fallback = '.')
 
     private static bool TryParseFormatted(ReadOnlySpan<char> cell, char point, out double value)
     {
-        const string Decoration = " \t\u00A0\u202F" + Signs;
         Span<char> text = stackalloc char[cell.Length];
         for (int at = 0; at < cell.Length; at++) text[at] = CellText.Narrow(cell[at]);
         text = text.Trim(Decoration);
-        // In a price such as 450,- the dash stands for the cents.
-        Span<char> undashed = text.TrimEnd("-\u2013\u2014");
-        if (undashed is [.., >= '0' and <= '9', var last] && last == point) text = undashed;
         int sign = text is ['(', .., ')'] or ['-', ..] or [.., '-'] ? -1 : 1;
         text = (text switch { ['(', .., ')'] => text[1..^1], ['-' or '+', ..] => text[1..], [.., '-'] => text[..^1], _ => text })
             .Trim(Decoration);

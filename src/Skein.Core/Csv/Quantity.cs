@@ -26,15 +26,20 @@ internal readonly ref partial struct Quantity
 
     private string Gap => Prefix.IsEmpty || Suffix.IsEmpty ? "" : " ";
 
-    private bool HasMinusBeforePrefix { get; init; }
+    private bool IsNegated { get; init; }
 
     public static bool IsCurrency(ReadOnlySpan<char> unit) => Currency().IsMatch(unit);
+
+    /// <summary>Compares two units as <see cref="IsIn"/> does.</summary>
+    public static bool AreSame(string unit, string other) => new Quantity { Suffix = unit }.IsIn(other);
 
     /// <summary>Splits a cell. Returns false for a plain number, and for codes such as <c>A12</c> and <c>Room 12</c>.</summary>
     public static bool TrySplit(ReadOnlySpan<char> cell, out Quantity quantity)
     {
         quantity = default;
         cell = cell.Trim();
+        bool isInParentheses = cell is ['(', .., ')'];
+        if (isInParentheses) cell = cell[1..^1];
         int start = cell.Length > LongestCell ? -1 : cell.IndexOfAnyInRange('0', '9');
         if (start < 0) return false;
         int length = cell[start..].IndexOfAnyExcept(InNumbers);
@@ -50,6 +55,8 @@ internal readonly ref partial struct Quantity
         if (!IsUnit(prefix) || !IsUnit(suffix) || isHyphenated) return false;
         bool needsCurrency = suffix.IsEmpty || (start > 0 && char.IsAsciiLetter(cell[start - 1]));
         if (needsCurrency && !IsCurrency(prefix)) return false;
+        // Parentheses are a minus only in accounting.
+        if (isInParentheses && (cell.ContainsAny('-', '\u2212') || !IsCurrency(prefix.IsEmpty ? suffix : prefix))) return false;
 
         quantity = new()
         {
@@ -57,19 +64,24 @@ internal readonly ref partial struct Quantity
             Number = cell[start..end].TrimEnd(),
             Suffix = suffix,
             IsAttached = prefix.IsEmpty && char.IsAsciiDigit(cell[end - 1]),
-            HasMinusBeforePrefix = hasMinus,
+            IsNegated = hasMinus || isInParentheses,
         };
         return true;
     }
 
-    /// <summary>Compares the <see cref="Unit"/> without allocating. Letter case counts, since mW is not MW.</summary>
-    public bool IsIn(ReadOnlySpan<char> unit) =>
-        unit.Length == Prefix.Length + Gap.Length + Suffix.Length && unit.StartsWith(Prefix) && unit.EndsWith(Suffix);
+    /// <summary>Compares the <see cref="Unit"/> without allocating. Letter case counts only where it may change the size.</summary>
+    public bool IsIn(ReadOnlySpan<char> unit)
+    {
+        if (unit.Length != Prefix.Length + Gap.Length + Suffix.Length) return false;
+        if (unit.StartsWith(Prefix) && unit.EndsWith(Suffix)) return true;
+        return unit.StartsWith(Prefix, StringComparison.OrdinalIgnoreCase) && unit.EndsWith(Suffix, StringComparison.OrdinalIgnoreCase)
+            && !SizedByCase().IsMatch(unit);
+    }
 
     public bool TryParse(char decimalMark, out double value)
     {
         bool isNumber = (decimalMark == ',' ? Comma : Point).TryParse(Number, out value);
-        if (HasMinusBeforePrefix) value = -value;
+        if (IsNegated) value = -value;
         return isNumber;
     }
 
@@ -90,6 +102,10 @@ internal readonly ref partial struct Quantity
     private static bool IsUnitSymbol(char symbol) => char.IsLetter(symbol) || symbol is '/' or '.' or '%' or '"' or '·'
         || char.GetUnicodeCategory(symbol) is UnicodeCategory.CurrencySymbol or UnicodeCategory.OtherSymbol or UnicodeCategory.OtherNumber
             or UnicodeCategory.SpaceSeparator or UnicodeCategory.NonSpacingMark or UnicodeCategory.SpacingCombiningMark;
+
+    // Milli and mega, as in mW and MW; bits and bytes, as in Gb and GB.
+    [GeneratedRegex(@"\b(?:[mм]\p{L}{0,3}|[kgt]?i?b(?:ps)?)\b", RegexOptions.IgnoreCase | RegexOptions.CultureInvariant)]
+    private static partial Regex SizedByCase();
 
     [GeneratedRegex(
         @"^(?:[A-Z]{0,3} ?\p{Sc}|USD|EUR|GBP|JPY|CHF|CAD|AUD|NZD|CNY|RMB|HKD|SGD|INR|KRW|BRL|MXN|SEK|NOK|DKK|PLN|CZK|HUF|RUB|TRY|ZAR|AED"

@@ -42,6 +42,9 @@ internal sealed partial record TableReading
     /// <summary>Whether the model's data rules give Delta Lake partition values their declared types.</summary>
     public bool TypedPartitions { get; init; }
 
+    /// <summary>Whether <c>450,-</c> is 450. Models of data rules 1 to 5 learned it as -450.</summary>
+    public bool DashedCents { get; init; }
+
     /// <summary>The number of fields in a row, if the file had no header.</summary>
     public int? UnnamedFields { get; init; }
 
@@ -95,6 +98,9 @@ internal sealed partial record TableReading
 
     /// <summary>Returns the record of a column, or null if the model does not read it.</summary>
     public ColumnReading? Find(string name) => names.IndexOf(name) is >= 0 and var index ? Columns[index] : null;
+
+    /// <summary>Returns whether the model takes a cell as negative, although its dash stands for the cents.</summary>
+    public bool Negates(ReadOnlySpan<char> cell) => !DashedCents && NumberParser.HasDashedCents(cell);
 
     /// <summary>Returns whether an input is in <see cref="Machine"/> or is the <see cref="Clock"/>.</summary>
     public bool IsContext(string column) => column == Clock || Machine?.Contains(column) == true;

@@ -126,6 +126,8 @@ public sealed record DataSchema
     /// <summary>Returns the options with which a site reads its table: a listed category or label such as NA is not missing.</summary>
     internal TableOptions Follow(TableOptions options)
     {
+        // A federation's model records no reading, so its sites must read prices as its predictions will.
+        options = options with { ReadsDashedCents = true };
         if (!options.InfersFormatsAlike) return options;
         options = options with { InfersUnits = false };
         IEnumerable<SchemaColumn> categories = Inputs.Append(Target).Where(static column => column.Type == ColumnType.Category);

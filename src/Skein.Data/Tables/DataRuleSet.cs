@@ -50,6 +50,7 @@ internal sealed record DataRuleSet(int Version)
     public bool ReadsFormatsAlike => Since(5);
     public bool InfersTimeSpellings => Since(5);
     public bool InfersUnits => Since(6);
+    public bool ReadsDashedCents => Since(6);
 
     // The split of images and texts. The earlier draws are in the Compatibility folders.
     public bool SharesHoldOut => Since(6);

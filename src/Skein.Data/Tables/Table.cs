@@ -296,6 +296,7 @@ public sealed class Table
             Unquoted = Options.SkipsDialectDetection ? null : Schema.First.IsUnquoted,
             Sheet = Options.Sheet,
             TypedPartitions = Options.TypesPartitionValues,
+            DashedCents = Options.ReadsDashedCents,
             UnnamedFields = Schema.First.UnnamedFields,
             Columns = columns,
             Window = Window,

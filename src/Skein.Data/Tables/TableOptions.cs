@@ -97,6 +97,9 @@ public sealed record TableOptions
     /// <summary>Whether inference finds numbers with a currency or unit. Those of <see cref="Trained"/> are always read.</summary>
     internal bool InfersUnits { get; init; }
 
+    /// <summary>Whether <c>450,-</c> is 450, unless <see cref="Trained"/> decides that. Under data rules 1 to 5, it is -450.</summary>
+    internal bool ReadsDashedCents { get; init; } = true;
+
     /// <summary>How the model that will read the table read its training data. The other options take precedence.</summary>
     internal TableReading? Trained { get; init; }
 
@@ -224,5 +227,6 @@ public sealed record TableOptions
         KeepsUnderline = !rules.ReadsFormatsAlike,
         SkipsTimeSpellings = !rules.InfersTimeSpellings,
         InfersUnits = rules.InfersUnits,
+        ReadsDashedCents = rules.ReadsDashedCents,
     };
 }

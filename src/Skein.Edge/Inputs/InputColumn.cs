@@ -11,12 +11,14 @@ internal sealed class InputColumn
 {
     private readonly int position, width;
     private readonly MissingValues? declared;
+    private readonly TableReading? reading;
     private readonly bool isScalar, isDate, isBoolean;
 
     /// <exception cref="JsonException">The input does not fit the column's type.</exception>
     public InputColumn(int position, OnnxValueInfo input, ColumnMonitor monitor, TableReading? reading)
     {
         (this.position, InputName, Monitor) = (position, input.Name, monitor);
+        this.reading = reading;
         (declared, IsDouble) = (MissingValues.Of(reading?.Missing), input.ElementType == typeof(double));
         (isDate, isBoolean) = (monitor.Type == "datetime", monitor.Type == "boolean");
         isScalar = isDate || isBoolean || monitor.Type == "number";
@@ -79,7 +81,9 @@ internal sealed class InputColumn
             string? problem = CellConverter.ReadNumber(text, isString, Monitor.Reading, out double value);
             if (problem is not null) throw Invalid(batch, row, text, isBoolean ? CellConverter.NotBoolean : problem);
             bool hasOtherUnit = double.IsNaN(value) && ColumnUnit.Applies(text);
-            if (hasOtherUnit) batch.Report(row, Monitor.Count(UnusualKind.Notation));
+            bool isNegated = reading?.Negates(text) == true;
+            if (isNegated) value = -Math.Abs(value);
+            if (hasOtherUnit || isNegated) batch.Report(row, Monitor.Count(UnusualKind.Notation));
             WriteNumber(batch, row, value, text);
         }
         else if (batch[position] is float[] elements)

@@ -26,7 +26,9 @@ internal sealed class SeriesRecord(IReadOnlyDictionary<string, object?> values, 
     public double Number(string column, TypedCells? typed = null)
     {
         bool isString = ValueOf(column) is string or JsonElement { ValueKind: JsonValueKind.String };
-        string? problem = CellConverter.ReadNumber(Text(column, typed), isString, reading?.Find(column), out double value);
+        string? text = Text(column, typed);
+        string? problem = CellConverter.ReadNumber(text, isString, reading?.Find(column), out double value);
+        if (reading?.Negates(text) == true) value = -Math.Abs(value);
         return problem is null ? value : throw Invalid(column, problem);
     }
 

@@ -45,6 +45,36 @@ public sealed class QuantityTests : IDisposable
         }
     }
 
+    [Theory]
+    [InlineData("5", "-30")]
+    [InlineData("6", "30")]
+    public async Task A_model_and_its_export_read_dashed_cents_as_they_were_trained(string rules, string plain)
+    {
+        string train = PathOf("train.csv"), run = PathOf("run"), onnx = PathOf("model.onnx");
+        IEnumerable<string> rows = Enumerable.Range(0, 200).Select(static row => $"{row - 100},5;{row % 3};{row % 5};{row}");
+        await File.WriteAllLinesAsync(train, rows.Prepend($"{Header};price"));
+        await RunAsync(0, "train", train, "--target", "price", "--model", "trees", "--data-rules", rules, "--run-dir", run);
+        await RunAsync(0, "export", run, "--output", onnx);
+
+        using var device = EdgePredictor.Open(onnx);
+        Assert.Equal(device.Predict(ToRecord($"{plain};1;1")).Value, device.Predict(ToRecord("30,-;1;1")).Value);
+        foreach (string model in (string[])[run, onnx])
+        {
+            string notes = await PredictAsync(0, model, [$"{plain};1;1", "30,-;1;1"]);
+            Assert.Single(File.ReadLines(PathOf("out.csv")).Skip(1).Distinct());
+            Assert.Equal(rules == "5", notes.Contains("read as negative", StringComparison.Ordinal));
+        }
+    }
+
+    [Fact]
+    public async Task Converting_a_file_keeps_its_units()
+    {
+        string[] lines = ["engine", "1248 CC", "998 CC", "1498 CC"];
+        await File.WriteAllLinesAsync(PathOf("cars.csv"), lines);
+        await RunAsync(0, "data", "convert", PathOf("cars.csv"), PathOf("out.csv"));
+        Assert.Equal(lines, await File.ReadAllLinesAsync(PathOf("out.csv")));
+    }
+
     private static string FormatRow(int row)
     {
         int area = row % 41, use = row % 23, shop = row % 60;

@@ -1,3 +1,4 @@
+using Skein.Data.Csv;
 using Skein.Data.Preprocessing;
 
 namespace Skein.Data.Tests;
@@ -13,7 +14,8 @@ public sealed class RawExportTests : TableTest
     [InlineData("450,-\n1.250,- €\n449,90\n450,50-\n-3,--\n7,\u2013", "450 / 1250 / 449.9 / -450.5 / -3 / 7")]
     [InlineData("1'200.-\n12.50\n12-", "1200 / 12.5 / -12")]
     [InlineData("1248 CC\n998 CC\n0\n1498CC", "1248 / 998 / 0 / 1498")]
-    [InlineData("R$ 462,50\n-R$ 1.200,00\nR$ -3", "462.5 / -1200 / -3")]
+    [InlineData("1248 CC\n998 cc\n7 Cc", "1248 / 998 / 7")]
+    [InlineData("R$ 462,50\n-R$ 1.200,00\nR$ -3\n(R$ 1,50)", "462.5 / -1200 / -3 / -1.5")]
     [InlineData("741,50 zł\n1 200 zł\n5,- zł", "741.5 / 1200 / 5")]
     [InlineData("85.20 m2\n.5 m2\n7 m2", "85.2 / 0.5 / 7")]
     [InlineData("900 sq ft\n1,200 sq ft\n7 sq ft", "900 / 1200 / 7")]
@@ -27,12 +29,15 @@ public sealed class RawExportTests : TableTest
     [InlineData("A12\nA13\nA7", false)]
     [InlineData("A12B\nA13B\nA7B", false)]
     [InlineData("Room 12\nRoom 13\nRoom 7", false)]
+    [InlineData("(12 kg)\n(13 kg)\n(7 kg)", false)]
     [InlineData("12-DE\n13-DE\n7-DE", false)]
     [InlineData("12A\n13B\n7C", false)]
     [InlineData("36 months\n60 months\n36 months", false)]
     [InlineData("12B\n13B\n7B", true)]
     [InlineData("012 kg\n013 kg\n007 kg", true)]
     [InlineData("12 kg\n13 kg\n7 lb", true)]
+    [InlineData("12 MW\n13 MW\n7 mW", true)]
+    [InlineData("12 GB\n13 GB\n7 Gb", true)]
     public void Codes_and_mixed_units_stay_categories(string cells, bool namesOption)
     {
         var table = Table.Open(Write($"x\n{cells}\n"), Latest);
@@ -43,10 +48,55 @@ public sealed class RawExportTests : TableTest
         if (namesOption) Assert.Equal(13, TableProfile.Infer(table, ColumnTypes.ParseOverrides(["x:number"])).Columns[0].Max);
     }
 
+    [Theory]
+    [InlineData(5, "-450", ColumnType.Category)]
+    [InlineData(6, "450", ColumnType.Number)]
+    public void Runs_and_models_read_dashed_cents_by_their_own_rules(int rules, string expected, ColumnType withTwoDashes)
+    {
+        TableOptions options = Latest.Under(new(rules));
+        string path = Write("x\n450,-\n9,90\n");
+        var stored = TableReading.FromJson(TableProfile.Infer(Table.Open(path, options)).Reading.ToJson());
+
+        foreach (Table table in (Table[])[Table.Open(path, options), Table.Open(path, Latest).As(stored)])
+        {
+            Assert.Equal($"x:number / {expected} / 9.9", Dump(table));
+            Assert.Equal(rules == 5, Mentions(table.Notices, "read as negative"));
+        }
+
+        Assert.Equal(withTwoDashes, TableProfile.Infer(Table.Open(Write("x\n4,--\n5,--\n"), options)).Columns[0].Type);
+    }
+
+    [Theory]
+    [InlineData("m2")]
+    [InlineData("sq ft")]
+    public void A_federation_is_told_to_remove_a_unit(string unit)
+    {
+        Table table = Table.Open(WriteRows("x", 20, row => $"{row} {unit}"), Latest).WithoutUnits();
+        Assert.True(Mentions(TableProfile.Infer(table).Notices, "remove the unit"));
+    }
+
+    [Fact]
+    public void Placeholders_do_not_hide_smaller_outliers()
+    {
+        var sketch = new NumberSketch();
+        for (int rank = 1; rank <= 2000; rank++) sketch.Add(1000 / MathF.Pow(rank, 0.25f));
+        Array.ForEach<float>([6000, 7000, 8000, 1e30f, 2e30f], value => sketch.Add(value));
+        Assert.Equal(1000, Outliers.FindBulk(sketch)?.High);
+    }
+
+    [Fact]
+    public void Rows_that_dominate_a_heavy_tail_are_named_but_not_clamped()
+    {
+        PreparedTable table = Prepare(WriteRows("t;y", 400, static row => $"{row + 0.5};{60_000 / (row + 1)}"), new("y") { Time = "t" });
+        Assert.Null(table.Preprocessor.Target.High);
+        Assert.True(Mentions(table.Notices, "--missing 60000,30000 --skip-bad-rows"));
+    }
+
     [Fact]
     public void A_target_with_a_unit_is_a_regression_and_rare_units_are_missing()
     {
-        string path = WriteRows("x;y", 200, static row => $"{(row == 190 ? "999 km/kg" : $"{row},5 kmpl")};{100 + (row % 50)}万");
+        string path = WriteRows("x;y", 200, static row =>
+            $"{(row == 190 ? "999 km/kg" : $"{row},5 {(row < 99 ? "kmpl" : "KMPL")}")};{100 + (row % 50)}万");
         PreparedTable table = Prepare(path);
 
         Assert.False(table.Preprocessor.Target.IsClassification);

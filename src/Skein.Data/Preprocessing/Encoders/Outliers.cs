@@ -20,7 +20,14 @@ internal static class Outliers
         (float Low, float High, long Outside)? byGap = values.FindBulk(TargetStatistics.ExtremeGap);
         (float Value, long Count)[] buckets = values.Buckets();
         (float Low, float High, long Outside)? byTail = TestTail(buckets, values.Count);
-        return byGap is null || byTail?.Outside > byGap.Value.Outside ? byTail : byGap;
+        bool prefersTail = byGap is null || byTail?.Outside > byGap.Value.Outside;
+        if ((prefersTail ? byTail : byGap) is not { } bulk) return null;
+
+        // Placeholders such as 555555555 dwarf other outliers. Too many would not be clamped at all.
+        buckets = Array.FindAll(buckets, bucket => bucket.Value >= bulk.Low && bucket.Value <= bulk.High);
+        if (TestTail(buckets, values.Count - bulk.Outside) is not { } inner) return bulk;
+        long outside = bulk.Outside + inner.Outside;
+        return TargetStatistics.AreFew(outside, values.Count) ? (inner.Low, inner.High, outside) : bulk;
     }
 
     private static (float Low, float High, long Outside)? TestTail((float Value, long Count)[] buckets, long rows)

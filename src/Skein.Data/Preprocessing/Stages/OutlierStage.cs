@@ -5,7 +5,8 @@ namespace Skein.Data.Preprocessing;
 /// <summary>Gives a regression's target limits from its training rows, and names the outliers among all rows.</summary>
 internal sealed class OutlierStage : StatisticStage<TargetExtremes>
 {
-    private const int MostPlaces = 3;
+    private const int MostPlaces = 3, FewestRows = 200;
+    private const double LeastShareOfRow = 0.1, LeastShareTogether = 0.5;
 
     public override TablePass Pass => TablePass.Screening;
 
@@ -17,7 +18,11 @@ internal sealed class OutlierStage : StatisticStage<TargetExtremes>
         if (statistics is not [{ Training: { Count: > 0 } training } extremes]) return;
         NumberSketch all = draft.Get<TargetCensus>().Numbers;
         (float Low, float High, long Outside)? ofTraining = FindBulk(training);
-        if ((FindBulk(all) ?? ofTraining) is not var (low, high, outside)) return;
+        if ((FindBulk(all) ?? ofTraining) is not var (low, high, outside))
+        {
+            NoteDominantRows(draft, all, extremes);
+            return;
+        }
 
         // The full range changes no training row, but keeps a held-out outlier from deciding when training stops.
         (float least, float most, long clamped) = ofTraining ?? (training.Minimum, training.Maximum, 0);
@@ -25,13 +30,34 @@ internal sealed class OutlierStage : StatisticStage<TargetExtremes>
 
         (double Value, string Place)[] rows = extremes.ListFarthest(low, high, outside);
         bool clamps = Array.TrueForAll(rows, row => (float)draft.Target.Clamp(row.Value) != (float)row.Value);
-        string places = string.Join("; ", rows.Take(MostPlaces).Select(static row => $"{Format(row.Value)} in {row.Place}"));
         string option = rows.Length == outside ? SuggestOption(draft, rows.Select(static row => row.Value)) : "";
         draft.Notices.Add(NoticeCode.TargetRange, string.Create(CultureInfo.InvariantCulture,
             $"{Plural.Count(outside, "value")} of '{draft.Target.Name}' "
-            + $"{Plural.Choose(outside, "is an extreme outlier", "are extreme outliers")} ({places}{(outside > MostPlaces ? "; …" : "")}): "
+            + $"{Plural.Choose(outside, "is an extreme outlier", "are extreme outliers")} ({FormatPlaces(rows)}): "
             + $"all others lie between {low} and {high}. {(clamps ? "Training clamps them" : "They will dominate the training")}, and the "
             + $"metrics count them in full; if they are errors or placeholders, remove their rows{option}"));
+    }
+
+    // A heavy tail can have such rows too, so only the user can tell whether they belong.
+    private static void NoteDominantRows(TableDraft draft, NumberSketch all, TargetExtremes extremes)
+    {
+        (double mean, double deviation) = all.Moments();
+        if (all.Count < FewestRows || deviation == 0) return;
+        (double Value, string Place)[] farthest = extremes.ListFarthest((float)mean, (float)mean, Outliers.MostRows);
+        (double Value, string Place)[] rows = Array.FindAll(farthest, row => ShareOfVariance(row.Value) >= LeastShareOfRow);
+        if (rows.Sum(row => ShareOfVariance(row.Value)) < LeastShareTogether) return;
+        draft.Notices.Add(NoticeCode.ScoreCaveat,
+            $"most of the variance of '{draft.Target.Name}' comes from {Plural.Count(rows.Length, "row")} ({FormatPlaces(rows)}), which "
+            + "can dominate the training and the metrics: if the model need not predict such values, remove their rows"
+            + SuggestOption(draft, rows.Select(static row => row.Value)));
+
+        double ShareOfVariance(double value) => Math.Pow((value - mean) / deviation, 2) / all.Count;
+    }
+
+    private static string FormatPlaces((double Value, string Place)[] rows)
+    {
+        string places = string.Join("; ", rows.Take(MostPlaces).Select(static row => $"{Format(row.Value)} in {row.Place}"));
+        return rows.Length > MostPlaces ? $"{places}; …" : places;
     }
 
     // One common value, such as the zero of most insurance claims, can lie far from all others.

@@ -87,7 +87,8 @@ internal abstract class FileReader(string name, TableOptions options, string fol
     }
 
     protected Cells CellsOf(int column, int rows, Func<int, ReadOnlySpan<char>> text) => new(null, text, parsers.GetOrAdd(column, _ =>
-        Detect(column, options.IsDivided ? null : rows, text).Copy(own => own != 0 && !options.IsDivided ? own : SearchMark(column))));
+        Detect(column, options.IsDivided ? null : rows, text)
+            .Copy(own => own != 0 && !options.IsDivided ? own : SearchMark(column), CreateDashNotifier(column))));
 
     /// <summary>Returns a column's parser from the file's first batch, or without any cells if <paramref name="rows"/> is null.</summary>
     protected virtual NumberParser Detect(int column, int? rows, Func<int, ReadOnlySpan<char>> text) =>
@@ -118,6 +119,15 @@ internal abstract class FileReader(string name, TableOptions options, string fol
 
     /// <summary>Counts a bad row, or throws unless such rows are to be skipped.</summary>
     protected void Skip(string problem, ref int skipped) => skipped += options.SkipBadRows ? 1 : throw BatchConverter.BadRow(problem);
+
+    private Action? CreateDashNotifier(int column)
+    {
+        if (options.Trained?.DashedCents ?? options.ReadsDashedCents) return null;
+        var notice = new Notice(NoticeCode.AmbiguousValues,
+            $"column '{Names[column]}' has prices such as '450,-', which models and runs of data rules 1 to 5 read as negative: "
+            + "train a new model to read them correctly");
+        return () => Notify(notice);
+    }
 
     // The first number that decides a column's mark may be in another share. The other open columns mostly have theirs in the same batch.
     private char SearchMark(int column)

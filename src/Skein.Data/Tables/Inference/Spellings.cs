@@ -50,7 +50,7 @@ internal sealed partial class Spellings(int capacity)
         string.Concat((hidesAccents ? AccentedLetter().Replace(value, "?") : value).Where(static c => !char.IsWhiteSpace(c))
             .Select(CellText.Narrow)).TrimEnd('.').ToUpperInvariant();
 
-    [GeneratedRegex(@"^[-+]?\d[\d.,]*\s?([^\d\s.,]{1,8})$")]
+    [GeneratedRegex(@"^[-+]?\d[\d.,]*\s?([^\d\s.,]{1,8}(?:(?<=m)[23]| \p{Ll}{1,4})?)$")]
     private static partial Regex Quantity();
 
     [GeneratedRegex(@".[\u0300-\u036F]+|[\u00C0-\u024F\u1E00-\u1EFF]")]

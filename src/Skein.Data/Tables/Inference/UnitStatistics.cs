@@ -46,7 +46,7 @@ internal sealed class UnitStatistics : IMergeable
         for (int count = other.ReadInt32(); count > 0; count--)
         {
             string unit = other.ReadString(), marked = other.ReadString();
-            UnitTally tally = tallies.Find(known => known.Unit == unit) ?? AddTally(unit);
+            UnitTally tally = tallies.Find(known => Quantity.AreSame(known.Unit, unit)) ?? AddTally(unit);
             if (marked != "") tally.FirstMarked ??= marked;
             tally.Cells += other.ReadInt64();
             tally.FitPoint += other.ReadInt64();
