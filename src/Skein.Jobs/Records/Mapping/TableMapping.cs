@@ -1,6 +1,5 @@
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
-using Skein.Core;
 using Skein.Data;
 
 namespace Skein.Jobs;
