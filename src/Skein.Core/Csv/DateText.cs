@@ -88,7 +88,7 @@ public static partial class DateText
         (int hour, int minute, int second) = time.IsEmpty ? default : (Pair(time, 1), Pair(time, 4), Pair(time, 7));
         bool isValid = year is >= 1000 and <= 9999 && month is >= 1 and <= 12 && day >= 1 && day <= DateTime.DaysInMonth(year, month);
         if (!isValid || hour >= 24 || minute >= 60 || second >= 60) return null;
-        return Min + (new DateOnly(year, month, day).DayNumber * TimeSpan.SecondsPerDay) + ((hour * 3600) + (minute * 60) + second);
+        return Min + (new DateOnly(year, month, day).DayNumber * 86_400L) + ((hour * 3600) + (minute * 60) + second);
 
         // Anything but two digits is out of every range.
         [MethodImpl(MethodImplOptions.AggressiveInlining)]
