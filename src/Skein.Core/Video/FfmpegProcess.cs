@@ -51,15 +51,6 @@ internal sealed partial class FfmpegProcess : IDisposable
 
     public bool HasTimedOut => hasTimedOut;
 
-    private static string InstallCommand
-    {
-        get
-        {
-            if (OperatingSystem.IsWindows()) return "winget install ffmpeg";
-            return OperatingSystem.IsMacOS() ? "brew install ffmpeg" : "sudo apt install ffmpeg";
-        }
-    }
-
     /// <summary>Starts the timeout. When it expires, the process is killed, which ends a blocked read or write.</summary>
     public void BeginWait() => watchdog.Change(timeout, Timeout.InfiniteTimeSpan);
 
@@ -88,7 +79,8 @@ internal sealed partial class FfmpegProcess : IDisposable
     private static ProcessTree Start(IEnumerable<string> arguments)
     {
         string program = SystemProcesses.Current.FindOnPath("ffmpeg")
-            ?? throw new FileNotFoundException($"video needs ffmpeg, which is not on the PATH: install it, as with '{InstallCommand}'");
+            ?? throw new FileNotFoundException(
+                $"video needs ffmpeg, which is not on the PATH: install it, as with '{SystemVideo.InstallCommand}'");
         var start = new ProcessStartInfo(program, ["-hide_banner", "-nostdin", "-nostats", "-loglevel", "level+warning", .. arguments])
         {
             RedirectStandardInput = true,

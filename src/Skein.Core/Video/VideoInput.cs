@@ -1,4 +1,5 @@
 using Skein.Collectives.Files;
+using Skein.Core.Platform;
 
 namespace Skein.Core.Video;
 
@@ -64,12 +65,6 @@ internal sealed class FileInput(string path) : VideoInput(LocalPath.Checked(path
 /// <summary>A camera that is attached to this machine.</summary>
 internal sealed class DeviceInput(string device) : VideoInput(LocalPath.Checked(device), isLive: true)
 {
-    public override (string[] Arguments, string Script) Prepare(CancellationToken cancellationToken)
-    {
-        if (OperatingSystem.IsWindows()) return (["-f", "dshow", "-i", $"video={Name}"], "");
-
-        // Most cameras refuse AVFoundation's default of 29.97 frames a second.
-        if (OperatingSystem.IsMacOS()) return (["-f", "avfoundation", "-framerate", "30", "-i", $"{Name}:none"], "");
-        return (["-f", "v4l2", "-i", Path.GetFullPath(Name)], "");
-    }
+    public override (string[] Arguments, string Script) Prepare(CancellationToken cancellationToken) =>
+        (SystemVideo.ListCameraArguments(Name), "");
 }

@@ -23,7 +23,7 @@ internal static class ClientRecipe
 
         bool needsSgd = job.CreateAlgorithm(clients: 1).NeedsSgd is not null;
         string optimizer = job.Optimizer ?? (needsSgd ? LocalTraining.Sgd : recipe.Choose("optimizer", task.DefaultOptimizer));
-        if (task.DefaultOptimizer != LocalTraining.Muon) OptimizerChoice.RefuseMuon(optimizer, "this federation");
+        if (task.DefaultOptimizer != LocalTraining.Muon) OptimizerChoice.RefuseMuon(optimizer, "federated training of this model");
         LocalTraining usual = task.LocalDefaults(optimizer);
         Hyperparameters? custom = task.Custom?.DefaultsOf(task.Model);
         double? decay = custom is null ? usual.WeightDecay : custom.WeightDecay;
