@@ -15,7 +15,7 @@ internal sealed partial class FlagRewriter(IEnumerable<OptionProperty> propertie
     private const string Command =
         $@"(?<![^\s(])(?:skein|dotnet|docker|srun|sbatch|mpirun|kubectl) (?=[a-z-])(?:{Quoted}|, with |(?![,;:.] )[^)\n])*";
 
-    private const string Flag = @"(?<![^\s(])(?<verb>(?:[Pp]ass|[Uu]se) )?(?<flag>--[a-z][a-z0-9-]*)(?![\w/\\=-]|\.\w| to skein )";
+    private const string Flag = @"(?<![^\s(])(?<verb>(?:[Pp]ass|[Uu]se|as in) )?(?<flag>--[a-z][a-z0-9-]*)(?![\w/\\=-]|\.\w| to skein )";
     private const string Value = $@"(?<value>{Quoted}|[.,](?=[,;) ]|$)|(?!--|\(|pass |use |skein )[^\s;)]*[^\s;),.:])";
 
     // The words that follow flags in messages without being their values, except verbs that end in s or ed.
@@ -58,7 +58,8 @@ internal sealed partial class FlagRewriter(IEnumerable<OptionProperty> propertie
         }
 
         string values = string.Join(", ", literals);
-        return $"{verb}{property.Name} = {(property.IsList ? $"[{values}]" : values)}";
+        string comma = part.Groups["next"].Success ? "," : "";
+        return $"{verb}{property.Name} = {(property.IsList ? $"[{values}]" : values)}{comma}";
     }
 
     // A value that is mistaken for a verb only lacks its equals sign.
@@ -68,7 +69,7 @@ internal sealed partial class FlagRewriter(IEnumerable<OptionProperty> propertie
     private static string Unquote(string word) =>
         word is ['\'', .., '\''] or ['"', .., '"'] ? word[1..^1].Replace(@"'\''", "'", StringComparison.Ordinal) : word;
 
-    [GeneratedRegex($@"{Quoted}|{Command}|{Flag}(?: {Value}(?: \k<flag> {Value})*)?")]
+    [GeneratedRegex($@"{Quoted}|{Command}|{Flag}(?: {Value}(?: \k<flag> {Value})*)?(?=(?<next> --)?)")]
     private static partial Regex Parts();
 
     [GeneratedRegex("^[a-z-]+(?:s|ed|n't)$")]

@@ -74,7 +74,7 @@ internal sealed class ForecastTask : LearningTask
         {
             string counting = absent == "--target" ? "; to count the rows of each day, pass --frequency day --per-period count" : "";
             throw new ArgumentException(
-                $"--task forecast needs {absent}, as in --target sales --time-column day --horizon 14 [--group-column store]{counting}");
+                $"--task forecast needs {absent}, as in --target sales --time-column day --horizon 14 (--group-column store){counting}");
         }
 
         if (options.Threshold is not null) throw new ArgumentException("--threshold does not apply to --task forecast");

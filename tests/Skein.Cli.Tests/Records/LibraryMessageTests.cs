@@ -22,6 +22,8 @@ public sealed class LibraryMessageTests : IDisposable
     [InlineData("correct it, or pass --skip-bad-rows to skip", "correct it, or set SkipBadRows to skip")]
     [InlineData("--task forecast needs --time-column", "Task = \"forecast\" needs TimeColumn")]
     [InlineData("--model trees takes no --learning-rate 0.5.", "Model = \"trees\" takes no LearningRate = 0.5.")]
+    [InlineData("as in --target sales (--group-column store)", "as in Target = \"sales\" (GroupColumn = \"store\")")]
+    [InlineData("pass --time-column day --horizon 14", "set TimeColumn = \"day\", Horizon = 14")]
     [InlineData("--known-columns names '--seed'", "KnownColumns names '--seed'")]
     [InlineData("the model's --target isn't 'a --seed 1'", "the model's Target isn't 'a --seed 1'")]
     [InlineData("(--column 'a, b:text' --column c:number)", "(Columns = [\"a, b:text\", \"c:number\"])")]
