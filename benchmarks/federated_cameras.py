@@ -36,4 +36,4 @@ def write_sites(folder: Path, source: Path, seed: int, is_tuning: bool) -> None:
 
 
 if __name__ == "__main__":
-    compare(Study(["--task", "detection", "--image-size", "128"], "map_50", write_sites), __doc__)
+    compare(Study(["--task", "detection", "--image-size", "256"], "map_50", write_sites), __doc__)
