@@ -27,7 +27,7 @@ internal sealed class PersonalState(DeviceState state, PersonalTerms terms, floa
     /// <summary>The coordinator's initial values of the personal layers; empty if the shared model is complete.</summary>
     public float[] InitialHead => initialHead;
 
-    /// <summary>Gives a trainer the state that the terms of a training call for.</summary>
+    /// <summary>Gives a trainer the state that a run's terms require.</summary>
     /// <exception cref="FederatedException">The trainer cannot follow the terms.</exception>
     public static async Task AttachAsync(
         ILocalTrainer trainer, PersonalTerms? terms, CoordinatorConnection coordinator, DeviceState state, ILogger logger,

@@ -116,7 +116,12 @@ internal sealed class MapJob(string input, string output, IRecordFunction functi
     private PartReceipt?[] Begin(MapManifest manifest)
     {
         // A complete output needs no lock, so any number of restarted ranks can pass it at once.
-        if (IsFinished() && ReadReceipts(manifest) is var all && !all.Contains(null)) return all;
+        if (IsFinished())
+        {
+            var all = ReadReceipts(manifest);
+            if (!all.Contains(null)) return all;
+        }
+
         folderLock = folder.Lock();
         PartReceipt?[] receipts = ReadReceipts(manifest);
         folder.Begin(manifest);
