@@ -91,7 +91,7 @@ internal static class WorkerMemory
     public static MemoryUse UseOf(TrainOptions job) =>
         UseOf(job, Math.Min(FitWorkerSettings.Read(job.Spec) ?? job.WorldSize, job.WorldSize));
 
-    /// <summary>Returns the most rows in a forward pass while the job's model is scored; null if any batch fits.</summary>
+    /// <summary>Returns the most rows in a forward pass while the job's model is scored; null unless it is a network.</summary>
     public static int? FindScoringLimit(TrainOptions job)
     {
         if (job.Network is null) return null;

@@ -33,12 +33,12 @@ internal static class Calibration
     /// <summary>Counts the scores of a model in evaluation mode, and the groups that reach them.</summary>
     public static IReadOnlyDictionary<string, double> Count(
         nn.Module<Tensor, Tensor> model, Dataset<(Tensor Features, Tensor Labels)> rows, int[]? groups) =>
-        ScoreHistogram.CountByGroup(ScoreShare(model, rows, ReadingGroup.Alone, input: null).Scores, groups);
+        ScoreHistogram.CountByGroup(ScoreShare(model, rows, ReadingGroup.Alone, microBatch: null).Scores, groups);
 
     /// <summary>Returns the description with the threshold that the validation rows of all ranks give. Collective.</summary>
     public static ModelDescription Fit(ScoreContext context)
     {
-        ScoredShare own = ScoreShare(context.Model, context.Splits.Validation!.Data, context.Peers, input: null);
+        ScoredShare own = ScoreShare(context.Model, context.Splits.Validation!.Data, context.Peers, context.MicroBatch);
         ((DetectorModel)context.Model).CalibratedOn = own;
         var heldOut = new ScoreHistogram(context.Peers.AllGather(own.Count()));
         ModelDescription description = Apply(context.Description, heldOut);
@@ -125,7 +125,7 @@ internal static class Calibration
         float limit = heldOut.OutlierLimit(settings.FalseAlarmRate);
         if (limit >= settings.Threshold) return settings;
 
-        ScoredShare training = ScoreShare(context.Model, context.Splits.Train, context.Peers, input: null);
+        ScoredShare training = ScoreShare(context.Model, context.Splits.Train, context.Peers, context.MicroBatch);
         float[] ownOutliers = [.. training.Scores.Concat(own.Scores).Where(score => score >= limit)];
         float[] outliers = context.Peers.Concat(ownOutliers);
         if (outliers.All(score => score >= settings.Threshold)) return settings;
@@ -147,7 +147,7 @@ internal static class Calibration
         float threshold = AnomalySettings.ThresholdOf(context.Description);
         var limits = new ColumnLimits(TablePreprocessor.FromJson(context.Description.Preprocessing!));
         ScoredShare? own = ((DetectorModel)context.Model).CalibratedOn;
-        if (own?.Rows != rows) own = ScoreShare(context.Model, rows, context.Peers, initialInput);
+        if (own?.Rows != rows) own = ScoreShare(context.Model, rows, context.Peers, context.MicroBatch, initialInput);
         double[] sums = [own.Scores.Count(score => score >= threshold), own.LossSum, 0];
         ForEachBatch(rows, context.Peers, features =>
             sums[2] += limits.Score(features.data<float>().ToArray()).Count(static score => score >= ColumnLimits.Threshold));
@@ -172,15 +172,19 @@ internal static class Calibration
     }
 
     private static ScoredShare ScoreShare(
-        nn.Module<Tensor, Tensor> model, Dataset<(Tensor Features, Tensor Labels)> rows, ReadingGroup peers, Func<Tensor, Tensor>? input)
+        nn.Module<Tensor, Tensor> model, Dataset<(Tensor Features, Tensor Labels)> rows, ReadingGroup peers, int? microBatch,
+        Func<Tensor, Tensor>? input = null)
     {
         List<float> all = [];
         double lossSum = 0;
         ForEachBatch(rows, peers, features =>
         {
-            (float[] scores, float[] losses) = Run(model, input?.Invoke(features) ?? features);
-            all.AddRange(scores);
-            lossSum += losses.Sum(static loss => (double)loss);
+            foreach (Tensor part in features.split(microBatch ?? features.shape[0]))
+            {
+                (float[] scores, float[] losses) = Run(model, input?.Invoke(part) ?? part);
+                all.AddRange(scores);
+                lossSum += losses.Sum(static loss => (double)loss);
+            }
         });
         return new(rows, all, lossSum);
     }

@@ -92,8 +92,8 @@ public static class TableModels
     /// <summary>Estimates the memory of fitting and scoring one of the models, without the table's rows.</summary>
     internal static MemoryNeed EstimateMemory(TablePreprocessor preprocessor, int rows, MemoryUse use)
     {
-        int scoredBatch = Math.Min(BatchScorer.NetworkBatch, use.TableScoringLimit ?? int.MaxValue);
-        int scoredRows = Math.Max(scoredBatch, LabeledRows.ChunkRows(preprocessor.Width));
+        int readRows = Math.Max(BatchScorer.NetworkBatch, LabeledRows.ChunkRows(preprocessor.Width));
+        int scoredRows = Math.Min(readRows, use.TableScoringLimit);
         return new NetworkMemory(SizeOf(preprocessor, use.Model), rows, scoredRows).Estimate(use);
     }
 

@@ -50,8 +50,9 @@ internal static class HeldOutImportance
                 for (int row = 0; row < donors.Length; row++) mixed[(row * width) + feature] = features[(donors[row] * width) + feature];
             }
 
-            using Tensor input = tensor(mixed, [donors.Length, width]);
-            return ModelScoring.Predict(model, input, target);
+            using var inputs = NewDisposeScope();
+            Tensor[] parts = tensor(mixed, [donors.Length, width]).split(context.MicroBatch ?? donors.Length);
+            return [.. parts.SelectMany(part => ModelScoring.Predict(model, part, target))];
         }
     }
 

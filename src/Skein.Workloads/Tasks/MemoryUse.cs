@@ -11,8 +11,8 @@ internal sealed record MemoryUse(int Samples, int MicroBatches, int OptimizerSta
     /// <summary>The most samples in a forward pass.</summary>
     public int MicroBatch => ((Samples - 1) / MicroBatches) + 1;
 
-    /// <summary>The same while a table is scored. A few rows at a time are slow, so a job that does not accumulate has no limit.</summary>
-    public int? TableScoringLimit => MicroBatches > 1 ? MicroBatch : null;
+    /// <summary>The same while a table is scored. A few rows at a time are slow, so only a split batch lowers the limit.</summary>
+    public int TableScoringLimit => MicroBatches > 1 ? MicroBatch : Math.Max(MicroBatch, BatchScorer.NetworkBatch);
 
     /// <summary>Whether to assume full batches even of too little data, which for a plan may be only a sample.</summary>
     public bool HasFullBatches { get; init; }

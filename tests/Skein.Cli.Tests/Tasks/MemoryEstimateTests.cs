@@ -46,6 +46,7 @@ public sealed partial class MemoryEstimateTests : IDisposable
     [InlineData("ImageClassificationTask")]
     [InlineData("DetectionTask")]
     [InlineData("TextClassificationTask")]
+    [InlineData("TableNetworkTask")]
     public async Task A_task_scores_in_the_micro_batches_of_training(string task)
     {
         Skein.Training.LibTorch.NativeLibTorch.Load();
