@@ -171,7 +171,7 @@ public sealed record JobRunner
         NewFolders? folders = null;
         // The ranks of an elastic job outlive one that fails.
         if ((options.RunDirectory ?? RunFiles.LauncherDirectory) is { } run && !RunDirectoryLock.IsKeptByLauncher(run)
-            && LauncherEnvironment.Read().Elastic is null && options.Strategy.HasGroup)
+            && LauncherEnvironment.Read().Elastic is null && options.Strategy.Traits.HasGroup)
         {
             folders = new(Path.Combine(run, RunFiles.CheckpointFolder), (options.Checkpoints.Storage as FolderStorage)?.Name);
         }
@@ -206,7 +206,7 @@ public sealed record JobRunner
         if (options.Strategy.Traits.HasServers) return await WorkAndRecordAsync(options, cancellationToken);
         string? directory = options.RunDirectory ?? RunFiles.LauncherDirectory;
         int ranks = options.UsesThreads ? options.WorldSize : 1;
-        using var rollback = StartRollback.For(options, directory, options.Strategy.HasGroup ? ranks : 0);
+        using var rollback = StartRollback.For(options, directory, options.Strategy.Traits.HasGroup ? ranks : 0);
         try
         {
             return await WorkAndRecordAsync(options with { RunDirectory = rollback.RunDirectory }, cancellationToken);

@@ -10,7 +10,7 @@ public sealed class SupportMatrixTests
     private static readonly Dictionary<string, Func<string, bool>> Columns = new()
     {
         ["Divides large data"] = static options => Resolve(options).DividesRows,
-        ["Keeps the best epoch"] = static options => Resolve(options).CanValidate,
+        ["Keeps the best epoch"] = static options => Resolve(options).Traits.CanValidate,
         ["`--elastic`"] = static options => Resolve(options).Traits.IsElastic,
         ["`--compression`"] = static options => IsAccepted($"{options} --compression int8"),
         ["`--balance`"] = static options => IsAccepted($"{options} --balance true"),

@@ -24,13 +24,7 @@ internal sealed class InvocationTraining(Invocation request, RoundFiles files, F
     private TimeSpan lastStep;
     private long stepStart;
 
-    public override StrategyTraits Traits => DeclaredTraits.Functions;
-
-    public override bool HasGroup => false;
-
-    public override bool HasRunDirectory => false;
-
-    public override bool CanValidate => false;
+    public override StrategyTraits Traits => DeclaredTraits.FunctionInvocation;
 
     /// <inheritdoc cref="InvocationResult.Outcomes"/>
     public byte[] Outcomes => MemoryMarshal.AsBytes(CollectionsMarshal.AsSpan(outcomes)).ToArray();

@@ -31,7 +31,7 @@ internal static class FitWorkerSettings
     public static bool AllowsFewer(TrainOptions job)
     {
         bool isAccepted = job.Network is not null || job.Task.Traits.Options.Contains(Option);
-        return isAccepted && job.Strategy.AllowsSmallerTeam && FindReasonForAll(job) is null;
+        return isAccepted && job.Strategy.Traits.AllowsSmallerTeam && FindReasonForAll(job) is null;
     }
 
     private static string? FindReasonForAll(TrainOptions job)

@@ -21,7 +21,7 @@ internal sealed record OptionalGroup(string? Obstacle)
     /// <summary>Returns the job with the decision of all its workers. It lists their files, but reads none. Collective.</summary>
     public static async Task<TrainOptions> DecideAsync(TrainOptions job)
     {
-        if (job is not { WorldSize: > 1, Strategy.MayFormGroup: true, Task.Traits.DividesData: true }) return job;
+        if (job is not { WorldSize: > 1, Strategy.Traits.MayFormGroup: true, Task.Traits.DividesData: true }) return job;
         string? path = DataChoice.NamesData(job.Spec) ? job.Spec.Workload : job.Spec.Text;
         if (path is null) return job;
         // The launcher within skein train has already read all data for its one host.

@@ -12,7 +12,7 @@ internal sealed class PlannedPause(double fraction) : ITrainerCallback
     public static TrainOptions Checked(TrainOptions options)
     {
         if (options.Spec.PauseAt is null) return options;
-        return options.Strategy.CanValidate
+        return options.Strategy.Traits.CanValidate
             ? options
             : throw new UsageException("--pause-at needs workers that synchronize during training, and these do not: remove the option");
     }

@@ -152,7 +152,7 @@ internal sealed record TrainOptions
     /// <summary>Whether the batch size need not divide among the workers.</summary>
     public bool AllowsUnevenShares => Task is not NamedTask || PlanChecks.HasDefaultBatch(this);
 
-    /// <summary>The workers' decision, if their strategy <see cref="TrainStrategy.MayFormGroup"/>.</summary>
+    /// <summary>The workers' decision, if their strategy <see cref="Training.StrategyTraits.MayFormGroup"/>.</summary>
     public OptionalGroup DataGroup { get; init; } = OptionalGroup.Unlaunched;
 
     /// <summary>Whether the workers are threads of this process; see <see cref="ThreadWorkers"/>.</summary>

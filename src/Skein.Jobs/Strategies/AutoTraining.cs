@@ -16,7 +16,7 @@ internal sealed class AutoTraining() : TrainStrategy(Auto)
 
     public override StrategyTraits Traits => DeclaredTraits.Auto;
 
-    public override bool ScoresTogether => true;
+    public override PlanLayout DescribeLayout(int worldSize) => new(worldSize) { MayRaiseAdamRate = RaisesAdamRate };
 
     /// <summary>Returns the options of <c>skein train</c> that choose a method by hand.</summary>
     public static string FormatOptions(SyncMethod method)

@@ -16,13 +16,6 @@ internal sealed class DataParallelTraining(TrainOptions asked, int backups) : Tr
 
     public override string SelectingOption => backups == 0 ? base.SelectingOption : "--backup-workers";
 
-    public override bool AllowsSmallerTeam => true;
-
-    public override bool ScoresTogether => backups == 0;
-
-    // Otherwise the share of a worker that is always late would never be trained.
-    public override bool FetchesSamples => backups > 0;
-
     /// <summary>Tells whether gradients are compressed.</summary>
     /// <exception cref="UsageException">They are to be, and cannot.</exception>
     public static bool Compresses(TrainOptions asked) => asked is { Compression.Rules: var rules, Precision: "bf16" }

@@ -22,8 +22,6 @@ internal class GossipTraining(string mode, GossipOptions options, DataPartition?
 
     public override DataPartition? Partition => partition;
 
-    public override bool ScoresTogether => HasGroup;
-
     protected GossipOptions Options => options;
 
     private bool RaisesAdamRate { get; init; }

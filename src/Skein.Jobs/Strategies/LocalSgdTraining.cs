@@ -12,8 +12,6 @@ internal sealed class LocalSgdTraining(LocalSgdRecipe recipe) : TrainStrategy(Lo
 
     public override StrategyTraits Traits => DeclaredTraits.LocalSgd;
 
-    public override bool ScoresTogether => true;
-
     public override PlanLayout DescribeLayout(int worldSize) => new(worldSize) { RaisesAdamRate = recipe.RaisesAdamRate };
 
     public override TrainConfiguration Describe(TrainConfiguration configuration) => configuration with { LocalSgd = recipe.Options };

@@ -56,7 +56,7 @@ internal sealed class MeshTraining : TrainStrategy
         string? layers = spec.Split;
         split = layers is null or Estimated or Profiled ? null : ReadSplit(layers, shape[MeshShape.Pipeline], schedule!.Chunks);
         bool compresses = DataParallelTraining.Compresses(asked);
-        Traits = ComposeTraits(compresses);
+        Traits = DeclaredTraits.ForMesh(ComposeTraits(compresses), partitionsModel: pipelined || DividesLayers);
         if (compresses && zero is not null)
         {
             throw new UsageException(
@@ -66,11 +66,6 @@ internal sealed class MeshTraining : TrainStrategy
     }
 
     public override StrategyTraits Traits { get; }
-
-    public override bool ScoresTogether => !Traits.DividesModel;
-
-    // The ranks of one replica compute the same samples.
-    public override bool FetchesSamples => schedule is not null || DividesLayers;
 
     private bool DividesLayers { get; }
 

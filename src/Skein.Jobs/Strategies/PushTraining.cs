@@ -13,6 +13,7 @@ namespace Skein.Jobs;
 internal sealed class PushTraining : GossipTraining
 {
     private readonly int restarts;
+    private readonly bool validates;
     private readonly OptionalGroup dataGroup;
 
     /// <exception cref="UsageException">Something does not go with it.</exception>
@@ -38,31 +39,23 @@ internal sealed class PushTraining : GossipTraining
 
         options.Validate(asked.WorldSize);
         this.restarts = restarts;
-        CanValidate = validates;
+        this.validates = validates;
         dataGroup = asked.DataGroup;
     }
 
-    public override StrategyTraits Traits => DeclaredTraits.GossipPush;
+    public override StrategyTraits Traits => DeclaredTraits.GossipPush with
+    {
+        HasGroup = DividesRows,
+        NeedsEveryWorker = DividesRows,
+        MayFormGroup = Partition is null,
+        CanValidate = validates,
+    };
 
     public override string SelectingOption => "--gossip push";
 
-    public override bool HasGroup => DividesRows;
-
-    public override bool CanValidate { get; }
-
-    public override bool MayFormGroup => Partition is null;
-
-    public override string? WhyUndivided => MayFormGroup
+    public override string? WhyUndivided => Partition is null
         ? dataGroup.Obstacle ?? FindObstacleOfLauncher()
         : "--partition deals the samples by their labels: remove it";
-
-    public override bool FetchesSamples => true;
-
-    public override bool PreparesDataOnWorkers => false;
-
-    public override bool ScoresTogether => false;
-
-    public override bool HoldsState => true;
 
     public override LaunchOptions Launch(IReadOnlyList<string> command, LaunchOptions launch) => launch with
     {

@@ -27,13 +27,13 @@ internal sealed class ServerData
         IsReadTogether = WhyUndivided is null && job is { WorldSize: > 1, Task.Traits.DividesData: true };
     }
 
-    /// <inheritdoc cref="TrainStrategy.MayFormGroup"/>
+    /// <inheritdoc cref="Training.StrategyTraits.MayFormGroup"/>
     public bool MayFormGroup { get; }
 
     /// <inheritdoc cref="TrainStrategy.WhyUndivided"/>
     public string? WhyUndivided { get; }
 
-    /// <inheritdoc cref="TrainStrategy.FetchesSamples"/>
+    /// <inheritdoc cref="Training.StrategyTraits.FetchesSamples"/>
     public bool FetchesSamples { get; }
 
     /// <inheritdoc cref="TrainStrategy.NeedsAlikeShares"/>

@@ -20,25 +20,16 @@ internal sealed class ServerTraining(ShardServerOptions server, JobSettings sett
 
     public static StrategyKind Kind { get; } = new(ParameterServer, Strategies.ParameterServer, Read);
 
-    public override StrategyTraits Traits => DeclaredTraits.ParameterServers;
-
-    public override bool NeedsEveryWorker => false;
-
-    // The launcher needs the defaults that suit the data, for the servers' optimizer.
-    public override bool PreparesDataOnWorkers => false;
-
-    public override bool HasGroup => server.Aggregate > 1 || data.IsReadTogether;
-
-    public override bool MayFormGroup => data.MayFormGroup;
+    public override StrategyTraits Traits => DeclaredTraits.ParameterServers with
+    {
+        HasGroup = server.Aggregate > 1 || data.IsReadTogether,
+        MayFormGroup = data.MayFormGroup,
+        FetchesSamples = data.FetchesSamples,
+    };
 
     public override string? WhyUndivided => data.WhyUndivided;
 
-    public override bool FetchesSamples => data.FetchesSamples;
-
     public override bool NeedsAlikeShares => data.NeedsAlikeShares;
-
-    // After a failure, a worker fetches it from the servers.
-    public override bool HoldsState => true;
 
     // Ranks that push as one have tables of their own.
     public override Func<EmbeddingSpec, nn.Module<Tensor, Tensor>>? Embedding =>

@@ -13,14 +13,6 @@ internal sealed class SingleTraining() : TrainStrategy("single")
 
     public override StrategyTraits Traits => DeclaredTraits.Single;
 
-    public override bool HasGroup => false;
-
-    public override bool NeedsEveryWorker => true;
-
-    public override bool HoldsState => true;
-
-    public override bool ScoresInPlace => true;
-
     public override Task<JoinedStrategy> JoinAsync(Worker worker, CancellationToken cancellationToken) =>
         // It sends nothing that could be compressed.
         Task.FromResult(new JoinedStrategy(worker, new SingleProcess()) { Report = static summary => summary with { Compression = null } });

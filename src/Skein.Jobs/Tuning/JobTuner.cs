@@ -57,7 +57,7 @@ public sealed record JobTuner
     {
         ArgumentNullException.ThrowIfNull(space);
         ArgumentNullException.ThrowIfNull(spec);
-        return JobSpace.Check(JobSpace.Fit(space), Shared(spec)).All(static job => job.Strategy.CanValidate);
+        return JobSpace.Check(JobSpace.Fit(space), Shared(spec)).All(static job => job.Strategy.Traits.CanValidate);
     }
 
     /// <summary>
@@ -97,7 +97,7 @@ public sealed record JobTuner
         TuningMetric? asked = (ChosenMetric ?? spec.Metric) is { } name ? TuningMetric.Parse(name) : null;
         spec = Shared(spec);
         IReadOnlyList<TrainOptions> jobs = JobSpace.Check(study.Space, spec);
-        if (study.Scheduler is not null && !jobs.All(static job => job.Strategy.CanValidate))
+        if (study.Scheduler is not null && !jobs.All(static job => job.Strategy.Traits.CanValidate))
         {
             throw new UsageException("--scheduler asha needs workers that synchronize during training: use --scheduler none");
         }

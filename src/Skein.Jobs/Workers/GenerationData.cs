@@ -37,7 +37,7 @@ internal sealed class GenerationData(TrainOptions options, bool isElastic) : IDi
         if (ranks.Size > 1 && job.Data is { Options.Data.Length: > 0 } data) Usage.Refusing(Usage.IsBadData, () => data.CheckSame(ranks));
         if (job.Spec.LocalData) DataListing.GatherLocalFiles(ranks);
         bool spansHosts = worker.Place.LocalWorldSize < worker.Place.WorldSize;
-        bool choosesTogether = job.Strategy.AllowsSmallerTeam || job.Strategy.Traits.ChoosesMethod;
+        bool choosesTogether = job.Strategy.Traits.AllowsSmallerTeam || job.Strategy.Traits.ChoosesMethod;
         if (spansHosts && choosesTogether) SharedOptions.Check(job.Spec, ranks, hasJoiners: false);
     }
 

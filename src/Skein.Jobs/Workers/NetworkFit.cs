@@ -61,7 +61,7 @@ internal sealed class NetworkFit : WorkerFit
         share = new WorkerShare(worker);
         heldOutLinks = new HeldOutLinks(worker);
         if (Recording.OwnedDirectory is not null) WorkerShare.NoteUndivided(worker);
-        bool measuresStart = Splits.BaseComparison is not null && options.Strategy.CanValidate;
+        bool measuresStart = Splits.BaseComparison is not null && options.Strategy.Traits.CanValidate;
         start = measuresStart ? new(Splits, MeasureStart, AnsweringModel) : null;
         // The guard is last, so that the step that ends the run is recorded.
         ITrainerCallback?[] callbacks = [turns, quantization, pruning, pause, Recording, start, Progress, guard];
@@ -111,7 +111,7 @@ internal sealed class NetworkFit : WorkerFit
 
     public override long Steps => fit.Steps;
 
-    public override bool HasState => fit.HasState && Options.Strategy.HoldsState && !LeavesLastSaveToOthers;
+    public override bool HasState => fit.HasState && Options.Strategy.Traits.HasRunDirectory && !LeavesLastSaveToOthers;
 
     public override TrainingCheckpoints? Checkpoints => fit.Checkpoints;
 
@@ -149,7 +149,7 @@ internal sealed class NetworkFit : WorkerFit
     {
         // After cross-validation no rows are held out.
         if (options.Data?.Options.ScoredFits is not null && data.Validation is null) return null;
-        Validation<(Tensor Features, Tensor Labels)>? validation = options.Strategy.CanValidate ? data.Validation : null;
+        Validation<(Tensor Features, Tensor Labels)>? validation = options.Strategy.Traits.CanValidate ? data.Validation : null;
         if (validation is not null) validation = validation with { Patience = options.Plan.Choice!.Recipe.Patience };
         if (validation is { IncludesEnds: true }) validation = ValidationPace.Apply(validation, options, data.Train.Count);
         if (validation is not null && data.Validations is { } count) validation = ValidationPace.Spread(validation, options, count);

@@ -21,7 +21,7 @@ internal sealed class NetworkSaving(Worker worker, Trainer trainer, string? fold
     private TaskData Data => Options.Data!;
 
     // Waiting ranks are sent a copy on the CPU. A model in bfloat16 is scored as its float32 file, unless that copy would be large.
-    private bool ScoresInPlace => Options.Strategy.ScoresInPlace
+    private bool ScoresInPlace => Options.Strategy.Traits is { ScoresTogether: true } or { ScoresAlone: true }
         && worker.Team is not { IsHelpedToScore: true }
         && (Options.Precision != "bf16" || Data.Task.Traits.HasLargeModels);
 

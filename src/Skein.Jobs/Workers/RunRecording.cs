@@ -94,7 +94,7 @@ internal sealed class RunRecording(Worker worker, JoinedStrategy job, string? di
         if (writer is not null) EnterStatus(writer.FullPath);
         metrics = writer?.RecordMetrics(OwnedDirectory is null ? RunFiles.RankMetrics(worker.Place.Rank) : RunFiles.Metrics, appends);
         // In a job that outlives a killed worker, that worker's buffered lines would leave a gap.
-        bool endsWithWorker = options.Elastic is null && (options.Strategy.HasGroup || options.WorldSize == 1);
+        bool endsWithWorker = options.Elastic is null && (options.Strategy.Traits.HasGroup || options.WorldSize == 1);
         if (metrics is null) return;
         recorder = new RunRecorder(metrics, job.BytesSent, endsWithWorker, OwnedDirectory is null ? null : writer, events?.Writer)
         {
@@ -167,7 +167,7 @@ internal sealed class RunRecording(Worker worker, JoinedStrategy job, string? di
         var file = new StatusFile(WorkerOutcome.Locate(worker.Options, worker.Place, run)) { Continues = continues };
         if (OwnedDirectory is null)
         {
-            bool isNeeded = worker.Options.Strategy.NeedsEveryWorker;
+            bool isNeeded = worker.Options.Strategy.Traits.NeedsEveryWorker;
             Status.Enter(file, worker.Place, isNeeded ? WorkerRole.Member : WorkerRole.Dispensable);
             return;
         }

@@ -12,7 +12,7 @@ internal static class WorkerData
     /// <summary>Returns whether the ranks prepare the data after their rendezvous, and in an elastic job after each one.</summary>
     public static bool IsReadTogether(TrainOptions job) => IsLeftToRanks(job)
         || job.DataGroup == OptionalGroup.Formed
-        || (LauncherEnvironment.HasRank() && job is { WorldSize: > 1, Elastic: null, Strategy.HasGroup: true, HasOwnData: true }
+        || (LauncherEnvironment.HasRank() && job is { WorldSize: > 1, Elastic: null, Strategy.Traits.HasGroup: true, HasOwnData: true }
             && DataChoice.NamesData(job.Spec));
 
     /// <summary>Prepares the data, fills in the defaults that suit it, and describes it to the user.</summary>
@@ -54,6 +54,6 @@ internal static class WorkerData
     }
 
     private static bool IsLeftToRanks(TrainOptions job) => job.Task.Traits.DividesData
-        && job.Strategy.PreparesDataOnWorkers
+        && job.Strategy.Traits.PreparesDataOnWorkers
         && (job.WorldSize > 1 || job.Elastic is not null);
 }

@@ -37,7 +37,8 @@ internal abstract class WorkerFit : IWorkerFit
         bool showsProgress = Recording.OwnedDirectory is not null || worker.Fold is { IsShown: true };
         double? tokensPerSample = LanguageUsage.CountTokensPerSample(Options.Network);
         Progress = showsProgress ? new(Options.Runner, run, Recording, job.Choice) { TokensPerSample = tokensPerSample } : null;
-        Saving = worker.Fold?.Saving ?? (Options.Strategy.HasRunDirectory ? Options.Checkpoints.ToOptions(run ?? "", Options) : null);
+        Saving = worker.Fold?.Saving
+            ?? (Options.Strategy.Traits.HasRunDirectory ? Options.Checkpoints.ToOptions(run ?? "", Options) : null);
         bytesBefore = job.BytesSent();
     }
 
@@ -87,8 +88,8 @@ internal abstract class WorkerFit : IWorkerFit
     public static string? FindRunDirectory(Worker worker, bool isMain)
     {
         TrainOptions options = worker.Options;
-        bool ownsRun = options.Strategy.HasRunDirectory && isMain;
-        string? run = options.Strategy.HasRunDirectory ? CheckpointSettings.RunOf(options.RunDirectory) : null;
+        bool ownsRun = options.Strategy.Traits.HasRunDirectory && isMain;
+        string? run = options.Strategy.Traits.HasRunDirectory ? CheckpointSettings.RunOf(options.RunDirectory) : null;
         if (ownsRun) run = Path.GetFullPath(run ?? RunWriter.CreateDefaultDirectory(options.Task.Name));
         // Launchers such as srun name no directory, so all ranks use rank 0's. A staging directory is each node's own.
         if (worker.Group is { } group && options.RunUrl is null) run = group.GatherObjects(run)[0];
@@ -183,7 +184,7 @@ internal abstract class WorkerFit : IWorkerFit
     // On one host, ranks wait for each other's share of the cores, which fewer machines would not help.
     private void AdviseOnCommunication(RankUsage[] usage)
     {
-        bool fitsTogether = Options.Strategy.AllowsSmallerTeam && (FitWorkers ?? usage.Length) == usage.Length;
+        bool fitsTogether = Options.Strategy.Traits.AllowsSmallerTeam && (FitWorkers ?? usage.Length) == usage.Length;
         if (fitsTogether && Worker.Group is { WorldSize: > 1 } group) CommunicationAdvice.NoteWaiting(Worker, group, usage);
     }
 }

@@ -81,7 +81,7 @@ internal sealed class WorkerJob : IAsyncDisposable
     private static Supervisor CreateSupervisor(Worker worker, FitControl control)
     {
         TrainOptions options = worker.Options;
-        if (worker.Place.Elastic is not { } size) return new(options.Strategy.HasGroup ? worker.Place : null, control);
+        if (worker.Place.Elastic is not { } size) return new(options.Strategy.Traits.HasGroup ? worker.Place : null, control);
         int replicaSize = options.WorldSize / options.Strategy.DataWorkers(options.WorldSize);
         ProcessGroupOptions place = worker.Place with { Elastic = size with { Multiple = replicaSize } };
         Redundancy? redundancy = options.Network is null ? Redundancy.None : ElasticSettings.ChooseRedundancy(options, worker.Place);
@@ -204,7 +204,8 @@ internal sealed class WorkerJob : IAsyncDisposable
         if (worker.Team is { IsMember: false, IsHelpedToScore: false }) return null;
         TaskData data = worker.Options.Data!;
         bool isDivided = (data.Splits?.Train.Division ?? data.Splits?.Test.Division) is not null;
-        bool scoresTogether = data is { IsScored: true, HasRankShards: false } && (worker.Options.Strategy.ScoresTogether || isDivided);
+        bool scoresTogether = data is { IsScored: true, HasRankShards: false }
+            && (worker.Options.Strategy.Traits.ScoresTogether || isDivided);
         ReadingGroup? peers = folder is null ? null : ReadingGroup.Alone;
         if (scoresTogether && group is { WorldSize: > 1 }) peers = new SharedReading(group);
 

@@ -11,10 +11,10 @@ internal static class WorkerOutcome
     {
         WorkerStatus status = options.Status;
         // Now, so that the launcher can record a worker that is killed while it reads the data.
-        if (options.Strategy.HasRunDirectory && CheckpointSettings.RunOf(options.RunDirectory) is { } run)
+        if (options.Strategy.Traits.HasRunDirectory && CheckpointSettings.RunOf(options.RunDirectory) is { } run)
         {
             ProcessGroupOptions place = LauncherEnvironment.Read();
-            WorkerRole role = options.Strategy.NeedsEveryWorker ? WorkerRole.Starting : WorkerRole.Dispensable;
+            WorkerRole role = options.Strategy.Traits.NeedsEveryWorker ? WorkerRole.Starting : WorkerRole.Dispensable;
             status.Enter(new(Locate(options, place, run)), place, role);
         }
 

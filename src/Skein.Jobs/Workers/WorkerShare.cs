@@ -16,7 +16,7 @@ internal sealed class WorkerShare : IDisposable
     public WorkerShare(Worker worker)
     {
         Training = worker.Data;
-        if (worker.Data.Division is not null && worker.Options.Strategy.FetchesSamples)
+        if (worker.Data.Division is not null && worker.Options.Strategy.Traits.FetchesSamples)
         {
             links = FetchedDataset.Serve(worker.Data, worker.Group!);
             Training = new FetchedDataset(worker.Data, links);

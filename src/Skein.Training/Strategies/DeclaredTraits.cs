@@ -8,6 +8,9 @@ internal static class DeclaredTraits
 {
     public static StrategyTraits Single => Synchronous with
     {
+        HasGroup = false,
+        PreparesDataOnWorkers = false,
+        ScoresAlone = true,
         AcceptsUnequalShares = true,
         AcceptsSparseGradients = true,
         AcceptsUnfreezing = true,
@@ -15,16 +18,20 @@ internal static class DeclaredTraits
         CanBeNested = true,
     };
 
-    public static StrategyTraits BackupWorkers => new()
+    public static StrategyTraits BackupWorkers => Grouped with
     {
+        // Otherwise the share of a worker that is always late would never be trained.
+        FetchesSamples = true,
+        AllowsSmallerTeam = true,
         IsExact = true,
         SharesLosses = true,
         WhyNotRepeatable = "whose steps use the gradients of whichever workers finish first",
         ObstacleToMuon = "backup workers, whose replicas would drift apart on unequal processors",
     };
 
-    public static StrategyTraits Auto => new()
+    public static StrategyTraits Auto => Grouped with
     {
+        ScoresTogether = true,
         ChoosesMethod = true,
         IsElastic = true,
         ExchangesOnlyGradients = true,
@@ -32,15 +39,23 @@ internal static class DeclaredTraits
         NeedsOneDevice = true,
     };
 
-    public static StrategyTraits LocalSgd => LocalSteps with { IsElastic = true, AcceptsUnequalShares = true, NeedsOneDevice = true };
+    public static StrategyTraits LocalSgd => LocalSteps with
+    {
+        IsElastic = true,
+        AcceptsUnequalShares = true,
+        NeedsOneDevice = true,
+        ScoresTogether = true,
+    };
 
-    public static StrategyTraits Functions => LocalSteps;
+    public static StrategyTraits Functions => LocalSteps with { PreparesDataOnWorkers = false };
 
-    public static StrategyTraits Gossip => LocalSteps with { IsElastic = true };
+    public static StrategyTraits FunctionInvocation => Independent with { HasRunDirectory = false, CanValidate = false };
 
-    public static StrategyTraits GossipPush => LocalSteps;
+    public static StrategyTraits Gossip => LocalSteps with { IsElastic = true, ScoresTogether = true };
 
-    public static StrategyTraits ParameterServers => LocalSteps with
+    public static StrategyTraits GossipPush => Independent with { FetchesSamples = true };
+
+    public static StrategyTraits ParameterServers => Independent with
     {
         HasServers = true,
         LeavesOutNonFinite = true,
@@ -48,12 +63,25 @@ internal static class DeclaredTraits
         ObstacleToMuon = "parameter servers, which split the matrices",
     };
 
-    private static StrategyTraits Synchronous => new() { StepsInLockstep = true, IsExact = true };
+    private static StrategyTraits Grouped => new()
+    {
+        HasGroup = true,
+        NeedsEveryWorker = true,
+        PreparesDataOnWorkers = true,
+        HasRunDirectory = true,
+        CanValidate = true,
+    };
+
+    private static StrategyTraits Synchronous => Grouped with { StepsInLockstep = true, IsExact = true };
 
     private static StrategyTraits Collective => Synchronous with { SharesLosses = true, IsElastic = true };
 
     private static StrategyTraits LocalSteps =>
-        new() { WhyNotRepeatable = "in which a failed worker loses its local progress since the last synchronization" };
+        Grouped with { WhyNotRepeatable = "in which a failed worker loses its local progress since the last synchronization" };
+
+    // The launcher prepares their data. Parameter servers need the defaults that suit it before any worker starts.
+    private static StrategyTraits Independent =>
+        LocalSteps with { HasGroup = false, NeedsEveryWorker = false, PreparesDataOnWorkers = false };
 
     public static StrategyTraits ForDataParallel(bool compresses) => Collective with
     {
@@ -64,6 +92,8 @@ internal static class DeclaredTraits
         AcceptsUnequalShares = true,
         AcceptsSparseGradients = !compresses,
         AcceptsNccl = !compresses,
+        AllowsSmallerTeam = true,
+        ScoresTogether = true,
     };
 
     public static StrategyTraits ForSharded(bool shardsParameters) => Collective with
@@ -97,5 +127,14 @@ internal static class DeclaredTraits
         RefusesLora = true,
         CanBeNested = true,
         ObstacleToMuon = "tensor parallelism, which splits the matrices",
+    };
+
+    /// <summary>Returns the traits of a job's mesh, from those of its outermost strategy.</summary>
+    public static StrategyTraits ForMesh(StrategyTraits outermost, bool partitionsModel) => outermost with
+    {
+        AllowsSmallerTeam = false,
+        ScoresTogether = !outermost.DividesModel,
+        // The ranks of one replica compute the same samples.
+        FetchesSamples = partitionsModel,
     };
 }

@@ -100,4 +100,34 @@ internal readonly record struct StrategyTraits
 
     /// <summary>The advice when the collectives of the ranks' forward passes do not match; null if there is none.</summary>
     public string? MismatchRemedy { get; init; }
+
+    /// <summary>Whether a job's workers are a process group.</summary>
+    public bool HasGroup { get; init; }
+
+    /// <summary>Whether the workers form a process group for their data only if all of them agree.</summary>
+    public bool MayFormGroup { get; init; }
+
+    /// <summary>Whether the end of any worker ends a job that is not elastic.</summary>
+    public bool NeedsEveryWorker { get; init; }
+
+    /// <summary>Whether the workers can prepare the data together after their rendezvous, instead of their launcher.</summary>
+    public bool PreparesDataOnWorkers { get; init; }
+
+    /// <summary>Whether a worker may train any sample, and so gets those of divided data from their owners.</summary>
+    public bool FetchesSamples { get; init; }
+
+    /// <summary>Whether a team of fewer workers can fit the model while the others wait.</summary>
+    public bool AllowsSmallerTeam { get; init; }
+
+    /// <summary>Whether a worker keeps records, checkpoints and results, instead of leaving them to another process.</summary>
+    public bool HasRunDirectory { get; init; }
+
+    /// <summary>Whether the workers can evaluate the model together during training.</summary>
+    public bool CanValidate { get; init; }
+
+    /// <summary>Whether every worker ends with the whole model and is still there, so that they can divide the scoring.</summary>
+    public bool ScoresTogether { get; init; }
+
+    /// <summary>Whether the only worker scores the module that it has trained.</summary>
+    public bool ScoresAlone { get; init; }
 }

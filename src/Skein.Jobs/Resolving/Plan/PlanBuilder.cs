@@ -140,6 +140,11 @@ internal sealed class PlanBuilder
             Change(rate * LocalAdamRate.ComputeFactor(layout.DataWorkers), $"local steps on {layout.DataWorkers:N0} workers");
         }
 
+        if (layout is { MayRaiseAdamRate: true, DataWorkers: > 1 } && OptimizerChoice.NormalizesGradients(optimizer))
+        {
+            Explain(Name, $"any local steps take {LocalAdamRate.ComputeFactor(layout.DataWorkers):G3} times as much");
+        }
+
         return rate;
 
         void Change(double changed, string cause)

@@ -16,6 +16,9 @@ internal sealed record PlanLayout(int DataWorkers)
     /// <summary>Whether each worker steps on its own share, for which Adam and Muon need a higher rate.</summary>
     public bool RaisesAdamRate { get; init; }
 
+    /// <summary>Whether the strategy applies that higher rate itself, in the steps that it chooses to take locally.</summary>
+    public bool MayRaiseAdamRate { get; init; }
+
     /// <summary>The name in <c>--server-optimizer</c>, or null.</summary>
     public string? ServerOptimizer { get; init; }
 

@@ -9,8 +9,6 @@ internal sealed class FunctionTraining(FunctionSettings settings, LocalSgdRecipe
 
     public override string SelectingOption => "--functions";
 
-    public override bool PreparesDataOnWorkers => false;
-
     public override bool IsLaunched(int worldSize) => false;
 
     public override PlanLayout DescribeLayout(int worldSize) => new(worldSize) { RaisesAdamRate = recipe.RaisesAdamRate };
