@@ -11,11 +11,22 @@ internal sealed class ExampleFindings
     private readonly OrderedDictionary<(NoticeCode Code, string Text), (Place First, Place Last, long Count)> found = [];
     private Place place;
 
-    /// <summary>The file of the current example.</summary>
-    public string File => place.File;
-
     /// <summary>Sets the file and the line of the findings that follow.</summary>
     public void StartExample(RowPlaces places, int row) => place = new(places.File, places.Unit, places.NumberOf(row));
+
+    /// <summary>Sets the row of the findings that follow. It is an index in a segment, whose lines differ from run to run.</summary>
+    public void StartExample(int row) => place = new(File: "", Unit: "", row);
+
+    /// <summary>Adds the findings of a segment, at the files and the lines of its rows.</summary>
+    public void AddSegment(Finding[] findings, ExampleRow[] rows)
+    {
+        foreach (Finding finding in findings)
+        {
+            ExampleRow row = rows[finding.First.Number];
+            StartExample(row.Places, row.Index);
+            Add(finding with { First = place });
+        }
+    }
 
     public void Add(NoticeCode code, string text) => Add(new Finding(code, text, place, 1));
 
@@ -35,7 +46,7 @@ internal sealed class ExampleFindings
         Place Renumber(Place first) => first.File == firstFile ? first with { Number = first.Number + earlierLines } : first;
     }
 
-    private Finding[] List() =>
+    public Finding[] List() =>
         [.. found.Select(static entry => new Finding(entry.Key.Code, entry.Key.Text, entry.Value.First, entry.Value.Count))];
 
     private void Add(Finding finding)
@@ -47,10 +58,10 @@ internal sealed class ExampleFindings
             : (first, first, count);
     }
 
-    private readonly record struct Place(string File, string Unit, long Number)
+    internal readonly record struct Place(string File, string Unit, long Number)
     {
         public override string ToString() => new RowPlaces(File, Unit, Number).Describe(0);
     }
 
-    private sealed record Finding(NoticeCode Code, string Text, Place First, long Count);
+    internal sealed record Finding(NoticeCode Code, string Text, Place First, long Count);
 }

@@ -51,8 +51,9 @@ internal sealed partial class ExampleReader
     /// <summary>The columns that name an example's group, between commas; or null. The table may lack them.</summary>
     public string? GroupColumn { get; set; }
 
-    /// <summary>The hash of the group of the example that is being passed on.</summary>
-    public ulong Group { get; private set; }
+    /// <summary>A text that changes with everything in the table's columns that decides how cells are parsed.</summary>
+    public string Layout => $"{Format} {hasTemplate} {string.Join(',', names)}\n"
+        + string.Join('\n', table.ColumnNames.Select(column => $"{column} {table.IsNested(column)}"));
 
     /// <summary>The columns of which no row has been used so far.</summary>
     public string[] Unused => [.. table.ColumnNames.Except(used)];
@@ -83,55 +84,68 @@ internal sealed partial class ExampleReader
     /// <summary>Reads the column of documents, whatever other columns the table has.</summary>
     public static ExampleReader OpenDocuments(Table table, bool hasTemplate) => new(table, hasTemplate, Documents, [Text]);
 
-    /// <summary>Parses every row, and passes it on. Either step may reject a row with a <see cref="FormatException"/>.</summary>
-    /// <param name="take">Receives the examples in order.</param>
-    /// <param name="expect">Receives the texts of a batch of documents before their examples.</param>
-    /// <param name="findings">Is told the place of each row, and which rows are unwanted.</param>
-    /// <exception cref="InvalidDataException">A row is bad, and bad rows are not to be skipped; the message names its line.</exception>
-    public void Read(Action<Example> take, Action<string[]> expect, ExampleFindings findings)
+    /// <summary>Returns a reader of the same columns that has skipped and used nothing yet.</summary>
+    public ExampleReader Restart() => new(table, hasTemplate, Format, names);
+
+    /// <summary>Reads the rows without parsing their cells.</summary>
+    public IEnumerable<ExampleRow> ReadRows()
     {
-        string[] known = [.. names, .. OptionalColumns];
-        Dictionary<string, string> spelled = known.Distinct().Where(name => table.FindColumn(name) is not null)
-            .ToDictionary(static name => name, table.GetColumn);
         bool hasGroups = table.ColumnsIn(GroupColumn).All(name => table.FindColumn(name) is not null);
         string[] groupColumns = hasGroups ? table.GetColumns(GroupColumn) : [];
         used.UnionWith(groupColumns);
-        string[] columns = [.. spelled.Values.Union(groupColumns)];
+        string[] parsed = Columns;
+        string[] columns = [.. parsed.Union(groupColumns)];
         foreach (TableBatch batch in table.Read([.. columns.Select(static name => new ColumnSpec(name, ColumnKind.Text))]))
         {
             Skipped += batch.SkippedRows;
-            if (Format == Documents) expect([.. batch[0].Texts.ToArray().OfType<string>()]);
             Column[] groups = Array.ConvertAll(groupColumns, name => batch[Array.IndexOf(columns, name)]);
             for (int row = 0; row < batch.RowCount; row++)
             {
-                findings.StartExample(batch.Places, row);
-                Group = CellKeys.HashGroup(groups, row);
-                try
-                {
-                    if (ExcludedBy(Cell) is { } mark)
-                    {
-                        findings.Add(NoticeCode.UnusedRows, $"'{mark}' marks the row as unwanted, so it is left out");
-                    }
-                    else if (Format == Documents && Use(Text) is null)
-                    {
-                        findings.Add(NoticeCode.UnusedRows, $"'{Text}' is empty, so the row is left out");
-                    }
-                    else take(Parse(Use));
-                }
-                catch (FormatException error)
-                {
-                    Skipped += table.Options.SkipBadRows ? 1 : throw new InvalidDataException(
-                        $"{batch.Locate(row)}: {error.Message.TrimEnd('.')}; correct it, or pass --skip-bad-rows to leave such rows out");
-                }
+                var cells = new string?[parsed.Length];
+                for (int column = 0; column < cells.Length; column++) cells[column] = batch[column].Texts[row];
+                yield return new(cells, CellKeys.HashGroup(groups, row), batch.Places, row);
+            }
+        }
+    }
 
-                string? Cell(string name) =>
-                    spelled.TryGetValue(name, out string? column) ? batch[Array.IndexOf(columns, column)].Texts[row] : null;
-
-                string? Use(string name)
+    /// <summary>Parses rows, and passes them on. Either step may reject a row with a <see cref="FormatException"/>.</summary>
+    /// <param name="rows">The rows of a segment.</param>
+    /// <param name="take">Receives the examples in order, each with the hash of its group.</param>
+    /// <param name="findings">Is told the index of each row, and which rows are unwanted.</param>
+    /// <exception cref="InvalidDataException">A row is bad, and bad rows are not to be skipped; the message names its line.</exception>
+    public void ParseRows(ExampleRow[] rows, Action<Example, ulong> take, ExampleFindings findings)
+    {
+        string[] columns = Columns;
+        Dictionary<string, int> indices = names.Union(OptionalColumns).Where(name => table.FindColumn(name) is not null)
+            .ToDictionary(static name => name, name => Array.IndexOf(columns, table.GetColumn(name)));
+        foreach ((int index, ExampleRow row) in rows.Index())
+        {
+            findings.StartExample(index);
+            try
+            {
+                if (ExcludedBy(Cell) is { } mark)
                 {
-                    if (spelled.TryGetValue(name, out string? column)) used.Add(column);
-                    return Cell(name) is [_, ..] text ? WithoutPadding(name, text) : null;
+                    findings.Add(NoticeCode.UnusedRows, $"'{mark}' marks the row as unwanted, so it is left out");
                 }
+                else if (Format == Documents && Use(Text) is null)
+                {
+                    findings.Add(NoticeCode.UnusedRows, $"'{Text}' is empty, so the row is left out");
+                }
+                else take(Parse(Use), row.Group);
+            }
+            catch (FormatException error)
+            {
+                string place = row.Places.Describe(row.Index);
+                Skipped += table.Options.SkipBadRows ? 1 : throw new InvalidDataException(
+                    $"{place}: {error.Message.TrimEnd('.')}; correct it, or pass --skip-bad-rows to leave such rows out");
+            }
+
+            string? Cell(string name) => indices.TryGetValue(name, out int column) ? row.Cells[column] : null;
+
+            string? Use(string name)
+            {
+                if (indices.TryGetValue(name, out int column)) used.Add(columns[column]);
+                return Cell(name) is [_, ..] text ? WithoutPadding(name, text) : null;
             }
         }
     }

@@ -104,10 +104,11 @@ internal sealed class SequenceTokenizer
             ? $"{isWhole}"
             : $"{context} {PlanDigest.Compute(reading with { Progress = null })}{(MayUseAlpaca ? " for instructions" : "")}\n{source}";
         string settings = $"{Identify(model)} {string.Join(',', earlierEndTokens)} {shape}";
+        if (!files.IsText) settings += $"\n{groupColumn} {date:O} {prefersDocuments}";
         int width = CorpusWriter.ChooseWidth(model.Tokenizer.Vocabulary);
         CorpusRecipe<TokenFindings> recipe = files.IsText
             ? new(settings, [files], width, writer => ReadTexts(files, isWhole, writer))
-            : new($"{settings}\n{groupColumn} {date:O} {prefersDocuments}", [files], sizeof(int), writer => ReadTable(files, writer));
+            : new(settings, [files], sizeof(int), writer => ReadTable(files, settings, writer));
         (TokenCorpus corpus, TokenFindings findings) = CorpusCache.Open(recipe, options.Corpus);
         template = ChooseTemplate(findings.Format);
         if (template is not null) TemplateSource = source;
@@ -154,47 +155,86 @@ internal sealed class SequenceTokenizer
             index == 0 ? encoder.EncodeLong(piece.ToString()) : encoder.EncodeContinuation(piece.ToString());
     }
 
-    private TokenFindings ReadTable(CorpusFiles files, CorpusWriter writer) =>
-        files.ReadTable(reading, IsNeeded, writer.Discard, options.Corpus, pass => ReadExamples(pass, writer));
+    private TokenFindings ReadTable(CorpusFiles files, string settings, CorpusWriter writer) =>
+        files.ReadTable(reading, IsNeeded, writer.Discard, options.Corpus, pass => ReadExamples(pass, settings, writer));
 
     private bool IsNeeded(string column) => ExampleReader.IsKnown(column)
         || (groupColumn?.Split(',').Append(groupColumn) ?? []).Any(name => NameLookup.Simplify(name) == NameLookup.Simplify(column));
 
-    private TokenFindings ReadExamples(SinglePass pass, CorpusWriter writer)
+    private TokenFindings ReadExamples(SinglePass pass, string settings, CorpusWriter writer)
     {
         Table table = pass.Table;
         string path = table.Name;
         ExampleReader reader = prefersDocuments && table.FindColumn(DocumentTable.Column) is not null
             ? ExampleReader.OpenDocuments(table, HasTemplate)
             : ExampleReader.Open(table, HasTemplate || MayUseAlpaca, TemplateSource is not null);
-        var encoder = new ExampleEncoder(model, ChooseTemplate(reader.Format)) { Date = date };
-        encoder.EndTokens.UnionWith(earlierEndTokens);
-        var findings = new ExampleFindings();
-        long rows = 0, truncated = 0, dropped = 0;
-        int longest = 0;
         reader.GroupColumn = groupColumn;
-        Group.Together(() => reader.Read(Write, documents => encoder.EncodeAhead(documents, options.Corpus), findings));
+        var findings = new ExampleFindings();
+        ExampleTally local = Group.Together(() => WriteShare(reader, settings, writer, findings));
 
         (string? firstFile, long earlierLines) = pass.CountEarlierLines();
         Notice[] ofRows = findings.Gather(Group, firstFile, earlierLines);
         string[] lateKeys = pass.GatherLateKeys();
-        string[] unused = [.. reader.Unused, .. lateKeys];
-        Tally[] tallies = Group.AllGather(
-            new Tally(rows, truncated, dropped, longest, reader.Skipped, unused, [.. encoder.EndTokens], encoder.UsedTemplate));
-        Tally all = tallies.Aggregate(static (sum, next) => sum.Add(next));
-        PromptSurvey survey = Group.AllGather(encoder.Survey).Aggregate(static (merged, next) => merged.Merge(next));
+        ExampleTally all = Group.AllGather(local).Aggregate(static (sum, next) => sum.Add(next));
+        all = all with { Unused = [.. all.Unused.Union(lateKeys)] };
         Notice[] notices = [.. table.GatherFindings(), .. ofRows, .. Describe(all, path)];
         // The model records its format, by which later prompts are wrapped. Completions that hold messages were wrapped too.
         string format = reader.Format == ExampleReader.Completions && all.UsedTemplate ? ExampleReader.Instructions : reader.Format;
-        if (all.Rows > all.Dropped) return new(format, notices, all.EndTokens, all.UsedTemplate) { Survey = survey };
+        if (all.Rows > all.Dropped) return new(format, notices, all.EndTokens, all.UsedTemplate) { Survey = all.Survey };
         throw new InvalidDataException(
             all.Truncated > 0 ? notices[^1].Text : string.Join("; ", new DataReport([$"{path} has no usable rows"], ofRows)));
+    }
 
-        void Write(Example example)
+    private ExampleTally WriteShare(ExampleReader reader, string settings, CorpusWriter writer, ExampleFindings findings)
+    {
+        var total = new ExampleTally(reader.Unused, earlierEndTokens, Skipped: 0);
+        var encoding = new SequenceEncoding<ExampleRow, Summary>(
+            $"{settings}\n{reader.Layout}", static row => row.Describe(), rows => WriteSegment(rows, reader.Restart(), writer), Count);
+        var segmenter = new RowSegmenter<ExampleRow, Summary>(writer, encoding, options.Corpus);
+        foreach (ExampleRow row in reader.ReadRows())
+        {
+            segmenter.SetFile(row.Places.File);
+            segmenter.Add(row);
+        }
+
+        segmenter.EndSegment();
+        return total.Add(new(reader.Unused, EndTokens: [], reader.Skipped));
+
+        void Count(ExampleRow[] rows, Summary summary)
+        {
+            total = total.Add(summary.Tally);
+            findings.AddSegment(summary.Findings, rows);
+        }
+    }
+
+    // With a new reader and a new encoder, a segment does not depend on which earlier ones were cached.
+    private Summary WriteSegment(ExampleRow[] rows, ExampleReader reader, CorpusWriter writer)
+    {
+        var encoder = new ExampleEncoder(model, ChooseTemplate(reader.Format)) { Date = date };
+        encoder.EndTokens.UnionWith(earlierEndTokens);
+        if (reader.Format == ExampleReader.Documents)
+        {
+            encoder.EncodeAhead([.. rows.Select(static row => row.Cells[0]).OfType<string>()], options.Corpus);
+        }
+
+        var findings = new ExampleFindings();
+        int examples = 0, truncated = 0, dropped = 0, longest = 0;
+        reader.ParseRows(rows, Write, findings);
+        var tally = new ExampleTally(reader.Unused, [.. encoder.EndTokens], reader.Skipped)
+        {
+            Rows = examples,
+            Truncated = truncated,
+            Dropped = dropped,
+            Longest = longest,
+            UsedTemplate = encoder.UsedTemplate,
+            Survey = encoder.Survey,
+        };
+        return new(tally, findings.List());
+
+        void Write(Example example, ulong group)
         {
             if (encoder.Encode(example, findings) is not { } sequence) return;
-            rows++;
-            writer.SetFile(findings.File);
+            examples++;
             if (sequence.IsLearned is not null && sequence.Tokens.Length > context + 1)
             {
                 truncated++;
@@ -203,11 +243,11 @@ internal sealed class SequenceTokenizer
             }
 
             if (sequence is { IsLearned: not null, LearnedTokens: 0 }) dropped++;
-            else sequence.Write(writer, context, reader.Group);
+            else sequence.Write(writer, context, group);
         }
     }
 
-    private IEnumerable<Notice> Describe(Tally all, string path)
+    private IEnumerable<Notice> Describe(ExampleTally all, string path)
     {
         if (all.Unused is [_, ..] unused)
         {
@@ -225,13 +265,5 @@ internal sealed class SequenceTokenizer
             + (model.IsPretrainedBySkein ? "; train with a larger --context" : $"; --context allows up to {model.Context:N0}"));
     }
 
-    /// <summary>What one or more ranks have counted in their rows.</summary>
-    private sealed record Tally(
-        long Rows, long Truncated, long Dropped, int Longest, long Skipped, string[] Unused, int[] EndTokens, bool UsedTemplate)
-    {
-        public Tally Add(Tally other) => new(
-            Rows + other.Rows, Truncated + other.Truncated, Dropped + other.Dropped, Math.Max(Longest, other.Longest),
-            Skipped + other.Skipped, [.. Unused.Intersect(other.Unused)], [.. EndTokens.Union(other.EndTokens)],
-            UsedTemplate || other.UsedTemplate);
-    }
+    private sealed record Summary(ExampleTally Tally, ExampleFindings.Finding[] Findings);
 }

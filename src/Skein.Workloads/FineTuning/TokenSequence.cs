@@ -34,7 +34,5 @@ internal sealed record TokenSequence(int[] Tokens, BitArray? IsLearned)
             var record = new TokenRecord(window.Tokens.Length, learned, checksum, RowHash: start == 0 ? hash : 0, group);
             writer.AddSequence(window.ToValues(), learned, record);
         }
-
-        writer.EndRow();
     }
 }

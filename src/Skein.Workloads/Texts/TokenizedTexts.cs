@@ -37,8 +37,9 @@ internal sealed record TokenizedTexts(CorpusSplit[] Splits, SplitKeys Keys, long
         (TextTable table, CorpusOptions options) = (source.Table, settings.Corpus);
         ReadingGroup group = options.Group;
         string? identity = source.Settings is null ? null : $"{source.Settings} {table.Reading.ToJson()} {encoder.Context} {tokenizer}";
-        (TokenCorpus corpus, long truncated) = CorpusCache.Open(
-            new CorpusRecipe<long>(identity, source.Files, sizeof(int), writer => Tokenize(source, encoder, writer, options)), options);
+        var recipe = new CorpusRecipe<long>(
+            identity, source.Files, sizeof(int), writer => Tokenize(source, encoder, tokenizer, writer, options));
+        (TokenCorpus corpus, long truncated) = CorpusCache.Open(recipe, options);
         table.Release();
 
         bool isLarge = settings.Rules.StreamsCorpora && source.Files is [var files, ..] && files.Bytes > options.MostSmallBytes;
@@ -62,24 +63,36 @@ internal sealed record TokenizedTexts(CorpusSplit[] Splits, SplitKeys Keys, long
         return new(splits, new(role => keys[Math.Min((int)role, keys.Length - 1)]), rows, truncated, [.. notices]);
     }
 
-    private static long Tokenize(TextSource source, TextEncoder encoder, CorpusWriter writer, CorpusOptions options)
+    private static long Tokenize(TextSource source, TextEncoder encoder, string tokenizer, CorpusWriter writer, CorpusOptions options)
     {
         Target target = source.Table.Target;
         long truncated = 0;
-        source.Read(rows =>
+        var encoding = new SequenceEncoding<TextRow, int>(
+            $"{tokenizer} labeled {encoder.Context}", Describe, Write, Count: (_, ofSegment) => truncated += ofSegment);
+        var segmenter = new RowSegmenter<TextRow, int>(writer, encoding, options);
+        source.Read(rows => Array.ForEach(rows, segmenter.Add));
+        options.Group.Together(segmenter.EndSegment);
+        return options.Group.Total(truncated);
+
+        static int EncodeTarget(TextRow row) => BitConverter.SingleToInt32Bits((float)row.Text.Target);
+
+        int EncodeLabel(TextRow row) =>
+            target.IsClassification ? EncodeTarget(row) : BitConverter.SingleToInt32Bits(target.Standardize(row.Text.Target));
+
+        string Describe(TextRow row) => $"{row.Role} {EncodeTarget(row):x} {EncodeLabel(row):x} {row.Text.Text}";
+
+        // Returns the number of truncated texts.
+        int Write(TextRow[] rows)
         {
             (int[] Tokens, bool IsTruncated)[] encoded = options.Map(rows, row => encoder.Tokenize(row.Text.Text));
-            foreach ((TextRow row, (int[] tokens, bool isTruncated)) in rows.Zip(encoded))
+            foreach ((TextRow row, (int[] tokens, _)) in rows.Zip(encoded))
             {
-                float value = (float)row.Text.Target;
-                float label = target.IsClassification ? value : target.Standardize(row.Text.Target);
-                uint checksum = CorpusSplit.ComputeChecksum(tokens, BitConverter.SingleToInt32Bits(value));
-                writer.AddSequence(tokens, BitConverter.SingleToInt32Bits(label), new(tokens.Length, (int)row.Role, checksum, RowHash: 0));
-                writer.EndRow();
-                if (isTruncated) truncated++;
+                uint checksum = CorpusSplit.ComputeChecksum(tokens, EncodeTarget(row));
+                writer.AddSequence(tokens, EncodeLabel(row), new(tokens.Length, (int)row.Role, checksum, RowHash: 0));
             }
-        });
-        return options.Group.Total(truncated);
+
+            return encoded.Count(static text => text.IsTruncated);
+        }
     }
 
     private static IndexedSequence[] ListSequences(TokenCorpus corpus, RowRole role) =>

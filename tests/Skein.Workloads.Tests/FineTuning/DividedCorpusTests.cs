@@ -194,7 +194,7 @@ public sealed class DividedCorpusTests : IDisposable
         MessageAssert.Names("plain text, so --separator has no effect", string.Join('\n', report));
     }
 
-    private static Workload CreateClassifier(TaskOptions job, CorpusOptions options)
+    internal static Workload CreateClassifier(TaskOptions job, CorpusOptions options)
     {
         const int Context = 16;
         job = job with { Target = "topic", Group = options.Group };

@@ -59,10 +59,42 @@ public sealed class CorpusRepairTests : IDisposable
         double PrepareAlone() => Prepare(file, 1, static _ => "cache");
     }
 
+    // Negative offsets count from the end of the entry: its checksum, its description and its last record.
+    [Theory]
+    [InlineData(100, "first")]
+    [InlineData(100, "upgraded")]
+    [InlineData(-1, "first")]
+    [InlineData(-39, "upgraded")]
+    [InlineData(-60, "first")]
+    public void A_damaged_segment_is_tokenized_again(int offset, string laterVersion)
+    {
+        string file = Write("rows.jsonl");
+        Prepare(file, 2, static _ => "cache");
+        string entry = Directory.GetFiles(folder.PathOf("cache")).MaxBy(static path => new FileInfo(path).Length)!;
+        Damage(entry, bytes => offset < 0 ? bytes.Length + offset : offset);
+
+        version = laterVersion;
+        Assert.InRange(Prepare(file, 2, static _ => "cache"), 0.01, 0.05);
+        Assert.Equal(0, Prepare(file, 2, static _ => "cache"));
+    }
+
+    [Fact]
+    public void A_damaged_manifest_is_not_believed()
+    {
+        string file = Write("text.txt");
+        Remember();
+        Damage(Assert.Single(Directory.GetFiles(folder.PathOf("cache"))), static bytes => bytes.AsSpan().IndexOf("12345"u8) + 1);
+
+        Assert.Equal(12345, Remember());
+
+        int Remember() => folder.Run(1, static _ => "cache", options => CorpusCache.Remember(
+            "number", CorpusFiles.Find(file, CorpusFiles.HasTextExtension, options.Group), options, static () => 12345))[0];
+    }
+
     // Segments outlast an upgrade. If a hash changes here, raise the format's version too.
     [Theory]
-    [InlineData("qwen3", "text.txt", "1 f7897c7f")]
-    [InlineData("llama2", "rows.jsonl", "1 00970f2d")]
+    [InlineData("qwen3", "text.txt", "2 1feec015")]
+    [InlineData("llama2", "rows.jsonl", "2 d00f50ad")]
     public void The_same_text_has_the_same_segments_in_every_release(string model, string name, string expected)
     {
         text = text[..20_000];
@@ -78,6 +110,15 @@ public sealed class CorpusRepairTests : IDisposable
         string content = $"{corpus.ComputeChecksum()} {default(Segment)} {string.Concat(corpus.ReadShare(hasLabels: false))}";
         string hash = Convert.ToHexStringLower(SHA256.HashData(Encoding.UTF8.GetBytes(content)))[..8];
         Assert.Equal(expected, $"{TextSegmenter.FormatVersion} {hash}");
+    }
+
+    private static void Damage(string entry, Func<byte[], int> findOffset)
+    {
+        byte[] bytes = File.ReadAllBytes(entry);
+        bytes[findOffset(bytes)] ^= 1;
+        // An earlier corpus may still have the entry open.
+        File.Delete(entry);
+        File.WriteAllBytes(entry, bytes);
     }
 
     private string Write(string name)

@@ -3,6 +3,7 @@ using System.Text;
 using System.Text.Json;
 using Skein.Core.Units;
 using Skein.Data;
+using Skein.Training.Checkpointing;
 
 namespace Skein.Workloads.Language;
 
@@ -16,11 +17,12 @@ internal sealed record CorpusRecipe<TFindings>(string? Settings, CorpusFiles[] S
 /// <summary>
 /// Finds a corpus in the <see cref="DataCache"/>, or else has the ranks tokenize their shares. A manifest lists the segments. Its key does
 /// not name the ranks, so any number of them finds the tokens again, as long as each segment is in the cache of one. Otherwise they read
-/// the files again, and the <see cref="TextSegmenter"/> tokenizes only the missing segments of a plain text.
+/// the files again, and tokenize only the missing or damaged segments.
 /// </summary>
 internal static class CorpusCache
 {
-    private static readonly string Build = string.Join(
+    /// <summary>Identifies the code that reads and tokenizes.</summary>
+    public static readonly string Build = string.Join(
         ' ', new[] { typeof(CorpusCache), typeof(Table), typeof(Quantity) }.Select(static type => type.Module.ModuleVersionId));
 
     /// <summary>Returns a corpus, and the findings of its tokenization. Collective.</summary>
@@ -31,16 +33,17 @@ internal static class CorpusCache
         ReadingGroup group = options.Group;
         DataCache cache = options.Cache ?? DataCache.Default;
         string? key = recipe.Settings is null ? null : AgreeOnKey(recipe.Settings, recipe.Sources, group);
-        var store = new SegmentStore(cache, key);
+        var store = new SegmentStore(cache, isCached: key is not null);
         // Processes that read alone take turns, so only the first one tokenizes.
         using IDisposable? turn = key is not null && group.Size == 1 ? cache.Reserve(key) : null;
-        Segment[] surviving = [];
+        CachedSegment[] surviving = [];
         if (key is not null && Find<TFindings>(cache, key, group) is { } known)
         {
             TokenCorpus found = CreateCorpus(known);
             Segment[] lost = found.HoldShare();
             if (lost is []) return (found, known.Findings);
-            surviving = [.. known.Segments.Except(lost)];
+            var listed = known.Segments.Zip(known.Summaries, static (segment, summary) => new CachedSegment(segment, summary));
+            surviving = [.. listed.ExceptBy(lost, static one => one.Segment)];
         }
 
         Manifest<TFindings> manifest = Tokenize(recipe, store, surviving, options);
@@ -84,7 +87,11 @@ internal static class CorpusCache
         try
         {
             using FileStream? file = cache.Find(key);
-            return file is null ? null : JsonSerializer.Deserialize<Manifest<T>>(file);
+            if (file is null || file.Length < sizeof(uint) || file.Length > Array.MaxLength) return null;
+            var content = new byte[file.Length];
+            file.ReadExactly(content);
+            ReadOnlySpan<byte> json = content.AsSpan(sizeof(uint));
+            return Crc32C.Of(json) == BitConverter.ToUInt32(content) ? JsonSerializer.Deserialize<Manifest<T>>(json) : null;
         }
         catch (Exception error) when (error is JsonException or IOException)
         {
@@ -92,30 +99,32 @@ internal static class CorpusCache
         }
     }
 
-    private static Manifest<T> Tokenize<T>(CorpusRecipe<T> recipe, SegmentStore store, Segment[] surviving, CorpusOptions options)
+    private static Manifest<T> Tokenize<T>(CorpusRecipe<T> recipe, SegmentStore store, CachedSegment[] surviving, CorpusOptions options)
     {
         ReadingGroup group = options.Group;
         var folders = new SourceFolders([.. recipe.Sources.SelectMany(static files => files.Files)]);
-        var writer = new CorpusWriter(store, recipe.Width, folders, options) { Surviving = surviving.ToLookup(static one => one.Digest) };
+        ILookup<Guid, CachedSegment> byDigest = surviving.ToLookup(static one => one.Segment.Digest);
+        var writer = new CorpusWriter(store, recipe.Width, folders, options) { Surviving = byDigest };
         T findings = recipe.Tokenize(writer);
         group.Together(() =>
         {
-            writer.Flush();
             if (Array.Find(recipe.Sources, static files => !files.IsUnchanged()) is not { } changed) return;
             throw new InvalidDataException($"{changed.Name} changed while it was being read: wait until it is complete");
         });
 
         Segment[] all = group.Concat(writer.Segments.ToArray());
-        return new(group.Size, all, folders.Names, findings);
+        List<byte[]>[] summaries = group.AllGather(writer.Summaries);
+        return new(group.Size, all, [.. summaries.SelectMany(static ofRank => ofRank)], folders.Names, findings);
     }
 
     private static void Store<T>(DataCache cache, string key, Manifest<T> manifest, bool isReserved)
     {
         byte[] json = JsonSerializer.SerializeToUtf8Bytes(manifest);
+        byte[] content = [.. BitConverter.GetBytes(Crc32C.Of(json)), .. json];
         using IDisposable? reservation = isReserved ? null : cache.Reserve(key);
         try
         {
-            cache.Add(key, json.Length, file => file.Write(json)).Dispose();
+            cache.Add(key, content.Length, file => file.Write(content)).Dispose();
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {
@@ -123,5 +132,5 @@ internal static class CorpusCache
         }
     }
 
-    private sealed record Manifest<T>(int Ranks, Segment[] Segments, string[] Sources, T Findings);
+    private sealed record Manifest<T>(int Ranks, Segment[] Segments, byte[][] Summaries, string[] Sources, T Findings);
 }

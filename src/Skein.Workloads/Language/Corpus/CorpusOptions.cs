@@ -19,6 +19,9 @@ internal sealed record CorpusOptions
     /// <summary>Takes the number of lines or rows that this rank has read.</summary>
     public Action<long>? Progress { get; init; }
 
+    /// <summary>Takes the number of rows of each segment of sequences that no cache has. Tests count them.</summary>
+    public Action<int>? Tokenizing { get; init; }
+
     /// <summary>Whether each rank may hold only its range of a large corpus's samples.</summary>
     public bool MayDivide { get; init; }
 

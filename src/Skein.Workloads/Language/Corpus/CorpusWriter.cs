@@ -19,11 +19,14 @@ internal sealed class CorpusWriter(SegmentStore store, int width, SourceFolders 
 
     public List<Segment> Segments { get; } = [];
 
+    /// <summary>The summary of each of the <see cref="Segments"/>.</summary>
+    public List<byte[]> Summaries { get; } = [];
+
     /// <summary>The size of text at which a segment must end. Unless they are its bytes, its tokens take about half as much.</summary>
     public int MostTextBytes => width == sizeof(byte) ? options.SegmentBytes : 2 * options.SegmentBytes;
 
     /// <summary>The segments of an earlier tokenization that some rank still has, by their digests.</summary>
-    public required ILookup<Guid, Segment> Surviving { get; init; }
+    public required ILookup<Guid, CachedSegment> Surviving { get; init; }
 
     /// <summary>Returns the size of the values of plain text.</summary>
     public static int ChooseWidth(int vocabulary) => vocabulary switch
@@ -37,19 +40,15 @@ internal sealed class CorpusWriter(SegmentStore store, int width, SourceFolders 
     public bool StartsSource(string file) => sources.Find(file) != source;
 
     /// <summary>Names the file of the rows or the pieces that follow.</summary>
-    public void SetFile(string name)
-    {
-        int next = sources.Find(name);
-        if (next != source) Flush();
-        source = next;
-    }
+    public void SetFile(string name) => source = sources.Find(name);
 
     /// <summary>Appends the cached segment of a text. Returns false if there is none.</summary>
     public bool TryReuse(Guid digest)
     {
-        Segment? cached = Surviving.Contains(digest) ? Surviving[digest].First() : store.Find(digest);
-        if (cached is not { } segment) return false;
-        Segments.Add(segment with { Rank = options.Group.Rank, Number = Segments.Count, Source = source });
+        CachedSegment? cached = Surviving[digest].FirstOrDefault() ?? store.Find(digest);
+        if (cached is null) return false;
+        Segments.Add(cached.Segment with { Rank = options.Group.Rank, Number = Segments.Count, Source = source });
+        Summaries.Add(cached.Summary);
         return true;
     }
 
@@ -74,17 +73,12 @@ internal sealed class CorpusWriter(SegmentStore store, int width, SourceFolders 
         records.Add(record);
     }
 
-    /// <summary>Ends the sequences of one row. They stay in one segment, so that one rank decides their side of the split.</summary>
-    public void EndRow()
-    {
-        if (content.WrittenCount >= options.SegmentBytes) Flush();
-    }
-
     /// <summary>Forgets everything that has been written.</summary>
     public void Discard()
     {
         Segments.ForEach(store.Close);
         Segments.Clear();
+        Summaries.Clear();
         content.ResetWrittenCount();
         records.Clear();
     }
@@ -100,15 +94,20 @@ internal sealed class CorpusWriter(SegmentStore store, int width, SourceFolders 
 
     /// <summary>Stores what has been written since the last segment.</summary>
     /// <param name="digest">The <see cref="Segment.Digest"/>.</param>
-    public void Flush(Guid digest = default)
+    /// <param name="summary">The <see cref="CachedSegment.Summary"/>.</param>
+    public void Flush(Guid digest, byte[] summary)
     {
         if (content.WrittenCount == 0) return;
         uint checksum = Crc32C.Of(content.WrittenSpan);
-        var segment = new Segment(options.Group.Rank, Segments.Count, content.WrittenCount, records.Count, checksum, source, digest);
+        var segment = new Segment(
+            options.Group.Rank, Segments.Count, content.WrittenCount, records.Count, summary.Length, checksum, source, digest);
         content.Write(MemoryMarshal.AsBytes(CollectionsMarshal.AsSpan(records)));
+        content.Write(summary);
         content.Write(MemoryMarshal.AsBytes<Segment>([segment]));
+        content.Write(BitConverter.GetBytes(Crc32C.Of(content.WrittenSpan[segment.ValueBytes..])));
         store.Add(segment, content.WrittenMemory);
         Segments.Add(segment);
+        Summaries.Add(summary);
         content.ResetWrittenCount();
         records.Clear();
     }

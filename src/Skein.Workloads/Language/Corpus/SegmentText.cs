@@ -1,0 +1,71 @@
+using System.Buffers;
+using System.Runtime.InteropServices;
+using System.Security.Cryptography;
+using System.Text;
+using Skein.Training;
+using Skein.Training.Checkpointing;
+
+namespace Skein.Workloads.Language;
+
+/// <summary>
+/// The pieces of text from which the next segment is made. Their digest names the segment, so it outlasts an interruption and a change of
+/// other files. The text also chooses where segments end (Muthitacharoen, Chen and Mazières 2001), so ranks whose shares have moved soon
+/// find the same ends again.
+/// </summary>
+/// <param name="identity">A text that changes with everything else that shapes the segment.</param>
+/// <param name="mostBytes">The size at which a segment must end.</param>
+/// <param name="leastPieceBytes">The size that a shorter piece counts as, which bounds the number of pieces.</param>
+internal sealed class SegmentText(string identity, int mostBytes, int leastPieceBytes)
+{
+    // With room for the last piece, so that the buffer need not double.
+    private readonly ArrayBufferWriter<byte> text = new(mostBytes + (mostBytes / 8));
+    private readonly List<Piece> pieces = [];
+    private long weight;
+
+    public int Count => pieces.Count;
+
+    /// <summary>Whether the latest piece is the last of its segment.</summary>
+    public bool IsComplete
+    {
+        get
+        {
+            if (weight < mostBytes / 4) return false;
+            if (weight >= mostBytes) return true;
+
+            // Between the two limits, each byte has the same chance of ending the segment.
+            ReadOnlySpan<byte> piece = text.WrittenSpan[pieces[^1].Start..];
+            ulong draw = SplitMix64.Hash(Crc32C.Of(piece)) % (ulong)(mostBytes / 2);
+            return draw < (ulong)Math.Max(piece.Length, leastPieceBytes);
+        }
+    }
+
+    public void Add(string piece, PiecePlace place)
+    {
+        int start = text.WrittenCount;
+        int length = (int)Encoding.UTF8.GetBytes(piece, text);
+        pieces.Add(new(start, length, place));
+        weight += Math.Max(length, leastPieceBytes);
+    }
+
+    public string ReadPiece(int index) => Encoding.UTF8.GetString(text.WrittenSpan.Slice(pieces[index].Start, pieces[index].Length));
+
+    public PiecePlace PlaceOf(int index) => pieces[index].Place;
+
+    public Guid ComputeDigest()
+    {
+        using var hash = IncrementalHash.CreateHash(HashAlgorithmName.SHA256);
+        hash.AppendData(Encoding.UTF8.GetBytes($"{identity} {pieces.Count}\n"));
+        hash.AppendData(MemoryMarshal.AsBytes(CollectionsMarshal.AsSpan(pieces)));
+        hash.AppendData(text.WrittenSpan);
+        return MemoryMarshal.Read<Guid>(hash.GetHashAndReset());
+    }
+
+    public void Clear()
+    {
+        text.ResetWrittenCount();
+        pieces.Clear();
+        weight = 0;
+    }
+
+    private readonly record struct Piece(int Start, int Length, PiecePlace Place);
+}
