@@ -74,8 +74,10 @@ internal abstract class RowTask : LearningTask
             Kept = (KeptRows?)options.Kept,
             Identify = () => $"{digest} {group.HasLocalData}\n{plan.Source!.ReadVersion()}",
         };
-        return EncodedTable.Recover(() => options.OpenTables(plan), streaming)
-            ?? EncodedTable.Open(() => PreparedTable.Prepare(plan, options.OpenTables(plan), group), streaming);
+        return EncodedTable.Recover(OpenFiles, streaming)
+            ?? EncodedTable.Open(() => PreparedTable.Prepare(plan, OpenFiles(), group), streaming, OpenFiles);
+
+        OpenedTables OpenFiles() => options.OpenTables(plan);
     }
 
     /// <summary>Returns how a federation trains one of the <see cref="TableModels"/>.</summary>

@@ -35,6 +35,9 @@ internal sealed record KeptKeys((int First, RowKeys Keys)[] Ranges)
     }
 }
 
+/// <summary>A copy of the keys that another rank owns in a split, from its row <paramref name="First"/> on.</summary>
+internal sealed record SpareKeys(int Split, int First, RowKeys Keys);
+
 /// <summary>Everything about a split's <see cref="RowKeys"/> but their values.</summary>
 internal sealed record KeyShape(bool HasUnits, bool HasTimes, bool HasGroups, bool IsLarge, bool HasSeen)
 {

@@ -9,38 +9,57 @@ namespace Skein.Workloads.Tables;
 /// <summary>
 /// What an elastic worker keeps of a table from one generation to the next: the fitted preprocessing, the split, and its encoded rows. The
 /// next ranks then pass the rows among themselves, and read only those of lost ranks. The old rows stay until the new ones are complete,
-/// so another failure meanwhile loses nothing more. Not thread-safe.
+/// so another failure meanwhile loses nothing more. <see cref="RowRepair"/> does the same with cached rows. Not thread-safe.
 /// </summary>
 internal sealed class KeptRows : KeptData
 {
     private Outline? outline;
     private HeldSplit[] splits = [];
 
-    /// <summary>Takes the rows that a generation has loaded, and copies their keys to another host. Collective.</summary>
-    /// <param name="source">Their source.</param>
-    /// <param name="checksum">That of the training rows.</param>
-    /// <param name="rows">This rank's rows of each split, which this object then owns; null for an empty split.</param>
-    /// <param name="streaming">Has the ranks.</param>
-    public void Keep(RowSource source, uint checksum, Dataset<(Tensor Features, Tensor Labels)>?[] rows, TableStreaming streaming)
+    /// <summary>Returns the keys of a rank on the next host, for each divided split. Collective.</summary>
+    public static SpareKeys[] FetchSpareKeys(RowSource source, TableStreaming streaming)
     {
         ReadingGroup group = streaming.Group;
         int neighbour = FindNeighbour(group, streaming.LocalWorkers);
+        List<SpareKeys> spare = [];
+        foreach ((int split, RowPlacement placement) in source.Splits.Index())
+        {
+            if (placement.Division is null) continue;
+            RowKeys own = source.Keys.Of((RowRole)split);
+            var keys = new KeptKeys([(placement.OwnedBy(group.Rank).First, own)]);
+            RowSpan[] wanted = [placement.OwnedBy(neighbour)];
+            RangeTransfer transfer = keys.Plan(group, wanted);
+            KeptKeys moved = keys.Move(transfer, wanted, KeyShape.Of(own));
+            spare.Add(new(split, wanted[0].First, moved.Ranges[0].Keys));
+        }
+
+        return [.. spare];
+    }
+
+    /// <summary>Takes the rows that a generation has loaded, or that an earlier job has cached.</summary>
+    /// <param name="source">Their source.</param>
+    /// <param name="checksum">That of the training rows.</param>
+    /// <param name="rows">This rank's rows of each split, which this object then owns; null for an empty split.</param>
+    /// <param name="spare">The result of <see cref="FetchSpareKeys"/>.</param>
+    public void Keep(RowSource source, uint checksum, Dataset<(Tensor Features, Tensor Labels)>?[] rows, SpareKeys[] spare)
+    {
         var held = new HeldSplit[rows.Length];
         var shapes = new KeyShape[rows.Length];
         foreach ((int split, RowPlacement placement) in source.Splits.Index())
         {
             RowKeys own = source.Keys.Of((RowRole)split);
             shapes[split] = KeyShape.Of(own);
-            var keys = new KeptKeys([(placement.OwnedBy(group.Rank).First, own)]);
-            RowSpan[] wanted = [.. new RowSpan[] { placement.OwnedBy(group.Rank), placement.OwnedBy(neighbour) }.Distinct()];
-            held[split] = new(placement.HeldBy(group.Rank), rows[split], keys.Move(keys.Plan(group, wanted), wanted, shapes[split]));
+            int owner = placement.Division?.Rank ?? 0;
+            IEnumerable<(int, RowKeys)> copies = spare.Where(copy => copy.Split == split).Select(static copy => (copy.First, copy.Keys));
+            held[split] = new(placement.HeldBy(owner), rows[split], new([(placement.OwnedBy(owner).First, own), .. copies]));
         }
 
         Dispose();
         splits = held;
         outline = new(
             source.Preprocessor.ToJson(), Array.ConvertAll(source.Splits, static split => split.Count), source.IsLarge, checksum,
-            source.Report.Lines, source.Report.Notices, shapes, source.Index, source.Report.Columns, source.Rules.Version);
+            source.Report.Lines, source.Report.Notices, shapes, source.Index, source.Report.Columns, source.Rules.Version,
+            source.DistinctValues);
     }
 
     /// <summary>Divides the kept rows among new ranks. Collective.</summary>
@@ -71,7 +90,12 @@ internal sealed class KeptRows : KeptData
         LostRows? lost = hasLostRows ? new(table.Index!, preprocessor, files) : null;
         var byRole = new SplitKeys(role => keys[Math.Min((int)role, keys.Length - 1)]);
         var report = new DataReport(table.Lines, table.Notices) { Columns = table.Columns };
-        return new(preprocessor, placements, table.IsLarge, report, byRole, CopyTo) { Index = table.Index, Rules = new(table.DataRules) };
+        return new(preprocessor, placements, table.IsLarge, report, byRole, CopyTo)
+        {
+            Index = table.Index,
+            Rules = new(table.DataRules),
+            DistinctValues = table.DistinctValues,
+        };
 
         uint CopyTo(RowSink? sink, CancellationToken cancellationToken)
         {
@@ -131,7 +155,7 @@ internal sealed class KeptRows : KeptData
     /// <summary>What all ranks know of the table, and what a new rank is told.</summary>
     private sealed record Outline(
         JsonObject Preprocessing, int[] Counts, bool IsLarge, uint Checksum, string[] Lines, Notice[] Notices, KeyShape[] Keys,
-        RowIndex? Index, ColumnUsage? Columns, int DataRules);
+        RowIndex? Index, ColumnUsage? Columns, int DataRules, Dictionary<string, long> DistinctValues);
 
     private sealed record HeldSplit(RowSpan Range, Dataset<(Tensor Features, Tensor Labels)>? Rows, KeptKeys Keys)
     {

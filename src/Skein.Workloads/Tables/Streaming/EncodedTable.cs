@@ -61,30 +61,42 @@ internal sealed class EncodedTable
     private RowFootprint Footprint => new(source, isStreamed: streamed is not null);
 
     /// <summary>Opens the cached rows, or else prepares the table and caches them if they are large or shared. Collective.</summary>
+    /// <param name="prepare">Splits the table, and fits its preprocessing.</param>
+    /// <param name="streaming">Has the ranks and the cache.</param>
+    /// <param name="open">Opens the job's files for a <see cref="RowRepair"/>; null prepares the table if any rank lacks its rows.</param>
     /// <exception cref="InvalidDataException">The data is bad, or changed while it was being read.</exception>
     /// <exception cref="IOException">The table fits neither into memory nor into the cache.</exception>
-    public static EncodedTable Open(Func<PreparedTable> prepare, TableStreaming streaming)
+    public static EncodedTable Open(Func<PreparedTable> prepare, TableStreaming streaming, Func<OpenedTables>? open = null)
     {
         ReadingGroup group = streaming.Group;
         DataCache cache = streaming.Cache ?? DataCache.Default;
         long budget = streaming.Budget();
         string? identity = group.Together(Identify);
         // The rows depend on every host's data.
-        string key = string.Join('\n', [Build, .. group.AllGather(identity ?? Guid.NewGuid().ToString()).Distinct()]);
-        if (streaming.MayDivide && group.Size > 1) key += $"\nrank {group.Rank} of {group.Size}";
+        string tableKey = string.Join('\n', [Build, .. group.AllGather(identity ?? Guid.NewGuid().ToString()).Distinct()]);
+        string key = KeyOf(group.Rank);
         bool isShared = identity is not null && streaming.IsShared;
         using IDisposable? early = isShared && group.Size == 1 ? cache.Reserve(key) : null;
         RowFile? known = RowFile.Find(cache, key);
-        if (!group.Concat(known is null).Contains(true)) return new(known!, streaming, budget, cache);
+        bool[] lacksPart = group.Concat(known is null);
+        if (!lacksPart.Contains(true)) return new(known!, streaming, budget, cache);
         known?.Close();
 
+        // Under --local-data, a rank cannot read another host's files.
+        bool isRepairable = open is not null && group is { Size: > 1, HasLocalData: false };
+        RowFile? repaired = isRepairable ? new RowRepair(cache, KeyOf, streaming).Run(lacksPart, open!) : null;
+        if (repaired is not null) return new(repaired, streaming, budget, cache);
+
         PreparedTable table = prepare();
-        var source = RowSource.Of(table, streaming, () => Identify() == identity);
-        bool fits = !group.Concat(source.Bytes > budget).Contains(true);
+        RowPlacement[] splits = RowPlacement.Of(table, streaming.MayDivide ? table.Table.Group : ReadingGroup.Alone);
+        long bytes = splits.Sum(static rows => (long)rows.Held) * new RowFormat(table.Preprocessor).Bytes;
+        bool fits = !group.Concat(bytes > budget).Contains(true);
+        bool mayLoseRows = streaming.Kept is not null || (isRepairable && streaming.MayDivide && !fits);
+        var source = RowSource.Of(table, splits, mayLoseRows ? RowIndex.For(table) : null, () => Identify() == identity);
         if (fits && !isShared) return new(source, streaming);
         try
         {
-            RowFile file = RowFile.Write(cache, key, source, group, isReserved: early is not null, isKept: identity is not null);
+            RowFile file = RowFile.Write(cache, key, source, streaming, isReserved: early is not null, isKept: identity is not null);
             // Returns the readers' buffers to the system, whose page cache serves the rows from now on.
             if (!fits) ReturnGarbage();
             return new(file, streaming, budget, cache);
@@ -95,6 +107,8 @@ internal sealed class EncodedTable
                 ? new(source, streaming)
                 : throw new IOException($"{table.Table.Name} is too large for memory, and cannot be cached: {error.Message}", error);
         }
+
+        string KeyOf(int rank) => streaming.MayDivide && group.Size > 1 ? $"{tableKey}\nrank {rank} of {group.Size}" : tableKey;
 
         // A hash, because the text lists every file, and each rank receives that of every other.
         string? Identify() =>
@@ -110,7 +124,7 @@ internal sealed class EncodedTable
         long budget = streaming.Budget();
         if (!streaming.Group.Concat(source.Bytes > budget).Contains(true)) return new(source, streaming);
         DataCache cache = streaming.Cache ?? DataCache.Default;
-        RowFile file = RowFile.Write(cache, $"{Guid.NewGuid()}", source, streaming.Group, isReserved: false, isKept: false);
+        RowFile file = RowFile.Write(cache, $"{Guid.NewGuid()}", source, streaming, isReserved: false, isKept: false);
         return new(file, streaming, budget, cache);
     }
 
@@ -127,7 +141,8 @@ internal sealed class EncodedTable
         // The fit allocates native memory, which would never make the collector free the parsed columns and the statistics.
         if (Footprint.LeavesMuchGarbage(streaming.Group.Size)) ReturnGarbage();
         Dataset<(Tensor Features, Tensor Labels)>?[] splits = [.. source.Splits.Select(DatasetOf)];
-        streaming.Kept?.Keep(source, checksum, [.. source.Splits.Select(ShareRows)], streaming);
+        SpareKeys[] spare = streaming.Kept is null ? [] : KeptRows.FetchSpareKeys(source, streaming);
+        streaming.Kept?.Keep(source, checksum, [.. source.Splits.Select(ShareRows)], spare);
         int patience = TableWorkload.IsLeastSquares(Preprocessor) ? Defaults.Epochs : Defaults.Patience();
         splits[0]!.IsLarge = source.IsLarge;
         splits[0]!.PreprocessingDigest = TableModels.Describe(Preprocessor).DigestPreprocessing();

@@ -8,8 +8,8 @@ namespace Skein.Workloads.Tables;
 
 /// <summary>
 /// A rank's encoded rows in the <see cref="DataCache"/>: the training, validation and test rows in their
-/// <see cref="RowFormat"/>, then their <see cref="RowKeys"/>, a JSON footer and its length. Fixed-size rows give every format random
-/// access. It needs no version, because the cache key names the build that wrote it.
+/// <see cref="RowFormat"/>, then their <see cref="RowKeys"/>, any <see cref="SpareKeys"/>, a JSON footer and its length. Fixed-size rows
+/// give every format random access. It needs no version, because the cache key names the build that wrote it.
 /// </summary>
 internal sealed class RowFile
 {
@@ -24,7 +24,7 @@ internal sealed class RowFile
         (this.file, this.footer) = (file, footer);
         var preprocessor = TablePreprocessor.FromJson(footer.Preprocessing);
         var report = new DataReport(footer.Lines, footer.Notices) { Columns = footer.Columns };
-        Source = new(preprocessor, footer.Splits, footer.IsLarge, report, new(ReadKeys), CopyTo)
+        Source = new(preprocessor, footer.Splits, footer.IsLarge, report, new(role => ReadKeys(footer.KeyOffsets[(int)role])), CopyTo)
         {
             Rules = new(footer.DataRules),
             Index = footer.Index,
@@ -58,12 +58,14 @@ internal sealed class RowFile
     /// <param name="cache">The cache.</param>
     /// <param name="key">The entry's key.</param>
     /// <param name="source">The rows.</param>
-    /// <param name="group">The ranks.</param>
+    /// <param name="streaming">Has the ranks.</param>
     /// <param name="isReserved">Whether the caller has reserved the key.</param>
     /// <param name="isKept">False removes the entry at once. Its rows stay readable until the result is collected.</param>
     /// <exception cref="IOException">The cache has no room.</exception>
-    public static RowFile Write(DataCache cache, string key, RowSource source, ReadingGroup group, bool isReserved, bool isKept)
+    public static RowFile Write(DataCache cache, string key, RowSource source, TableStreaming streaming, bool isReserved, bool isKept)
     {
+        ReadingGroup group = streaming.Group;
+        SpareKeys[] spare = isKept && !group.HasLocalData ? KeptRows.FetchSpareKeys(source, streaming) : [];
         bool[] writers = group.Size == 1 ? [true] : Elect(cache, key, group);
         bool writes = writers[group.Rank], leads = group.Rank == Array.IndexOf(writers, true);
         // One rank goes first, or two jobs could each reserve a key that the other waits for.
@@ -71,11 +73,11 @@ internal sealed class RowFile
         using IDisposable? later = writes && !leads && !isReserved ? cache.Reserve(key) : null;
         // Another job may have finished the entry meanwhile, and be reading it.
         RowFile? file = writes ? Find(cache, key) : null;
-        if (writes && file is null) file = Open(cache.Add(key, source.Bytes, stream => Fill(stream, source)));
+        if (writes && file is null) file = Open(cache.Add(key, source.Bytes, stream => Fill(stream, source, spare)));
         else source.CopyTo(null, CancellationToken.None);
         group.Concat(true);
         file = group.Together(() => file ?? Find(cache, key)) ?? throw new IOException($"its new entry was deleted from {cache.Folder}");
-        if (writes && !isKept) File.Delete(file.file.Name);
+        if (writes && !isKept) file.Delete();
         return file;
     }
 
@@ -83,7 +85,13 @@ internal sealed class RowFile
     public StreamedRows Split(int split) =>
         new(file, Source.OffsetOf(split), Source.Splits[split].Held, Source.Format) { Checksum = Checksum };
 
+    public SpareKeys[] ReadSpareKeys() =>
+        [.. footer.Spare.Select(place => new SpareKeys(place.Split, place.First, ReadKeys(place.Offset)))];
+
     public void Close() => file.Dispose();
+
+    /// <summary>Removes the entry from the cache. Its rows stay readable until it is closed.</summary>
+    public void Delete() => File.Delete(file.Name);
 
     // Only the folder itself can tell which ranks share it: containers may have the same host name and path, and hosts the same disk.
     private static bool[] Elect(DataCache cache, string key, ReadingGroup group)
@@ -101,22 +109,28 @@ internal sealed class RowFile
         return writers;
     }
 
-    private static void Fill(FileStream file, RowSource source)
+    private static void Fill(FileStream file, RowSource source, SpareKeys[] spare)
     {
         long dirty = 0;
         uint checksum = source.CopyTo(Store, CancellationToken.None);
-        List<long> keys = [file.Position = source.Bytes];
-        foreach (RowRole role in (RowRole[])[RowRole.Training, RowRole.Validation, RowRole.Test])
-        {
-            source.Keys.Of(role).Write(file);
-            keys.Add(file.Position);
-        }
+        file.Position = source.Bytes;
+        RowRole[] roles = [RowRole.Training, RowRole.Validation, RowRole.Test];
+        List<long> keys = [.. roles.Select(role => Append(source.Keys.Of(role)))];
+        SparePlace[] places = Array.ConvertAll(spare, copy => new SparePlace(copy.Split, copy.First, Append(copy.Keys)));
+        keys.Add(file.Position);
 
         byte[] json = JsonSerializer.SerializeToUtf8Bytes(new Footer(
             source.Preprocessor.ToJson(), source.Splits, source.IsLarge, checksum, source.Report.Lines, source.Report.Notices, [.. keys],
-            source.Index, source.DistinctValues, source.Report.Columns, source.Rules.Version));
+            source.Index, source.DistinctValues, source.Report.Columns, source.Rules.Version, places));
         file.Write(json);
         file.Write(BitConverter.GetBytes(json.Length));
+
+        long Append(RowKeys written)
+        {
+            long offset = file.Position;
+            written.Write(file);
+            return offset;
+        }
 
         void Store(int split, int first, ReadOnlySpan<float> rows)
         {
@@ -146,11 +160,11 @@ internal sealed class RowFile
             : throw damaged;
     }
 
-    private RowKeys ReadKeys(RowRole role)
+    private RowKeys ReadKeys(long offset)
     {
         lock (footer)
         {
-            file.Position = footer.KeyOffsets[(int)role];
+            file.Position = offset;
             return RowKeys.Read(file);
         }
     }
@@ -163,5 +177,7 @@ internal sealed class RowFile
 
     private sealed record Footer(
         JsonObject Preprocessing, RowPlacement[] Splits, bool IsLarge, uint Checksum, string[] Lines, Notice[] Notices, long[] KeyOffsets,
-        RowIndex? Index, Dictionary<string, long> DistinctValues, ColumnUsage? Columns, int DataRules);
+        RowIndex? Index, Dictionary<string, long> DistinctValues, ColumnUsage? Columns, int DataRules, SparePlace[] Spare);
+
+    private sealed record SparePlace(int Split, int First, long Offset);
 }

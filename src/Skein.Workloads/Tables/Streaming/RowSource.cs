@@ -19,10 +19,10 @@ internal sealed record RowSource(
     /// <summary>The rules that prepared the rows. They also choose the order in which an epoch reads them.</summary>
     public required DataRuleSet Rules { get; init; }
 
-    /// <summary>Where the rows are stored, once <see cref="CopyTo"/> has run; null unless an elastic job may need it.</summary>
+    /// <summary>Where the rows are stored, once <see cref="CopyTo"/> has run; null unless lost rows may be read again.</summary>
     public RowIndex? Index { get; init; }
 
-    /// <summary>The number of different values of each column; empty if it is no longer known.</summary>
+    /// <summary>The number of different values of each column.</summary>
     public Dictionary<string, long> DistinctValues { get; init; } = [];
 
     /// <summary>About the bytes of parsed columns that all ranks hold until <see cref="CopyTo"/> ends; null for cached rows.</summary>
@@ -30,11 +30,10 @@ internal sealed record RowSource(
 
     public long Bytes => OffsetOf(Splits.Length);
 
-    /// <summary>Places the rows of a table, and moves their keys. Collective.</summary>
-    public static RowSource Of(PreparedTable table, TableStreaming streaming, Func<bool> isUnchanged)
+    /// <summary>Moves the keys of a table to the ranks that own their rows. Collective.</summary>
+    public static RowSource Of(PreparedTable table, RowPlacement[] splits, RowIndex? index, Func<bool> isUnchanged)
     {
         ReadingGroup group = table.Table.Group;
-        RowPlacement[] splits = RowPlacement.Of(table, streaming.MayDivide ? group : ReadingGroup.Alone);
         SplitKeys keys = table.Keys;
         var report = DataReport.Of(table);
         if (group.Size > 1)
@@ -43,7 +42,6 @@ internal sealed record RowSource(
             keys = new(role => moved[Math.Min((int)role, moved.Length - 1)]);
         }
 
-        RowIndex? index = streaming.Kept is null ? null : RowIndex.For(table);
         return new(table.Preprocessor, splits, table.IsLarge, report, keys, CopyTo)
         {
             Rules = table.Rules,

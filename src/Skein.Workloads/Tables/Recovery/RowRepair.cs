@@ -1,0 +1,67 @@
+using Skein.Data;
+using Skein.Data.Preprocessing;
+
+namespace Skein.Workloads.Tables;
+
+/// <summary>
+/// Rebuilds the cached rows that some ranks lack, as after a host was replaced. The surviving parts have the fitted preprocessing and the
+/// split, so only the rows that no cache has are read and encoded.
+/// </summary>
+/// <param name="cache">This rank's cache.</param>
+/// <param name="keyOf">Returns the key of a rank's part.</param>
+/// <param name="streaming">Has the ranks.</param>
+internal sealed class RowRepair(DataCache cache, Func<int, string> keyOf, TableStreaming streaming)
+{
+    private ReadingGroup Group => streaming.Group;
+
+    /// <summary>Returns this rank's part; null if the table must be prepared, because too much is lost. Collective.</summary>
+    /// <param name="lacksPart">Whether each rank lacks its part.</param>
+    /// <param name="open">Opens the job's files.</param>
+    /// <exception cref="InvalidDataException">A rank has other files.</exception>
+    /// <exception cref="IOException">The cache has no room.</exception>
+    public RowFile? Run(bool[] lacksPart, Func<OpenedTables> open)
+    {
+        int part = ChoosePart(lacksPart);
+        RowFile? file = RowFile.Find(cache, keyOf(part));
+        using var kept = new KeptRows();
+        try
+        {
+            if (file is not null)
+            {
+                IEnumerable<StreamedRows> rows = Enumerable.Range(0, file.Source.Splits.Length).Select(file.Split);
+                kept.Keep(file.Source, file.Checksum, [.. rows], file.ReadSpareKeys());
+            }
+
+            RowSource? source = kept.Recover(streaming, open);
+            return source is null ? null : RowFile.Write(cache, keyOf(Group.Rank), source, streaming, isReserved: false, isKept: true);
+        }
+        catch (Exception error) when (error is InvalidDataException or FileNotFoundException)
+        {
+            if (!kept.HasFailed) throw;
+            // The files give other rows now, so the surviving parts must not be mixed with new ones.
+            file?.Delete();
+            return null;
+        }
+        finally
+        {
+            file?.Close();
+        }
+    }
+
+    /// <summary>Returns the rank whose part this one serves. The surviving hosts may have got other ranks. Collective.</summary>
+    private int ChoosePart(bool[] lacksPart)
+    {
+        int[] local = lacksPart[Group.Rank] ? [.. Enumerable.Range(0, Group.Size).Where(part => lacksPart[part] && CanServe(part))] : [];
+        int[][] offers = Group.Gather(local);
+        HashSet<int> served = [];
+        foreach (int[] earlier in offers[..Group.Rank]) served.Add(earlier.Except(served).FirstOrDefault(-1));
+        return local.Except(served).FirstOrDefault(Group.Rank);
+    }
+
+    // A part cannot be evicted while it is served, so the host's new parts must fit beside its old ones.
+    private bool CanServe(int part)
+    {
+        using FileStream? file = cache.Find(keyOf(part));
+        return file is not null && 2 * streaming.LocalWorkers * file.Length < cache.MeasureCapacity();
+    }
+}
