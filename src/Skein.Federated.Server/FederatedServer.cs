@@ -80,6 +80,9 @@ public sealed partial class FederatedServer : IAsyncDisposable
     /// <summary>Whether the training had ended before this process started.</summary>
     internal bool WasFinished { get; private set; }
 
+    /// <summary>Whether the training had completed a round before this process started; valid once <see cref="Prepared"/>.</summary>
+    internal bool HadRounds { get; private set; }
+
     /// <inheritdoc cref="FederatedServerOptions.Run"/>
     internal int Run => options.Run;
 
@@ -347,6 +350,7 @@ public sealed partial class FederatedServer : IAsyncDisposable
                 var log = new SiteLog(store);
                 await log.LoadAsync().ConfigureAwait(false);
                 WasFinished = log.Records is [.., { IsLast: true }];
+                HadRounds = log.Records is not [];
                 model.Fill(preprocessing);
                 return;
             }
@@ -356,6 +360,7 @@ public sealed partial class FederatedServer : IAsyncDisposable
 
         await host.BeginTrainingAsync(model.Value.Origin, options.Run).ConfigureAwait(false);
         WasFinished = host.Watch.Current.IsFinished;
+        HadRounds = host.Watch.Current.Rounds > 0;
         await StartChecks.RecordModelAsync(store, model.Value).ConfigureAwait(false);
     }
 

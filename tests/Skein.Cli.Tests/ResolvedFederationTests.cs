@@ -58,6 +58,26 @@ public sealed class ResolvedFederationTests : IDisposable
         Assert.Equal(128, atSite.Module.state_dict()["layers.1.bias"].numel());
     }
 
+    [Theory]
+    [InlineData(false)]
+    [InlineData(true)]
+    [Trait("Platform", "Linux")]
+    public async Task The_time_covers_the_earlier_attempts_of_the_same_training(bool growsTrees)
+    {
+        CoordinatorJob job = growsTrees ? Job with { Model = "trees", Trees = 2 } : WithDefaults(Job, NetworkDefaults);
+        string run = restarted.PathOf("run");
+        await TrainAsync(restarted, job);
+        // As if a coordinator had been killed after a first round of an hour.
+        await File.WriteAllLinesAsync(Path.Combine(run, "metrics.jsonl"), ["""{"round":1,"elapsed_seconds":3600}"""]);
+
+        await TrainAsync(restarted, job);
+
+        Assert.InRange(TrainSummary.Read(run)!.WallSeconds, 3600, 3600 + JobFederation.Timeout.TotalSeconds);
+        Assert.Equal(3600, RoundClock.ReadRoundEnds(run)[0]);
+        await TrainAsync(restarted, job with { NewRun = true });
+        Assert.InRange(TrainSummary.Read(run)!.WallSeconds, 0, JobFederation.Timeout.TotalSeconds);
+    }
+
     private static CoordinatorJob WithDefaults(CoordinatorJob job, string text) => job with { Spec = job.Spec with { Resolved = text } };
 
     private static async Task<string> TrainAsync(JobFederation federation, CoordinatorJob job)

@@ -1,4 +1,3 @@
-using System.Diagnostics;
 using Skein.Collectives.Files;
 using Skein.Core.Runs;
 using Skein.Federated;
@@ -61,20 +60,17 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task, Ini
     public async Task<FederatedResult> CoordinateAsync(
         FederatedServer server, FederatedServerOptions options, FederatedRun run, CancellationToken cancellationToken)
     {
-        if (task.Learner is not null)
-        {
-            await server.Prepared.WaitAsync(cancellationToken);
-            return await new TreeCoordination(job, task, agreed!, server).RunAsync(run, cancellationToken);
-        }
+        await server.Prepared.WaitAsync(cancellationToken);
+        if (task.Learner is not null) return await new TreeCoordination(job, task, agreed!, server).RunAsync(run, cancellationToken);
 
-        var clock = Stopwatch.StartNew();
+        RoundClock clock = run.StartClock(server.HadRounds);
         var rounds = new List<RoundRecord>();
         await foreach (RoundRecord measured in server.RoundsAsync(cancellationToken))
         {
             // The workload's test data say nothing about a task that the devices bring.
             RoundRecord record = server.DevicesHaveOwnData ? measured with { Evaluation = null } : measured;
             rounds.Add(record);
-            run.Results.AddRound(record.Round, record.Evaluation, clock.Elapsed, record.ClientsBefore, after: null);
+            run.Results.AddRound(record.Round, record.Evaluation, clock.FindEnd(rounds.Count), record.ClientsBefore, after: null);
             Messages.Inform(
                 $"round {record.Round.Round}/{server.LastRound}  {record.Round.Arrived} of {record.Round.Selected} clients"
                 + (record.Round.IsApplied

@@ -28,10 +28,14 @@ internal sealed class FederatedRun : IDisposable
 
     public PublishedResults Results { get; }
 
+    private double[] EarlierRoundEnds { get; init; } = [];
+
     /// <summary>Takes the run directory over, and writes the settings to <c>config.json</c>.</summary>
     public static FederatedRun Begin(FederatedJob job, RunClaim claim, object settings, JobSpec? shown = null)
     {
-        var run = new FederatedRun(job, claim.Begin(), RunJson.ConfigurationOf(settings), shown);
+        // Taking the directory over empties its metrics.
+        double[] earlier = job is CoordinatorJob ? RoundClock.ReadRoundEnds(claim.FullPath) : [];
+        var run = new FederatedRun(job, claim.Begin(), RunJson.ConfigurationOf(settings), shown) { EarlierRoundEnds = earlier };
         RunResults.WriteConfiguration(run.directory.Writer, run.configuration);
         return run;
     }
@@ -46,6 +50,9 @@ internal sealed class FederatedRun : IDisposable
         ResolvedJob.ReportUnused(asked, job.Resolved);
         return run;
     }
+
+    /// <summary>Starts the clock of the rounds. If the training resumes, it continues from the previous attempt's metrics.</summary>
+    public RoundClock StartClock(bool resumes) => new(resumes ? EarlierRoundEnds : []);
 
     /// <summary>Saves the model, completes the summary, and writes it.</summary>
     public async Task<FederatedResult> ConcludeAsync(FederatedOutcome outcome)

@@ -11,7 +11,7 @@ internal sealed class TreeCoordination(CoordinatorJob job, FederatedTask task, M
     /// <exception cref="FederatedException">Too few sites remained to grow the first tree.</exception>
     public async Task<FederatedResult> RunAsync(FederatedRun run, CancellationToken cancellationToken)
     {
-        using var rounds = new TreeResults(job, task, () => task.CreateModel(agreed, job.Seed), run);
+        using var rounds = new TreeResults(job, task, () => task.CreateModel(agreed, job.Seed), run, server.HadRounds);
         var history = new TreeHistory();
         int[] members = [];
         await foreach (SiteRecord record in server.RecordsAsync(cancellationToken))

@@ -1,4 +1,3 @@
-using System.Diagnostics;
 using Skein.Core.Runs;
 using Skein.Federated;
 using Skein.Training;
@@ -8,14 +7,15 @@ using static TorchSharp.torch;
 namespace Skein.Jobs;
 
 /// <summary>Follows the rounds of federated trees: keeps the best in a model, and writes the metrics and the ledger.</summary>
-internal sealed class TreeResults(FederatedJob job, FederatedTask task, Func<nn.Module<Tensor, Tensor>> createModel, FederatedRun run)
+internal sealed class TreeResults(
+    FederatedJob job, FederatedTask task, Func<nn.Module<Tensor, Tensor>> createModel, FederatedRun run, bool resumes = false)
     : IDisposable
 {
     private static readonly TimeSpan ProgressInterval = TimeSpan.FromSeconds(2);
 
     private readonly RoundLedger ledger = new(Path.Combine(run.FullPath, RunFiles.Ledger));
     private readonly IFederatedLearner learner = task.Learner!;
-    private readonly Stopwatch clock = Stopwatch.StartNew();
+    private readonly RoundClock clock = run.StartClock(resumes);
     private readonly List<FederatedRound> rounds = [];
     private readonly SortedSet<int> sites = [];
     private TimeSpan due = job is SimulationJob { Verbose: false } ? ProgressInterval : default;
@@ -69,7 +69,7 @@ internal sealed class TreeResults(FederatedJob job, FederatedTask task, Func<nn.
         }
 
         ledger.Add(round.ForLedger(ParameterChecksum.Of(Refitted ?? Model), job.Privacy.SecureAggregation));
-        run.Results.AddRound(round, evaluation: null, clock.Elapsed, before: null, after: null, grown.StoppingLoss);
+        run.Results.AddRound(round, evaluation: null, clock.FindEnd(rounds.Count), before: null, after: null, grown.StoppingLoss);
         if (clock.Elapsed < due) return;
         if (due > TimeSpan.Zero) due = clock.Elapsed + ProgressInterval;
         int most = lastRefitRound ?? learner.MostRounds(grown.StoppingLoss is not null);
