@@ -6,11 +6,11 @@ namespace Skein.Hosting.Observability;
 /// <remarks>
 /// Each measured norm is compared with the median rank's on a logarithmic scale, less the ratio of their numbers of samples, which bounds
 /// the effect of unequal shares. The norms of small batches vary widely, so the mean must also be many standard errors from zero. A rank
-/// whose loss differs as well has other data, and ranks that have partitioned the rows record no loss; neither is reported.
+/// whose loss differs as well has other data, and is not reported. Ranks whose data is known to differ record no norms.
 /// </remarks>
 internal static class GradientCheck
 {
-    private const string Norm = "own_gradient_norm", Loss = "own_loss", Samples = "own_samples";
+    private const string Norm = "own_gradient_norm", Loss = "own_gradient_loss", Samples = "own_samples", Part = "model_part";
     private const int FewestMeasurements = 10;
     private const double NormFactor = 1.5, NormErrors = 8;
     private const double LossFactor = 1.2, LossErrors = 3;
@@ -24,10 +24,21 @@ internal static class GradientCheck
     public static Finding? Find(RunRecord run)
     {
         (int Rank, Measurement[] Measured)[] ranks = [.. ReadRanks(run).Where(static rank => rank.Measured.Length >= FewestMeasurements)];
+        // An error flows back to the earlier stages of a pipeline, so the last one that shows it is its source.
+        var parts = ranks.GroupBy(static rank => rank.Measured[^1].Part).OrderByDescending(static part => part.Key).ToList();
+        Finding? found = parts.Select(static part => CompareReplicas([.. part])).FirstOrDefault(static one => one is not null);
+        if (found is null || parts.Count == 1) return found;
+        return found with { Remedy = $"{found.Remedy}; the source may also be a rank that holds another part of the same replica" };
+    }
+
+    private static Finding? CompareReplicas((int Rank, Measurement[] Measured)[] ranks)
+    {
         if (ranks.Length < 2) return null;
         long first = ranks.Max(static rank => rank.Measured[0].Step);
         long last = ranks.Min(static rank => rank.Measured[^1].Step);
-        long[] steps = [.. ranks[0].Measured.Select(static one => one.Step).Where(step => step >= first && step <= last)];
+        // A slow asynchronous worker has fewer measurements, and repeating them would understate their noise.
+        Measurement[] sparsest = ranks.MinBy(static rank => rank.Measured.Length).Measured;
+        long[] steps = [.. sparsest.Select(static one => one.Step).Where(step => step >= first && step <= last)];
         Measurement[][] aligned = [.. ranks.Select(rank => Align(rank.Measured, steps))];
         if (ranks.Length == 2) return ComparePair(0, 1) ?? ComparePair(1, 0);
 
@@ -120,7 +131,8 @@ internal static class GradientCheck
             // Whichever process comes first writes the metrics of rank 0.
             if (!files.TryGetValue(place == 0 ? 0 : rank, out string? path)) continue;
             long offset = Math.Max(0, new FileInfo(path).Length - bytes);
-            IReadOnlyList<Measurement?> lines = RunReader.ReadMetrics(path, offset, new MetricParser([Norm, Loss, Samples]), ReadLine);
+            var parser = new MetricParser([Norm, Loss, Samples, Part]);
+            IReadOnlyList<Measurement?> lines = RunReader.ReadMetrics(path, offset, parser, ReadLine);
             yield return (rank, [.. lines.OfType<Measurement>().Where(measured => measured.Step > after)]);
         }
     }
@@ -128,8 +140,8 @@ internal static class GradientCheck
     private static Measurement? ReadLine(MetricParser line)
     {
         if (line.FindFinite(Norm) is not { } norm || line.FindFinite(Loss) is not { } loss) return null;
-        return new(line.Step, norm, loss, line.FindFinite(Samples) ?? 1);
+        return new(line.Step, norm, loss, line.FindFinite(Samples) ?? 1, (int)(line.FindFinite(Part) ?? 0));
     }
 
-    private sealed record Measurement(long Step, double Norm, double Loss, double Samples);
+    private sealed record Measurement(long Step, double Norm, double Loss, double Samples, int Part);
 }

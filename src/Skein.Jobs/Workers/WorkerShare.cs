@@ -26,15 +26,19 @@ internal sealed class WorkerShare : IDisposable
         // Images are compared while they are read, instead of being mixed.
         if (worker.Data is { Division: null } or IMovableRows) return;
         ReadingGroup peers = SharedReading.Of(worker.Group);
-        bool isAlwaysNeeded = worker.Options.Strategy.NeedsAlikeShares;
+        var common = new SampleMixing<(Tensor Features, Tensor Labels)>
+        {
+            IsAlwaysNeeded = worker.Options.Strategy.NeedsAlikeShares,
+            CompareRanges = () => RangeComparison.AreAlike(Training, peers),
+        };
         if (worker.Data is TokenDataset tokens)
         {
-            Mixing = new() { IsAlwaysNeeded = isAlwaysNeeded, Exchange = new TokenExchange(tokens, peers) };
+            Mixing = common with { Exchange = new TokenExchange(tokens, peers) };
         }
         else if (RowLoans.CanMove(worker.Data))
         {
             dealer = new RowDealer(worker.Data, peers, DataCache.Default.Folder);
-            Mixing = new() { IsAlwaysNeeded = isAlwaysNeeded, DealRows = dealer.Deal };
+            Mixing = common with { DealRows = dealer.Deal };
         }
     }
 

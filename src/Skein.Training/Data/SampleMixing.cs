@@ -9,6 +9,9 @@ internal sealed record SampleMixing<TBatch>
     /// <summary>Whether every step needs mixed samples. Otherwise only local steps do.</summary>
     public bool IsAlwaysNeeded { get; init; }
 
+    /// <summary>Returns whether the ranks' own ranges are alike even without mixing. Collective.</summary>
+    public Func<bool>? CompareRanges { get; init; }
+
     /// <summary>Deals the rows in proportion to the shares, and returns the data to train on; null without room. Collective.</summary>
     public Func<BatchShares, Dataset<TBatch>?>? DealRows { get; init; }
 

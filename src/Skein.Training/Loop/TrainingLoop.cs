@@ -109,6 +109,7 @@ internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> sou
     private StepInfo Describe(StepOutcome outcome, int localSamples, TimeSpan elapsed, TimeSpan waited)
     {
         StepPhases phases = fit.Clock.Take();
+        LocalGradient? gradient = step.Batch.LocalNorm.Take(state.Strategy.ModelPart);
         StepInfo info = state.Strategy.WithMeasurements(new StepInfo(
             fit.Steps, state.Position.Epoch, outcome.Loss, step.Batch.GlobalSize, step.Optimizer.ParamGroups.First().LearningRate,
             step.GradientNorm, elapsed - waited, waited)
@@ -118,6 +119,7 @@ internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> sou
             OwnLossIsFinite = step.Batch.OwnLossIsFinite,
             OwnLoss = step.Batch.OwnLoss,
             OwnSamples = localSamples,
+            OwnGradient = source.HasComparableGradients ? gradient : null,
         });
         state.Metrics.SetAll(info.Metrics);
         if (state.Scaler is { } scaler) state.Metrics.Set("loss_scale", scaler.Scale);

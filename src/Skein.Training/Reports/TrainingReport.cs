@@ -35,8 +35,8 @@ public readonly record struct StepInfo(
     /// <summary>The number of samples that this rank processed in the step.</summary>
     public int OwnSamples { get; init; }
 
-    /// <summary>The norm of this rank's gradient before it was averaged; null in steps where it is not measured.</summary>
-    internal double? OwnGradientNorm { get; init; }
+    /// <summary>Null in steps that are not measured, and if the ranks' data would explain a difference.</summary>
+    internal LocalGradient? OwnGradient { get; init; }
 
     /// <summary>In the first trained step of a fit that began by skipping steps, the first of those; otherwise null.</summary>
     internal long? ReplacesFrom { get; init; }

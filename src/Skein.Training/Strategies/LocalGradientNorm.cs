@@ -3,6 +3,12 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
+/// <summary>A rank's gradient before it was averaged.</summary>
+/// <param name="Norm">The gradient norm of the mean loss over the rank's samples.</param>
+/// <param name="Loss">That loss, which a pipeline's stages share.</param>
+/// <param name="ModelPart">See <see cref="Strategy.ModelPart"/>.</param>
+internal readonly record struct LocalGradient(double Norm, double Loss, int ModelPart);
+
 /// <summary>
 /// Measures this rank's gradient before it is averaged, in a few of a trainer's steps. Only these norms can show a machine that computes
 /// wrong gradients, because the average gives every replica the same error. Not thread-safe.
@@ -13,35 +19,54 @@ internal sealed class LocalGradientNorm
     private const int Interval = 100;
     private const int EarlyInterval = 10, EarlySteps = 1000;
 
-    private StepBatch? measured;
+    private bool isMeasuring;
     private double lossScale;
     private double squares;
-
-    /// <summary>The gradient norm of the mean loss over this rank's samples; null unless the last step was measured.</summary>
-    public double? Value => measured is { Weight: > 0 } ? Math.Sqrt(squares) / (measured.Weight * lossScale) : null;
+    private StepOutcome local;
 
     /// <summary>Decides whether a step is measured, before its backward passes.</summary>
     public void Begin(TrainingStep step)
     {
-        measured = IsDue(step) ? step.Batch : null;
-        lossScale = measured?.Scaler?.Scale ?? 1;
+        isMeasuring = IsDue(step);
+        lossScale = step.Batch?.Scaler?.Scale ?? 1;
         squares = 0;
+        local = default;
+    }
+
+    /// <summary>Records this rank's loss and weight, after its backward passes.</summary>
+    public void End(StepOutcome outcome) => local = outcome;
+
+    /// <summary>Measures a step whose backward passes have left the local gradients in the parameters.</summary>
+    public void Measure(TrainingStep step, StepOutcome outcome)
+    {
+        Begin(step);
+        if (isMeasuring) AddDense(step.Parameters.Select(static parameter => parameter.grad));
+        End(outcome);
+    }
+
+    /// <summary>Returns the last step's measurement, once; null if it has none.</summary>
+    public LocalGradient? Take(int modelPart)
+    {
+        bool hasValue = isMeasuring && local.Weight > 0;
+        isMeasuring = false;
+        return hasValue ? new(Math.Sqrt(squares) / (local.Weight * lossScale), local.Loss / local.Weight, modelPart) : null;
     }
 
     /// <summary>Adds the dense gradients that are about to be reduced.</summary>
     public void Add(IReadOnlyList<NamedParameter> parameters)
     {
-        if (measured is null) return;
-        IEnumerable<Tensor?> gradients = parameters.Select(static entry => entry.Parameter.grad);
+        if (isMeasuring) AddDense(parameters.Select(static entry => entry.Parameter.grad));
+    }
+
+    private void AddDense(IEnumerable<Tensor?> gradients)
+    {
         IEnumerable<Tensor?> dense = gradients.Where(static gradient => gradient is { is_sparse: false });
         squares += Gradients.SquaredNorm(dense.Select(static gradient => (gradient, 1.0)));
     }
 
     private static bool IsDue(TrainingStep step)
     {
-        // The ranks of a mesh hold different parts of the model.
-        bool hasReplicas = step.Owner is { WorldSize: > 1, CompleteGradients: null };
-        if (!hasReplicas || step.Position is not { } position || step.Parameters.Count == 0) return false;
+        if (step.Owner.WorldSize == 1 || step.Position is not { } position || step.Parameters.Count == 0) return false;
         long number = position.TotalSteps + 1;
         if (number % Interval == 0) return true;
         return number < EarlySteps && number % EarlyInterval == 0 && HostStaging.IsAddressable(step.Parameters[0]);

@@ -260,6 +260,9 @@ public abstract class StepBatch
     /// <summary>The mean loss of this rank's samples in this step, by their weights; null where it has computed none.</summary>
     internal double? OwnLoss => ownWeight > 0 ? ownLosses / ownWeight : null;
 
+    /// <summary>Filled by the strategy that exchanges this rank's gradients or updates, however deeply it is nested.</summary>
+    internal LocalGradientNorm LocalNorm { get; } = new();
+
     /// <summary>Forgets the last step.</summary>
     internal void Restart()
     {

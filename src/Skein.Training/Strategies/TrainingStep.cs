@@ -139,6 +139,14 @@ public class TrainingStep
         }
     }
 
+    /// <summary>Runs and measures the passes of a strategy that leaves the local gradients in place until they have ended.</summary>
+    internal StepOutcome BackwardMeasured(double scale)
+    {
+        StepOutcome local = Backward(scale);
+        batch?.LocalNorm.Measure(this, local);
+        return local;
+    }
+
     /// <summary>
     /// Lets a rank that has no samples, and so skips its own update, take part in the collectives of the other ranks' passes.
     /// </summary>

@@ -20,7 +20,7 @@ internal readonly record struct StepFields(
         "times_planned", "samples", "elapsed_seconds", "compute_seconds", "communication_seconds", "step_seconds", "data_seconds",
         "forward_seconds", "backward_seconds", "copy_seconds", "optimizer_seconds", "checkpoint_seconds", "overlapped_seconds",
         "samples_per_second", "bytes_sent", "cpu_seconds", "core_wait_seconds", "kernel_seconds", "page_faults", "gc_pause_seconds",
-        "rss_bytes", "tensors", "threads", "cores", "own_gradient_norm", "replaces_from",
+        "rss_bytes", "tensors", "threads", "cores", "own_gradient_norm", "own_gradient_loss", "model_part", "replaces_from",
     ];
 
     /// <summary>Returns whether every line may have this field, as opposed to evaluations and custom metrics.</summary>
@@ -48,7 +48,7 @@ internal readonly record struct StepFields(
         window.Add("own_samples", step.OwnSamples, FieldKind.Count);
         window.Add("learning_rate", step.LearningRate);
         if (step.GradientNorm is { } norm) window.Add("gradient_norm", norm);
-        if (step.OwnGradientNorm is { } local) window.Add("own_gradient_norm", local, FieldKind.Single);
+        if (step.OwnGradient is { } local) AddGradient(window, local);
         if (step.ConsensusDistance is { } distance) window.Add("consensus_distance", distance);
         if (step.UpdateStaleness is { } staleness) window.Add("update_staleness", staleness, FieldKind.Count);
         if (step.TimesPlanned is { } times) window.Add("times_planned", times);
@@ -77,6 +77,13 @@ internal readonly record struct StepFields(
         window.Add("tensors", Tensors, FieldKind.LastCount);
         window.Add("threads", usage.Threads, FieldKind.LastCount);
         window.Add("cores", Environment.ProcessorCount, FieldKind.LastCount);
+    }
+
+    private static void AddGradient(StepWindow window, LocalGradient local)
+    {
+        window.Add("own_gradient_norm", local.Norm, FieldKind.Single);
+        window.Add("own_gradient_loss", local.Loss, FieldKind.Single);
+        if (local.ModelPart > 0) window.Add("model_part", local.ModelPart, FieldKind.LastCount);
     }
 
     private void AddEvaluationAndCustom(StepWindow window)

@@ -48,6 +48,9 @@ internal sealed class CountedProblem
     /// <summary>Multiplies every loss.</summary>
     public float LossFactor { get; set; } = 1;
 
+    /// <summary>Called on a worker's training thread for a factor of its gradient, which leaves its loss as it is.</summary>
+    public Func<float>? GradientFactor { get; set; }
+
     /// <summary>Returns each sample's training passes since the last call.</summary>
     public int[] TakePasses()
     {
@@ -74,6 +77,7 @@ internal sealed class CountedProblem
             foreach (float sample in labels.select(1, 1).data<float>()) Interlocked.Increment(ref passes[(int)sample]);
         }
 
-        return LossFactor * nn.functional.mse_loss(output.squeeze(1), labels.select(1, 0));
+        Tensor loss = LossFactor * nn.functional.mse_loss(output.squeeze(1), labels.select(1, 0));
+        return GradientFactor is null ? loss : loss.detach() + ((loss - loss.detach()) * GradientFactor());
     }
 }

@@ -14,6 +14,9 @@ internal abstract class BatchSource<TBatch>(TrainerState state)
     /// <summary>Whether the ranks draw from one shuffled dataset, and so have like samples; after <see cref="Start"/>.</summary>
     public virtual bool MixesSamples => false;
 
+    /// <summary>False if the ranks are known to have different kinds of samples, or to count their steps separately.</summary>
+    public virtual bool HasComparableGradients => true;
+
     /// <summary>Whether all ranks end the fit at the same step, and for the same reason; after <see cref="Start"/>.</summary>
     public virtual bool EndsTogether => true;
 

@@ -31,6 +31,8 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
 
     public override bool MixesSamples => trainer.Shuffle && placement.CanMix && ownShare is null;
 
+    public override bool HasComparableGradients => placement.HasAlikeSamples && trainer.Partition is null && !IsDynamic && !IsElastic;
+
     public override bool EndsTogether => !IsDynamic && !setupsDiffer;
 
     public override TrainingPosition JobPosition => IsDynamic ? State.Position with { TotalSteps = jobSteps } : State.Position;

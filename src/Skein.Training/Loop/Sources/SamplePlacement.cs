@@ -14,12 +14,16 @@ internal sealed class SamplePlacement<TBatch>(Trainer<TBatch> trainer, Dataset<T
     private Dataset<TBatch>? moved;
     private bool isMixed;
     private bool lacksRoom;
+    private bool? areRangesAlike;
 
     /// <summary>The data with the rows that this rank holds now.</summary>
     public Dataset<TBatch> Held => moved ?? data;
 
     /// <summary>Whether every rank has a fair sample of the data when it takes local steps.</summary>
     public bool CanMix => data.Division is null || data.HasAlikeShares || mixing is not null;
+
+    /// <summary>Whether every rank has a fair sample of the data now.</summary>
+    public bool HasAlikeSamples => data.Division is null || data.HasAlikeShares || isMixed || FetchesSteps || areRangesAlike == true;
 
     /// <summary>Whether the samples can follow unequal batch shares.</summary>
     public bool CanBalance => !MovesRows || trainer.MoveRows is not null;
@@ -38,6 +42,7 @@ internal sealed class SamplePlacement<TBatch>(Trainer<TBatch> trainer, Dataset<T
     /// <summary>Moves the rows, which nothing may be reading, and applies any new shares. Collective.</summary>
     public void Update(BatchShares? next)
     {
+        if (!NeedsMixing) areRangesAlike ??= mixing?.CompareRanges?.Invoke();
         if (next is null && !IsOutdated) return;
         if (MovesRows)
         {

@@ -83,7 +83,7 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
         stop = step.StopRequested;
         if (!sums.TryTake(out (float[] Values, bool HasOwn) sum))
         {
-            StepOutcome mine = step.Backward(1);
+            StepOutcome mine = step.BackwardMeasured(1);
             long start = Stopwatch.GetTimestamp();
             if (!sums.TryTake(out sum)) sum = Contribute(mine);
             CommunicationTime += Stopwatch.GetElapsedTime(start);

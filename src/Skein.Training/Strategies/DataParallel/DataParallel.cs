@@ -27,7 +27,7 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
 {
     private readonly DataParallelOptions options;
     private readonly List<GradientBucket> buckets = [];
-    private readonly LocalGradientNorm localNorm = new();
+    private LocalGradientNorm? localNorm;
     private float[] tails = [];
     private BucketLanes? lanes;
     private SparseTables? sparse;
@@ -114,15 +114,14 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
         [.. base.State(model), .. buckets.OfType<CompressedBucket>().SelectMany(static bucket => bucket.State())];
 
     /// <inheritdoc/>
-    protected internal override StepInfo WithMeasurements(StepInfo step) => step with { OwnGradientNorm = localNorm.Value };
-
-    /// <inheritdoc/>
     protected override StepOutcome Step(TrainingStep step)
     {
         ArgumentNullException.ThrowIfNull(step);
         step.Orthogonalizer = orthogonalizer ??= new(Group, waited => CommunicationTime += waited);
-        localNorm.Begin(step);
+        localNorm = step.Batch?.LocalNorm;
+        localNorm?.Begin(step);
         StepOutcome local = RunPasses(step);
+        localNorm?.End(local);
         return step.Update(Agree(step, local));
     }
 
@@ -302,7 +301,7 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
     {
         GradientBucket bucket = buckets[started++];
         long begin = Stopwatch.GetTimestamp();
-        localNorm.Add(bucket.Parameters);
+        localNorm?.Add(bucket.Parameters);
         bucket.Take();
         long start = Stopwatch.GetTimestamp();
         copyTime += Stopwatch.GetElapsedTime(begin, start);

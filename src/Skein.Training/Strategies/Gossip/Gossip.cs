@@ -141,7 +141,7 @@ public sealed class Gossip : GroupStrategy, IDeclaresTraits
             CommunicationTime += Stopwatch.GetElapsedTime(start);
         }
 
-        if (step.HasSamples) last = step.Backward(step.ScaleOfOwn);
+        if (step.HasSamples) last = step.BackwardMeasured(step.ScaleOfOwn);
         else step.JoinOtherPasses();
         step.Update(last);
         apart = true;

@@ -78,7 +78,7 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
         if (isPaced) pacer ??= new RoundPacer(Group, Time);
         stopRequested = step.StopRequested;
         bool stops = stopAgreed;
-        if (step.HasSamples) last = step.Backward(step.ScaleOfOwn);
+        if (step.HasSamples) last = step.BackwardMeasured(step.ScaleOfOwn);
         else step.JoinOtherPasses();
         step.Update(last);
         List<ParameterFragment> due = outer.Advance();

@@ -27,7 +27,7 @@ internal sealed class GradientPushes(nn.Module model, ServedParameters served, b
     public (StepOutcome Own, IReadOnlySet<int> SentAhead) Backward(TrainingStep step)
     {
         // A layer that is computed again during the backward pass would pull rows then, and a probed LoRA base looks trainable.
-        if (!Overlaps || served.Embeddings.Count > 0 || step.Probe is not null) return (step.Backward(1), new HashSet<int>());
+        if (!Overlaps || served.Embeddings.Count > 0 || step.Probe is not null) return (step.BackwardMeasured(1), new HashSet<int>());
         early ??= new EarlyGradients(model, served.Held!, served.Client!);
         IReadOnlySet<int> sent;
         StepOutcome own;
@@ -42,6 +42,7 @@ internal sealed class GradientPushes(nn.Module model, ServedParameters served, b
             waited(Stopwatch.GetElapsedTime(start));
         }
 
+        step.Batch?.LocalNorm.Measure(step, own);
         return (own, sent);
     }
 

@@ -141,7 +141,7 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
         ArgumentNullException.ThrowIfNull(step);
         leader?.BeginFit();
         double rate = leader?.Rates.Accept(step.Optimizer) ?? 0;
-        float loss = step.Backward(1).Loss;
+        float loss = step.BackwardMeasured(1).Loss;
         step.Probe?.Check();
         TakeGradients();
         step.HasChanged = true;

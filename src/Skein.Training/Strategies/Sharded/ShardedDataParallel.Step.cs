@@ -17,9 +17,6 @@ public sealed partial class ShardedDataParallel
     }
 
     /// <inheritdoc/>
-    protected internal override StepInfo WithMeasurements(StepInfo step) => step with { OwnGradientNorm = passes?.LocalNorm.Value };
-
-    /// <inheritdoc/>
     protected override StepOutcome Step(TrainingStep step)
     {
         ArgumentNullException.ThrowIfNull(step);
@@ -129,8 +126,10 @@ public sealed partial class ShardedDataParallel
     private StepOutcome ReduceGradients(TrainingStep step)
     {
         passes!.Begin();
-        passes.LocalNorm.Begin(step);
+        passes.LocalNorm = step.Batch?.LocalNorm;
+        passes.LocalNorm?.Begin(step);
         StepOutcome own = Backward(step);
+        passes.LocalNorm?.End(own);
         passes.ThrowIfFailed();
         passes.End();
         long start = Stopwatch.GetTimestamp();

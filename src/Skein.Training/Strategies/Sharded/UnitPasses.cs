@@ -58,7 +58,7 @@ internal sealed partial class UnitPasses : IDisposable
 
     public GradientClearing Clearing { get; }
 
-    public LocalGradientNorm LocalNorm { get; } = new();
+    public LocalGradientNorm? LocalNorm { get; set; }
 
     /// <summary>From now on backward passes only add to this rank's own gradients.</summary>
     public void Pause() => paused++;
@@ -230,7 +230,7 @@ internal sealed partial class UnitPasses : IDisposable
         visit.IsReady = false;
         Clearing.Unmark(visit.Unit);
         if (!Complete(visit.Unit)) return;
-        LocalNorm.Add(visit.Unit.Parameters);
+        LocalNorm?.Add(visit.Unit.Parameters);
         reducer.Start(visit.Unit);
         visit.IsReduced |= isOwn;
         visit.IsReducedForAny = true;

@@ -14,7 +14,7 @@ const names = {
 
 /** What says nothing that others do not, and is drawn only when somebody looks for it. */
 export const dull = ['epoch', 'samples', 'elapsed_seconds', 'compute_seconds', 'delta', 'clip', 'noise_multiplier', 'steps',
-  'own_loss', 'own_samples', 'threads', 'cores'];
+  'own_loss', 'own_samples', 'own_gradient_loss', 'model_part', 'threads', 'cores'];
 
 /** Sorts names as they are known here: first how it learns, then how fast, then what it takes; the rest comes after these. */
 export function inOrder(all) {

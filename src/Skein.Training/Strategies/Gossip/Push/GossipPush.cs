@@ -175,7 +175,7 @@ public sealed partial class GossipPush : Strategy
         meeting!.ThrowIfLost();
         bool usesQueue = !isOwnLoop && !meeting.SetupsDiffer;
         if (step.StopRequested && !usesQueue) meeting.Request(step.Batch?.Requests ?? ControlRequests.Cancel);
-        if (step.HasSamples) last = step.Backward(step.ScaleOfOwn);
+        if (step.HasSamples) last = step.BackwardMeasured(step.ScaleOfOwn);
         bool stop = step.StopRequested || meeting.Requests != ControlRequests.None;
         long start = Stopwatch.GetTimestamp();
         parameters!.Read(own);
