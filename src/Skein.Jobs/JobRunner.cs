@@ -150,6 +150,7 @@ public sealed record JobRunner
         if (cancellationToken.IsCancellationRequested && !LauncherEnvironment.HasRank()) return new(ExitCodes.Interrupted, null);
         if (StrategyTable.IsFederated(spec.Strategy)) return await FederatedTraining.RunAsync(spec, this, cancellationToken);
         TrainOptions options = JobResolver.ValidateToRun(spec) with { Runner = this };
+        RunExtension.Check(options);
         if (UseConsole) options.Phases.IncludeProcessStart();
         StrategyTable.ReportUnused(spec, options.StrategyKind);
         if (LaunchSettings.SpeaksForJob) PretrainedChoice.NoteUnusedFolder(options.Spec);
@@ -190,7 +191,6 @@ public sealed record JobRunner
 
     private static async Task<JobResult> StartAsync(TrainOptions options, CancellationToken cancellationToken)
     {
-        RunExtension.Check(options);
         if (LauncherEnvironment.HasRank()) return await WorkAsRankAsync(options, cancellationToken);
         CheckpointSettings.CheckUnused(options);
         // Faults, traces and hang detection all need a launcher process.

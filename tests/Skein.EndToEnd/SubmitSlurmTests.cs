@@ -58,6 +58,39 @@ public sealed class SubmitSlurmTests
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
+    public async Task A_requeued_job_does_not_repeat_its_rollback()
+    {
+        await using TestCluster cluster = await StartAsync();
+        string[] train = ["train", "digits", "--epochs", "100000", "--run-dir", "spiked"];
+        await cluster.SkeinAsync(0, [.. train, "--max-steps", "8", "--checkpoint-every", "4"]);
+        string[] rollback = ["--resume-from", "spiked/checkpoints/step-00000004", "--skip-steps", "6:7"];
+        await using SkeinProcess job = cluster.Skein(["submit", "slurm", "--grace", "200", "--", "skein", .. train, .. rollback]);
+        await TestCluster.UntilAsync(
+            async () => (await ReadAsync("metrics.jsonl")).Contains("\"step\":20,", StringComparison.Ordinal),
+            () => TestCluster.Transcript(job));
+
+        await cluster.RunAsync("scancel", "--batch", "--signal=USR1", "1");
+        await RestartAsync(cluster, job);
+
+        await TestCluster.UntilAsync(async () => (await ReadStartsAsync()).Length == 3, () => TestCluster.Transcript(job));
+        TestCluster.Signal(job, SkeinProcess.Terminate);
+        Assert.Equal(130, await job.ExitAsync());
+        long[] starts = await ReadStartsAsync();
+        Assert.Equal([0, 4], starts[..2]);
+        Assert.InRange(starts[2], 20, long.MaxValue);
+        Assert.Equal(1, JsonElement.Parse(await ReadAsync("checkpoints/rollbacks.json")).GetArrayLength());
+
+        Task<string> ReadAsync(string file) => File.ReadAllTextAsync(Path.Combine(cluster.Work, "spiked", file));
+
+        async Task<long[]> ReadStartsAsync()
+        {
+            string[] lines = (await ReadAsync("membership.jsonl")).Split('\n')[..^1];
+            return Array.ConvertAll(lines, static line => JsonElement.Parse(line).GetProperty("step").GetInt64());
+        }
+    }
+
+    [Fact]
     public async Task A_requeued_job_resumes_on_another_number_of_nodes_and_its_arguments_stay_data()
     {
         const string Program = """

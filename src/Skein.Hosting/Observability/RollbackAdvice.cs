@@ -1,3 +1,4 @@
+using System.Text.Json;
 using Skein.Core.Runs;
 
 namespace Skein.Hosting.Observability;
@@ -24,6 +25,10 @@ internal static class RollbackAdvice
         bool isProgram = run.Text("skein_version") is not null && !File.Exists(Path.Combine(run.Directory, RunFiles.Job));
         if (isProgram) return $"to roll back, resume from a checkpoint before step {spike.First - 1}";
 
+        if (RunsOnFunctions(run)) return $"a job on --functions cannot roll back, so a new run is needed: {DescribeLowerRate(run)}";
+
+        // A job that prunes refuses to skip steps.
+        bool canSkip = RunReader.ReadObject(run.Directory, RunFiles.Job).Number("sparsity") is null;
         long margin = Math.Clamp(spike.First / StepsPerMargin, LeastMargin, LargestMargin);
         long first = spike.First - margin;
         long last = Math.Min(spike.Last, spike.First + (2 * margin) - 1);
@@ -31,32 +36,46 @@ internal static class RollbackAdvice
         StoredStep[] earlier = [.. current.Where(saved => saved.Step < spike.First).OrderBy(static saved => saved.Step)];
         if (earlier.Length == 0)
         {
-            return $"no checkpoint from before step {spike.First} is left, so a new run is needed, in which --skip-steps {first}:{last} "
-                + "skips those batches";
+            string problem = $"no checkpoint from before step {spike.First} is left, so a new run is needed";
+            if (!canSkip) return $"{problem}: {DescribeLowerRate(run)}";
+            return $"{problem}, in which --skip-steps {first}:{last} skips those batches";
         }
 
         // The checkpoint just before the rise has the weights that gave the first high loss.
         StoredStep checkpoint = earlier.LastOrDefault(saved => saved.Step < spike.First - 1) ?? earlier[^1];
-        string command = FormatCommand(run, checkpoint, $"{Math.Max(first, checkpoint.Step + 1)}:{last}");
         bool isUnchecked = checkpoint.Place is not null && !Directory.Exists(checkpoint.Place);
         string caveat = isUnchecked ? $"if {checkpoint.Place} no longer has step {checkpoint.Step}, name an earlier checkpoint; " : "";
+        if (!canSkip)
+        {
+            string slower = FormatCommand(run, checkpoint, HalveRate(run) is { } rate ? ["--learning-rate", rate] : []);
+            return $"{caveat}to roll back with half the learning rate, stop the job and run this command: {slower}";
+        }
+
+        string command = FormatCommand(run, checkpoint, ["--skip-steps", $"{Math.Max(first, checkpoint.Step + 1)}:{last}"]);
         return $"{caveat}to roll back and skip those batches, stop the job and run this command ({DescribeLowerRate(run)}): {command}";
     }
 
-    private static string FormatCommand(RunRecord run, StoredStep checkpoint, string skipped)
+    private static bool RunsOnFunctions(RunRecord run) =>
+        run.Configuration.ValueKind == JsonValueKind.Object
+        && run.Configuration.TryGetProperty("on_functions", out JsonElement value) && value.ValueKind == JsonValueKind.True;
+
+    private static string FormatCommand(RunRecord run, StoredStep checkpoint, string[] remedy)
     {
         string directory = run.Origin?.Url ?? Path.TrimEndingDirectorySeparator(run.Directory);
         string folder = checkpoint.Place ?? $"{directory}/{RunFiles.CheckpointFolder}";
         List<string> words = ["skein", "train", "--config", $"{directory}/{RunFiles.Job}", "--run-dir", directory];
         if (checkpoint.Place is not null) words.AddRange("--checkpoint-dir", folder);
-        words.AddRange("--resume-from", $"{folder}/step-{checkpoint.Step:D8}", "--skip-steps", skipped);
+        words.AddRange("--resume-from", $"{folder}/step-{checkpoint.Step:D8}");
+        words.AddRange(remedy);
         if (run.Origin?.Endpoint is { } endpoint) words.AddRange("--s3-endpoint", endpoint);
         return string.Join(' ', words.Select(static word => ShellWord.Quote(word)));
     }
 
-    private static string DescribeLowerRate(RunRecord run) => run.Configuration.Number("learning_rate") is { } rate
-        ? FormattableString.Invariant($"add --learning-rate {rate / 2:g3} to halve the rate")
-        : "add --learning-rate to lower the rate";
+    private static string DescribeLowerRate(RunRecord run) =>
+        HalveRate(run) is { } rate ? $"add --learning-rate {rate} to halve the rate" : "add --learning-rate to lower the rate";
+
+    private static string? HalveRate(RunRecord run) =>
+        run.Configuration.Number("learning_rate") is { } rate ? FormattableString.Invariant($"{rate / 2:g3}") : null;
 
     private static IEnumerable<StoredStep> ListCheckpoints(RunRecord run)
     {

@@ -23,6 +23,10 @@ public sealed class JobReplay
     // Marks a folder as a replay's, whose results the next replay may replace.
     private const string Mark = "replay-of";
 
+    // With a constant learning rate and no early stopping, these do not affect the earlier steps.
+    private static readonly string[] MayBeHarmless = [.. ResumeRules.Limits, "--evaluate-every"];
+
+    private readonly string[] changedOptions;
     private readonly string run, directory, checksum;
     private readonly int threads;
     private readonly List<Segment> segments;
@@ -52,6 +56,8 @@ public sealed class JobReplay
         CheckReproducible(options, generations);
         CheckChoices(generations);
         CheckFolds(options);
+        changedOptions = RunReader.ReadObject(run, RunFiles.Configuration).Text("changed_options")?.Split(',') ?? [];
+        CheckUnchanged();
         if (BaseModel.DescribeChange(spec, BaseModel.ComputeChecksum(spec)) is { } change)
         {
             throw new UsageException($"{change}: restore it to replay the run");
@@ -131,6 +137,7 @@ public sealed class JobReplay
         string? replayed = result.Summary?.ParameterChecksum;
         if (replayed == checksum) return result;
         string advice = ExplainDifference(jobs[0], spansHosts: segments.Any(static segment => segment.Transport == "shm+tcp"));
+        if (changedOptions.Length > 0) advice = $"{DescribeChange(changedOptions)}, which may give the earlier steps another schedule";
         if (jobs[0].LocalData) advice = $"the run used --local-data, so this machine needs all hosts' files, in their order; and {advice}";
         string failure = $"the replay's parameter checksum is {replayed}, but the run's is {checksum}: {advice}";
         Messages.Report(failure);
@@ -172,6 +179,16 @@ public sealed class JobReplay
                 $"the run used --compression {rules} without --redundancy: a failed worker's residuals were lost, "
                 + "so it cannot be reproduced bit for bit");
         }
+    }
+
+    private static string DescribeChange(string[] options) =>
+        $"a resume or rollback changed {string.Join(", ", options)} during the run, and {RunFiles.Job} has only the last settings";
+
+    private void CheckUnchanged()
+    {
+        string[] settings = [.. changedOptions.Except(MayBeHarmless)];
+        if (settings.Length == 0) return;
+        throw new UsageException($"{DescribeChange(settings)}: to reproduce it, repeat its commands in another --run-dir");
     }
 
     private void CheckFolds(TrainOptions options)

@@ -10,6 +10,7 @@ namespace Skein.Jobs;
 internal sealed class ResumeRules(TrainOptions job) : ICheckpointedJob
 {
     private const string Seed = "--seed", Resume = "--resume", TreeOption = "--tree-option", InitFrom = "--init-from";
+    private const string ChangedName = "changed";
 
     /// <summary>Raising one of these extends a run.</summary>
     public static readonly string[] Limits = ["--max-steps", "--epochs", "--tokens", "--trees", "--iterations"];
@@ -34,13 +35,20 @@ internal sealed class ResumeRules(TrainOptions job) : ICheckpointedJob
            select option.Name,
     ];
 
-    public IReadOnlyDictionary<string, string> Options { get; } = Describe(job.Spec);
+    public IReadOnlyDictionary<string, string> Options { get; } = DescribeWithHistory(job);
 
     public string Resolved => job.Resolved.Format();
 
     public string? SkipSteps { get; } = SkipSettings.Resolve(job).Format();
 
     private bool IsLearner => job.Task.Traits.Learner is not null;
+
+    public string? DescribeRollback(string checkpoint)
+    {
+        if (job.Spec.Functions is not null) return null;
+        string advice = $"return to the last finite checkpoint with --resume-from {checkpoint}";
+        return IsLearner || job.Spec.Sparsity is not null ? advice : $"{advice} and leave out bad batches with {SkipSettings.Option}";
+    }
 
     public bool Repeats(CheckpointIndex index) =>
         index.Options is { } earlier && job.Spec.ResumeFrom is null && index.Workload == job.Task.Name && index.Model == job.Model
@@ -91,6 +99,29 @@ internal sealed class ResumeRules(TrainOptions job) : ICheckpointedJob
         // Without its path, which may differ between hosts.
         if (spec.InitFrom is not null) values[InitFrom] = InitFrom;
         values[RunExtension.DigestName] = digest;
+        return values;
+    }
+
+    /// <summary>Returns the flags whose values differ among a checkpoint's steps and a job's, between commas; null for none.</summary>
+    public static string? ListChangedOptions(JobSpec spec, CheckpointIndex resumed)
+    {
+        if (resumed is not { Step: > 0, Options: { } earlier }) return null;
+        SortedDictionary<string, string> current = Describe(spec);
+        // One file may have several paths.
+        IEnumerable<string> compared = Settings.Concat(Limits).Where(static name => !JobOption.Get(name).IsPath);
+        IEnumerable<string> changed = compared.Where(name => earlier.GetValueOrDefault(name) != current.GetValueOrDefault(name));
+        string[] all = [.. changed.Union(earlier.GetValueOrDefault(ChangedName)?.Split(',') ?? [])];
+        return all.Length == 0 ? null : string.Join(',', all);
+    }
+
+    /// <summary>Returns the <see cref="ResumedRun.ChangedOptions"/> of a job, unless its data starts a new run.</summary>
+    public static string? FindChangedOptions(TrainOptions job) =>
+        job.Resumed is { ChangedOptions: { } changed } run && run.AppliesTo(job.Data) ? changed : null;
+
+    private static SortedDictionary<string, string> DescribeWithHistory(TrainOptions job)
+    {
+        SortedDictionary<string, string> values = Describe(job.Spec);
+        if (FindChangedOptions(job) is { } changed) values[ChangedName] = changed;
         return values;
     }
 

@@ -19,6 +19,9 @@ internal sealed record ResumedRun(string Values, long Step, uint? RowChecksum)
     /// <summary>The steps that the run skips; null for none.</summary>
     public string? SkipSteps { get; init; }
 
+    /// <summary>The flags that this resume or an earlier one has changed, between commas; null for none.</summary>
+    public string? ChangedOptions { get; init; }
+
     /// <summary>Reads them from this host's checkpoints; returns null if the job resumes nothing.</summary>
     public static ResumedRun? Find(TrainOptions job)
     {
@@ -29,6 +32,7 @@ internal sealed record ResumedRun(string Values, long Step, uint? RowChecksum)
         return new(index.Resolved ?? ResolvedValues.OfEarlierRelease, index.Step, yieldsToNewRows ? index.Order!.Fingerprint : null)
         {
             SkipSteps = checkpoints.FindSkippedSteps(job.RunDirectory, index),
+            ChangedOptions = ResumeRules.ListChangedOptions(job.Spec, index),
         };
     }
 

@@ -1,6 +1,5 @@
 using System.Security.Cryptography;
 using System.Text;
-using Skein.Core.Runs;
 using Skein.Core.Units;
 using Skein.Training.Checkpointing;
 
@@ -24,10 +23,9 @@ internal static class RunExtension
         // The code of a registered workload may have changed.
         if (!detectsNewInput || !DataChoice.NamesData(spec)) return false;
 
-        string digest = ComputeDigest(spec);
-        if (earlier.GetValueOrDefault(DigestName) == digest) return true;
-        // The run's job.json is the same job, with absolute paths and with its defaults spelled out.
-        return runDirectory.Length > 0 && ResumeRules.ReadJob(runDirectory) is { } recorded && ComputeDigest(recorded) == digest;
+        if (earlier.GetValueOrDefault(DigestName) == ComputeDigest(spec)) return true;
+        // The same job may be spelled differently, or run elsewhere.
+        return FinishedJob.Read(spec, runDirectory) is { } finished && FinishedJob.FindChanges(spec, finished) is [];
     }
 
     /// <inheritdoc cref="ICheckpointedJob.Extends"/>
@@ -42,26 +40,59 @@ internal static class RunExtension
         return Convert.ToHexStringLower(SHA256.HashData(Encoding.UTF8.GetBytes(words)));
     }
 
-    /// <exception cref="UsageException">The job should extend a finished run, but cannot.</exception>
+    /// <exception cref="UsageException">The job should extend or change a finished run, but cannot.</exception>
     public static void Check(TrainOptions job)
     {
         if (job.Checkpoints is not { Resume: true, ResumeFrom: null } || CheckpointSettings.RunOf(job.RunDirectory) is not { } run) return;
-        if (!File.Exists(Path.Combine(run, RunFiles.Summary)) || ResumeRules.ReadJob(run) is not { } finished) return;
+        if (FinishedJob.Read(job.Spec, run) is not { } finished) return;
         if (FindRaisedLimit(job.Spec, finished.Model, ResumeRules.Describe(finished)) is not { } limit)
         {
             if (finished.MaxSteps is null) CheckAddedMaxSteps(job, run);
+            CheckUnchanged(job, finished, run);
             return;
         }
 
-        CheckpointStorage storage = job.Checkpoints.StorageOf(run);
-        // Other files may be the checkpoint of an earlier release, which a resume migrates.
-        if (new CheckpointFolder(storage).HasWork() || Checkpoint.DescribeOtherFiles(storage) is not null) return;
+        if (HasSavedWork(job.Checkpoints.StorageOf(run))) return;
 
         string name = job.RunUrl ?? run;
         string fromModel = job.HasOwnData ? $", and add --init-from {name} to start from its model" : "";
         throw new UsageException(
             $"{name} has finished without keeping a checkpoint, so --resume cannot raise its {limit}: train without --resume or in another "
             + $"--run-dir{fromModel}; --checkpoint-every keeps the checkpoints of a short run");
+    }
+
+    // Other files may be the checkpoint of an earlier release, which a resume migrates.
+    private static bool HasSavedWork(CheckpointStorage storage) =>
+        new CheckpointFolder(storage).HasWork() || Checkpoint.DescribeOtherFiles(storage) is not null;
+
+    private static void CheckUnchanged(TrainOptions job, JobSpec finished, string run)
+    {
+        JobOption[] changed = FinishedJob.FindChanges(job.Spec, finished);
+        // A scheduled command may name each day's data, and inherit options from the previous model.
+        if (job.Spec.InitFrom is not null || changed.Any(option => NamesInput(option, finished))) return;
+        // A job may give a part of these lists, which the file has in full.
+        changed = Array.FindAll(changed, static option => option.Declared.Group != HelpGroup.JobFiles);
+        if (changed.Length == 0 || !WouldStartOver(job, run)) return;
+        throw new UsageException(
+            $"{job.RunUrl ?? run} has finished with {Show(finished)}, so --resume has no step left for {Show(job.Spec)}: "
+            + "to train a new model, omit --resume or choose another --run-dir");
+
+        string Show(JobSpec spec) => string.Join(", ", changed.Select(option => Format(option, spec)));
+    }
+
+    private static string Format(JobOption option, JobSpec spec) =>
+        option.ValueIn(spec) is null ? $"no {option.Name}" : string.Join(' ', option.ToArguments(spec));
+
+    // A model or a tokenizer may be a name or a path.
+    private static bool NamesInput(JobOption option, JobSpec finished) =>
+        option.IsPath || option.Name is "--workload" or "--where" || Path.IsPathRooted(option.ValueIn(finished) as string);
+
+    // ResumeRules judges a job that does find a checkpoint.
+    private static bool WouldStartOver(TrainOptions job, string run)
+    {
+        CheckpointStorage storage = job.Checkpoints.StorageOf(run);
+        if (!HasSavedWork(storage)) return true;
+        return new CheckpointFolder(storage).AreAllAutomatic() && job.Checkpoints.FindResumed(run) is null;
     }
 
     // A step beyond the run's end reads like an extension, but raises no limit, so a new run would replace the finished one.

@@ -36,6 +36,9 @@ internal static class SkipSettings
             + $"with --resume-from, or skip only steps after {checkpoint.Index.Step}");
     }
 
+    /// <summary>Returns whether a job skips a step that an earlier one did not.</summary>
+    public static bool AddsSteps(JobSpec spec, JobSpec earlier) => !Read(earlier).Contains(Read(spec));
+
     /// <summary>Says which steps a run of so many steps has skipped, and which ranges it has not reached.</summary>
     public static void Report(TrainOptions job, long steps)
     {

@@ -62,6 +62,8 @@ internal sealed record TrainConfiguration
     public string? Chaos => asked.Faults?.Text;
     public long? ChaosSeed => asked.Faults?.Seed;
     public long? VerifyReplicas => asked.Spec.VerifyReplicas;
+    public bool? OnFunctions => asked.Spec.Functions is null ? null : true;
+    public string? ChangedOptions => ResumeRules.FindChangedOptions(asked);
 
     public static TrainConfiguration Of(TrainOptions asked) =>
         asked.Strategy.Describe(new(asked) { ActivationCheckpointing = asked.Spec.ActivationCheckpointing ? true : null });

@@ -12,6 +12,9 @@ internal interface ICheckpointedJob
     /// <summary>The <see cref="StepRanges"/> that the job's run skips, which a resume keeps; null for none.</summary>
     string? SkipSteps { get; }
 
+    /// <summary>Returns the advice for returning to a checkpoint, with options that the job accepts; null if it cannot return.</summary>
+    string? DescribeRollback(string checkpoint);
+
     /// <summary>Returns whether this job repeats the command that wrote a checkpoint, instead of extending or changing its run.</summary>
     bool Repeats(CheckpointIndex index);
 

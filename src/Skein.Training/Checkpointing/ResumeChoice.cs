@@ -35,8 +35,8 @@ internal sealed class ResumeChoice(CheckpointOptions options)
     public CheckpointIndex? FindLatest(Action<string> skipped, long below = long.MaxValue)
     {
         CheckpointIndex? latest = folder.Latest(skipped, below);
-        if (latest is not { IsAutomatic: true } || NamesOwnRun || options.ContinuesFinishedRun?.Invoke(latest) != false) return latest;
-        return folder.IsFinished(latest.Step) && folder.AreAllAutomatic() ? null : latest;
+        if (latest is not { IsAutomatic: true } || NamesOwnRun || !folder.IsFinished(latest.Step)) return latest;
+        return options.ContinuesFinishedRun?.Invoke(latest) == false && folder.AreAllAutomatic() ? null : latest;
     }
 
     /// <summary>Returns the index of the checkpoint that the options resume; null if there is none.</summary>

@@ -53,9 +53,7 @@ internal sealed class RunHistory(CheckpointOptions options)
             IEnumerable<long> steps = folder.Steps().Where(step => !folder.IsSuperseded(step));
             if (steps.Select(folder.TryRead).FirstOrDefault(static index => index is { IsNonFinite: false }) is not { } finite) return null;
             string name = $"{options.Storage.Name}/{CheckpointFolder.NameOf(finite.Step)}";
-            return options.Job is null
-                ? $"the last finite checkpoint is {name}"
-                : $"return to the last finite checkpoint with --resume-from {name} and leave out bad batches with --skip-steps";
+            return options.Job?.DescribeRollback(name) ?? $"the last finite checkpoint is {name}";
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {

@@ -35,6 +35,21 @@ public sealed class BucketCommitTests : IAsyncLifetime
     }
 
     [Fact]
+    public async Task Every_node_refuses_to_change_a_finished_run_in_a_bucket()
+    {
+        await InProcess.SucceedsAsync(Train);
+        var same = new JobSpec { Workload = Train[1], Target = "price", Model = "trees", Trees = 3, RunDirectory = Url, Resume = true };
+
+        await InProcess.RefusesAsync($"{Url} has finished with --seed 0…--seed 1…", [.. Train, "--resume", "--seed", "1"]);
+
+        CheckWithoutStagedFiles(same);
+        Assert.Throws<UsageException>(() => CheckWithoutStagedFiles(same with { Seed = 1 }));
+        Assert.Throws<UsageException>(() => CheckWithoutStagedFiles(same with { Trees = 4 }));
+
+        void CheckWithoutStagedFiles(JobSpec spec) => RunExtension.Check(JobResolver.ValidateToRun(spec) with { RunDirectory = folder });
+    }
+
+    [Fact]
     public async Task The_model_is_uploaded_once_and_before_done_and_a_lost_log_fails_nothing()
     {
         List<string> written = [];

@@ -1,3 +1,4 @@
+using Skein.Hosting.Observability;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Cli.Tests.Faults;
@@ -96,6 +97,50 @@ public sealed class RollbackTests : IDisposable
 
         Assert.Equal(3, Summary.Steps);
         await InProcess.SucceedsAsync([.. train, "3", "--resume"]);
+    }
+
+    [Fact]
+    public async Task A_finished_run_resumes_with_another_option_only_as_a_new_run()
+    {
+        string[] train = ["train", "digits", "--run-dir", Run, "--max-steps", "3"];
+        await InProcess.SucceedsAsync(train);
+        string checksum = Summary.ParameterChecksum;
+
+        await InProcess.RefusesAsync(
+            $"{Run} has finished with no --learning-rate…--learning-rate 0.5…omit --resume…",
+            [.. train, "--learning-rate", "0.5", "--resume"]);
+
+        Assert.Equal(checksum, Summary.ParameterChecksum);
+        await InProcess.SucceedsAsync([.. train, "--learning-rate", "0.5"]);
+        await InProcess.SucceedsAsync("train", "--config", JobFile, "--run-dir", Run, "--resume");
+    }
+
+    [Theory]
+    [InlineData("--seed", "1")]
+    [InlineData("--sparsity", "0.5")]
+    public async Task The_command_that_diagnose_prints_rolls_the_run_back(string option, string value)
+    {
+        await InProcess.SucceedsAsync([.. Train, option, value]);
+        await File.AppendAllLinesAsync(Path.Combine(Run, "metrics.jsonl"), ["""{"step":11,"loss":null,"own_loss_is_finite":false}"""]);
+        string remedy = Assert.Single(Diagnosis.Of(Run), static found => found.Cause == "non-finite-loss").Remedy;
+
+        await InProcess.SucceedsAsync([.. remedy.Split(": skein ")[1].Split(' ').Select(static word => word.Trim('"'))]);
+
+        Assert.Equal(8, Summary.ResumedFromStep);
+    }
+
+    [Fact]
+    public async Task A_replay_is_refused_while_the_model_has_steps_of_two_rates()
+    {
+        await InProcess.SucceedsAsync(Train);
+        await InProcess.SucceedsAsync([.. Train, "--resume-from", Locate(4), "--learning-rate", "0.001"]);
+        // This resume changes nothing itself.
+        await InProcess.SucceedsAsync(RollBack(8, "10:10"));
+
+        await InProcess.RefusesAsync("a resume or rollback changed --learning-rate…", "replay", Run);
+
+        await InProcess.SucceedsAsync([.. Train, "--resume-from", Locate(4)]);
+        Assert.Null(Record.Exception(() => new JobReplay(Run)));
     }
 
     private string Locate(long step) => Path.Combine(Run, "checkpoints", CheckpointFolder.NameOf(step));

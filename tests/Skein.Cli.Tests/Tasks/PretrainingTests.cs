@@ -82,6 +82,21 @@ public sealed class PretrainingTests : IDisposable
     }
 
     [Fact]
+    public async Task A_finished_run_is_not_replaced_by_a_resume_with_other_options()
+    {
+        JobSpec job = CreateJob("--model-size 40K --tokens 256 --context 16 --batch-size 8") with { Resume = true };
+        await TrainAsync(job);
+
+        foreach (JobSpec changed in (JobSpec[])[job with { LearningRate = 0.5 }, job with { Tokens = null }, job.With("context", 8)])
+        {
+            UsageException error = await Assert.ThrowsAsync<UsageException>(() => TrainAsync(changed));
+            Assert.Contains("has no step left", error.Message, StringComparison.Ordinal);
+        }
+
+        Assert.Equal(2, (await TrainAsync(job with { Seed = 0, Device = "cpu" })).ResumedFromStep);
+    }
+
+    [Fact]
     public async Task A_step_limit_beyond_a_spent_budget_is_refused()
     {
         JobSpec job = CreateJob("--model-size 40K --tokens 256 --context 16 --batch-size 8");

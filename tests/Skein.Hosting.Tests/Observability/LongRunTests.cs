@@ -52,6 +52,15 @@ public sealed class LongRunTests : IDisposable
     }
 
     [Fact]
+    public void A_job_on_functions_is_advised_no_option_that_it_refuses()
+    {
+        AppendLosses(1, 100, static step => step == 100 ? double.NaN : 1);
+        File.WriteAllText(Path.Combine(run, RunFiles.Configuration), """{"on_functions":true,"learning_rate":0.5}""");
+        string remedy = Assert.Single(Diagnosis.Of(run)).Remedy;
+        Assert.EndsWith("a new run is needed: add --learning-rate 0.25 to halve the rate", remedy, StringComparison.Ordinal);
+    }
+
+    [Fact]
     public void A_spike_is_found_before_the_part_that_is_read_in_detail()
     {
         AppendLosses(1, 3000, static step => step is >= 2000 and < 2010 ? 3 : 1);
@@ -104,7 +113,7 @@ public sealed class LongRunTests : IDisposable
         if (isNamed) Assert.InRange(findings[0].SinceStep!.Value, 5800, 6200);
 
         string Line(int step, double size, double local, int count) => JsonSerializer.Serialize(
-            new { step, loss = 1, own_loss = local * Noise(), own_samples = count, own_gradient_norm = size * Noise() });
+            new { step, loss = 1, own_gradient_loss = local * Noise(), own_samples = count, own_gradient_norm = size * Noise() });
 
         double Noise() => 0.5 + random.NextDouble();
     }
