@@ -141,7 +141,10 @@ internal static unsafe class Rounds
             return;
         }
 
-        for (int peer = 0; peer < links.WorldSize; peer++)
+        Span<int> peers = stackalloc int[links.WorldSize];
+        for (int peer = 0; peer < peers.Length; peer++) peers[peer] = peer;
+        links.Prepare(peers);
+        foreach (int peer in peers)
         {
             byte* source = call.Input + (peer * bytes);
             if (peer != call.Root) links.Send(peer, source, bytes);

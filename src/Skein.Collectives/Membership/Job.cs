@@ -193,7 +193,11 @@ internal sealed partial class Job : IAsyncDisposable
     }
 
     /// <summary>Connects to a rank's listener for a stream of a group.</summary>
-    public PeerStream OpenLink(string group, int from, int toGlobalRank, TimeSpan timeout)
+    public PeerStream OpenLink(string group, int from, int toGlobalRank, TimeSpan timeout) =>
+        OpenLinkAsync(group, from, toGlobalRank, timeout).Block();
+
+    /// <inheritdoc cref="OpenLink"/>
+    public async Task<PeerStream> OpenLinkAsync(string group, int from, int toGlobalRank, TimeSpan timeout)
     {
         RankAddress address = Addresses[toGlobalRank];
         byte[] hello = LinkAcceptor.Hello(NameLinks(group), from);
@@ -203,8 +207,9 @@ internal sealed partial class Job : IAsyncDisposable
         try
         {
             CancelWhenGone();
-            PeerStream stream = AuthenticatedConnection.ConnectStreamAsync(
-                member.Node.Route(address.Host), address.Port, Options.Secret!, ConnectionPurpose.Link, hello, timeout, gone.Token).Block();
+            PeerStream stream = await AuthenticatedConnection.ConnectStreamAsync(
+                member.Node.Route(address.Host), address.Port, Options.Secret!, ConnectionPurpose.Link, hello, timeout, gone.Token)
+                .ConfigureAwait(false);
             // The socket behind an emulated link knows nothing of that link's speed.
             if (Link is null) Recorder.Watch(Processes[toGlobalRank], stream.Socket);
             return stream;

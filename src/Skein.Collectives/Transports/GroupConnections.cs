@@ -170,7 +170,7 @@ internal sealed class GroupConnections : IDisposable
     {
         string host = job.Addresses[job.Rank].HostId;
         bool[] local = Array.ConvertAll(members, member => job.Addresses[member].HostId == host);
-        var transport = new TcpTransport(rank, local, (peer, timeout) => job.OpenLink(context, rank, members[peer], timeout));
+        var transport = new TcpTransport(rank, local, (peer, timeout) => job.OpenLinkAsync(context, rank, members[peer], timeout));
         job.AcceptLinks(context, transport.Adopt);
         return job.Link is { } line ? new EmulatedTransport(transport, line) : transport;
     }

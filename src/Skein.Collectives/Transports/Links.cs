@@ -85,6 +85,7 @@ internal sealed unsafe class Links(Transport transport, Waiting waiting, int[] m
     /// <param name="receives">And what comes from each.</param>
     public void ExchangeAll(Span<Stream> outgoing, Span<Stream> arriving, long[]? sends = null, long[]? receives = null)
     {
+        foreach (Stream stream in outgoing) transport.BeginConnect(stream.Peer, timeout);
         foreach (Stream stream in outgoing) Prepare(stream.Peer);
         while (true)
         {
@@ -168,6 +169,23 @@ internal sealed unsafe class Links(Transport transport, Waiting waiting, int[] m
     public void Prepare(int peer)
     {
         if (peer >= 0) transport.Connect(peer, timeout);
+    }
+
+    /// <summary>
+    /// Opens the streams to all <paramref name="peers"/> that this rank will send to, so that their handshakes overlap. It skips -1, this
+    /// rank and open streams.
+    /// </summary>
+    public void Prepare(ReadOnlySpan<int> peers)
+    {
+        foreach (int peer in peers)
+        {
+            if (peer >= 0 && peer != Rank) transport.BeginConnect(peer, timeout);
+        }
+
+        foreach (int peer in peers)
+        {
+            if (peer != Rank) Prepare(peer);
+        }
     }
 
     /// <summary>Moves what goes now of the stream's first <paramref name="available"/> bytes; returns whether any did.</summary>

@@ -15,6 +15,8 @@ internal sealed class RoutedTransport(Transport local, Transport remote, bool[] 
 
     public override bool HasThisCore(int peer) => To(peer).HasThisCore(peer);
 
+    public override void BeginConnect(int peer, TimeSpan timeout) => To(peer).BeginConnect(peer, timeout);
+
     public override void Connect(int peer, TimeSpan timeout) => To(peer).Connect(peer, timeout);
 
     public override int TrySend(int peer, ReadOnlySpan<byte> header, ReadOnlySpan<byte> payload) =>

@@ -35,6 +35,9 @@ internal abstract class Transport(int rank, int worldSize) : IDisposable
     /// </summary>
     public virtual bool HasThisCore(int peer) => false;
 
+    /// <summary>Starts <see cref="Connect"/> without waiting. That call must still follow, and throws any error.</summary>
+    public virtual void BeginConnect(int peer, TimeSpan timeout) { }
+
     /// <summary>Opens the stream to <paramref name="peer"/> if that is still to be done. The receiving side need do nothing.</summary>
     public virtual void Connect(int peer, TimeSpan timeout) { }
 

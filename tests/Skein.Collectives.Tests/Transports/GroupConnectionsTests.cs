@@ -35,7 +35,7 @@ public sealed class GroupConnectionsTests
         sender.Send([1]);
         await greeting;
         Assert.True(IsWatched());
-        using var transport = new TcpTransport(0, [true, true], (_, _) => new PeerStream(sender));
+        using var transport = new TcpTransport(0, [true, true], (_, _) => Task.FromResult(new PeerStream(sender)));
         transport.Adopt(1, new PeerStream(receiver));
         Assert.False(IsWatched());
 

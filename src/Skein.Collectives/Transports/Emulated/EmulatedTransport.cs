@@ -38,6 +38,8 @@ internal sealed class EmulatedTransport : Transport
 
     public override int PieceBytes => inner.PieceBytes;
 
+    public override void BeginConnect(int peer, TimeSpan timeout) => inner.BeginConnect(peer, timeout);
+
     public override void Connect(int peer, TimeSpan timeout) => inner.Connect(peer, timeout);
 
     public override int TrySend(int peer, ReadOnlySpan<byte> header, ReadOnlySpan<byte> payload)

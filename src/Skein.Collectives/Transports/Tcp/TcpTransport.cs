@@ -17,13 +17,14 @@ namespace Skein.Collectives.Transports.Tcp;
 /// <param name="rank">This process's rank in the group.</param>
 /// <param name="isLocal">For each rank whether it is on this host.</param>
 /// <param name="open">Connects to a rank of the group.</param>
-internal sealed class TcpTransport(int rank, bool[] isLocal, Func<int, TimeSpan, PeerStream> open)
+internal sealed class TcpTransport(int rank, bool[] isLocal, Func<int, TimeSpan, Task<PeerStream>> open)
     : Transport(rank, isLocal.Length)
 {
     private static readonly InjectedFaults Faults = InjectedFaults.OfThisProcess;
 
     private readonly Connection?[] outgoing = new Connection?[isLocal.Length];
     private readonly Connection?[] incoming = new Connection?[isLocal.Length];
+    private readonly Task?[] openings = new Task?[isLocal.Length];
     private readonly object gate = new();
     private bool disposed;
 
@@ -36,10 +37,17 @@ internal sealed class TcpTransport(int rank, bool[] isLocal, Func<int, TimeSpan,
     public override bool HasThisCore(int peer) =>
         isLocal[peer] && Volatile.Read(ref incoming[peer]) is { } connection && SystemSockets.Current.ArrivesOnThisCore(connection.Handle);
 
+    public override void BeginConnect(int peer, TimeSpan timeout)
+    {
+        if (Volatile.Read(ref outgoing[peer]) is not null) return;
+        lock (openings) openings[peer] ??= OpenAsync(peer, timeout);
+    }
+
     public override void Connect(int peer, TimeSpan timeout)
     {
         if (Volatile.Read(ref outgoing[peer]) is not null) return;
-        lock (gate) outgoing[peer] ??= new Connection(open(peer, timeout));
+        BeginConnect(peer, timeout);
+        openings[peer]!.Block();
     }
 
     /// <summary>Takes over the connection that <paramref name="peer"/> has opened to send on. May come from any thread.</summary>
@@ -114,6 +122,17 @@ internal sealed class TcpTransport(int rank, bool[] isLocal, Func<int, TimeSpan,
             disposed = true;
             foreach (Connection? connection in outgoing) connection?.Stream.Dispose();
             foreach (Connection? connection in incoming) connection?.Stream.Dispose();
+        }
+    }
+
+    private async Task OpenAsync(int peer, TimeSpan timeout)
+    {
+        PeerStream stream = await open(peer, timeout).ConfigureAwait(false);
+        lock (gate)
+        {
+            if (disposed) stream.Dispose();
+            ObjectDisposedException.ThrowIf(disposed, typeof(ProcessGroup));
+            Volatile.Write(ref outgoing[peer], new Connection(stream));
         }
     }
 
