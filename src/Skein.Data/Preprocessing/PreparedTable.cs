@@ -10,10 +10,6 @@ public sealed class PreparedTable
     public const double DefaultSplit = 0.2;
 
     private readonly TableSplit split;
-    private readonly bool isFold;
-
-    // The test data, read like the training data.
-    private readonly Table? test;
 
     /// <summary>Reads the table and any test data, and keeps a few bytes for each row.</summary>
     /// <exception cref="InvalidDataException">
@@ -31,10 +27,13 @@ public sealed class PreparedTable
         Columns = draft.Columns;
         Preprocessor = draft.Preprocessor;
         Findings = draft.Notices;
-        test = draft.Test;
         split = draft.Split;
-        Weights = draft.Find<MeanWeights>();
-        isFold = draft.Plan.Fold is not null;
+        int[] ownRows = [split.CountOwn(RowRole.Training), split.CountOwn(RowRole.Validation), split.CountOwn(RowRole.Test)];
+        Fitted = new(Table, draft.Test, Columns, Preprocessor, Split, ownRows)
+        {
+            Weights = draft.Find<MeanWeights>(),
+            IsFold = draft.Plan.Fold is not null,
+        };
         Rules = draft.Plan.Rules;
         Usage = ColumnUsage.Of(draft, Preprocessor.Columns.Select(static column => (column.Name, column.Type)));
     }
@@ -72,11 +71,10 @@ public sealed class PreparedTable
 
     internal DataRuleSet Rules { get; }
 
-    /// <summary>The units of the encoded weights; null if the rows have none.</summary>
-    internal MeanWeights? Weights { get; }
+    internal FittedTable Fitted { get; }
 
     /// <summary>Whether a <see cref="RowBlock"/> can be encoded by itself. The rows of a window depend on earlier ones.</summary>
-    internal bool HasIndependentRows => Table.Window is null && !isFold;
+    internal bool HasIndependentRows => Table.Window is null && !Fitted.IsFold;
 
     /// <summary>The keys of the rows that this rank reads.</summary>
     internal SplitKeys Keys => split.KeysByRole;
@@ -85,26 +83,11 @@ public sealed class PreparedTable
     internal bool IsLarge => split.Keys.IsLarge;
 
     /// <summary>Reads and encodes the training and validation rows in order, each with whether it is a validation row.</summary>
-    public IEnumerable<(EncodedRows Rows, bool[] IsHeldOut)> Read() => Read(begin: null);
-
-    /// <summary>Like <see cref="Read()"/>, but first tells <paramref name="begin"/> where each batch is stored.</summary>
-    internal IEnumerable<(EncodedRows Rows, bool[] IsHeldOut)> Read(Action<RowBlock>? begin) =>
-        Read((RowRole.Training, RowRole.Validation), Weights?.Training, begin);
+    public IEnumerable<(EncodedRows Rows, bool[] IsHeldOut)> Read() => Fitted.Read(begin: null);
 
     /// <summary>Runs all stages of a plan, and returns this rank's share of the table. Collective.</summary>
     internal static PreparedTable Prepare(TablePlan plan, OpenedTables files, ReadingGroup group) =>
         new(TablePreparation.Run(plan, files, plan.Stages.All, group));
-
-    /// <summary>Reads and encodes the rows of the fold, or else those of any test data.</summary>
-    internal IEnumerable<EncodedRows> ReadTest(Action<RowBlock>? begin = null)
-    {
-        // The rows of all folds are scored together, so their weights keep their common unit.
-        if (isFold) return Read((RowRole.Test, RowRole.Test), Weights is null ? null : 1, null).Select(static batch => batch.Rows);
-        return test is null ? [] : ReadTestData(test, begin);
-    }
-
-    /// <summary>Returns the number of training, validation or usable test rows that this rank reads.</summary>
-    internal int OwnRows(RowRole role) => split.CountOwn(role);
 
     // A program's processes only share the work. Afterwards each can read all rows.
     private static TableDraft PrepareWhole(Table table, TableTask task)
@@ -121,33 +104,5 @@ public sealed class PreparedTable
         draft.Table = draft.Table.Whole;
         draft.Test = draft.Test?.Whole;
         return draft;
-    }
-
-    private IEnumerable<(EncodedRows Rows, bool[] IsHeldOut)> Read(
-        (RowRole Least, RowRole Most) chosen, double? unitWeight, Action<RowBlock>? begin)
-    {
-        var places = Columns.Index().ToDictionary(static column => column.Item.Name, static column => column.Index);
-        IEnumerable<ColumnSpec> weightAndTarget = unitWeight is null ? [] : Columns.TakeLast(2);
-        int[] used = [.. Preprocessor.Inputs.Concat(weightAndTarget).Select(column => places[column.Name])];
-        var targets = new TargetReader(Preprocessor.Target);
-        Func<double, RowRole> nextRole = Split.StartRoles(Table.Name);
-        foreach (TableBatch batch in Table.Read(Columns))
-        {
-            (LabeledRows all, RowPlaces stored) = LabeledRows.WithPlaces(batch, targets, Table.Options);
-            RowRole[] roles = Array.ConvertAll(all.Targets, nextRole.Invoke);
-            if (roles.Length > 0) begin?.Invoke(RowBlock.Of(stored, roles));
-            LabeledRows rows = all with { Columns = Array.ConvertAll(used, column => all.Columns[column]) };
-            rows = Preprocessor.ApplyPadding(rows, Table.Options);
-            foreach ((EncodedRows, bool[]) chunk in Preprocessor.EncodeChosen(rows, roles, chosen, unitWeight)) yield return chunk;
-        }
-    }
-
-    private IEnumerable<EncodedRows> ReadTestData(Table data, Action<RowBlock>? begin)
-    {
-        foreach ((LabeledRows rows, RowPlaces stored) in Preprocessor.ReadPlaced(data))
-        {
-            if (rows.Targets.Length > 0) begin?.Invoke(RowBlock.Of(stored, Array.ConvertAll(rows.Targets, static _ => RowRole.Test)));
-            foreach (LabeledRows chunk in rows.Chunks(Preprocessor.Width)) yield return Preprocessor.EncodeWeighted(chunk, Weights?.Test);
-        }
     }
 }

@@ -10,6 +10,8 @@ internal sealed class DateOrders(Table table)
 {
     private readonly ConcurrentDictionary<int, bool?> found = [];
 
+    public IReadOnlyDictionary<int, bool?> Settled => found;
+
     public bool? IsDayFirst(int column) => table.Options.DayFirst ?? found.GetOrAdd(column, Search);
 
     /// <summary>Records what a pass over the whole table has found, which saves the search.</summary>

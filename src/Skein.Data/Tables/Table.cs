@@ -69,6 +69,8 @@ public sealed class Table
 
     internal DateOrders DateOrders { get; }
 
+    internal IReadOnlyDictionary<string, ColumnUnit> SettledUnits => source.Units;
+
     /// <summary>The window whose statistics are the last columns, or null. Such columns cannot be read by part.</summary>
     internal SeriesWindow? Window => Options.Window ?? Options.Trained?.Window;
 

@@ -40,13 +40,13 @@ public sealed class DividedSplitTests : TableTest
                 Assert.Equal(features, FeaturesOf(shares));
                 Assert.All(shares, share => Assert.Equal(alone.Findings, share.Findings));
                 Assert.All(shares, share => Assert.InRange(SplitCases.RolesOf(share).Length, 1, 900 / ranks));
-                Assert.Equal(alone.Split.TrainingRows, shares.Sum(static share => share.OwnRows(RowRole.Training)));
-                Assert.Equal(alone.TestRows, shares.Sum(static share => share.OwnRows(RowRole.Test)));
+                Assert.Equal(alone.Split.TrainingRows, shares.Sum(static share => share.Fitted.CountOwn(RowRole.Training)));
+                Assert.Equal(alone.TestRows, shares.Sum(static share => share.Fitted.CountOwn(RowRole.Test)));
             }
         }
 
         static float[] FeaturesOf(params PreparedTable[] shares) => [.. shares.SelectMany(static share => share.Read())
-            .Select(static batch => batch.Rows).Concat(shares.SelectMany(static share => share.ReadTest()))
+            .Select(static batch => batch.Rows).Concat(shares.SelectMany(static share => share.Fitted.ReadTest()))
             .SelectMany(static rows => rows.Features)];
     }
 
@@ -115,7 +115,7 @@ public sealed class DividedSplitTests : TableTest
         PreparedTable[] shares = ThreadGroup.Run(4, PrepareHost, ranksPerHost: 2);
 
         // Of the 55 rows of each validation file, 3 (rows 0, 297 and 594 of the table) are in the test file too.
-        Assert.Equal([0, 52, 0, 52], shares.Select(static share => share.OwnRows(RowRole.Validation)));
+        Assert.Equal([0, 52, 0, 52], shares.Select(static share => share.Fitted.CountOwn(RowRole.Validation)));
         File.Delete(Path.Join(Folder, "1", "valid.csv"));
         var error = Assert.Throws<InvalidDataException>(() => ThreadGroup.Run(4, PrepareHost, ranksPerHost: 2));
         Assert.Contains("no validation files on rank 2", error.Message, StringComparison.Ordinal);

@@ -61,7 +61,7 @@ public sealed class SplitTests : TableTest
         PreparedTable table = PrepareFolds(Table.Open(path), task, fold is null ? null : 3, fold);
 
         (int[] fitted, int[] held) = SidesOf(table);
-        if (fold is not null) (fitted, held) = ([.. fitted, .. held], [.. table.ReadTest().SelectMany(NumbersOf)]);
+        if (fold is not null) (fitted, held) = ([.. fitted, .. held], [.. table.Fitted.ReadTest().SelectMany(NumbersOf)]);
         Assert.InRange((double)held.Length / (held.Length + fitted.Length), fold is null ? 0.17 : 0.3, fold is null ? 0.23 : 0.37);
         Assert.Equal(!byGroup, fitted.Select(row => rows[row].Group).Intersect(held.Select(row => rows[row].Group)).Any());
         Assert.Equal(byTime, fitted.Max(row => rows[row].Day) < held.Min(row => rows[row].Day));

@@ -10,13 +10,15 @@ using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tests;
 
-/// <summary>Counts the work for a streamed table after hosts were replaced, and compares the rows with those of a cold start.</summary>
+/// <summary>Counts the work for a streamed table after an interruption or a lost host, and compares the rows with a cold start.</summary>
 [Trait("Tier", "Full")]
 public sealed class RowRepairTests : IDisposable
 {
     private const int Files = 20, RowsPerFile = 100;
 
     private readonly string folder = Directory.CreateTempSubdirectory("skein-repair-").FullName;
+    private Func<TaskOptions, TaskOptions> configure = static job => job;
+    private long memoryBytes;
 
     public RowRepairTests() => Write(seed: 1);
 
@@ -72,6 +74,92 @@ public sealed class RowRepairTests : IDisposable
         Assert.Equal(Open("efgh").Content, Open("abxd").Content);
     }
 
+    [Fact]
+    public void Rows_that_fit_into_memory_need_no_cache_on_a_new_host()
+    {
+        Outcome cold = Open("ab");
+        File.WriteAllText(Path.Combine(folder, "x"), "not a folder");
+        memoryBytes = 1 << 20;
+
+        Assert.Equal(cold.Content, Open("ax").Content);
+    }
+
+    [Theory]
+    [InlineData("a", true)]
+    [InlineData("aabb", true)]
+    [InlineData("aabb", false)]
+    public void An_interrupted_encoding_reads_each_row_once_more(string hosts, bool divides)
+    {
+        Interrupt(hosts, divides);
+
+        Outcome resumed = Open(hosts, divides);
+
+        Outcome cold = Open(hosts.Replace('a', 'x').Replace('b', 'y'), divides);
+        Assert.Equal(new(WasPrepared: false, Files * RowsPerFile, cold.Content), resumed);
+        Assert.InRange(cold.RowsRead, 3 * Files * RowsPerFile, long.MaxValue);
+        Assert.Equal(ListEntries('x').Length, ListEntries('a').Length);
+    }
+
+    [Theory]
+    [InlineData("abcd")]
+    [InlineData("abcx")]
+    public void A_part_that_was_finished_before_an_interruption_is_kept(string laterHosts)
+    {
+        Outcome cold = Open("efgh");
+        Interrupt("abcd");
+        string finished = Assert.Single(ListEntries('g'));
+        File.Copy(finished, Path.Combine(folder, "c", Path.GetFileName(finished)));
+
+        Outcome resumed = Open(laterHosts);
+
+        Assert.Equal((false, cold.Content), (resumed.WasPrepared, resumed.Content));
+        Assert.InRange(resumed.RowsRead, 0.75 * Files * RowsPerFile, ((0.75 * Files) + 3) * RowsPerFile);
+    }
+
+    [Theory]
+    [InlineData("ab", false)]
+    [InlineData("a", false)]
+    [InlineData("ab", true)]
+    public void A_resumed_encoding_reads_cells_and_skips_rows_as_the_preparation_did(string hosts, bool isFold)
+    {
+        string data = WriteUntidy("untidy.csv", 0, 6000);
+        string? test = isFold ? null : WriteUntidy("other.csv", 5800, 300);
+        configure = job => job with
+        {
+            Data = data,
+            TestData = test,
+            WeightColumn = "w",
+            SkipBadRows = true,
+            Folds = isFold ? 3 : null,
+            Fold = isFold ? 1 : null,
+        };
+        Interrupt(hosts);
+
+        Outcome resumed = Open(hosts);
+
+        Assert.Equal((false, Open("xy"[..hosts.Length]).Content), (resumed.WasPrepared, resumed.Content));
+    }
+
+    [Fact]
+    public void A_truncated_split_is_prepared_again()
+    {
+        Interrupt("ab");
+        using (FileStream entry = File.OpenWrite(Assert.Single(ListEntries('b')))) entry.SetLength(entry.Length - 1);
+
+        Assert.Equal(Open("xy"), Open("ab"));
+    }
+
+    [Fact]
+    public void The_split_of_other_rows_fails_only_one_start()
+    {
+        Interrupt("ab");
+        File.AppendAllLines(Path.Combine(folder, "data", "00.csv"), ["s1,c1,1.5,True"]);
+
+        Assert.Throws<InvalidDataException>(() => Open("ab"));
+
+        Assert.Equal(Open("xy"), Open("ab"));
+    }
+
     private static string Describe(Dataset<(Tensor Features, Tensor Labels)> rows, RowKeys keys)
     {
         using var scope = NewDisposeScope();
@@ -104,7 +192,28 @@ public sealed class RowRepairTests : IDisposable
         }
     }
 
-    private Outcome Open(string hosts, bool divides = true)
+    // Only late rows decide the order of the dates and the decimal mark.
+    private string WriteUntidy(string name, int first, int count)
+    {
+        string path = Path.Combine(folder, name);
+        File.WriteAllLines(path, Enumerable.Range(first, count).Select(FormatRow).Prepend("site;mass;day;price;w;y"));
+        return path;
+
+        static string FormatRow(int row)
+        {
+            bool isLate = row > 5900;
+            string day = $"{(isLate ? 25 : 1 + (row % 12)):00}/{1 + (row % 7):00}/2024";
+            string price = isLate ? $"{row % 50}.25" : $"{1 + (row % 9)}.{100 + (row % 800)}";
+            return $"s{row % 400};{row % 97},5 kg;{day};{price};{(row % 50) - 1};{row * 37 % 1001}";
+        }
+    }
+
+    private string[] ListEntries(char host) => Directory.GetFiles(Path.Combine(folder, $"{host}"));
+
+    private void Interrupt(string hosts, bool divides = true) =>
+        Assert.ThrowsAny<OperationCanceledException>(() => Open(hosts, divides, stopsEncoding: true));
+
+    private Outcome Open(string hosts, bool divides = true, bool stopsEncoding = false)
     {
         bool wasPrepared = false;
         long rowsRead = 0;
@@ -114,15 +223,15 @@ public sealed class RowRepairTests : IDisposable
         string OpenPart(ReadingGroup group)
         {
             var job = new TaskOptions { Data = Path.Combine(folder, "data"), Target = "y", GroupColumn = "site", MostSmallRows = 100 };
-            // A repair reads each file by itself, in one batch, so the counts add up.
-            job = job with { Group = group, Progress = rows => Interlocked.Add(ref rowsRead, rows) };
+            bool stops = false;
+            job = configure(job) with { Group = group, Progress = CountBatch };
             TablePlan plan = job.PlanTable();
             var streaming = new TableStreaming
             {
                 Group = group,
                 LocalWorkers = hosts.Count(host => host == hosts[group.Rank]),
                 MayDivide = divides,
-                MemoryBytes = 0,
+                MemoryBytes = memoryBytes,
                 Cache = new(Path.Combine(folder, $"{hosts[group.Rank]}")),
                 Identify = static () => "",
             };
@@ -131,7 +240,16 @@ public sealed class RowRepairTests : IDisposable
             PreparedTable Prepare()
             {
                 wasPrepared = true;
-                return PreparedTable.Prepare(plan, job.OpenTables(plan), group);
+                var table = PreparedTable.Prepare(plan, job.OpenTables(plan), group);
+                stops = stopsEncoding;
+                return table;
+            }
+
+            // Each file of the folder is one batch.
+            void CountBatch(long rowsOfPass)
+            {
+                if (stops) throw new OperationCanceledException();
+                Interlocked.Add(ref rowsRead, Math.Min(rowsOfPass, RowsPerFile));
             }
         }
     }

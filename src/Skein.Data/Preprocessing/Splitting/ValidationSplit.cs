@@ -57,6 +57,9 @@ public sealed class ValidationSplit
     /// <summary>The number of rows that are held out.</summary>
     public long ValidationRows { get; }
 
+    /// <summary>The roles that <see cref="Record"/> has kept.</summary>
+    internal RowRole[][] RolesByClass => roles ?? throw new InvalidOperationException("a random split keeps no roles");
+
     /// <summary>Returns the number of rows of a class.</summary>
     public long RowsOf(int label) => rows[label];
 
@@ -86,6 +89,15 @@ public sealed class ValidationSplit
         long[] tally = keys.Tally(Enum.GetValues<RowRole>().Length * classes, row => ((int)rowRoles[row] * classes) + labels[row]);
         long[][] byRole = [.. tally.Chunk(classes)];
         return new(classRows, byRole[(int)RowRole.Training], byRole[(int)RowRole.Validation].Sum(), rolesByClass);
+    }
+
+    /// <summary>Returns a split with one rank's <see cref="RolesByClass"/>, which counts only that rank's rows.</summary>
+    internal static ValidationSplit OfShare(RowRole[][] rolesByClass)
+    {
+        long[] classRows = Array.ConvertAll(rolesByClass, static ofClass => ofClass.LongLength);
+        return new(classRows, Count(RowRole.Training), Count(RowRole.Validation).Sum(), rolesByClass);
+
+        long[] Count(RowRole role) => Array.ConvertAll(rolesByClass, ofClass => (long)RowKeys.CountOf(ofClass, role));
     }
 
     /// <summary>Returns the number of rows of each class, given their targets; one class stands for a regression.</summary>

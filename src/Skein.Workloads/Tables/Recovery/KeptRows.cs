@@ -1,4 +1,3 @@
-using System.Text.Json.Nodes;
 using Skein.Data;
 using Skein.Data.Preprocessing;
 using Skein.Training.Data;
@@ -56,11 +55,12 @@ internal sealed class KeptRows : KeptData
 
         Dispose();
         splits = held;
-        outline = new(
-            source.Preprocessor.ToJson(), Array.ConvertAll(source.Splits, static split => split.Count), source.IsLarge, checksum,
-            source.Report.Lines, source.Report.Notices, shapes, source.Index, source.Report.Columns, source.Rules.Version,
-            source.DistinctValues);
+        outline = new(RowSummary.Of(source), checksum, shapes);
     }
+
+    /// <summary>Takes one range of keys for each split, on a rank that has no rows.</summary>
+    public void KeepKeys(IEnumerable<(int First, RowKeys Keys)> ranges) =>
+        splits = [.. ranges.Select(static range => new HeldSplit(default, null, new([range])))];
 
     /// <summary>Divides the kept rows among new ranks. Collective.</summary>
     /// <param name="streaming">Has the ranks.</param>
@@ -74,9 +74,10 @@ internal sealed class KeptRows : KeptData
         int teller = Array.IndexOf(haveRows, true);
         if (teller < 0) return null;
         var files = new Lazy<OpenedTables>(open);
-        Outline table = haveRows.Contains(false) ? Admit(teller, group, files) : outline!;
+        (RowSummary table, uint checksum, KeyShape[] shapes) = haveRows.Contains(false) ? Admit(teller, group, files) : outline!;
 
-        RowPlacement[] placements = RowPlacement.Of(table.Counts, table.IsLarge, streaming.MayDivide ? group : ReadingGroup.Alone);
+        int[] counts = Array.ConvertAll(table.Splits, static split => split.Count);
+        RowPlacement[] placements = RowPlacement.Of(counts, table.IsLarge, streaming.MayDivide ? group : ReadingGroup.Alone);
         Move[] moves = [.. placements.Select((placement, split) => Plan(split, placement, group))];
         bool hasLostRows = moves.Any(static move => move.Rows.Gaps.Count > 0);
         if (moves.Any(static move => move.Keys.Gaps.Count > 0) || (hasLostRows && table.Index is null))
@@ -85,22 +86,16 @@ internal sealed class KeptRows : KeptData
             return null;
         }
 
-        RowKeys[] keys = [.. moves.Select((move, split) => move.MoveKeys(table.Keys[split]))];
-        var preprocessor = TablePreprocessor.FromJson(table.Preprocessing);
+        RowKeys[] keys = [.. moves.Select((move, split) => move.MoveKeys(shapes[split]))];
+        TablePreprocessor preprocessor = table.ReadPreprocessor();
         LostRows? lost = hasLostRows ? new(table.Index!, preprocessor, files) : null;
         var byRole = new SplitKeys(role => keys[Math.Min((int)role, keys.Length - 1)]);
-        var report = new DataReport(table.Lines, table.Notices) { Columns = table.Columns };
-        return new(preprocessor, placements, table.IsLarge, report, byRole, CopyTo)
-        {
-            Index = table.Index,
-            Rules = new(table.DataRules),
-            DistinctValues = table.DistinctValues,
-        };
+        return table.ToSource(preprocessor, byRole, CopyTo) with { Splits = placements };
 
         uint CopyTo(RowSink? sink, CancellationToken cancellationToken)
         {
             MoveRows(moves, new(preprocessor), lost, group, sink);
-            return table.Checksum;
+            return checksum;
         }
     }
 
@@ -153,9 +148,7 @@ internal sealed class KeptRows : KeptData
     }
 
     /// <summary>What all ranks know of the table, and what a new rank is told.</summary>
-    private sealed record Outline(
-        JsonObject Preprocessing, int[] Counts, bool IsLarge, uint Checksum, string[] Lines, Notice[] Notices, KeyShape[] Keys,
-        RowIndex? Index, ColumnUsage? Columns, int DataRules, Dictionary<string, long> DistinctValues);
+    private sealed record Outline(RowSummary Summary, uint Checksum, KeyShape[] Keys);
 
     private sealed record HeldSplit(RowSpan Range, Dataset<(Tensor Features, Tensor Labels)>? Rows, KeptKeys Keys)
     {

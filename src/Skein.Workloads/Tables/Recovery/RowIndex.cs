@@ -19,7 +19,7 @@ internal sealed record RowIndex(MeanWeights? Weights)
     /// <summary>Returns an empty index; null if the table cannot have one.</summary>
     public static RowIndex? For(PreparedTable table) =>
         table.HasIndependentRows && table.Split.TrainingRows + table.Split.ValidationRows + table.TestRows <= MostRows
-            ? new(table.Weights)
+            ? new(table.Fitted.Weights)
             : null;
 
     /// <summary>Replaces the blocks by those that all ranks have read. Collective.</summary>

@@ -9,17 +9,19 @@ namespace Skein.Workloads.Tables;
 /// </summary>
 /// <param name="cache">This rank's cache.</param>
 /// <param name="keyOf">Returns the key of a rank's part.</param>
+/// <param name="fit">Has the keys of this rank's part, if an interruption left that unfinished.</param>
 /// <param name="streaming">Has the ranks.</param>
-internal sealed class RowRepair(DataCache cache, Func<int, string> keyOf, TableStreaming streaming)
+internal sealed class RowRepair(DataCache cache, Func<int, string> keyOf, CachedFit fit, TableStreaming streaming)
 {
     private ReadingGroup Group => streaming.Group;
 
-    /// <summary>Returns this rank's part; null if the table must be prepared, because too much is lost. Collective.</summary>
+    /// <summary>Returns this rank's part; null if too much is lost, or if the rows fit into memory. Collective.</summary>
     /// <param name="lacksPart">Whether each rank lacks its part.</param>
     /// <param name="open">Opens the job's files.</param>
+    /// <param name="fits">Returns whether all ranks have the memory for their rows. Collective.</param>
     /// <exception cref="InvalidDataException">A rank has other files.</exception>
     /// <exception cref="IOException">The cache has no room.</exception>
-    public RowFile? Run(bool[] lacksPart, Func<OpenedTables> open)
+    public RowFile? Run(bool[] lacksPart, Func<OpenedTables> open, Func<long, bool> fits)
     {
         int part = ChoosePart(lacksPart);
         RowFile? file = RowFile.Find(cache, keyOf(part));
@@ -31,15 +33,23 @@ internal sealed class RowRepair(DataCache cache, Func<int, string> keyOf, TableS
                 IEnumerable<StreamedRows> rows = Enumerable.Range(0, file.Source.Splits.Length).Select(file.Split);
                 kept.Keep(file.Source, file.Checksum, [.. rows], file.ReadSpareKeys());
             }
+            else kept.KeepKeys(fit.ReadKeys());
 
             RowSource? source = kept.Recover(streaming, open);
-            return source is null ? null : RowFile.Write(cache, keyOf(Group.Rank), source, streaming, isReserved: false, isKept: true);
+            if (source is null) return null;
+            // Such a job must run on a host without a usable cache too.
+            bool needsNoCache = fits(source.Bytes);
+            if (needsNoCache) return null;
+            RowFile repaired = RowFile.Write(cache, keyOf(Group.Rank), source, streaming, isReserved: false, isKept: true);
+            fit.Delete();
+            return repaired;
         }
         catch (Exception error) when (error is InvalidDataException or FileNotFoundException)
         {
             if (!kept.HasFailed) throw;
             // The files give other rows now, so the surviving parts must not be mixed with new ones.
             file?.Delete();
+            fit.Delete();
             return null;
         }
         finally

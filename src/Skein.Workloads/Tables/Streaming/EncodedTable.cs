@@ -63,7 +63,7 @@ internal sealed class EncodedTable
     /// <summary>Opens the cached rows, or else prepares the table and caches them if they are large or shared. Collective.</summary>
     /// <param name="prepare">Splits the table, and fits its preprocessing.</param>
     /// <param name="streaming">Has the ranks and the cache.</param>
-    /// <param name="open">Opens the job's files for a <see cref="RowRepair"/>; null prepares the table if any rank lacks its rows.</param>
+    /// <param name="open">Opens the job's files to complete earlier work; null prepares the table if any rank lacks its rows.</param>
     /// <exception cref="InvalidDataException">The data is bad, or changed while it was being read.</exception>
     /// <exception cref="IOException">The table fits neither into memory nor into the cache.</exception>
     public static EncodedTable Open(Func<PreparedTable> prepare, TableStreaming streaming, Func<OpenedTables>? open = null)
@@ -82,24 +82,31 @@ internal sealed class EncodedTable
         if (!lacksPart.Contains(true)) return new(known!, streaming, budget, cache);
         known?.Close();
 
+        var fit = new CachedFit(cache, key, group);
         // Under --local-data, a rank cannot read another host's files.
         bool isRepairable = open is not null && group is { Size: > 1, HasLocalData: false };
-        RowFile? repaired = isRepairable ? new RowRepair(cache, KeyOf, streaming).Run(lacksPart, open!) : null;
+        RowFile? repaired = isRepairable ? new RowRepair(cache, KeyOf, fit, streaming).Run(lacksPart, open!, Fits) : null;
         if (repaired is not null) return new(repaired, streaming, budget, cache);
 
-        PreparedTable table = prepare();
-        RowPlacement[] splits = RowPlacement.Of(table, streaming.MayDivide ? table.Table.Group : ReadingGroup.Alone);
-        long bytes = splits.Sum(static rows => (long)rows.Held) * new RowFormat(table.Preprocessor).Bytes;
-        bool fits = !group.Concat(bytes > budget).Contains(true);
-        bool mayLoseRows = streaming.Kept is not null || (isRepairable && streaming.MayDivide && !fits);
-        var source = RowSource.Of(table, splits, mayLoseRows ? RowIndex.For(table) : null, () => Identify() == identity);
+        bool isResumable = open is not null && identity is not null;
+        (FittedTable, RowSource)? resumed = isResumable ? fit.Resume(open!, IsUnchanged) : null;
+        (FittedTable table, RowSource source) = resumed ?? Prepare();
+        bool fits = Fits(source.Bytes);
+        if (fits && resumed is not null) fit.Delete();
         if (fits && !isShared) return new(source, streaming);
         try
         {
             RowFile file = RowFile.Write(cache, key, source, streaming, isReserved: early is not null, isKept: identity is not null);
+            fit.Delete();
             // Returns the readers' buffers to the system, whose page cache serves the rows from now on.
             if (!fits) ReturnGarbage();
             return new(file, streaming, budget, cache);
+        }
+        catch (InvalidDataException)
+        {
+            // The split may not be that of these rows.
+            fit.Delete();
+            throw;
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {
@@ -107,6 +114,26 @@ internal sealed class EncodedTable
                 ? new(source, streaming)
                 : throw new IOException($"{table.Table.Name} is too large for memory, and cannot be cached: {error.Message}", error);
         }
+
+        (FittedTable, RowSource) Prepare()
+        {
+            PreparedTable prepared = prepare();
+            RowPlacement[] splits = RowPlacement.Of(prepared, streaming.MayDivide ? prepared.Table.Group : ReadingGroup.Alone);
+            bool isStreamed = !Fits(splits.Sum(static split => (long)split.Held) * new RowFormat(prepared.Preprocessor).Bytes);
+            bool mayLoseRows = streaming.Kept is not null || (isRepairable && streaming.MayDivide && isStreamed);
+            var rows = RowSource.Of(prepared, splits, mayLoseRows ? RowIndex.For(prepared) : null, IsUnchanged);
+            if (isResumable && isStreamed && prepared.Table.Window is null) group.Together(() => SaveFit(prepared.Fitted, rows));
+            return (prepared.Fitted, rows);
+        }
+
+        void SaveFit(FittedTable fitted, RowSource rows)
+        {
+            if (IsUnchanged()) fit.Save(fitted, rows);
+        }
+
+        bool Fits(long bytes) => !group.Concat(bytes > budget).Contains(true);
+
+        bool IsUnchanged() => Identify() == identity;
 
         string KeyOf(int rank) => streaming.MayDivide && group.Size > 1 ? $"{tableKey}\nrank {rank} of {group.Size}" : tableKey;
 

@@ -16,7 +16,7 @@ internal sealed class RowEncoding
 {
     public const int RoundValues = 4 << 20;
 
-    private readonly PreparedTable table;
+    private readonly FittedTable table;
     private readonly RowPlacement[] splits;
     private readonly RowSink? sink;
     private readonly int stride;
@@ -33,7 +33,7 @@ internal sealed class RowEncoding
     // Without the standard's inversions, as in stored checkpoints.
     private uint checksum;
 
-    private RowEncoding(PreparedTable table, RowPlacement[] splits, RowSink? sink, List<IndexedBlock>? blocks)
+    private RowEncoding(FittedTable table, RowPlacement[] splits, RowSink? sink, List<IndexedBlock>? blocks)
     {
         this.table = table;
         this.splits = splits;
@@ -41,7 +41,7 @@ internal sealed class RowEncoding
         this.blocks = blocks;
         stride = new RowFormat(table.Preprocessor).Stride;
         receives = Group.Concat(sink is not null);
-        starts = [.. splits.Select((_, split) => Group.Starts(table.OwnRows((RowRole)split)))];
+        starts = [.. splits.Select((_, split) => Group.Starts(table.CountOwn((RowRole)split)))];
         next = Array.ConvertAll(starts, static ofRanks => ofRanks.ToArray());
         outgoing = Array.ConvertAll(splits, _ => Array.ConvertAll(receives, static _ => new List<float>()));
     }
@@ -51,7 +51,7 @@ internal sealed class RowEncoding
     /// <summary>Passes the rows that this rank holds to any sink, and fills any index. Collective.</summary>
     /// <returns>A checksum of all training rows, which does not depend on the number of ranks.</returns>
     /// <exception cref="InvalidDataException">The number of rows has changed since the table was prepared.</exception>
-    public static uint Run(PreparedTable table, RowPlacement[] splits, RowSink? sink, RowIndex? index, CancellationToken cancellationToken)
+    public static uint Run(FittedTable table, RowPlacement[] splits, RowSink? sink, RowIndex? index, CancellationToken cancellationToken)
     {
         List<IndexedBlock>? blocks = index is null ? null : [];
         uint ofRows = new RowEncoding(table, splits, sink, blocks).Encode(cancellationToken);

@@ -1,6 +1,5 @@
 using System.Runtime.InteropServices;
 using System.Text.Json;
-using System.Text.Json.Nodes;
 using Skein.Data;
 using Skein.Data.Preprocessing;
 
@@ -22,14 +21,8 @@ internal sealed class RowFile
     private RowFile(FileStream file, Footer footer)
     {
         (this.file, this.footer) = (file, footer);
-        var preprocessor = TablePreprocessor.FromJson(footer.Preprocessing);
-        var report = new DataReport(footer.Lines, footer.Notices) { Columns = footer.Columns };
-        Source = new(preprocessor, footer.Splits, footer.IsLarge, report, new(role => ReadKeys(footer.KeyOffsets[(int)role])), CopyTo)
-        {
-            Rules = new(footer.DataRules),
-            Index = footer.Index,
-            DistinctValues = footer.DistinctValues,
-        };
+        var keys = new SplitKeys(role => ReadKeys(footer.KeyOffsets[(int)role]));
+        Source = footer.Summary.ToSource(footer.Summary.ReadPreprocessor(), keys, CopyTo);
     }
 
     public RowSource Source { get; }
@@ -119,9 +112,7 @@ internal sealed class RowFile
         SparePlace[] places = Array.ConvertAll(spare, copy => new SparePlace(copy.Split, copy.First, Append(copy.Keys)));
         keys.Add(file.Position);
 
-        byte[] json = JsonSerializer.SerializeToUtf8Bytes(new Footer(
-            source.Preprocessor.ToJson(), source.Splits, source.IsLarge, checksum, source.Report.Lines, source.Report.Notices, [.. keys],
-            source.Index, source.DistinctValues, source.Report.Columns, source.Rules.Version, places));
+        byte[] json = JsonSerializer.SerializeToUtf8Bytes(new Footer(RowSummary.Of(source), checksum, [.. keys], places));
         file.Write(json);
         file.Write(BitConverter.GetBytes(json.Length));
 
@@ -154,7 +145,7 @@ internal sealed class RowFile
         var json = new byte[length];
         file.Position = start;
         file.ReadExactly(json);
-        var opened = new RowFile(file, JsonSerializer.Deserialize<Footer>(json) ?? throw damaged);
+        var opened = new RowFile(file, JsonSerializer.Deserialize<Footer>(json) is { Summary: not null } read ? read : throw damaged);
         return opened.footer.KeyOffsets is [var first, _, _, var end] && end == start && first == opened.Source.Bytes
             ? opened
             : throw damaged;
@@ -171,13 +162,11 @@ internal sealed class RowFile
 
     private uint CopyTo(RowSink? sink, CancellationToken cancellationToken)
     {
-        for (int split = 0; split < footer.Splits.Length; split++) Split(split).CopyTo(sink!, split, cancellationToken);
+        for (int split = 0; split < Source.Splits.Length; split++) Split(split).CopyTo(sink!, split, cancellationToken);
         return Checksum;
     }
 
-    private sealed record Footer(
-        JsonObject Preprocessing, RowPlacement[] Splits, bool IsLarge, uint Checksum, string[] Lines, Notice[] Notices, long[] KeyOffsets,
-        RowIndex? Index, Dictionary<string, long> DistinctValues, ColumnUsage? Columns, int DataRules, SparePlace[] Spare);
+    private sealed record Footer(RowSummary Summary, uint Checksum, long[] KeyOffsets, SparePlace[] Spare);
 
     private sealed record SparePlace(int Split, int First, long Offset);
 }

@@ -42,20 +42,27 @@ internal sealed record RowSource(
             keys = new(role => moved[Math.Min((int)role, moved.Length - 1)]);
         }
 
-        return new(table.Preprocessor, splits, table.IsLarge, report, keys, CopyTo)
+        return new(table.Preprocessor, splits, table.IsLarge, report, keys, PlanEncoding(table.Fitted, splits, index, isUnchanged))
         {
             Rules = table.Rules,
             Index = index,
             DistinctValues = table.Profile.Columns.ToDictionary(static column => column.Name, static column => column.Distinct),
             ParsedBytes = group.Size * (table.Table.ParsedBytes + (table.TestData?.ParsedBytes ?? 0)),
         };
+    }
 
-        uint CopyTo(RowSink? sink, CancellationToken cancellationToken)
+    /// <summary>Returns the <see cref="CopyTo"/> of rows that are still to be encoded.</summary>
+    public static Func<RowSink?, CancellationToken, uint> PlanEncoding(
+        FittedTable table, RowPlacement[] splits, RowIndex? index, Func<bool> isUnchanged)
+    {
+        return Encode;
+
+        uint Encode(RowSink? sink, CancellationToken cancellationToken)
         {
             uint checksum = RowEncoding.Run(table, splits, sink, index, cancellationToken);
             table.Table.Release();
-            table.TestData?.Release();
-            return group.Run(isUnchanged).Contains(false) ? throw RowEncoding.Changed() : checksum;
+            table.Test?.Release();
+            return table.Table.Group.Run(isUnchanged).Contains(false) ? throw RowEncoding.Changed() : checksum;
         }
     }
 

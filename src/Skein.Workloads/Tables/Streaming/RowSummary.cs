@@ -1,0 +1,25 @@
+using System.Text.Json.Nodes;
+using Skein.Data;
+using Skein.Data.Preprocessing;
+
+namespace Skein.Workloads.Tables;
+
+/// <summary>A <see cref="RowSource"/> without its rows and their keys. Serializable.</summary>
+internal sealed record RowSummary(
+    JsonObject Preprocessing, RowPlacement[] Splits, bool IsLarge, string[] Lines, Notice[] Notices, ColumnUsage? Columns, int DataRules,
+    RowIndex? Index, Dictionary<string, long> DistinctValues)
+{
+    public static RowSummary Of(RowSource source) => new(
+        source.Preprocessor.ToJson(), source.Splits, source.IsLarge, source.Report.Lines, source.Report.Notices, source.Report.Columns,
+        source.Rules.Version, source.Index, source.DistinctValues);
+
+    public TablePreprocessor ReadPreprocessor() => TablePreprocessor.FromJson(Preprocessing);
+
+    public RowSource ToSource(TablePreprocessor preprocessor, SplitKeys keys, Func<RowSink?, CancellationToken, uint> copyTo) =>
+        new(preprocessor, Splits, IsLarge, new(Lines, Notices) { Columns = Columns }, keys, copyTo)
+        {
+            Rules = new(DataRules),
+            Index = Index,
+            DistinctValues = DistinctValues,
+        };
+}
