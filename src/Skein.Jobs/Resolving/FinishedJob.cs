@@ -12,7 +12,7 @@ internal static class FinishedJob
     private static readonly string[] Placement =
     [
         "--workers", FitWorkerSettings.Option, "--strategy", "--device", "--checkpoint-every", "--activation-checkpointing",
-        "--data-rules",
+        "--gradient-accumulation", "--tf32", "--deterministic", "--data-rules",
     ];
 
     // The file spells out their defaults, so leaving one out changes nothing.

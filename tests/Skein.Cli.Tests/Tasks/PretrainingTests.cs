@@ -93,7 +93,7 @@ public sealed class PretrainingTests : IDisposable
             Assert.Contains("has no step left", error.Message, StringComparison.Ordinal);
         }
 
-        Assert.Equal(2, (await TrainAsync(job with { Seed = 0, Device = "cpu" })).ResumedFromStep);
+        Assert.Equal(2, (await TrainAsync(job with { Seed = 0, Device = "cpu", GradientAccumulation = 2 })).ResumedFromStep);
     }
 
     [Fact]
