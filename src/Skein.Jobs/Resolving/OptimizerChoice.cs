@@ -72,7 +72,7 @@ public static class OptimizerChoice
         ("adam" or "adamw", MuonName) => defaults.LearningRate * MuonRateFactor,
         (MuonName, "adam" or "adamw") => defaults.LearningRate / MuonRateFactor,
         (_, MuonName) => MuonLearningRate,
-        (_, "adam" or "adamw") => AdaptiveLearningRate,
+        (_, "adam" or "adamw" or "amsgrad") => AdaptiveLearningRate,
         // In the long run momentum goes 1 / (1 - 0.9) times as far.
         ("sgd", "momentum") => defaults.LearningRate * (1 - Momentum),
         ("momentum", "sgd") => defaults.LearningRate,

@@ -10,7 +10,7 @@ namespace Skein.Jobs;
 internal sealed class ResumeRules(TrainOptions job) : ICheckpointedJob
 {
     private const string Seed = "--seed", Resume = "--resume", TreeOption = "--tree-option", InitFrom = "--init-from";
-    private const string ChangedName = "changed";
+    private const string ChangedName = "changed", ServerOptimizer = "--server-optimizer";
 
     /// <summary>Raising one of these extends a run.</summary>
     public static readonly string[] Limits = ["--max-steps", "--epochs", "--tokens", "--trees", "--iterations"];
@@ -21,7 +21,7 @@ internal sealed class ResumeRules(TrainOptions job) : ICheckpointedJob
         "--optimizer", "--learning-rate", "--batch-size", "--weight-decay", "--max-gradient-norm", "--precision", "--evaluate-every", Seed,
         TreeOption, "--factors", "--confidence", "--regularization", "--augment", "--weight-column", "--metric", "--folds", "--refit",
         "--horizon", "--known-columns", "--window", "--image-size", "--pixel-range", "--tokenizer", "--context", "--packing",
-        "--model-size", "--vocabulary",
+        "--model-size", "--vocabulary", ServerOptimizer,
         .. JobOption.Of(HelpGroup.Schedule, HelpGroup.Lora, HelpGroup.Shrinking).Select(static option => option.Name),
     ];
 
@@ -109,7 +109,7 @@ internal sealed class ResumeRules(TrainOptions job) : ICheckpointedJob
         SortedDictionary<string, string> current = Describe(spec);
         // One file may have several paths.
         IEnumerable<string> compared = Settings.Concat(Limits).Where(static name => !JobOption.Get(name).IsPath);
-        IEnumerable<string> changed = compared.Where(name => earlier.GetValueOrDefault(name) != current.GetValueOrDefault(name));
+        IEnumerable<string> changed = compared.Where(name => Differs(name, earlier, current));
         string[] all = [.. changed.Union(earlier.GetValueOrDefault(ChangedName)?.Split(',') ?? [])];
         return all.Length == 0 ? null : string.Join(',', all);
     }
@@ -136,7 +136,14 @@ internal sealed class ResumeRules(TrainOptions job) : ICheckpointedJob
         string.Join(", ", names.Select(name => options.GetValueOrDefault(name) ?? $"no {name}"));
 
     private string[] FindChanges(IReadOnlyDictionary<string, string> earlier, string[] names) =>
-        Array.FindAll(names, name => earlier.GetValueOrDefault(name) != Options.GetValueOrDefault(name));
+        Array.FindAll(names, name => Differs(name, earlier, Options));
+
+    private static bool Differs(string name, IReadOnlyDictionary<string, string> earlier, IReadOnlyDictionary<string, string> current)
+    {
+        // Checkpoints up to release 0.3.0 record neither that option nor a digest.
+        if (name == ServerOptimizer && !earlier.ContainsKey(RunExtension.DigestName)) return false;
+        return earlier.GetValueOrDefault(name) != current.GetValueOrDefault(name);
+    }
 
     private bool IsExceeded(string limit, CheckpointIndex index) => limit switch
     {

@@ -35,8 +35,12 @@ internal sealed class ServerTraining(ShardServerOptions server, JobSettings sett
     public override Func<EmbeddingSpec, nn.Module<Tensor, Tensor>>? Embedding =>
         server.Aggregate > 1 ? null : static spec => new RemoteEmbedding(spec);
 
-    public override PlanLayout DescribeLayout(int worldSize) =>
-        new(worldSize) { ServerOptimizer = NameOptimizer(asked.Spec), HasReleasedServers = !KeepsBest };
+    public override PlanLayout DescribeLayout(int worldSize) => new(worldSize)
+    {
+        ServerOptimizer = NameOptimizer(asked.Spec),
+        ServerWeightDecay = SetsWeightDecay(asked.Spec) ? settings.Optimizer.WeightDecay : null,
+        HasReleasedServers = !KeepsBest,
+    };
 
     /// <exception cref="UsageException">Several workers are to join a job at once.</exception>
     public override bool IsLaunched(int worldSize)
@@ -97,7 +101,7 @@ internal sealed class ServerTraining(ShardServerOptions server, JobSettings sett
         }
 
         bool hasWholeRecipe = resolved.Choose("whole-recipe", true, earlier: false);
-        if (spec.WeightDecay is not null && spec.ServerOptimizer?.Contains("weight-decay", StringComparison.Ordinal) == true)
+        if (spec.WeightDecay is not null && SetsWeightDecay(spec))
         {
             throw new UsageException($"--weight-decay and --server-optimizer {spec.ServerOptimizer} both set the weight decay: keep one");
         }
@@ -122,6 +126,8 @@ internal sealed class ServerTraining(ShardServerOptions server, JobSettings sett
     }
 
     private static string? NameOptimizer(JobSpec spec) => spec.ServerOptimizer?.Split(',')[0];
+
+    private static bool SetsWeightDecay(JobSpec spec) => spec.ServerOptimizer?.Contains("weight-decay", StringComparison.Ordinal) == true;
 
     private static ShardServerOptions ReadServers(JobSpec spec, ResolvedGroup resolved)
     {

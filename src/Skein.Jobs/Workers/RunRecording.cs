@@ -86,6 +86,11 @@ internal sealed class RunRecording(Worker worker, JoinedStrategy job, string? di
                 ResolvedJob.ReportUnused(options.Spec, options.Resolved);
                 if (options.IsPlanned) ShowPlan();
             }
+            else if (options is { IsPlanned: true, Spec.ElasticBatch: not null })
+            {
+                // The batch, the rate and the steps have changed with the workers.
+                ShowPlan();
+            }
 
             WriteFolds(writer);
             events = new RunEvents(configuration, run);

@@ -104,6 +104,35 @@ public sealed class PlannedRunTests : IDisposable
     }
 
     [Fact]
+    public async Task Steps_that_a_shrunken_batch_pushes_beyond_the_decay_get_a_warning()
+    {
+        var job = new JobSpec { Epochs = 1, LrSchedule = "linear", DecaySteps = 30, Elastic = "1:2", ElasticBatch = "sqrt" };
+        await using var cluster = new ThreadCluster(job with { Workload = "digits", Strategy = "ddp", RunDirectory = Run }, workers: 2);
+        System.Collections.Concurrent.ConcurrentQueue<string> lines = [];
+        cluster.Logged = (_, line) => lines.Enqueue(line);
+        cluster.Stepped = (worker, step) =>
+        {
+            if (worker == 1 && step == 10) cluster.Kill(worker);
+        };
+
+        Assert.Null((await cluster.RunAsync())[0]);
+
+        int idle = ReadSteps().Count(static step => step.Rate == 0);
+        MessageAssert.Names($"{idle} steps…rate of 0", string.Join('\n', lines));
+    }
+
+    [Fact]
+    public void The_plan_and_the_checkpoints_have_the_servers_optimizer()
+    {
+        var job = new JobSpec { Strategy = "parameter-server", ServerOptimizer = "amsgrad,weight-decay=0.25" };
+
+        TrainingPlan plan = Planned.Resolve(job).Plan;
+
+        Assert.Equal((0.001, 0.25), (plan.LearningRate, plan.WeightDecay));
+        Assert.Contains(job.ServerOptimizer, ResumeRules.Describe(job)["--server-optimizer"]);
+    }
+
+    [Fact]
     public async Task A_run_that_stops_early_says_why()
     {
         JobSpec job = CreateJob("TableNetworkTask") with { Epochs = 50, LearningRate = 1e-30, Resolved = "patience=2" };

@@ -188,9 +188,10 @@ internal sealed class PlanBuilder
 
     private double? ChooseWeightDecay(string optimizer)
     {
-        double? decay = Pick("weight_decay", spec.WeightDecay, static recipe => recipe.WeightDecay);
+        double? given = layout.ServerWeightDecay ?? spec.WeightDecay;
+        double? decay = Pick("weight_decay", given, static recipe => recipe.WeightDecay);
         bool becomesPenalty = OptimizerChoice.DecouplesDecay(Recipe.Settings.Optimizer) && !OptimizerChoice.DecouplesDecay(optimizer);
-        if (spec.WeightDecay is not null || !choice.FollowsData || !becomesPenalty) return decay;
+        if (given is not null || !choice.FollowsData || !becomesPenalty) return decay;
         Explain("weight_decay", $"0, because the recipe's would be far too strong as an L2 penalty of {optimizer}");
         return 0;
     }

@@ -22,6 +22,9 @@ internal sealed record PlanLayout(int DataWorkers)
     /// <summary>The name in <c>--server-optimizer</c>, or null.</summary>
     public string? ServerOptimizer { get; init; }
 
+    /// <summary>The weight decay in <c>--server-optimizer</c>, or null.</summary>
+    public double? ServerWeightDecay { get; init; }
+
     /// <summary>Whether the job continues a run of the releases whose servers had neither AdamW nor clipping.</summary>
     public bool HasReleasedServers { get; init; }
 

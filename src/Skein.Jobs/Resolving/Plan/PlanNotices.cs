@@ -10,7 +10,10 @@ internal static class PlanNotices
     public static IEnumerable<Notice> List(TrainOptions job)
     {
         Notice?[] notices =
-            [NoteClassic(job), NoteEarlyEnd(job), NoteSmallShares(job), NoteMicroBatches(job), WarnOfZeroRate(job), WarnOfMisfit(job)];
+        [
+            NoteClassic(job), NoteServerOptimizer(job), NoteEarlyEnd(job), NoteSmallShares(job), NoteMicroBatches(job),
+            WarnOfZeroRate(job), WarnOfMisfit(job),
+        ];
         return notices.OfType<Notice>();
     }
 
@@ -28,6 +31,12 @@ internal static class PlanNotices
             ? $"it has {reason}: add --optimizer muon to keep the default recipe"
             : $"Muon does not work with {reason}; expect a higher loss from the same number of samples";
         return new(NoticeCode.OptionEffect, $"this job uses the classic recipe of --optimizer {classic}, because {cause}");
+    }
+
+    private static Notice? NoteServerOptimizer(TrainOptions job)
+    {
+        if (job is not { Spec.Optimizer: { } given, Layout.ServerOptimizer: { } served } || given == served) return null;
+        return new(NoticeCode.UnusedOption, $"--server-optimizer {served} replaces --optimizer {given}: remove one of the two options");
     }
 
     private static Notice? NoteEarlyEnd(TrainOptions job)
