@@ -72,7 +72,7 @@ internal static class RunExtension
         if (job.Spec.InitFrom is not null || changed.Any(option => NamesInput(option, finished))) return;
         // A job may give a part of these lists, which the file has in full.
         changed = Array.FindAll(changed, static option => option.Declared.Group != HelpGroup.JobFiles);
-        if (changed.Length == 0 || !WouldStartOver(job, run)) return;
+        if (changed.Length == 0 || !WouldDiscardCheckpoints(job, run)) return;
         throw new UsageException(
             $"{job.RunUrl ?? run} has finished with {Show(finished)}, so --resume has no step left for {Show(job.Spec)}: "
             + "to train a new model, omit --resume or choose another --run-dir");
@@ -87,11 +87,11 @@ internal static class RunExtension
     private static bool NamesInput(JobOption option, JobSpec finished) =>
         option.IsPath || option.Name is "--workload" or "--where" || Path.IsPathRooted(option.ValueIn(finished) as string);
 
-    // ResumeRules judges a job that does find a checkpoint.
-    private static bool WouldStartOver(TrainOptions job, string run)
+    // ResumeRules judges a job that does find a checkpoint. A run too short to keep one starts over, as released scripts expect.
+    private static bool WouldDiscardCheckpoints(TrainOptions job, string run)
     {
         CheckpointStorage storage = job.Checkpoints.StorageOf(run);
-        if (!HasSavedWork(storage)) return true;
+        if (!HasSavedWork(storage)) return false;
         return new CheckpointFolder(storage).AreAllAutomatic() && job.Checkpoints.FindResumed(run) is null;
     }
 

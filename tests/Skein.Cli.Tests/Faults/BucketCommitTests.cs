@@ -35,15 +35,16 @@ public sealed class BucketCommitTests : IAsyncLifetime
     }
 
     [Fact]
-    public async Task Every_node_refuses_to_change_a_finished_run_in_a_bucket()
+    public async Task Every_node_refuses_to_extend_a_finished_run_without_checkpoints()
     {
         await InProcess.SucceedsAsync(Train);
         var same = new JobSpec { Workload = Train[1], Target = "price", Model = "trees", Trees = 3, RunDirectory = Url, Resume = true };
+        string[] higher = ["--target", "price", "--model", "trees", "--trees", "4"];
 
-        await InProcess.RefusesAsync($"{Url} has finished with --seed 0…--seed 1…", [.. Train, "--resume", "--seed", "1"]);
+        await InProcess.RefusesAsync($"{Url} has finished without…--trees…", [.. Train[..2], .. higher, "--run-dir", Url, "--resume"]);
 
         CheckWithoutStagedFiles(same);
-        Assert.Throws<UsageException>(() => CheckWithoutStagedFiles(same with { Seed = 1 }));
+        CheckWithoutStagedFiles(same with { Seed = 1 });
         Assert.Throws<UsageException>(() => CheckWithoutStagedFiles(same with { Trees = 4 }));
 
         void CheckWithoutStagedFiles(JobSpec spec) => RunExtension.Check(JobResolver.ValidateToRun(spec) with { RunDirectory = folder });

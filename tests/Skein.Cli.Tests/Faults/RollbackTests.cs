@@ -100,18 +100,15 @@ public sealed class RollbackTests : IDisposable
     }
 
     [Fact]
-    public async Task A_finished_run_resumes_with_another_option_only_as_a_new_run()
+    public async Task A_short_finished_run_starts_over_when_it_is_resumed_with_another_option()
     {
         string[] train = ["train", "digits", "--run-dir", Run, "--max-steps", "3"];
         await InProcess.SucceedsAsync(train);
         string checksum = Summary.ParameterChecksum;
 
-        await InProcess.RefusesAsync(
-            $"{Run} has finished with no --learning-rate…--learning-rate 0.5…omit --resume…",
-            [.. train, "--learning-rate", "0.5", "--resume"]);
+        await InProcess.SucceedsAsync([.. train, "--learning-rate", "0.5", "--resume"]);
 
-        Assert.Equal(checksum, Summary.ParameterChecksum);
-        await InProcess.SucceedsAsync([.. train, "--learning-rate", "0.5"]);
+        Assert.NotEqual(checksum, Summary.ParameterChecksum);
         await InProcess.SucceedsAsync("train", "--config", JobFile, "--run-dir", Run, "--resume");
     }
 
