@@ -7,6 +7,9 @@ namespace Skein.Collectives;
 // Turns the arguments of the public methods into calls, checks them, and executes them when their turn has come.
 public sealed unsafe partial class ProcessGroup
 {
+    /// <summary>Makes all groups of this job round as releases up to 0.3.0 did. All ranks call it between the same collectives.</summary>
+    internal void KeepRings() => job.KeepsRings = true;
+
     private void Run(CollectiveCall call, string file, int line)
     {
         (call.File, call.Line) = (file, line);
@@ -71,7 +74,9 @@ public sealed unsafe partial class ProcessGroup
         CheckLength(
             outputLength, EvenParts.Length(inputLength, WorldSize, Rank), "the output of a reduce-scatter",
             "this rank's part of the input");
-        return NewCall(CollectiveCode.ReduceScatter, ElementTypes.Of<T>(), input, output, inputLength, operation);
+        CollectiveCall call = NewCall(CollectiveCode.ReduceScatter, ElementTypes.Of<T>(), input, output, inputLength, operation);
+        if (connections is { Direct: null } && algorithms.ScattersPairwise(call, job.KeepsRings)) call.Algorithm = AllReduceAlgorithm.Bruck;
+        return call;
     }
 
     private CollectiveCall AllGatherCall<T>(void* input, int inputLength, void* output, int outputLength, ReadOnlySpan<int> counts)
@@ -221,10 +226,13 @@ public sealed unsafe partial class ProcessGroup
                 direct!.AllReduce(signature, call);
                 break;
             case CollectiveCode.AllReduce:
-                Algorithms.AllReduce.Run(links, call, connections.All, hosts);
+                Algorithms.AllReduce.Run(links, call, connections.All, hosts, layout);
                 break;
             case CollectiveCode.ReduceScatter when direct is not null:
                 direct.ReduceScatter(signature, call);
+                break;
+            case CollectiveCode.ReduceScatter when call.Algorithm == AllReduceAlgorithm.Bruck:
+                Bruck.ReduceScatter(links, call, layout);
                 break;
             case CollectiveCode.ReduceScatter:
                 Rounds.ReduceScatter(links, call);
@@ -233,7 +241,7 @@ public sealed unsafe partial class ProcessGroup
                 direct.AllGather(signature, call);
                 break;
             case CollectiveCode.AllGather:
-                Rounds.AllGather(links, call);
+                Rounds.AllGather(links, call, connections.All, layout);
                 break;
             case CollectiveCode.Broadcast when direct is not null:
                 direct.Broadcast(signature, call);
@@ -273,12 +281,11 @@ public sealed unsafe partial class ProcessGroup
     private AllReduceAlgorithm AlgorithmFor(long bytes)
     {
         if (connections is null) return AllReduceAlgorithm.Auto;
-        AllReduceAlgorithm asked = job.Options.Algorithm;
-        AllReduceAlgorithm chosen = asked == AllReduceAlgorithm.Auto ? table.Choose(bytes) : asked;
+        AllReduceAlgorithm chosen = algorithms.ChooseAllReduce(bytes, job.KeepsRings);
         return chosen == AllReduceAlgorithm.Direct && connections.Direct is null
             ? throw new InvalidOperationException(
                 $"the direct algorithm needs shared memory between all ranks, but this group uses {TransportName}; choose ring, "
-                + "halving-doubling, tree or hierarchical")
+                + "halving-doubling, tree, hierarchical or bruck")
             : chosen;
     }
 }

@@ -28,7 +28,8 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     private readonly GroupConnections? connections;
     private readonly CallQueue queue;
     private readonly FlightRecorder recorder;
-    private readonly AlgorithmTable table;
+    private readonly Algorithms.HostLayout layout;
+    private readonly Algorithms.AlgorithmChoice algorithms;
     private readonly bool ownsJob;
     private ProcessGroup[] lanes = [];
     private long sequence;
@@ -37,13 +38,12 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     private CollectiveCall? spare;
     private volatile bool disposed;
 
-    private ProcessGroup(Job job, string context, int[] members, GroupConnections? connections, AlgorithmTable table, bool ownsJob)
+    private ProcessGroup(Job job, string context, int[] members, GroupConnections? connections, AlgorithmTable? calibrated, bool ownsJob)
     {
         this.job = job;
         this.context = context;
         this.members = members;
         this.connections = connections;
-        this.table = table;
         this.ownsJob = ownsJob;
         id = GroupConnections.IdOf(context);
         Rank = Array.IndexOf(members, job.Rank);
@@ -52,6 +52,8 @@ public sealed partial class ProcessGroup : IAsyncDisposable
         int[] local = Array.Find(hosts, host => host.Contains(Rank))!;
         LocalRank = Array.IndexOf(local, Rank);
         LocalWorldSize = local.Length;
+        layout = new(hosts, Rank);
+        algorithms = new(job.Options, layout, sharesMemory: connections?.Direct is not null, calibrated);
         queue = new CallQueue(Execute, $"skein {context}");
         recorder = job.Recorder.Of(context, job.GenerationNumber, Processes);
     }
@@ -343,7 +345,7 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     {
         if (members.Length == 1)
         {
-            return new ProcessGroup(job, context, members, null, AlgorithmTable.Default(true, false), ownsJob);
+            return new ProcessGroup(job, context, members, null, calibrated: null, ownsJob);
         }
 
         GroupConnections connections = await GroupConnections.ConnectAsync(job, context, members).ConfigureAwait(false);
@@ -368,13 +370,8 @@ public sealed partial class ProcessGroup : IAsyncDisposable
             }
 
             if (usesNccl) chosen = chosen[ncclMark.Length..];
-            // From what all ranks know: a rank that is alone on its host has another transport than the rest.
-            int hostCount = members.Select(member => job.Addresses[member].HostId).Distinct().Count();
-            bool routed = job.Options.Transport == TransportKind.Auto && hostCount > 1 && hostCount < members.Length;
-            AlgorithmTable table = chosen.Length > 0
-                ? AlgorithmTable.Parse(chosen)
-                : AlgorithmTable.Default(connections.Direct is not null, routed);
-            var group = new ProcessGroup(job, context, members, connections, table, ownsJob);
+            AlgorithmTable? calibrated = chosen.Length > 0 ? AlgorithmTable.Parse(chosen) : null;
+            var group = new ProcessGroup(job, context, members, connections, calibrated, ownsJob);
             await group.BarrierAsync();
             connections.Seal();
             return group;

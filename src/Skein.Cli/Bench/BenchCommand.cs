@@ -90,6 +90,7 @@ internal static class BenchCommand
         yield return AllReduceAlgorithm.Ring;
         yield return AllReduceAlgorithm.HalvingDoubling;
         yield return AllReduceAlgorithm.Tree;
+        if (options.Processes > 2) yield return AllReduceAlgorithm.Bruck;
         if (options.Transport is null or TransportKind.Auto or TransportKind.SharedMemory) yield return AllReduceAlgorithm.Direct;
     }
 }

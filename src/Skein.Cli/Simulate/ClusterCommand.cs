@@ -22,7 +22,7 @@ internal static class ClusterCommand
         "--latency", "L", "One-way latency between hosts", "10us");
     private static readonly Option<double> Loss = NewOption.WithDefault("--loss", "P", "Fraction of packets lost between hosts", 0.0);
     private static readonly Option<string> Algorithm = NewOption.WithDefault(
-        "--algorithm", "A", "All-reduce algorithm: auto, ring, halving-doubling, tree or hierarchical", "auto");
+        "--algorithm", "A", "All-reduce algorithm: auto, ring, halving-doubling, tree, hierarchical or bruck", "auto");
     private static readonly Option<string> Sizes = NewOption.WithDefault(
         "--sizes", "S", "Comma-separated message sizes per rank", "4KiB,64KiB,1MiB,16MiB,100MiB");
     private static readonly Option<long> Parameters = NewOption.Required<long>(

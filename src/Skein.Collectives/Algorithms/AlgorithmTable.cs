@@ -13,6 +13,9 @@ namespace Skein.Collectives;
 /// </remarks>
 public sealed partial class AlgorithmTable
 {
+    /// <summary>Up to this many ranks, a ring's pipelining makes up for its extra steps.</summary>
+    internal const int LargestRing = 4;
+
     private static readonly StoredFormat Format = new("skein-algorithms", 1);
 
     private readonly (long UpToBytes, AllReduceAlgorithm Algorithm)[] rows;
@@ -35,12 +38,21 @@ public sealed partial class AlgorithmTable
         return rows[^1].Algorithm;
     }
 
-    /// <summary>The table for ranks that were never calibrated.</summary>
-    internal static AlgorithmTable Default(bool sharedMemory, bool severalRanksOnSeveralHosts) =>
-        sharedMemory ? new([(long.MaxValue, AllReduceAlgorithm.Direct)])
-        : severalRanksOnSeveralHosts
+    /// <summary>Returns the table for ranks that were never calibrated.</summary>
+    internal static AlgorithmTable Default(bool sharedMemory, bool severalRanksOnSeveralHosts, int ranks)
+    {
+        if (sharedMemory || ranks <= LargestRing) return OfRings(sharedMemory, severalRanksOnSeveralHosts);
+        return new([(long.MaxValue, AllReduceAlgorithm.Bruck)]);
+    }
+
+    /// <summary>Returns the table for a few ranks. Runs of releases up to 0.3.0 depend on its rounding, on any number of ranks.</summary>
+    internal static AlgorithmTable OfRings(bool sharedMemory, bool severalRanksOnSeveralHosts)
+    {
+        if (sharedMemory) return new([(long.MaxValue, AllReduceAlgorithm.Direct)]);
+        return severalRanksOnSeveralHosts
             ? new([(16 << 10, AllReduceAlgorithm.HalvingDoubling), (long.MaxValue, AllReduceAlgorithm.Hierarchical)])
-        : new([(64 << 10, AllReduceAlgorithm.HalvingDoubling), (long.MaxValue, AllReduceAlgorithm.Ring)]);
+            : new([(64 << 10, AllReduceAlgorithm.HalvingDoubling), (long.MaxValue, AllReduceAlgorithm.Ring)]);
+    }
 
     /// <summary>The row that calibration has written for this transport and world size, or null.</summary>
     internal static string? ReadCalibrated(string transport, int worldSize)

@@ -3,18 +3,22 @@ using Skein.Collectives.Transports;
 namespace Skein.Collectives.Algorithms;
 
 /// <summary>Runs the all-reduce that a call names, over streams.</summary>
-internal static class AllReduce
+internal static unsafe class AllReduce
 {
     /// <param name="links">The streams of this call.</param>
     /// <param name="call">The buffer to reduce in place is its output.</param>
     /// <param name="all">The ranks: 0, 1, 2, …</param>
     /// <param name="hosts">The ranks of each host, in rank order.</param>
-    public static void Run(Links links, CollectiveCall call, int[] all, int[][] hosts)
+    /// <param name="layout">This rank's view of them.</param>
+    public static void Run(Links links, CollectiveCall call, int[] all, int[][] hosts, HostLayout layout)
     {
         switch (call.Algorithm)
         {
             case AllReduceAlgorithm.HalvingDoubling:
-                HalvingDoublingAllReduce.Run(links, call);
+                HalvingDoublingAllReduce.Run(links, call, all);
+                break;
+            case AllReduceAlgorithm.Bruck:
+                Bruck.AllReduce(links, call, call.Output, layout);
                 break;
             case AllReduceAlgorithm.Tree:
                 Tree.AllReduce(links, call, all);

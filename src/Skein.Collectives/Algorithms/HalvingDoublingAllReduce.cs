@@ -11,42 +11,59 @@ namespace Skein.Collectives.Algorithms;
 internal static unsafe class HalvingDoublingAllReduce
 {
     /// <summary>The bytes up to which a step costs its latency rather than its bytes.</summary>
-    private const int WholeExchangeBytes = 16 * 1024;
+    public const int WholeExchangeBytes = 16 * 1024;
 
-    public static void Run(Links links, CollectiveCall call)
+    /// <summary>All-reduces the call's output among all ranks.</summary>
+    public static void Run(Links links, CollectiveCall call, int[] all) => Run(links, call, call.Output, all, held: null);
+
+    /// <summary>All-reduces up to <see cref="WholeExchangeBytes"/> among members that each bring so many ranks' contributions.</summary>
+    public static void RunWhole(Links links, CollectiveCall call, byte* buffer, int[] members, int[] held) =>
+        Run(links, call, buffer, members, held);
+
+    private static void Run(Links links, CollectiveCall call, byte* buffer, int[] members, int[]? held)
     {
-        int n = links.WorldSize, rank = links.Rank;
-        int power = 1 << BitOperations.Log2((uint)n);
-        int folded = n - power;
+        int local = Array.IndexOf(members, links.Rank);
+        int power = 1 << BitOperations.Log2((uint)members.Length);
+        int folded = members.Length - power;
         nint bytes = (nint)(call.Count * call.ElementSize);
 
-        // The first 2 × folded ranks pair up: the even ones hand their values to the odd ones and wait for the result.
-        if (rank < 2 * folded && rank % 2 == 0)
+        // The first 2 × folded members pair up: the even ones hand their values to the odd ones and wait for the result.
+        bool isPaired = local < 2 * folded;
+        if (isPaired && local % 2 == 0)
         {
-            links.Send(rank + 1, call.Output, bytes);
-            links.Receive(rank + 1, call.Output, bytes);
+            links.Send(members[local + 1], buffer, bytes);
+            links.Receive(members[local + 1], buffer, bytes);
             return;
         }
 
-        int position = rank < 2 * folded ? rank / 2 : rank - folded;
-        if (rank < 2 * folded) links.ExchangeReduce(-1, null, 0, rank - 1, call.Output, bytes, call, 1, 1);
-        if (bytes <= WholeExchangeBytes) Whole(links, call, position, power, folded);
+        int position = isPaired ? local / 2 : local - folded;
+        Span<int> partners = stackalloc int[BitOperations.Log2((uint)power)];
+        for (int level = 0; level < partners.Length; level++) partners[level] = members[RankOf(position ^ (1 << level), folded)];
+        links.Prepare(partners);
+        if (isPaired) links.ExchangeReduce(-1, null, 0, members[local - 1], buffer, bytes, call, held?[local] ?? 1, held?[local - 1] ?? 1);
+        if (bytes <= WholeExchangeBytes) Whole(links, call, buffer, members, held, position, folded);
         else Halves(links, call, position, power, folded);
-        if (rank < 2 * folded) links.Send(rank - 1, call.Output, bytes);
+        if (isPaired) links.Send(members[local - 1], buffer, bytes);
     }
 
-    private static void Whole(Links links, CollectiveCall call, int position, int power, int folded)
+    private static void Whole(Links links, CollectiveCall call, byte* buffer, int[] members, int[]? held, int position, int folded)
     {
         nint bytes = (nint)(call.Count * call.ElementSize);
-        byte* theirs = links.Workspace(WholeExchangeBytes);
-        for (int mask = 1; mask < power; mask <<= 1)
+        byte* theirs = links.ReserveScratch(WholeExchangeBytes);
+        for (int mask = 1; mask < members.Length - folded; mask <<= 1)
         {
-            int partner = RankOf(position ^ mask, folded);
-            links.Exchange(partner, call.Output, bytes, partner, theirs, bytes);
-            links.Accumulate(call, call.Output, theirs, bytes, Held(position), Held(position ^ mask));
+            int partner = members[RankOf(position ^ mask, folded)];
+            links.Exchange(partner, buffer, bytes, partner, theirs, bytes);
+            links.Accumulate(call, buffer, theirs, bytes, Held(position & -mask), Held((position ^ mask) & -mask));
 
             // So far each block of mask positions has exchanged within itself.
-            int Held(int member) => mask + Math.Clamp(folded - (member & -mask), 0, mask);
+            int Held(int block)
+            {
+                int end = block + mask + Math.Min(block + mask, folded);
+                int ranks = 0;
+                for (int member = block + Math.Min(block, folded); member < end; member++) ranks += held?[member] ?? 1;
+                return ranks;
+            }
         }
     }
 

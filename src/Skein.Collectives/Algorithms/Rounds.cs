@@ -11,14 +11,11 @@ internal static unsafe class Rounds
     private const nint LargestAtOnce = 256 * 1024;
     private const int MostAtOnce = 64;
 
-    // Beyond this mean part the ring is better: only one rank of each host sends over the network, and none needs a second buffer.
-    private const nint LargestMeanPartOfBruck = 64 * 1024;
-
     /// <summary>
-    /// All-gather. Small parts of up to 64 ranks go from each to all others at once, and those of more ranks in log2 N steps; large ones
-    /// around a ring, in N - 1 steps in which each rank passes on what it got. The counts may differ from rank to rank.
+    /// All-gather. Small parts of a few ranks go from each to all others at once, and most other parts in log2 N steps. Large parts of
+    /// ranks that share hosts go around a ring, in which only one rank of each host sends over the network. The counts may differ.
     /// </summary>
-    public static void AllGather(Links links, CollectiveCall call)
+    public static void AllGather(Links links, CollectiveCall call, int[] all, HostLayout layout)
     {
         int n = links.WorldSize, rank = links.Rank, size = call.ElementSize;
         long[] counts = call.SendCounts;
@@ -30,9 +27,9 @@ internal static unsafe class Rounds
             return;
         }
 
-        if (call.Count * size <= n * LargestMeanPartOfBruck)
+        if (call.Count * size <= n * Bruck.LargestSmallPart || (layout.IsFlat && n > AlgorithmTable.LargestRing))
         {
-            BruckAllGather.Run(links, call);
+            Bruck.AllGather(links, call, all);
             return;
         }
 

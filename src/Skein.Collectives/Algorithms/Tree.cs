@@ -50,7 +50,9 @@ internal static unsafe class Tree
         }
 
         var arriving = new Links.Stream(parent, call.Output, bytes);
-        foreach (ref Links.Stream child in children[..count]) links.Prepare(child.Peer);
+        Span<int> peers = stackalloc int[count];
+        for (int i = 0; i < count; i++) peers[i] = children[i].Peer;
+        links.Prepare(peers);
         while (true)
         {
             bool moved = links.Pull(ref arriving);

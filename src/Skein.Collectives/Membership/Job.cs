@@ -45,6 +45,9 @@ internal sealed partial class Job : IAsyncDisposable
 
     public ProcessGroupOptions Options => member.Options;
 
+    /// <summary>Whether <see cref="ProcessGroup.KeepRings"/> has been called.</summary>
+    public bool KeepsRings { get; set; }
+
     /// <summary>Sets this membership's keys in the store apart from those of others.</summary>
     public string Name { get; }
 

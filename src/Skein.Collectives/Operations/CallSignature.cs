@@ -94,7 +94,8 @@ internal struct CallSignature : IEquatable<CallSignature>
             arguments += ", " + Operation.ToString().ToLowerInvariant();
         }
 
-        if (Code is CollectiveCode.AllReduce) arguments += ", " + (Enum.IsDefined(Algorithm) ? OptionNames.Of(Algorithm) : $"{Algorithm}");
+        bool hasAlgorithm = Code is CollectiveCode.AllReduce || Algorithm != AllReduceAlgorithm.Auto;
+        if (hasAlgorithm) arguments += ", " + (Enum.IsDefined(Algorithm) ? OptionNames.Of(Algorithm) : $"{Algorithm}");
         if (Code is CollectiveCode.Broadcast or CollectiveCode.Reduce or CollectiveCode.Gather or CollectiveCode.Scatter)
         {
             arguments += string.Create(culture, $", root {Root}");

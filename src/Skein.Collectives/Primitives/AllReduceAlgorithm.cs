@@ -20,4 +20,10 @@ public enum AllReduceAlgorithm : byte
 
     /// <summary>Every rank reduces its slice straight from its peers' shared memory. Shared memory only.</summary>
     Direct,
+
+    /// <summary>
+    /// Reduce-scatter and all-gather in a logarithmic number of steps for any world size, within each host and between the hosts
+    /// (Bruck et al. 1997). It sends as few bytes as a ring, and sums pairwise.
+    /// </summary>
+    Bruck,
 }

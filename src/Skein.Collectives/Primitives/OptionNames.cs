@@ -22,13 +22,14 @@ public static class OptionNames
         ["tree"] = AllReduceAlgorithm.Tree,
         ["hierarchical"] = AllReduceAlgorithm.Hierarchical,
         ["direct"] = AllReduceAlgorithm.Direct,
+        ["bruck"] = AllReduceAlgorithm.Bruck,
     };
 
     /// <summary>The transport called <paramref name="name"/>: auto, tcp, shm or mpi.</summary>
     /// <exception cref="FormatException">The name is unknown.</exception>
     public static TransportKind ParseTransport(string name) => Parse(Transports, "transport", name);
 
-    /// <summary>The algorithm called <paramref name="name"/>: auto, ring, halving-doubling, tree, hierarchical or direct.</summary>
+    /// <summary>The algorithm called <paramref name="name"/>: auto, ring, halving-doubling, tree, hierarchical, direct or bruck.</summary>
     /// <exception cref="FormatException">The name is unknown.</exception>
     public static AllReduceAlgorithm ParseAlgorithm(string name) => Parse(Algorithms, "algorithm", name);
 

@@ -125,7 +125,7 @@ public sealed class SimulatedCluster
                 "the direct algorithm uses shared memory, so it cannot run on a simulated network: choose another algorithm");
         }
 
-        AlgorithmTable table = AlgorithmTable.Default(sharedMemory: false, Hosts > 1 && Hosts < Ranks);
+        AlgorithmTable table = AlgorithmTable.Default(sharedMemory: false, Hosts > 1 && Hosts < Ranks, Ranks);
         var time = new VirtualTime(Ranks);
         var network = new SimulatedNetwork(this, time);
         long sent = 0;
@@ -147,6 +147,7 @@ public sealed class SimulatedCluster
         {
             using var transport = new SimulatedTransport(network, rank, Ranks);
             using var links = new Links(transport, new SimulatedTransport.Patiently(), all, Timeout.InfiniteTimeSpan);
+            var layout = new Algorithms.HostLayout(places, rank);
             foreach ((int number, (double usual, long bytes)) in calls.Index())
             {
                 double ready = usual * SlownessOf(rank);
@@ -157,7 +158,7 @@ public sealed class SimulatedCluster
                 call.Count = bytes / sizeof(float);
                 call.Algorithm = algorithm == AllReduceAlgorithm.Auto ? table.Choose(bytes) : algorithm;
                 links.Begin(CallSignature.Of(0, number, call));
-                Algorithms.AllReduce.Run(links, call, all, places);
+                Algorithms.AllReduce.Run(links, call, all, places, layout);
             }
 
             sent = Math.Max(sent, links.BytesSent);

@@ -50,7 +50,10 @@ internal sealed unsafe class Links(Transport transport, Waiting waiting, int[] m
     }
 
     /// <summary>Memory for one piece, which <see cref="ExchangeReduce"/> uses too.</summary>
-    public byte* Scratch => Reserve(ref scratch, ref scratchBytes, pieceBytes);
+    public byte* Scratch => ReserveScratch(pieceBytes);
+
+    /// <summary>Returns that memory, with room for at least so many bytes.</summary>
+    public byte* ReserveScratch(nint bytes) => Reserve(ref scratch, ref scratchBytes, bytes);
 
     /// <summary>Memory for whole segments, reused from call to call; it lives until the next request.</summary>
     public byte* Workspace(nint bytes) => Reserve(ref workspace, ref workspaceBytes, bytes);

@@ -73,6 +73,9 @@ internal static class ResolvedJob
     public static ResolvedGroup OpenStrategy(TrainOptions job, params string?[] conditions) =>
         job.Resolved.Open("strategy", [job.StrategyKind.Name, .. conditions]);
 
+    /// <summary>Records the algorithms of <c>--algorithm auto</c>, and returns whether a prepared job has an earlier release's.</summary>
+    public static bool ChooseRings(TrainOptions job) => job.Data!.Options.Resolved.Choose("ring-collectives", false, earlier: true);
+
     /// <summary>Returns the model's name, or the checksum of a pretrained model, whose path may differ between hosts.</summary>
     public static string? IdentifyModel(TrainOptions job) => Path.IsPathRooted(job.Model) ? job.BaseChecksum : job.Model;
 

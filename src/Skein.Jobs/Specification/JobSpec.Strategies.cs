@@ -16,10 +16,10 @@ public sealed partial record JobSpec
         Choices = ["host", "nccl"], Neutral = "host", For = Strategies.Single | Strategies.Ddp | Strategies.ModelParallel)]
     public string? Backend { get; init; }
 
-    /// <summary>All-reduce algorithm: auto, ring, halving-doubling, tree or hierarchical.</summary>
+    /// <summary>All-reduce algorithm: auto, ring, halving-doubling, tree, hierarchical or bruck.</summary>
     [JobOption(
         HelpGroup.Communication, "--algorithm", "A",
-        "All-reduce algorithm: auto, ring, halving-doubling, tree or hierarchical [default: auto]", IsHint = true)]
+        "All-reduce algorithm: auto, ring, halving-doubling, tree, hierarchical or bruck [default: auto]", IsHint = true)]
     public string? Algorithm { get; init; }
 
     /// <summary>Maximum gradient bucket size in MiB. By default, buckets of up to 25 MiB are cut further for overlap.</summary>

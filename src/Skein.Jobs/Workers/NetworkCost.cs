@@ -50,7 +50,7 @@ internal static class NetworkCost
         return new(steps, trial.WorkFactor * perSample * batch)
         {
             RepeatedSeconds = large.Seconds - (perSample * large.Samples),
-            HopsPerRank = RingPasses * BucketLanes.CountTurns(trial.CountBuckets(options.WorldSize)),
+            Passes = RingPasses * BucketLanes.CountTurns(trial.CountBuckets(options.WorldSize)),
             Bytes = RingPasses * trial.EstimateSentBytes((double)batch / large.Samples),
             OverlappingShare = OverlappingShare,
             // Only a table's step is short enough to be timed whole and many times.

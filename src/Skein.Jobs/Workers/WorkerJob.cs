@@ -135,6 +135,7 @@ internal sealed class WorkerJob : IAsyncDisposable
     {
         ProcessGroup? group = supervisor.Group;
         await data.EnterAsync(group, Token);
+        if (ResolvedJob.ChooseRings(data.Options)) supervisor.KeepRings();
         HandleSignals();
         supervisor.Control.ReadPause = () => watch.HasLostRank || group?.HasNewcomers == true ? ControlRequests.Resize : default;
         Worker worker = started with { Options = data.Options, Group = group, Generations = supervisor.Log };

@@ -44,6 +44,9 @@ internal sealed partial class Supervisor : IAsyncDisposable
     /// <summary>The step of the state from which this generation continues; null if there is none.</summary>
     public long? SurvivingStep => kept.ExchangedStep;
 
+    /// <inheritdoc cref="ProcessGroup.KeepRings"/>
+    public void KeepRings() => Group?.KeepRings();
+
     /// <summary>Runs generations until one completes the job.</summary>
     /// <param name="runGeneration">Calls <see cref="FitAsync"/> and does the final work. Returns false if the ranks have paused.</param>
     /// <param name="cancellationToken">Stops the job, after saving if the control says so.</param>

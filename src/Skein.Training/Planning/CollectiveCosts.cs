@@ -11,7 +11,7 @@ namespace Skein.Training.Planning;
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class CollectiveCosts
 {
-    // Longer all-reduces go round a ring, for which the formula is exact.
+    // For longer all-reduces, the formula is exact.
     private const long LongestSimulated = 64 << 10;
 
     // The simulator starts a thread for each rank.
@@ -71,11 +71,11 @@ public sealed class CollectiveCosts
         if (ranks == 1) return 0;
         (double latency, double perByte) = costs[kind];
         double sent = CollectiveVolume.BytesSent(kind, ranks, bytes, SharedMemory);
-        double ring = (CollectiveVolume.Steps(kind, ranks) * latency) + (sent * perByte);
-        if (simulated is null || kind != CollectiveKind.AllReduce || bytes > LongestSimulated) return ring;
+        double inParts = (CollectiveVolume.Steps(kind, ranks) * latency) + (sent * perByte);
+        if (simulated is null || kind != CollectiveKind.AllReduce || bytes > LongestSimulated) return inParts;
 
         double recursiveDoubling = Math.Ceiling(Math.Log2(ranks)) * (latency + (bytes * perByte));
-        if (ranks > MostSimulatedRanks) return Math.Min(ring, recursiveDoubling);
+        if (ranks > MostSimulatedRanks) return Math.Min(inParts, recursiveDoubling);
         var cluster = new SimulatedCluster(ranks, ranks) { BytesPerSecond = 1 / perByte, Latency = TimeSpan.FromSeconds(latency) };
         return simulated.GetOrAdd((ranks, (long)bytes), key => cluster.AllReduce(key.Bytes).Seconds);
     }

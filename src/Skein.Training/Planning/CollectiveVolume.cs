@@ -20,21 +20,20 @@ public enum CollectiveKind
 }
 
 /// <summary>
-/// Computes how many messages and bytes a collective sends. It assumes the ring algorithm over a network (Patarasuk and Yuan 2009,
-/// "Bandwidth optimal all-reduce algorithms"), and shared memory within one host. The formulas are in
-/// <c>docs/reference/collectives.md</c>.
+/// Computes how many messages and bytes a collective sends. It assumes the default algorithms for large buffers over a network, and shared
+/// memory within one host. The formulas are in <c>docs/reference/collectives.md</c>.
 /// </summary>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public static class CollectiveVolume
 {
     /// <summary>
-    /// Returns the number of sequential communication rounds in a collective, such as 2 · (ranks - 1) for a ring all-reduce.
+    /// Returns the number of sequential communication rounds in a collective: a ring's for up to four ranks, and Bruck's for more.
     /// </summary>
     public static int Steps(CollectiveKind kind, int ranks) => ranks == 1 ? 0 : kind switch
     {
-        CollectiveKind.AllReduce => 2 * (ranks - 1),
+        CollectiveKind.AllReduce => 2 * Steps(CollectiveKind.AllGather, ranks),
         CollectiveKind.SendReceive => 1,
-        _ => ranks - 1,
+        _ => ranks <= Collectives.AlgorithmTable.LargestRing ? ranks - 1 : (int)Math.Ceiling(Math.Log2(ranks)),
     };
 
     /// <summary>Returns the number of bytes that each rank sends in one collective on a buffer of the given size.</summary>

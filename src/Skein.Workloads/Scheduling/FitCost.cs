@@ -1,3 +1,5 @@
+using Skein.Training.Planning;
+
 namespace Skein.Workloads.Scheduling;
 
 /// <summary>The work and the traffic of a fit, from which its duration on any number of ranks follows.</summary>
@@ -20,8 +22,8 @@ internal sealed record FitCost(long Steps, double DividedSeconds)
     /// <summary>The number of messages in a step of which each must wait for the one before it.</summary>
     public double Hops { get; init; }
 
-    /// <summary>The further hops for each rank of a team, as in a ring.</summary>
-    public double HopsPerRank { get; init; }
+    /// <summary>The number of further reduce-scatters and all-gathers in a step, whose hops grow with the team.</summary>
+    public double Passes { get; init; }
 
     /// <summary>The bytes that a rank exchanges in a step. Each of k ranks keeps a k-th of them, and sends the rest.</summary>
     public double Bytes { get; init; }
@@ -51,7 +53,7 @@ internal sealed record FitCost(long Steps, double DividedSeconds)
         double step = RepeatedSeconds + share;
         if (teamSize > cluster.WorkersPerHost)
         {
-            double latency = (Hops + (HopsPerRank * (teamSize - 1))) * cluster.Latency;
+            double latency = (Hops + (Passes * CollectiveVolume.Steps(CollectiveKind.AllGather, teamSize))) * cluster.Latency;
             double transfer = Bytes * (teamSize - 1) / teamSize / cluster.BytesPerSecond;
             step += Math.Max(0, latency + transfer - (OverlappingShare * share));
         }

@@ -14,9 +14,9 @@ public sealed class AllGatherHopTests
     [InlineData(128, 64 << 10, 7)]
     [InlineData(1000, 8, 10)]
     [InlineData(1024, 8, 10)]
-    [InlineData(65, 100_000, 64)]
+    [InlineData(65, 100_000, 7)]
     [Trait("Tier", "Full")]
-    public void Only_large_parts_take_a_hop_for_each_rank(int ranks, long part, int hops) =>
+    public void Hops_grow_with_the_logarithm_of_the_hosts(int ranks, long part, int hops) =>
         Assert.Equal(hops, CountHops([.. Enumerable.Repeat(part, ranks)]));
 
     // As when one rank tells the others of an object.
@@ -48,7 +48,7 @@ public sealed class AllGatherHopTests
                 call.Count = buffer.Length;
                 call.SendCounts = counts;
                 links.Begin(CallSignature.Of(0, 0, call));
-                Rounds.AllGather(links, call);
+                Rounds.AllGather(links, call, members, new HostLayout([members], rank));
             }
         });
         return (int)members.Max(rank => time[rank]);

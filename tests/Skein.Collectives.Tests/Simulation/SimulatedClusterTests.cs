@@ -47,7 +47,8 @@ public class SimulatedClusterTests
         var cluster = new SimulatedCluster(16, Hosts) { BytesPerSecond = Line, Latency = TimeSpan.Zero };
         SimulatedRun two = cluster.AllReduce(Bytes, AllReduceAlgorithm.Hierarchical);
         Assert.Equal(2.0 * Bytes * (Hosts - 1), two.NetworkBytes, 0.001 * Bytes);
-        Assert.Equal(two, cluster.AllReduce(Bytes));
+        Assert.Equal(two.NetworkBytes, cluster.AllReduce(Bytes).NetworkBytes, 0.001 * Bytes);
+        Assert.InRange(cluster.AllReduce(Bytes).Seconds, 0, two.Seconds);
         // All ranks of a host share its line.
         SimulatedRun halves = cluster.AllReduce(Bytes, AllReduceAlgorithm.HalvingDoubling);
         Assert.InRange(halves.Seconds, halves.NetworkBytes / Hosts / Line, 1.5 * halves.NetworkBytes / Hosts / Line);
@@ -69,7 +70,10 @@ public class SimulatedClusterTests
     public void All_wait_for_a_straggler()
     {
         var cluster = new SimulatedCluster(8, 8) { BytesPerSecond = Line, Latency = TimeSpan.Zero, Straggler = (5, 2) };
-        Assert.Equal(0.6 + 0.0175, cluster.DataParallelStep(TimeSpan.FromSeconds(0.3), 40_000_000, 10_000_000).Seconds, 3e-3);
+        var computing = TimeSpan.FromSeconds(0.3);
+        Assert.Equal(0.6 + 0.0175, cluster.DataParallelStep(computing, 40_000_000, 10_000_000, AllReduceAlgorithm.Ring).Seconds, 3e-3);
+        // The default has several partners, whose messages compete for a host's link when the ranks are out of step.
+        Assert.InRange(cluster.DataParallelStep(computing, 40_000_000, 10_000_000).Seconds - 0.6, 0.0175, 1.5 * 0.0175);
     }
 
     [Theory]

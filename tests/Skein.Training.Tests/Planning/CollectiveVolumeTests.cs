@@ -12,7 +12,8 @@ public class CollectiveVolumeTests
     [InlineData(CollectiveKind.AllReduce, 2, 1, 2)]
     [InlineData(CollectiveKind.SendReceive, 2, 1, 1)]
     [InlineData(CollectiveKind.AllReduce, 1, 0, 0)]
-    public void Over_a_network_they_are_those_of_a_ring(CollectiveKind kind, int ranks, double part, int messages)
+    [InlineData(CollectiveKind.AllReduce, 100, 1.98, 14)]
+    public void Over_a_network_they_are_those_of_the_default_algorithm(CollectiveKind kind, int ranks, double part, int messages)
     {
         Assert.Equal(part * 1000, CollectiveVolume.BytesSent(kind, ranks, 1000), 1e-9);
         Assert.Equal(messages, CollectiveVolume.Steps(kind, ranks));

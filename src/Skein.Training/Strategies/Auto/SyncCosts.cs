@@ -137,7 +137,8 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
         }
         else
         {
-            hops = bytes / buckets > SmallBucketBytes ? 2 * (Ranks - 1) : CountTreeHops();
+            bool isLarge = bytes / buckets > SmallBucketBytes;
+            hops = isLarge ? Planning.CollectiveVolume.Steps(Planning.CollectiveKind.AllReduce, Ranks) : CountTreeHops();
         }
 
         return (sent / Link.BytesPerSecond) + (BucketLanes.CountTurns(buckets) * hops * Link.Latency);
