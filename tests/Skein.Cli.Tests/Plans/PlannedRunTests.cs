@@ -112,10 +112,10 @@ public sealed class PlannedRunTests : IDisposable
         cluster.Logged = (_, line) => lines.Enqueue(line);
         cluster.Stepped = (worker, step) =>
         {
-            if (worker == 1 && step == 10) cluster.Kill(worker);
+            if (worker == 0 && step == 10) cluster.Kill(worker);
         };
 
-        Assert.Null((await cluster.RunAsync())[0]);
+        Assert.Null((await cluster.RunAsync())[1]);
 
         int idle = ReadSteps().Count(static step => step.Rate == 0);
         MessageAssert.Names($"{idle} steps…rate of 0", string.Join('\n', lines));
