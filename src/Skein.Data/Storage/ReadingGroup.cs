@@ -39,7 +39,7 @@ public abstract class ReadingGroup(int rank, int size)
         size == 1 ? own : [.. MemoryMarshal.Cast<byte, T>(ConcatBytes(MemoryMarshal.AsBytes(own.AsSpan())))];
 
     /// <summary>Returns the values of each process.</summary>
-    internal T[][] Gather<T>(T[] own)
+    internal virtual T[][] Gather<T>(T[] own)
         where T : unmanaged => size == 1 ? [own] : Cut<T>(Concat(own), Concat(own.Length));
 
     /// <summary>Replaces each value by its sum over all processes.</summary>
@@ -126,7 +126,7 @@ public abstract class ReadingGroup(int rank, int size)
     /// <summary>Runs work that may take much longer in one process than in the others.</summary>
     private protected virtual void WaitForAll(Action work) => work();
 
-    private static T[][] Cut<T>(ReadOnlySpan<T> all, int[] lengths)
+    private protected static T[][] Cut<T>(ReadOnlySpan<T> all, int[] lengths)
     {
         var parts = new T[lengths.Length][];
         for (int part = 0; part < parts.Length; all = all[lengths[part++]..]) parts[part] = all[..lengths[part]].ToArray();

@@ -12,6 +12,10 @@ internal sealed class SharedReading(ProcessGroup group) : ReadingGroup(group.Ran
     // Bounds the buffers of an exchange, whatever its size.
     private const int RoundBytes = 16 << 20;
 
+    // Most gathered values are counts and flags. They travel in a slot with their length, which saves a second collective.
+    private const int SlotBytes = 64;
+    private const int InlineBytes = SlotBytes - sizeof(int);
+
     public static ReadingGroup Of(ProcessGroup? group) => group is { WorldSize: > 1 } ? new SharedReading(group) : Alone;
 
     public override T[] AllGather<T>(T value) =>
@@ -22,13 +26,12 @@ internal sealed class SharedReading(ProcessGroup group) : ReadingGroup(group.Ran
         if (values.Length > 0) group.AllReduce(values.AsSpan());
     }
 
-    internal override byte[] ConcatBytes(ReadOnlySpan<byte> own)
+    internal override byte[] ConcatBytes(ReadOnlySpan<byte> own) => GatherBytes(own).All;
+
+    internal override T[][] Gather<T>(T[] own)
     {
-        var lengths = new int[Size];
-        group.AllGather([own.Length], lengths.AsSpan());
-        var all = new byte[lengths.Sum()];
-        if (all.Length > 0) group.AllGather(own, all.AsSpan(), lengths);
-        return all;
+        (byte[] all, int[] lengths) = GatherBytes(MemoryMarshal.AsBytes(own.AsSpan()));
+        return Cut<T>(MemoryMarshal.Cast<byte, T>(all), Array.ConvertAll(lengths, static bytes => bytes / Unsafe.SizeOf<T>()));
     }
 
     internal override T[][] Exchange<T>(T[][] toRank)
@@ -59,6 +62,28 @@ internal sealed class SharedReading(ProcessGroup group) : ReadingGroup(group.Ran
         Span<byte> Piece(T[][] arrays, int rank, long start) => rank == Rank || start >= arrays[rank].Length
             ? []
             : MemoryMarshal.AsBytes(arrays[rank].AsSpan((int)start, Math.Min(step, arrays[rank].Length - (int)start)));
+    }
+
+    /// <summary>Returns the bytes of all ranks in order, and how many each gave.</summary>
+    private (byte[] All, int[] Lengths) GatherBytes(ReadOnlySpan<byte> local)
+    {
+        var slot = new byte[SlotBytes];
+        MemoryMarshal.Write(slot.AsSpan(InlineBytes), local.Length);
+        if (local.Length <= InlineBytes) local.CopyTo(slot);
+        var slots = new byte[Size * SlotBytes];
+        group.AllGather<byte>(slot, slots);
+
+        var lengths = new int[Size];
+        for (int rank = 0; rank < Size; rank++) lengths[rank] = BitConverter.ToInt32(slots, (rank * SlotBytes) + InlineBytes);
+        var all = new byte[lengths.Sum()];
+        if (lengths.Max() > InlineBytes)
+        {
+            group.AllGather(local, all.AsSpan(), lengths);
+            return (all, lengths);
+        }
+
+        for (int rank = 0, at = 0; rank < Size; at += lengths[rank++]) Array.Copy(slots, rank * SlotBytes, all, at, lengths[rank]);
+        return (all, lengths);
     }
 
     /// <summary>Returns the length that each rank will send to this one, and the longest between any two ranks.</summary>
