@@ -5,6 +5,7 @@ using System.Runtime.InteropServices;
 using Skein.Cli.Help;
 using Skein.Cli.Launch;
 using Skein.Collectives.Files;
+using Skein.Core.Platform;
 using Skein.Hosting.Clusters;
 
 namespace Skein.Cli;
@@ -46,6 +47,12 @@ internal static class CommandLine
         catch (OperationCanceledException)
         {
             return ExitCodes.Interrupted;
+        }
+        catch (Exception error) when (FileDescriptors.AreCauseOf(error))
+        {
+            // Classifying the error would load further assemblies, which takes descriptors too.
+            Messages.Report($"{FileDescriptors.Shortage} ({error.GetBaseException().Message.Trim()})", Core.FailureCause.Environment);
+            return ExitCodes.Failed;
         }
         catch (Exception error)
         {

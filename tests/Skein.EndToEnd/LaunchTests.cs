@@ -55,6 +55,17 @@ public sealed partial class LaunchTests
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
+    public async Task A_rank_without_enough_descriptors_names_them_and_the_remedy()
+    {
+        await using var job = SkeinProcess.Start(
+            [("SKEIN_TRANSPORT", "tcp")], "launch", "-n", "4", "--", "sh", "-c", "[ $RANK = 0 ] && ulimit -n 110; exec dotnet \"$@\"", "sh",
+            Path.Combine(AppContext.BaseDirectory, "Skein.TestWorker.dll"), "check");
+        Assert.NotEqual(0, await job.ExitAsync());
+        Assert.Matches("running out of file descriptors.*ulimit -n", string.Join('\n', job.Errors));
+    }
+
+    [Fact]
     public async Task Thirty_two_ranks_meet_with_256_descriptors_for_each_process()
     {
         const int Ranks = 32;

@@ -131,7 +131,7 @@ public static partial class AuthenticatedConnection
             if (await Handshake.ConnectAsync(stream, secret, purpose, hello, address, limit.Token).ConfigureAwait(false) is { } keys)
             {
                 // Without the limit of this attempt: a client that is admitted and no longer there counts as lost.
-                await Handshake.WaitForAdmissionAsync(stream, deadline).ConfigureAwait(false);
+                await Handshake.WaitForAdmissionAsync(stream, address, deadline).ConfigureAwait(false);
                 Watch(socket, purpose);
                 return secret.Encrypts ? new EncryptedStream(socket, keys.ToListener, keys.ToClient) : new PeerStream(socket);
             }
@@ -156,6 +156,7 @@ public static partial class AuthenticatedConnection
         SocketException? refusal = null;
         foreach (IPAddress candidate in await ResolveAsync(host, cancellationToken).ConfigureAwait(false))
         {
+            DescriptorGuard.ThrowIfExhausted();
             var socket = new Socket(candidate.AddressFamily, SocketType.Stream, ProtocolType.Tcp);
             try
             {

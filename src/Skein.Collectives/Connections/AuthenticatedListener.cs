@@ -4,18 +4,22 @@ using System.Net;
 using System.Net.Sockets;
 using Microsoft.Extensions.Logging;
 using Microsoft.Extensions.Logging.Abstractions;
+using Skein.Core.Platform;
 
 namespace Skein.Collectives.Rendezvous;
 
 /// <summary>
 /// Accepts connections, authenticates them with the job secret, and passes each to the handler for its purpose. Unauthenticated peers use
-/// at most <see cref="MaximumUnauthenticated"/> sockets and a few hundred bytes each, until the handshake timeout, and never delay the
-/// job's own processes. Thread-safe.
+/// a bounded number of sockets (see <see cref="MaximumUnauthenticated"/>) and a few hundred bytes each, until the handshake timeout, and
+/// never delay the job's own processes. Thread-safe.
 /// </summary>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed partial class AuthenticatedListener : IAsyncDisposable
 {
-    /// <summary>The maximum number of concurrent handshakes. Beyond it, the oldest is dropped.</summary>
+    /// <summary>
+    /// The number of concurrent handshakes that get the whole timeout. Older ones are dropped 5 seconds after they began, or at once if the
+    /// process has no file descriptors to spare.
+    /// </summary>
     public const int MaximumUnauthenticated = 128;
 
     // One warning per address, for so many addresses: a stranger who keeps trying cannot fill the log.
@@ -29,7 +33,7 @@ public sealed partial class AuthenticatedListener : IAsyncDisposable
     private readonly ILogger logger;
     private readonly TimeSpan handshakeTimeout;
     private readonly ConcurrentDictionary<byte, Func<PeerStream, ReadOnlyMemory<byte>, Task>> handlers = new();
-    private readonly LinkedList<Socket> unauthenticated = new();
+    private readonly PendingHandshakes pending = new(SystemSockets.Current.DescriptorLimit, TimeProvider.System);
     private readonly HashSet<IPAddress> warned = [];
     private readonly Task accepting;
     private volatile bool stopping;
@@ -63,7 +67,7 @@ public sealed partial class AuthenticatedListener : IAsyncDisposable
         {
             if (endpoint.Address.Equals(IPAddress.IPv6Any)) socket.DualMode = true;
             socket.Bind(endpoint);
-            socket.Listen(512);
+            socket.Listen();
         }
         catch (SocketException error)
         {
@@ -124,11 +128,7 @@ public sealed partial class AuthenticatedListener : IAsyncDisposable
         stopping = true;
         socket.Dispose();
         await accepting.ConfigureAwait(false);
-        lock (unauthenticated)
-        {
-            foreach (Socket client in unauthenticated) client.Dispose();
-            unauthenticated.Clear();
-        }
+        pending.Dispose();
     }
 
     private async Task AcceptAsync()
@@ -146,19 +146,20 @@ public sealed partial class AuthenticatedListener : IAsyncDisposable
 
                 // The client gave up before it was accepted, or this process is out of descriptors: the latter passes
                 // when handshakes end, and until then accepting again at once would burn a core.
-                logger.LogWarning("Listening at {Endpoint}: a connection could not be accepted: {Reason}", Endpoint, error.Message);
+                string reason = FileDescriptors.AreScarce() ? FileDescriptors.Shortage : error.Message;
+                logger.LogWarning("Listening at {Endpoint}: a connection could not be accepted: {Reason}", Endpoint, reason);
                 await Task.Delay(TimeSpan.FromMilliseconds(50)).ConfigureAwait(false);
                 continue;
             }
 
-            _ = Task.Run(() => ServeAsync(client));
+            LinkedListNode<PendingHandshakes.Entry> place = pending.Admit(client);
+            _ = Task.Run(() => ServeAsync(place));
         }
     }
 
-    private async Task ServeAsync(Socket client)
+    private async Task ServeAsync(LinkedListNode<PendingHandshakes.Entry> place)
     {
-        LinkedListNode<Socket>? place = Admit(client);
-        if (place is null) return;
+        Socket client = place.Value.Socket;
         (byte Purpose, byte[] Hello, TrafficKeys Keys)? request = null;
         try
         {
@@ -176,15 +177,22 @@ public sealed partial class AuthenticatedListener : IAsyncDisposable
             logger.LogDebug("Listening at {Endpoint}: a handshake was not finished: {Reason}", Endpoint, error.Message);
         }
 
-        if (!Release(place) || request is not { } accepted)
+        if (request is not { } accepted || !pending.Release(place))
         {
-            client.Dispose();
+            pending.Drop(place);
             return;
         }
 
         PeerStream? connection = null;
         try
         {
+            if (DescriptorGuard.IsExhausted)
+            {
+                await client.SendAsync(Handshake.OutOfDescriptors).ConfigureAwait(false);
+                client.Dispose();
+                return;
+            }
+
             await client.SendAsync(Handshake.Admitted).ConfigureAwait(false);
             AuthenticatedConnection.Watch(client, accepted.Purpose);
             connection = secret.Encrypts
@@ -197,37 +205,6 @@ public sealed partial class AuthenticatedListener : IAsyncDisposable
             connection?.Dispose();
             client.Dispose();
             logger.LogWarning(error, "Listening at {Endpoint}: a connection of purpose {Purpose} failed", Endpoint, accepted.Purpose);
-        }
-    }
-
-    private LinkedListNode<Socket>? Admit(Socket client)
-    {
-        lock (unauthenticated)
-        {
-            if (stopping)
-            {
-                client.Dispose();
-                return null;
-            }
-
-            if (unauthenticated.Count == MaximumUnauthenticated)
-            {
-                unauthenticated.First!.Value.Dispose();
-                unauthenticated.RemoveFirst();
-            }
-
-            return unauthenticated.AddLast(client);
-        }
-    }
-
-    /// <returns>False when the connection was dropped in the meantime.</returns>
-    private bool Release(LinkedListNode<Socket> place)
-    {
-        lock (unauthenticated)
-        {
-            if (place.List is null) return false;
-            unauthenticated.Remove(place);
-            return true;
         }
     }
 

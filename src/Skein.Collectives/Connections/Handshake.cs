@@ -44,6 +44,9 @@ internal static class Handshake
     /// <summary>The listener's last word, once it has counted the client among the job's.</summary>
     public static ReadOnlyMemory<byte> Admitted { get; } = new byte[] { 1 };
 
+    /// <summary>Its last word instead, if it cannot afford to keep the connection.</summary>
+    public static ReadOnlyMemory<byte> OutOfDescriptors { get; } = new byte[] { 2 };
+
     private static ReadOnlySpan<byte> Magic => "SKN1"u8;
     private static ReadOnlySpan<byte> ClientRole => "skein-1 client"u8;
     private static ReadOnlySpan<byte> ListenerRole => "skein-1 listener"u8;
@@ -169,7 +172,8 @@ internal static class Handshake
     /// <summary>The client's side, after <see cref="ConnectAsync"/>.</summary>
     /// <exception cref="IOException">The listener dropped this client.</exception>
     /// <exception cref="InvalidDataException">It said something else.</exception>
-    public static async Task WaitForAdmissionAsync(Stream stream, CancellationToken cancellationToken)
+    /// <exception cref="RendezvousException">It is out of file descriptors.</exception>
+    public static async Task WaitForAdmissionAsync(Stream stream, string address, CancellationToken cancellationToken)
     {
         var word = new byte[Admitted.Length];
         if (await stream.ReadAsync(word, cancellationToken).ConfigureAwait(false) == 0)
@@ -177,6 +181,7 @@ internal static class Handshake
             throw new IOException("it closed the connection after the handshake, before it admitted this process");
         }
 
+        if (OutOfDescriptors.Span.SequenceEqual(word)) throw DescriptorGuard.DescribeShortageAt(address);
         if (!Admitted.Span.SequenceEqual(word)) throw new InvalidDataException("it sent an invalid reply after the handshake");
     }
 

@@ -217,7 +217,7 @@ internal sealed partial class Job : IAsyncDisposable
             if (Link is null) Recorder.Watch(Processes[toGlobalRank], stream.Socket);
             return stream;
         }
-        catch (Exception error) when (error is RendezvousException or OperationCanceledException)
+        catch (Exception error) when (error is RendezvousException or OperationCanceledException && !DescriptorGuard.IsShortage(error))
         {
             throw Unreachable(toGlobalRank, error.Message, $"connecting for group {group}");
         }

@@ -163,7 +163,7 @@ public sealed partial class RankMembership : IAsyncDisposable
             }
             catch (Exception error) when (error is CollectiveTimeoutException or RendezvousException)
             {
-                if (error is RendezvousException && rest > LongestConnecting) continue;
+                if (error is RendezvousException && rest > LongestConnecting && !DescriptorGuard.IsShortage(error)) continue;
                 throw new RendezvousException(
                     $"rank {Options.Rank} waited {timeout.TotalSeconds:0.###} s for rank {rank} to accept a connection: {error.Message}",
                     error);

@@ -11,6 +11,12 @@ internal abstract class SystemSockets
     public static SystemSockets Current { get; } =
         OperatingSystem.IsWindows() ? new WindowsSockets() : HostSystem.IsLinux ? new LinuxSockets() : new PosixSockets();
 
+    /// <summary>The most files and sockets that this process may hold open; <see cref="int.MaxValue"/> without a limit.</summary>
+    public virtual int DescriptorLimit => int.MaxValue;
+
+    /// <summary>Returns how many more files and sockets this process can open, counting no further than <paramref name="most"/>.</summary>
+    public virtual int CountFreeDescriptors(int most) => most;
+
     /// <summary>Sends from two buffers in one call. Returns the number of bytes sent, which is 0 if the socket is full.</summary>
     /// <exception cref="IOException">The connection is broken.</exception>
     public abstract int TrySend(nint socket, ReadOnlySpan<byte> first, ReadOnlySpan<byte> second);

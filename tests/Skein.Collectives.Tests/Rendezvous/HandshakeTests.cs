@@ -1,6 +1,7 @@
 using System.Diagnostics;
 using System.Net;
 using System.Net.Sockets;
+using Microsoft.Extensions.Time.Testing;
 using Skein.Collectives.Rendezvous;
 using Skein.TestKit;
 
@@ -194,6 +195,7 @@ public sealed class HandshakeTests : IAsyncLifetime
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Of_too_many_silent_clients_the_oldest_is_dropped_and_members_get_through()
     {
         await using AuthenticatedListener patient = Listen(TimeSpan.FromHours(1));
@@ -212,6 +214,41 @@ public sealed class HandshakeTests : IAsyncLifetime
         Assert.Equal(0, silent[^1].Available);
         Assert.False(silent[^1].Poll(0, SelectMode.SelectRead));
         silent.ForEach(socket => socket.Dispose());
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task A_thousand_members_that_arrive_together_get_in_at_their_first_attempt()
+    {
+        Assert.SkipWhen(Skein.Core.Platform.SystemSockets.Current.DescriptorLimit < 4096, "needs 4,096 file descriptors");
+        Socket[] clients = await Task.WhenAll(Enumerable.Range(0, 1024).Select(_ => Sockets.ConnectAsync(listener.Endpoint)));
+        // Nobody answers before all handshakes have begun.
+        byte[][] challenges = await Task.WhenAll(clients.Select(static client => Sockets.ReadAsync(client, ChallengeLength)));
+        await Task.WhenAll(clients.Select(async (client, index) =>
+        {
+            using (client)
+            {
+                await client.SendAsync(Handshake.NewProof(secret, challenges[index], Purpose, []));
+                Assert.Equal(Handshake.Admitted.ToArray(), (await Sockets.ReadAsync(client, AnswerLength + 1))[AnswerLength..]);
+            }
+        }));
+    }
+
+    [Theory]
+    [InlineData(256, 128)]
+    [InlineData(1024, 128)]
+    [InlineData(1144, 168)]
+    [InlineData(int.MaxValue, 200)]
+    public void Silent_clients_beyond_the_limit_hold_only_spare_descriptors_and_only_briefly(int descriptors, int kept)
+    {
+        var clock = new FakeTimeProvider();
+        using var pending = new PendingHandshakes(descriptors, clock);
+        Socket[] clients = [.. Enumerable.Range(0, 200).Select(static _ => new Socket(SocketType.Stream, ProtocolType.Tcp))];
+        foreach (Socket client in clients) pending.Admit(client);
+        clock.Advance(TimeSpan.FromSeconds(4));
+        Assert.Equal(clients[^kept..], clients.Where(static client => !client.SafeHandle.IsClosed));
+        clock.Advance(TimeSpan.FromSeconds(1));
+        Assert.Equal(clients[^128..], clients.Where(static client => !client.SafeHandle.IsClosed));
     }
 
     [Fact]

@@ -9,9 +9,33 @@ internal unsafe partial class PosixSockets : SystemSockets
     private const int Interrupted = 4;
 
     private static readonly int WouldBlock = OperatingSystem.IsLinux() || OperatingSystem.IsAndroid() ? 11 : 35;
+    private static readonly int OpenFiles = OperatingSystem.IsLinux() || OperatingSystem.IsAndroid() ? 7 : 8;
+
+    public override int DescriptorLimit
+    {
+        get
+        {
+            // The soft limit, which .NET raises to the hard one at its start, and the hard limit.
+            nuint* limits = stackalloc nuint[2];
+            return getrlimit(OpenFiles, limits) == 0 ? (int)Math.Min(limits[0], int.MaxValue) : int.MaxValue;
+        }
+    }
 
     /// <summary>The flags to add to the type of a new socket.</summary>
     protected virtual int SocketFlags => 0;
+
+    // Listing the open descriptors would need another. The system hands out the lowest number, so the free ones are mostly at the top.
+    public override int CountFreeDescriptors(int most)
+    {
+        const int GetFlags = 1;
+        int free = 0;
+        for (int descriptor = DescriptorLimit - 1; descriptor >= 0 && free < most; descriptor--)
+        {
+            if (fcntl(descriptor, GetFlags) < 0) free++;
+        }
+
+        return free;
+    }
 
     public override int TrySend(nint socket, ReadOnlySpan<byte> first, ReadOnlySpan<byte> second)
     {
@@ -68,6 +92,12 @@ internal unsafe partial class PosixSockets : SystemSockets
 
     [LibraryImport("libc", SetLastError = true)]
     private static partial nint recv(int socket, byte* bytes, nint length, int flags);
+
+    [LibraryImport("libc")]
+    private static partial int getrlimit(int resource, nuint* limits);
+
+    [LibraryImport("libc")]
+    private static partial int fcntl(int descriptor, int command);
 
     [LibraryImport("libc")]
     private static partial int poll(PollEntry* entries, nuint count, int milliseconds);
