@@ -117,6 +117,11 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     /// </summary>
     internal bool UsesNetwork => !SharesMemory && (JobSpansHosts || job.Options.Emulation is not null || job.Options.StandsForCluster);
 
+    /// <summary>The mean number of times that a byte of an all-to-all is sent on its way to another rank.</summary>
+    internal double AllToAllHops => connections is not null && Algorithms.RelayedAllToAll.IsUsedBy(connections.Links)
+        ? Algorithms.RelayedAllToAll.CountSentParts(WorldSize) / (WorldSize - 1.0)
+        : 1;
+
     /// <summary>The job's <see cref="ProcessGroupOptions.Backend"/>.</summary>
     public CollectiveBackend Backend => job.Options.Backend;
 
@@ -238,10 +243,20 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     /// <param name="count">The number of groups, this one included.</param>
     internal async Task<ProcessGroup[]> OpenLanesAsync(int count)
     {
-        while (lanes.Length < count - 1)
+        List<Task<ProcessGroup>> opening = [];
+        for (int lane = lanes.Length + 1; lane < count; lane++)
         {
-            ProcessGroup lane = await CreateAsync(job, $"{context}.lane{lanes.Length + 1}", members, ownsJob: false).ConfigureAwait(false);
-            lanes = [.. lanes, lane];
+            opening.Add(CreateAsync(job, $"{context}.lane{lane}", members, ownsJob: false));
+        }
+
+        try
+        {
+            await Task.WhenAll(opening).ConfigureAwait(false);
+        }
+        finally
+        {
+            // After a failure too, so that they are disposed with this group.
+            lanes = [.. lanes, .. opening.Where(static lane => lane.IsCompletedSuccessfully).Select(static lane => lane.Block())];
         }
 
         return [this, .. lanes.Take(count - 1)];

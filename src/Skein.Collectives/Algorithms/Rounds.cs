@@ -69,9 +69,15 @@ internal static unsafe class Rounds
         byte* Address(int part) => call.Input + (EvenParts.Start(call.Count, n, part) * size);
     }
 
-    /// <summary>All-to-all: every rank exchanges with all others at once.</summary>
+    /// <summary>All-to-all: every rank exchanges with all others at once, unless that takes too many sockets.</summary>
     public static void AllToAll(Links links, CollectiveCall call)
     {
+        if (RelayedAllToAll.IsUsedBy(links))
+        {
+            RelayedAllToAll.Run(links, call);
+            return;
+        }
+
         int rank = links.Rank;
         Copy(
             call.Output + Offset(call, call.ReceiveCounts, rank), call.Input + Offset(call, call.SendCounts, rank),

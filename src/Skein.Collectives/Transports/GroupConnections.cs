@@ -127,6 +127,7 @@ internal sealed class GroupConnections : IDisposable
         // A caller that waits itself has nothing better to do than to spin; a background thread would take the core
         // from the computation that it runs beside.
         patience.SpinTicks = IsCrowded ? 0 : inline ? InlineSpinTicks : BackgroundSpinTicks;
+        if (signature.Sequence == 1) PrepareNeighbours();
         Links.Begin(signature);
     }
 
@@ -146,6 +147,14 @@ internal sealed class GroupConnections : IDisposable
         Messages.Dispose();
         Regions?.Dispose();
         segment?.Dispose();
+    }
+
+    /// <summary>Connects to the ranks 1, 2, 4, … places ahead, which a new group's barrier would reach one after another.</summary>
+    private void PrepareNeighbours()
+    {
+        List<int> peers = [];
+        for (int distance = 1; distance < All.Length; distance *= 2) peers.Add((Links.Rank + distance) % All.Length);
+        Links.Prepare([.. peers]);
     }
 
     /// <summary>A pair of tags that no other group of the job uses.</summary>

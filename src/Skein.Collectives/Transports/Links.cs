@@ -34,6 +34,9 @@ internal sealed unsafe class Links(Transport transport, Waiting waiting, int[] m
 
     public int WorldSize => transport.WorldSize;
 
+    /// <inheritdoc cref="Transport.UsesSockets"/>
+    public bool UsesSockets => transport.UsesSockets;
+
     /// <summary>The piece in which streams are cut, in bytes; reductions start when a piece is complete.</summary>
     public nint PieceBytes => pieceBytes;
 
@@ -277,11 +280,16 @@ internal sealed unsafe class Links(Transport transport, Waiting waiting, int[] m
     /// <exception cref="CollectiveMismatchException">The peer is in another call.</exception>
     public void CheckAgreement(int peer, in CallSignature theirs)
     {
-        if (theirs.Equals(expected)) return;
-        throw new CollectiveMismatchException(
-            $"ranks disagree on the collective: rank {members[Rank]} called {waiting.InGroup(expected.ToString())}, "
-            + $"rank {members[peer]} called {theirs}; all ranks have to make the same calls with the same arguments in the same order");
+        if (!theirs.Equals(expected)) throw DescribeMismatch(peer, expected, theirs);
     }
+
+    /// <summary>Returns the error for a peer that sends another number of elements than this rank expects from it.</summary>
+    public CollectiveMismatchException DescribeMismatch(int peer, long expectedCount, long sentCount) =>
+        DescribeMismatch(peer, signature with { Count = expectedCount }, signature with { Count = sentCount });
+
+    private CollectiveMismatchException DescribeMismatch(int peer, in CallSignature local, in CallSignature theirs) => new(
+        $"ranks disagree on the collective: rank {members[Rank]} called {waiting.InGroup(local.ToString())}, "
+        + $"rank {members[peer]} called {theirs}; all ranks have to make the same calls with the same arguments in the same order");
 
     /// <summary>Sets what is sent to and expected from a peer, in a call where each pair has a count of its own.</summary>
     private void Agree(long sends, long receives)

@@ -6,6 +6,8 @@ internal sealed class RoutedTransport(Transport local, Transport remote, bool[] 
 {
     private const int MixedSliceMilliseconds = 1;
 
+    public override bool UsesSockets => remote.UsesSockets;
+
     public override string Name => $"{local.Name}+{remote.Name}";
 
     /// <summary>Ranks that talk to each other use the same transport, but all must cut their streams alike.</summary>

@@ -17,6 +17,9 @@ internal abstract class Transport(int rank, int worldSize) : IDisposable
     /// <summary>False where payloads only take their time, so that there is nothing to compute with.</summary>
     public virtual bool CarriesPayloads => true;
 
+    /// <summary>Whether streams to some peers take a socket each. The same on all ranks of a group.</summary>
+    public virtual bool UsesSockets => false;
+
     /// <summary>This process's rank in the group.</summary>
     public int Rank { get; } = rank;
 

@@ -1,7 +1,9 @@
 using System.Net;
 using System.Net.Sockets;
 using Skein.Collectives.Rendezvous;
+using Skein.Collectives.Transports;
 using Skein.Collectives.Transports.Tcp;
+using Skein.Core.Platform;
 using Skein.TestKit;
 
 namespace Skein.Collectives.Tests.Transports;
@@ -20,6 +22,30 @@ public sealed class GroupConnectionsTests
         jobs[1].Fail(new PeerLostException("rank 0 was lost"));
         await Assert.ThrowsAsync<PeerLostException>(() => GroupConnections.ConnectAsync(jobs[1], "world", [0, 1]));
         await Task.WhenAll(jobs.Select(static job => job.DisposeAsync().AsTask()));
+    }
+
+    [Fact]
+    public async Task Connections_open_together_and_a_peer_is_accepted_meanwhile()
+    {
+        using var begun = new CountdownEvent(3);
+        var answer = new TaskCompletionSource();
+        using var transport = new TcpTransport(0, new bool[4], async (_, _) =>
+        {
+            begun.Signal();
+            await answer.Task.WaitAsync(Ranks.Limit);
+            (Socket local, Socket remote) = SystemSockets.Current.CreatePair();
+            remote.Dispose();
+            return new PeerStream(local);
+        });
+        using var links = new Links(transport, null!, [0, 1, 2, 3], Ranks.JobTimeout);
+        Task preparing = Task.Run(() => links.Prepare([1, -1, 0, 2, 3, 1]));
+        Assert.True(begun.Wait(Ranks.JobTimeout));
+
+        (Socket sender, Socket receiver) = SystemSockets.Current.CreatePair();
+        using (sender) transport.Adopt(1, new PeerStream(receiver));
+        Assert.False(preparing.IsCompleted);
+        answer.SetResult();
+        await preparing.WaitAsync(Ranks.JobTimeout);
     }
 
     [Fact]

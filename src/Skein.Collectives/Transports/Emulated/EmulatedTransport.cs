@@ -34,6 +34,8 @@ internal sealed class EmulatedTransport : Transport
         pump.Start();
     }
 
+    public override bool UsesSockets => inner.UsesSockets;
+
     public override string Name => inner.Name;
 
     public override int PieceBytes => inner.PieceBytes;

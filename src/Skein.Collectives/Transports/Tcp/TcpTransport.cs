@@ -28,6 +28,8 @@ internal sealed class TcpTransport(int rank, bool[] isLocal, Func<int, TimeSpan,
     private readonly object gate = new();
     private bool disposed;
 
+    public override bool UsesSockets => true;
+
     public override string Name => "tcp";
 
     /// <summary>Larger than the others': each piece costs calls into the kernel, which copies while this side reduces.</summary>
@@ -131,7 +133,7 @@ internal sealed class TcpTransport(int rank, bool[] isLocal, Func<int, TimeSpan,
         lock (gate)
         {
             if (disposed) stream.Dispose();
-            ObjectDisposedException.ThrowIf(disposed, typeof(ProcessGroup));
+            ObjectDisposedException.ThrowIf(disposed, this);
             Volatile.Write(ref outgoing[peer], new Connection(stream));
         }
     }

@@ -1,0 +1,155 @@
+using System.Numerics;
+using Skein.Collectives.Transports;
+
+namespace Skein.Collectives.Algorithms;
+
+/// <summary>
+/// All-to-all in two hops, so that a rank connects to about 2√N peers instead of all, and sends up to twice the bytes. The distance that a
+/// part has to travel is a number of two digits, and each hop covers one (Bruck et al. 1997, with a radix near √N).
+/// </summary>
+/// <remarks>All spans are indexed by the distance from a part's sender to its receiver.</remarks>
+internal static unsafe class RelayedAllToAll
+{
+    private const int MostDirectRanks = 64;
+
+    /// <summary>Returns whether a group on these links relays. Shared memory and MPI need no descriptor for a peer.</summary>
+    public static bool IsUsedBy(Links links) => links.UsesSockets && links.WorldSize > MostDirectRanks;
+
+    /// <summary>Returns the parts that a rank sends in both hops together.</summary>
+    public static int CountSentParts(int ranks)
+    {
+        int radix = ChooseRadix(ranks);
+        int rows = (ranks + radix - 1) / radix;
+        return (ranks - rows) + (ranks - radix);
+    }
+
+    public static void Run(Links links, CollectiveCall call)
+    {
+        int n = links.WorldSize, radix = ChooseRadix(n);
+        Span<int> peers = stackalloc int[2 * radix];
+        for (int digit = 0; digit < radix; digit++)
+        {
+            peers[digit] = (links.Rank + digit) % n;
+            peers[radix + digit] = digit * radix < n ? (links.Rank + (digit * radix)) % n : -1;
+        }
+
+        links.Prepare(peers);
+        Span<Part> parts = stackalloc Part[n];
+        byte* input = call.Input;
+        for (int to = 0; to < n; to++)
+        {
+            long bytes = call.SendCounts[to] * call.ElementSize;
+            parts[(to + n - links.Rank) % n] = new Part(input, bytes);
+            input += bytes;
+        }
+
+        // A relay knows nothing of the parts that pass through it, so their lengths travel ahead.
+        Span<long> relayed = stackalloc long[n], received = stackalloc long[n];
+        AnnounceLengths(links, parts, relayed, received);
+        CheckLengths(links, call, relayed, received);
+
+        long relayedBytes = Sum(relayed);
+        long packedBytes = Math.Max(input - call.Input, relayedBytes);
+        byte* packed = links.Workspace((nint)(packedBytes + relayedBytes + Sum(received)));
+        Hop(links, parts, stride: 1, relayed, packed, packed + packedBytes);
+        Hop(links, parts, stride: radix, received, packed, packed + packedBytes + relayedBytes);
+
+        byte* output = call.Output;
+        for (int from = 0; from < n; from++)
+        {
+            Part part = parts[(links.Rank + n - from) % n];
+            Rounds.Copy(output, part.Bytes, (nint)part.Length);
+            output += call.ReceiveCounts[from] * call.ElementSize;
+        }
+    }
+
+    // With a power of two, the peers include those of the barrier and the all-gather.
+    private static int ChooseRadix(int ranks) => (int)BitOperations.RoundUpToPowerOf2((uint)Math.Ceiling(Math.Sqrt(ranks)));
+
+    /// <summary>Finds the lengths of the parts that this rank will hold after the first hop, and after the second.</summary>
+    private static void AnnounceLengths(Links links, ReadOnlySpan<Part> parts, Span<long> relayed, Span<long> received)
+    {
+        int n = parts.Length;
+        var lengths = (long*)links.Workspace(4 * n * sizeof(long));
+        var packed = (byte*)(lengths + n);
+        Span<Part> numbers = stackalloc Part[n];
+        for (int distance = 0; distance < n; distance++)
+        {
+            lengths[distance] = parts[distance].Length;
+            numbers[distance] = new Part((byte*)(lengths + distance), sizeof(long));
+        }
+
+        Span<long> sizes = stackalloc long[n];
+        sizes.Fill(sizeof(long));
+        Hop(links, numbers, stride: 1, sizes, packed, (byte*)(lengths + (2 * n)));
+        for (int distance = 0; distance < n; distance++) relayed[distance] = *(long*)numbers[distance].Bytes;
+        Hop(links, numbers, stride: ChooseRadix(n), sizes, packed, (byte*)(lengths + (3 * n)));
+        for (int distance = 0; distance < n; distance++) received[distance] = *(long*)numbers[distance].Bytes;
+    }
+
+    private static void CheckLengths(Links links, CollectiveCall call, ReadOnlySpan<long> relayed, ReadOnlySpan<long> received)
+    {
+        int n = links.WorldSize, radix = ChooseRadix(n);
+        for (int distance = 0; distance < n; distance++)
+        {
+            if (relayed[distance] < 0 || relayed[distance] > (long)int.MaxValue * call.ElementSize)
+            {
+                int neighbour = (links.Rank + n - (distance % radix)) % n;
+                throw new PeerUnreachable(neighbour, $"it announced a part of {relayed[distance]:N0} bytes");
+            }
+
+            int from = (links.Rank + n - distance) % n;
+            long room = call.ReceiveCounts[from] * call.ElementSize;
+            long least = call.Layout == CollectiveCall.LimitedCounts ? 0 : room;
+            if (received[distance] < least || received[distance] > room)
+            {
+                throw links.DescribeMismatch(from, call.ReceiveCounts[from], received[distance] / call.ElementSize);
+            }
+        }
+    }
+
+    /// <summary>Sends each part on by one digit of its distance, and replaces it by the arriving part of the same distance.</summary>
+    /// <param name="links">The streams.</param>
+    /// <param name="parts">The parts that this rank holds. Those whose digit is 0 stay.</param>
+    /// <param name="stride">The digit's weight.</param>
+    /// <param name="lengths">The lengths of the parts after the hop.</param>
+    /// <param name="packed">Room for the parts that leave, since each peer gets one message.</param>
+    /// <param name="arrived">Room for the parts that arrive.</param>
+    private static void Hop(Links links, Span<Part> parts, int stride, ReadOnlySpan<long> lengths, byte* packed, byte* arrived)
+    {
+        int n = parts.Length, radix = ChooseRadix(n);
+        int peers = Math.Min(radix - 1, (n - 1) / stride);
+        Span<Links.Stream> outgoing = stackalloc Links.Stream[peers], arriving = stackalloc Links.Stream[peers];
+        for (int digit = 1; digit <= peers; digit++)
+        {
+            byte* firstPacked = packed, firstArrived = arrived;
+            for (int distance = 0; distance < n; distance++)
+            {
+                if (distance / stride % radix != digit) continue;
+                Rounds.Copy(packed, parts[distance].Bytes, (nint)parts[distance].Length);
+                packed += parts[distance].Length;
+                parts[distance] = new Part(arrived, lengths[distance]);
+                arrived += lengths[distance];
+            }
+
+            int to = (links.Rank + (digit * stride)) % n, from = (links.Rank + n - (digit * stride)) % n;
+            outgoing[digit - 1] = new Links.Stream(to, firstPacked, (nint)(packed - firstPacked));
+            arriving[digit - 1] = new Links.Stream(from, firstArrived, (nint)(arrived - firstArrived));
+        }
+
+        links.ExchangeAll(outgoing, arriving);
+    }
+
+    private static long Sum(ReadOnlySpan<long> lengths)
+    {
+        long sum = 0;
+        foreach (long length in lengths) sum += length;
+        return sum;
+    }
+
+    private readonly struct Part(byte* bytes, long length)
+    {
+        public readonly byte* Bytes = bytes;
+        public readonly long Length = length;
+    }
+}
