@@ -127,4 +127,7 @@ internal enum NoticeCode
     [Warning(IsOperational = true, IsPublishable = true)] UnderstatedEpsilon,
     [Warning(IsOperational = true, IsPublishable = true)] WithheldScore,
     [Warning(IsOperational = true, IsPublishable = true)] CountedRows,
+
+    // Warnings about the measured traffic.
+    [Warning(IsOperational = true)] CostlyCompression,
 }

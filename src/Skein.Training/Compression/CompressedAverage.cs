@@ -64,6 +64,12 @@ internal sealed class CompressedAverage
     /// <summary>The time that the last average has waited for other ranks.</summary>
     public TimeSpan LastExchange { get; private set; }
 
+    /// <summary>The bytes that this rank sent for the last average; null until the first one after the warm-up.</summary>
+    public long? SteadyBytes { get; private set; }
+
+    /// <summary>The bytes that this rank would send for one average without compression.</summary>
+    public long PlainBytes => 2L * (group.WorldSize - 1) * length * sizeof(float) / group.WorldSize;
+
     /// <summary>The part of the last average's values that was not sent, until it is settled.</summary>
     public ReadOnlySpan<float> Kept => kept;
 
@@ -119,8 +125,10 @@ internal sealed class CompressedAverage
         // What is not needed later is looked at now and then only.
         bool observed = KeepsRest || averages % ObservationInterval == 0;
         double wanted = observed ? TensorPrimitives.Norm<float>(gradients) : 0;
+        long sentBefore = allReduce.BytesSent;
         allReduce.Average(gradients, observed ? kept : default);
         averages++;
+        if (averages > options.WarmupSteps) SteadyBytes = allReduce.BytesSent - sentBefore;
         if (observed)
         {
             observations++;

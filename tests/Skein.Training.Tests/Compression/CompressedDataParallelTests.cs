@@ -36,6 +36,24 @@ public class CompressedDataParallelTests
         }
     }
 
+    // Top-k sends each peer over 2 bytes for each kept value, and a ring 8 / N bytes for each value.
+    [Theory]
+    [InlineData("topk:0.8", 6, false, true)]
+    [InlineData("topk:0.8", 6, true, true)]
+    [InlineData("topk:0.8", 2, false, false)]
+    [InlineData("int8", 6, false, false)]
+    [InlineData("randomk:1", 3, false, false)]
+    public async Task Compression_that_sends_more_than_none_warns_once(string rules, int ranks, bool isLocal, bool warns)
+    {
+        NoticeLog.Begin();
+        LocalSgdOptions local = LocalSgdOptions.DiLoCo(2) with { Compression = Options(rules).Compression };
+        await RankThreads.Run(
+            ranks, group => Train(isLocal ? new LocalSgd(group, local) : new DataParallel(group, Options(rules)), steps: 6));
+        Notice[] notices = Array.FindAll(NoticeLog.All, static notice => notice.Code == "costly-compression");
+        if (warns) Assert.StartsWith($"on {ranks} ranks, compression {rules} sends 1", Assert.Single(notices).Text);
+        else Assert.Empty(notices);
+    }
+
     [Theory]
     [InlineData("fp16", 5e-3)]
     [InlineData("bf16", 2e-2)]

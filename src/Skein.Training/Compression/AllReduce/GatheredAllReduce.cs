@@ -19,7 +19,7 @@ internal sealed class GatheredAllReduce(ProcessGroup group, Codec codec, int len
         int total = Lengths.Check(lengths, payload.Length);
         if (received.Length < total) received = Buffer(total);
         Group.AllGather(payload.AsSpan(0, length), received.AsSpan(0, total), lengths);
-        Communicated(start, (Group.WorldSize - 1) * (total + (lengths.Length * sizeof(int))) / Group.WorldSize);
+        Communicated(start, (Group.WorldSize - 1L) * (total + (lengths.Length * sizeof(int))) / Group.WorldSize);
 
         DecodeMean(codec, received, lengths, values);
     }

@@ -106,7 +106,7 @@ internal sealed class TwoPassAllReduce : CompressedAllReduce
 
         int total = Lengths.Check(receiveLengths, mine);
         Group.AllToAll(send.AsSpan(0, offset), receive.AsSpan(0, total), sendLengths, receiveLengths);
-        Communicated(start, offset - sendLengths[Group.Rank] + LengthBytes);
+        Communicated(start, (long)(Group.AllToAllHops * (offset - sendLengths[Group.Rank] + LengthBytes)));
     }
 
     /// <returns>The bytes that the average takes.</returns>
@@ -143,7 +143,7 @@ internal sealed class TwoPassAllReduce : CompressedAllReduce
 
         int total = Lengths.Check(receiveLengths, receive.Length);
         Group.AllGather(send.AsSpan(0, mine), receive.AsSpan(0, total), receiveLengths);
-        Communicated(start, ((Group.WorldSize - 1) * total / Group.WorldSize) + LengthBytes);
+        Communicated(start, ((Group.WorldSize - 1L) * total / Group.WorldSize) + LengthBytes);
         int offset = 0;
         for (int rank = 0; rank < most.Length; rank++)
         {

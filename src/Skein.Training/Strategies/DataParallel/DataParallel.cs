@@ -30,6 +30,7 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
     private LocalGradientNorm? localNorm;
     private float[] tails = [];
     private BucketLanes? lanes;
+    private CompressionAudit? audit;
     private SparseTables? sparse;
     private EmbeddingRows? embeddings;
     private bool isPrepared;
@@ -172,6 +173,7 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
         }
 
         tails = new float[buckets.OfType<CompressedBucket>().Sum(static bucket => bucket.Tail.Length)];
+        audit = new CompressionAudit(Group, [.. buckets.OfType<CompressedBucket>().Select(static bucket => bucket.Average)]);
         choice?.Expect(buckets.Count);
         if (!overlaps || buckets.Count <= 1) return;
         // Compressed buckets call the group from another thread, which would race with the all-reduces of these layers' backward pass.
@@ -258,6 +260,7 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
             if (finite) bucket.Give();
         }
 
+        audit!.Review();
         if (choice is not null) Review(choice);
     }
 

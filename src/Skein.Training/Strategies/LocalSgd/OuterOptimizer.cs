@@ -1,5 +1,6 @@
 using Skein.Collectives;
 using Skein.Training.Checkpointing;
+using Skein.Training.Compression;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -10,6 +11,7 @@ internal sealed class OuterOptimizer : IDisposable
 {
     private readonly LocalSgdOptions options;
     private readonly List<ParameterFragment> fragments = [];
+    private CompressionAudit? audit;
 
     /// <exception cref="ArgumentException">An option is out of range.</exception>
     public OuterOptimizer(LocalSgdOptions options)
@@ -66,11 +68,14 @@ internal sealed class OuterOptimizer : IDisposable
         {
             fragments.Add(new ParameterFragment(group, part, optimized, options.Compression, fragments.Count));
         }
+
+        audit = new CompressionAudit(group, [.. fragments.Select(static fragment => fragment.Compressed).OfType<CompressedAverage>()]);
     }
 
     /// <summary>Counts a local step, and returns the fragments that synchronize after it.</summary>
     public List<ParameterFragment> Advance()
     {
+        audit?.Review();
         Steps++;
         foreach (ParameterFragment fragment in fragments)
         {
