@@ -3,12 +3,6 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>A rank's gradient before it was averaged.</summary>
-/// <param name="Norm">The gradient norm of the mean loss over the rank's samples.</param>
-/// <param name="Loss">That loss, which a pipeline's stages share.</param>
-/// <param name="ModelPart">See <see cref="Strategy.ModelPart"/>.</param>
-internal readonly record struct LocalGradient(double Norm, double Loss, int ModelPart);
-
 /// <summary>
 /// Measures this rank's gradient before it is averaged, in a few of a trainer's steps. Only these norms can show a machine that computes
 /// wrong gradients, because the average gives every replica the same error. Not thread-safe.
