@@ -39,6 +39,31 @@ public sealed class DiagnoseCommandTests : IDisposable
     }
 
     [Theory]
+    [InlineData(60, 0, null)]
+    [InlineData(0, 0, "no rank recorded their norms")]
+    [InlineData(9, 0, "that takes 10 measurements")]
+    [InlineData(60, 1, "no two ranks hold the same part")]
+    public async Task A_run_whose_gradients_cannot_be_compared_says_so_and_stays_healthy(int measured, int secondPart, string? reason)
+    {
+        await File.WriteAllLinesAsync(Path.Combine(directory, "metrics.jsonl"), FormatSteps(0));
+        await File.WriteAllLinesAsync(Path.Combine(directory, "rank-1.metrics.jsonl"), FormatSteps(secondPart));
+
+        (int code, string[] lines, _) = await InProcess.RunAsync("diagnose", directory);
+        (_, string[] json, _) = await InProcess.RunAsync("diagnose", directory, "--json");
+
+        JsonElement result = JsonElement.Parse(json[^1]);
+        Assert.Equal((0, "healthy"), (code, result.GetProperty("verdict").GetString()));
+        Assert.Equal(lines[1..], result.GetProperty("skipped_checks").EnumerateArray().Select(static check => check.ToString()));
+        Assert.Contains(reason ?? "no problems found", lines[^1], StringComparison.Ordinal);
+
+        IEnumerable<string> FormatSteps(int part) => Enumerable.Range(1, 60).Select(step =>
+        {
+            string gradient = step <= measured ? $""","own_gradient_norm":1,"own_gradient_loss":1,"model_part":{part}""" : "";
+            return $$"""{"step":{{step}},"loss":1,"own_samples":8,"step_seconds":1{{gradient}}}""";
+        });
+    }
+
+    [Theory]
     [InlineData(null)]
     [InlineData("[1]\n{\"step\":\"one\"}\n<html>")]
     public async Task A_folder_that_is_empty_or_foreign_is_no_run(string? metrics)

@@ -17,6 +17,15 @@ public sealed class MadeUpRecorder(int rank, int ranks, double ahead = 0)
     private readonly List<(CallSignature Call, double Began, double? Ended)> calls = [];
     private readonly List<LinkRecord> links = [];
 
+    /// <summary>The rank's host. On another one than this, the rank does not seem to run.</summary>
+    public string Host { get; init; } = Environment.MachineName;
+
+    /// <summary>The line that makes its calls.</summary>
+    public int Line { get; init; } = rank + 1;
+
+    /// <summary>The reason with which the rank exited; null for none.</summary>
+    public string? Ending { get; init; }
+
     /// <summary>Returns what a clock that is right shows after so many seconds.</summary>
     public static DateTime TimeAt(double seconds) => DateTime.UnixEpoch.AddTicks(Start / TimeSpan.NanosecondsPerTick).AddSeconds(seconds);
 
@@ -47,13 +56,15 @@ public sealed class MadeUpRecorder(int rank, int ranks, double ahead = 0)
     /// <summary>Writes it into a run's folder, as it is at some time.</summary>
     public void Write(string directory, double alive)
     {
-        var file = RecorderFile.Open(null, rank, ranks, Environment.MachineName, isSuccessor: false, NullLogger.Instance);
+        var file = RecorderFile.Open(null, rank, ranks, Host, isSuccessor: false, NullLogger.Instance);
         FlightRecorder recorder = file.Of("world", 0, [.. Enumerable.Range(0, ranks)]);
-        foreach (var call in calls) recorder.Add(call.Call, "Program.cs", rank + 1);
+        foreach (var call in calls) recorder.Add(call.Call, "Program.cs", Line);
+        file.Explain(Ending);
         string saved = file.Save();
+        file.Leave();
         byte[] bytes = File.ReadAllBytes(saved);
         File.Delete(saved);
-        RecordLayout.Describe(rank, ranks, Environment.MachineName, At(0)).CopyTo(bytes, 0);
+        RecordLayout.Describe(rank, ranks, Host, At(0)).CopyTo(bytes, 0);
         MemoryMarshal.AsRef<RankRecord>(bytes.AsSpan(RecordLayout.RankOffset)).Alive = At(alive);
         Span<byte> rings = bytes.AsSpan(RecordLayout.CallsOffset..RecordLayout.LinksOffset);
         int next = 0;

@@ -30,9 +30,18 @@ internal static class DiagnoseCommand
         if (run.DetailedSince is { } since) Messages.Inform($"checked the loss of every step, and the speed from step {since} on");
         notes.ForEach(Messages.Report);
         string verdict = findings.Count > 0 ? "problems" : notes.Count > 0 ? "inconclusive" : "healthy";
-        parsed.Print(
-            new { RunDirectory = RunUrl.Show(Path.GetFullPath(directory)), Findings = findings, Verdict = verdict, Notes = notes },
-            findings.Count > 0 ? Lines(findings).Select(RunUrl.Show) : [notes.Count > 0 ? Inconclusive : "no problems found in this run"]);
+        // Not a note: many healthy runs can never have this check, and would always be inconclusive.
+        string[] skipped = run.Gradients.DescribeOmission() is { } omission ? [omission] : [];
+        var result = new
+        {
+            RunDirectory = RunUrl.Show(Path.GetFullPath(directory)),
+            Findings = findings,
+            Verdict = verdict,
+            Notes = notes,
+            SkippedChecks = skipped,
+        };
+        string[] conclusion = [notes.Count > 0 ? Inconclusive : "no problems found in this run", .. skipped];
+        parsed.Print(result, findings.Count > 0 ? Lines(findings).Select(RunUrl.Show) : conclusion);
         return findings.Count == 0 ? 0 : CommandLine.Found;
     }
 

@@ -73,7 +73,8 @@ internal sealed class LiveView : IJobView
 
     private void RedrawUntilEnd(LiveDisplayContext context, string directory)
     {
-        while (!end.IsCancellationRequested)
+        IReadOnlyList<RankState> ranks = [];
+        for (long redraws = 0; !end.IsCancellationRequested; redraws++)
         {
             try
             {
@@ -81,7 +82,11 @@ internal sealed class LiveView : IJobView
                 // A learner's first step may be a large part of the job.
                 bool hasBegun = state is { Step: > 0 } or { Phase: RunPhase.Running, Plan.HasBatches: false };
                 bool isPreviousRun = state.Step > 0 && state.Changed == previousChange;
-                if (hasBegun && !isPreviousRun) context.UpdateTarget(RunTable.Of(state, RankState.ReadAll(directory)));
+                if (hasBegun && !isPreviousRun)
+                {
+                    if (redraws % RankOverview.IntervalFactor(ranks.Count) == 0) ranks = RankState.ReadAll(directory);
+                    context.UpdateTarget(RunTable.Of(state, ranks));
+                }
             }
             catch (Exception error) when (error is IOException or InvalidDataException or UnauthorizedAccessException)
             {

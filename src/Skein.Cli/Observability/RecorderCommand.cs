@@ -71,7 +71,8 @@ internal static class RecorderCommand
 
     private static IEnumerable<string> Lines(IReadOnlyList<FlightRecording> recordings, IReadOnlyList<OpenCollective> open)
     {
-        foreach (FlightRecording recording in recordings)
+        FlightRecording[] shown = ChooseShown(recordings, open);
+        foreach (FlightRecording recording in shown)
         {
             string dropped = recording.Dropped == 0 ? "" : $", of which the oldest {recording.Dropped:N0} were overwritten";
             yield return $"rank {recording.Rank} on {recording.Host}: {recording.Calls:N0} collectives{dropped}; {recording.Fate}";
@@ -84,13 +85,8 @@ internal static class RecorderCommand
             }
         }
 
-        // Those that something is wrong with come first.
-        int[] suspects = [.. open.SelectMany(static collective => collective.Missing.Keys).Distinct()];
-        FlightRecording[] shown =
-        [
-            .. recordings.OrderByDescending(recording => suspects.Contains(recording.Rank)).Take(RanksShown)
-                .OrderBy(static recording => recording.Rank),
-        ];
+        var rest = recordings.Except(shown).GroupBy(static rank => rank.Fate).OrderBy(static same => same.Count());
+        foreach (var same in rest.Take(RanksShown)) yield return $"rank {same.ListRanks()}: {same.Key}";
         foreach (IGrouping<RecordedGroup, RecordedCall> group in Latest(shown))
         {
             yield return "";
@@ -99,7 +95,18 @@ internal static class RecorderCommand
 
         if (shown.Length < recordings.Count) yield return $"and {recordings.Count - shown.Length} more ranks; use --json to see all";
         if (open.Count > 0) yield return "";
-        foreach (OpenCollective collective in open) yield return collective.Describe(recordings);
+        foreach (OpenCollective collective in open.Take(CallsShown)) yield return collective.Describe(recordings);
+        if (open.Count > CallsShown) yield return $"and {Plural.Count(open.Count - CallsShown, "later unfinished collective")}";
+    }
+
+    /// <summary>Puts the ranks that others wait for first, and leaves room for some of the waiting ones.</summary>
+    private static FlightRecording[] ChooseShown(IReadOnlyList<FlightRecording> recordings, IReadOnlyList<OpenCollective> open)
+    {
+        if (recordings.Count <= RanksShown) return [.. recordings];
+        HashSet<int> missing = [.. open.SelectMany(static collective => collective.Missing.Keys)];
+        HashSet<int> waiting = [.. open.SelectMany(static collective => collective.Entered.Keys)];
+        var suspects = recordings.Where(rank => missing.Contains(rank.Rank)).OrderBy(rank => waiting.Contains(rank.Rank));
+        return [.. suspects.Take(RanksShown / 2).Union(recordings.OrderBy(rank => missing.Contains(rank.Rank))).Take(RanksShown)];
     }
 
     private static IEnumerable<IGrouping<RecordedGroup, RecordedCall>> Latest(FlightRecording[] recordings)

@@ -1,6 +1,7 @@
 using System.CommandLine;
 using Skein.Collectives.Files;
 using Skein.Collectives.Recording;
+using Skein.Hosting.Observability;
 
 namespace Skein.Cli.Observability;
 
@@ -39,7 +40,7 @@ internal static class RunArgument
     /// <exception cref="InvalidDataException">No rank has recorded anything there.</exception>
     public static IReadOnlyList<FlightRecording> Recordings(string directory)
     {
-        IReadOnlyList<FlightRecording> recordings = FlightRecording.ReadAll(directory, Messages.Report);
+        IReadOnlyList<FlightRecording> recordings = RunRecord.ReadRecordings(directory, Messages.Report);
         return recordings.Count > 0
             ? recordings
             : throw new InvalidDataException(

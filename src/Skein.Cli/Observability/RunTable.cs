@@ -81,9 +81,8 @@ internal static class RunTable
             table.AddColumn(new TableColumn(column).RightAligned().NoWrap().PadRight(0));
         }
 
-        // Those that the others wait for come first.
-        IEnumerable<RankState> shown = ranks.OrderBy(static rank => rank.Phases["communication"]).Take(MostRanks);
-        foreach (RankState rank in shown.OrderBy(static rank => rank.Rank))
+        var overview = new RankOverview(ranks);
+        foreach (RankState rank in overview.Choose(MostRanks))
         {
             string time = expectsSteps && rank.Silence > Silence
                 ? $"[yellow]silent {Time(rank.Silence)}[/]"
@@ -95,7 +94,7 @@ internal static class RunTable
             ]);
         }
 
-        if (ranks.Count > MostRanks) table.Caption = new TableTitle($"and {ranks.Count - MostRanks} more ranks with longer waits");
+        if (ranks.Count > MostRanks) table.Caption = new TableTitle(Text($"{MostRanks} of {ranks.Count:N0} ranks; {overview.Describe()}"));
         return table;
     }
 

@@ -15,6 +15,13 @@ public sealed record FlightRecording
     private const int LongestPath = 1024;
     private const long MostCalls = long.MaxValue / 2;
 
+    // The full rings of 64 ranks. Those of 1,024 would take a gigabyte as objects.
+    private const int RecentCallsOfAllRanks = 64 * RecordLayout.Capacity;
+    private const int FewestRecentCalls = 64;
+
+    // A shared file system shows another host's heartbeats late.
+    private const double FreshHeartbeatSeconds = 60;
+
     private FlightRecording()
     {
     }
@@ -86,22 +93,45 @@ public sealed record FlightRecording
     }
 
     /// <summary>Describes how the rank ended, or that it is still running.</summary>
-    public string Fate => Ending is not null ? $"ended: {Ending}" : IsRunning ? "runs" : "ended abruptly (probably killed)";
+    public string Fate => Ending is not null ? $"ended: {Ending}"
+        : IsRunning ? "runs"
+        : HasFreshRemoteHeartbeat ? "was running within the last minute"
+        : "ended abruptly (probably killed)";
+
+    private bool HasFreshRemoteHeartbeat =>
+        Host != Environment.MachineName && Math.Abs((RecorderFile.Now - Alive) / 1e9) < FreshHeartbeatSeconds;
 
     /// <summary>Reads a recorder file, even while its rank is writing to it.</summary>
     /// <exception cref="InvalidDataException">The file is not a flight recorder, has another version, or is damaged.</exception>
     /// <exception cref="IOException">The file cannot be read.</exception>
     /// <exception cref="UnauthorizedAccessException">The user may not read the file.</exception>
-    public static FlightRecording Read(string path)
+    public static FlightRecording Read(string path) => Read(path, new byte[RecordLayout.Length], RecordLayout.Capacity);
+
+    /// <summary>Returns how many collectives and messages a rank has started, without reading them; 0 for an unreadable file.</summary>
+    internal static long CountStarted(string path)
     {
-        byte[] bytes = new byte[RecordLayout.Length];
+        RankRecord own = default;
+        try
+        {
+            using var file = File.OpenHandle(path, FileMode.Open, FileAccess.Read, FileShare.ReadWrite | FileShare.Delete);
+            RandomAccess.Read(file, MemoryMarshal.AsBytes(new Span<RankRecord>(ref own)), RecordLayout.RankOffset);
+            return own.Calls + own.Messages;
+        }
+        catch (Exception error) when (error is IOException or UnauthorizedAccessException)
+        {
+            return 0;
+        }
+    }
+
+    private static FlightRecording Read(string path, byte[] bytes, int recent)
+    {
         LocalPath.Checked(path);
         using (var file = new FileStream(path, FileMode.Open, FileAccess.Read, FileShare.ReadWrite | FileShare.Delete, 0))
         {
             int length = file.ReadAtLeast(bytes, bytes.Length, throwOnEndOfStream: false);
             JsonElement description = Describe(path, bytes.AsSpan(0, length));
             if (length < bytes.Length) throw new InvalidDataException($"{path} is truncated after {length} of {bytes.Length} bytes");
-            return Read(path, description, bytes);
+            return Read(path, description, bytes, recent);
         }
     }
 
@@ -109,14 +139,25 @@ public sealed record FlightRecording
     /// <param name="directory">The run's folder.</param>
     /// <param name="unreadable">Receives the error message for each skipped file.</param>
     /// <exception cref="DirectoryNotFoundException">There is no such folder.</exception>
-    public static IReadOnlyList<FlightRecording> ReadAll(string directory, Action<string>? unreadable = null)
+    public static IReadOnlyList<FlightRecording> ReadAll(string directory, Action<string>? unreadable = null) =>
+        ReadFiles(RunFiles.Find(directory, RunFiles.RankRecorder).Values, RecordLayout.Capacity, unreadable);
+
+    /// <summary>
+    /// Like <see cref="ReadAll"/>, but the more files there are, the fewer old calls it reads. It keeps every unfinished call and each
+    /// group's last one, which explain a hang.
+    /// </summary>
+    internal static IReadOnlyList<FlightRecording> ReadRecent(IReadOnlyCollection<string> paths, Action<string>? unreadable = null) =>
+        ReadFiles(paths, Math.Max(FewestRecentCalls, RecentCallsOfAllRanks / Math.Max(1, paths.Count)), unreadable);
+
+    private static FlightRecording[] ReadFiles(IEnumerable<string> paths, int recent, Action<string>? unreadable)
     {
         var all = new List<FlightRecording>();
-        foreach (string path in RunFiles.Find(directory, RunFiles.RankRecorder).Values)
+        byte[] buffer = new byte[RecordLayout.Length];
+        foreach (string path in paths)
         {
             try
             {
-                all.Add(Read(path));
+                all.Add(Read(path, buffer, recent));
             }
             catch (Exception error) when (error is InvalidDataException or IOException or UnauthorizedAccessException)
             {
@@ -172,11 +213,21 @@ public sealed record FlightRecording
         throw new InvalidDataException($"{path} is not a flight recorder file");
     }
 
-    private static List<RecordedCall> ReadRing(byte[] bytes, Range ring, long begun, long inherited, GroupTable groups)
+    private static List<RecordedCall> ReadRing(byte[] bytes, Range ring, long begun, long inherited, GroupTable groups, int recent)
     {
-        var entries = new List<RecordedCall>();
-        foreach (CallRecord record in MemoryMarshal.Cast<byte, CallRecord>(bytes.AsSpan(ring)))
+        ReadOnlySpan<CallRecord> records = MemoryMarshal.Cast<byte, CallRecord>(bytes.AsSpan(ring));
+        var lastOfGroup = new Dictionary<int, long>();
+        foreach (ref readonly CallRecord record in records)
         {
+            ref long last = ref CollectionsMarshal.GetValueRefOrAddDefault(lastOfGroup, record.Group, out _);
+            last = Math.Max(last, record.Number);
+        }
+
+        var entries = new List<RecordedCall>();
+        foreach (ref readonly CallRecord record in records)
+        {
+            bool isOld = record.State == RecordState.Done && record.Number <= begun - recent;
+            if (isOld && record.Number != lastOfGroup[record.Group]) continue;
             if (record.Number <= 0 || record.Number > begun || !Enum.IsDefined(record.Signature.Algorithm)) continue;
             RecordedGroup group = groups.Find(record.Group, offset => RecordLayout.NameAt(bytes, offset));
             entries.Add(RecordedCall.Of(record, group, RecordLayout.NameAt(bytes, record.File, LongestPath), inherited));
@@ -186,7 +237,7 @@ public sealed record FlightRecording
         return entries;
     }
 
-    private static FlightRecording Read(string path, JsonElement description, byte[] bytes)
+    private static FlightRecording Read(string path, JsonElement description, byte[] bytes, int recent)
     {
         RankRecord own = MemoryMarshal.Read<RankRecord>(bytes.AsSpan(RecordLayout.RankOffset));
         // A restarted rank maps the file, and uses these as offsets into it.
@@ -209,8 +260,8 @@ public sealed record FlightRecording
             Ending = ending.Length > 0 ? ending : null,
             Calls = own.Calls,
             Dropped = Math.Max(0, own.Calls - RecordLayout.Capacity),
-            Entries = ReadRing(bytes, RecordLayout.CallsOffset..RecordLayout.MessagesOffset, own.Calls, own.Inherited, groups),
-            Messages = ReadRing(bytes, RecordLayout.MessagesOffset..RecordLayout.LinksOffset, own.Messages, 0, groups),
+            Entries = ReadRing(bytes, RecordLayout.CallsOffset..RecordLayout.MessagesOffset, own.Calls, own.Inherited, groups, recent),
+            Messages = ReadRing(bytes, RecordLayout.MessagesOffset..RecordLayout.LinksOffset, own.Messages, 0, groups, recent),
             Links = ReadLinks(bytes),
         };
 

@@ -58,7 +58,7 @@ internal static class AgreementChecks
         if (same.Length == 0 || isShared) return null;
         return new Finding(
             "same-samples",
-            $"rank {string.Join(", ", same.Select(place => replay.Ranks[place]))} and rank {replay.Ranks[0]} have the same loss in every "
+            $"rank {RankList.Format(same.Select(place => replay.Ranks[place]))} and rank {replay.Ranks[0]} have the same loss in every "
             + "step: they train on the same samples",
             "give each rank different data: Skein shards an indexed dataset automatically, but you must shard a stream by rank yourself")
         {

@@ -1,3 +1,4 @@
+using Skein.Collectives.Recording;
 using Skein.Core.Runs;
 
 namespace Skein.Hosting.Observability;
@@ -5,6 +6,8 @@ namespace Skein.Hosting.Observability;
 /// <summary>Finds runs that ended early without an error, and the parts of a run that its files say nothing about.</summary>
 internal static class CompletionChecks
 {
+    private const double StaleSeconds = 30;
+
     /// <summary>Returns a finding if the run ended before its last step and has lost steps; else null.</summary>
     /// <param name="run">The run.</param>
     /// <param name="leftOut">Receives a note if it stopped early without losing any.</param>
@@ -42,18 +45,30 @@ internal static class CompletionChecks
         // An elastic job's processes keep their numbers when others leave.
         if (run.Recordings.Count < expected)
         {
-            yield return $"there are no readable files of rank {string.Join(", ", absent.Take(16))}{(absent.Length > 16 ? ", …" : "")}: "
+            yield return $"there are no readable files of rank {RankList.Format(absent)}: "
                 + "if they ran on other hosts, copy their run directories into this one";
         }
 
         if (HasSummary(run)) yield break;
-        foreach (var host in run.Recordings.Where(static rank => rank.Ending is null && !rank.IsRunning).GroupBy(static rank => rank.Host))
+        ILookup<bool, FlightRecording> byIsLocal = run.Recordings.Where(static rank => rank.Ending is null && !rank.IsRunning)
+            .ToLookup(static rank => rank.Host == Environment.MachineName);
+        if (byIsLocal.Contains(true))
         {
-            string ranks = string.Join(", ", host.Select(static rank => rank.Rank));
-            yield return host.Key == Environment.MachineName
-                ? $"rank {ranks} exited without leaving the job: a signal may have ended it"
-                : $"whether rank {ranks} is still running cannot be seen from this host: run skein diagnose on {host.Key}";
+            yield return $"rank {byIsLocal[true].ListRanks()} exited without leaving the job: a signal may have ended it";
         }
+
+        FlightRecording[] remote = [.. byIsLocal[false].OrderBy(static rank => rank.Alive)];
+        if (remote.Length == 0) yield break;
+        long latest = run.Recordings.Max(static rank => rank.Alive);
+        FlightRecording[] stale = [.. remote.Where(rank => (latest - rank.Alive) / 1e9 >= StaleSeconds)];
+        if (stale.Length > 0)
+        {
+            yield return $"the heartbeats of rank {stale.ListRanks()} on {stale.ListHosts()} end {(latest - stale[^1].Alive) / 1e9:0} s "
+                + "before the others': they are frozen or lost, or their files here are out of date";
+        }
+
+        yield return $"whether rank {remote.ListRanks()} is still running cannot be seen from this host: run skein diagnose on "
+            + remote.ListHosts();
     }
 
     private static bool HasSummary(RunRecord run) => File.Exists(Path.Combine(run.Directory, RunFiles.Summary));

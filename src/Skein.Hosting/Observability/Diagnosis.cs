@@ -43,7 +43,7 @@ public static class Diagnosis
             ? []
             : [.. AgreementChecks.Find(replay), .. SpeedChecks.Find(run, replay), .. TrendChecks.Find(run, replay, hasDiverged)];
         if (spike is { } high) slow = [.. slow, RollbackAdvice.AddTo(high.Finding, run, high.Steps)];
-        if (GradientCheck.Find(run) is { } odd) found = [.. found, odd];
+        if (run.Gradients.Find() is { } odd) found = [.. found, odd];
         if (OutcomeChecks.Find(run) is { } outcome && !Array.Exists(found, static end => end.Cause == "non-finite-loss"))
         {
             long? since = Array.Find(slow, trend => trend.Cause == outcome.Cause)?.SinceStep;

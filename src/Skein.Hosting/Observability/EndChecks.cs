@@ -101,7 +101,7 @@ internal static partial class EndChecks
         bool isCommon = own.Length == 0 || own.Length == run.Steps.Count;
         var finding = new Finding(
             "non-finite-loss",
-            $"the loss is NaN or infinite from step {step} on, starting on {(isCommon ? "every rank" : $"rank {string.Join(", ", own)}")}",
+            $"the loss is NaN or infinite from step {step} on, starting on {(isCommon ? "every rank" : $"rank {RankList.Format(own)}")}",
             OutcomeChecks.AddLossyMethods(
                 run,
                 "lower the learning rate, or clip gradients; if only one rank is affected, check its samples for NaN, infinity or "
@@ -174,7 +174,7 @@ internal static partial class EndChecks
             : new Finding(
                 "missing-collective", calls,
                 $"check what rank {late.Rank} does after {open.Missing[late.Rank]?.Site ?? "joining the job"}: it is running, but does not "
-                + "reach the next collective")
+                + $"reach the next collective (process {late.ProcessId} on {late.Host})")
             {
                 Rank = late.Rank,
                 CostSeconds = waited,
@@ -194,7 +194,7 @@ internal static partial class EndChecks
         bool wasSeenToDie = SaidOf(silent, run).Any(static ending => ending.Contains("died or was killed", StringComparison.Ordinal));
         bool isFrozen = silent.IsRunning || (Silence(silent, run) >= 2 * LongWait && !wasSeenToDie)
             || SaidOf(silent, run).Any(static ending => ending.Contains("does not answer", StringComparison.Ordinal));
-        return isFrozen
+        Finding found = isFrozen
             ? new Finding(
                 "stopped-process", $"rank {silent.Rank} has been frozen for the last {Seconds(Silence(silent, run))}{said}",
                 $"if process {silent.ProcessId} on {silent.Host} still exists, resume it (kill -CONT); check whether a debugger, Ctrl+Z or "
@@ -207,6 +207,24 @@ internal static partial class EndChecks
                 "lost-process", $"rank {silent.Rank} exited without reporting an error, so it was probably killed{said}",
                 "check whether the out-of-memory killer (see dmesg), a scheduler or a time limit killed it")
             { Rank = silent.Rank };
+        return AddSilentHosts(found, silent, run);
+    }
+
+    /// <summary>Names the hosts whose ranks all fell silent together with the given rank, as when a rack loses power.</summary>
+    private static Finding AddSilentHosts(Finding found, FlightRecording silent, RunRecord run)
+    {
+        // Without a later heartbeat elsewhere, their launchers may just have ended them with the job.
+        if (Silence(silent, run) < 2 * LongWait) return found;
+        FlightRecording[] lost =
+            [.. run.Recordings.GroupBy(static rank => rank.Host).Where(host => host.All(FellSilentToo)).SelectMany(static host => host)];
+        if (lost.Length < 2 || !lost.Contains(silent)) return found;
+        return found with
+        {
+            Evidence = $"all ranks of {lost.ListHosts()} (rank {lost.ListRanks()}) fell silent together; {found.Evidence}",
+            Remedy = "check the power and network of those hosts, and whether a scheduler preempted or paused them",
+        };
+
+        bool FellSilentToo(FlightRecording rank) => rank.Ending is null && Math.Abs((rank.Alive - silent.Alive) / 1e9) < LongWait;
     }
 
     private static IEnumerable<string> SaidOf(FlightRecording silent, RunRecord run) => run.Recordings

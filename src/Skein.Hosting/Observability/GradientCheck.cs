@@ -8,7 +8,7 @@ namespace Skein.Hosting.Observability;
 /// the effect of unequal shares. The norms of small batches vary widely, so the mean must also be many standard errors from zero. A rank
 /// whose loss differs as well has other data, and is not reported. Ranks whose data is known to differ record no norms.
 /// </remarks>
-internal static class GradientCheck
+internal sealed class GradientCheck
 {
     private const string Norm = "own_gradient_norm", Loss = "own_gradient_loss", Samples = "own_samples", Part = "model_part";
     private const int FewestMeasurements = 10;
@@ -21,24 +21,72 @@ internal static class GradientCheck
     // The end of each file that is read: about 30 to 500 measurements.
     private const long BytesOfAllRanks = 256 << 20, FewestBytes = 2 << 20, MostBytes = 32 << 20;
 
-    public static Finding? Find(RunRecord run)
+    private readonly RunRecord run;
+    private readonly (int Rank, Measurement[] Measured)[] members;
+
+    private GradientCheck(RunRecord run, (int Rank, Measurement[] Measured)[] members)
     {
-        (int Rank, Measurement[] Measured)[] ranks = [.. ReadRanks(run).Where(static rank => rank.Measured.Length >= FewestMeasurements)];
-        // An error flows back to the earlier stages of a pipeline, so the last one that shows it is its source.
-        var parts = ranks.GroupBy(static rank => rank.Measured[^1].Part).OrderByDescending(static part => part.Key).ToList();
-        Finding? found = parts.Select(static part => CompareReplicas([.. part])).FirstOrDefault(static one => one is not null);
+        this.run = run;
+        this.members = members;
+    }
+
+    public static GradientCheck Read(RunRecord run) => new(run, [.. ReadRanks(run)]);
+
+    /// <summary>Says which ranks could not be compared, and why; null if all were, or if the run has no gradients to compare.</summary>
+    public string? DescribeOmission()
+    {
+        if (members.Length < 2 || !StepPlan.Read(run.Configuration).HasBatches) return null;
+        IEnumerable<int> compared = GroupByPart().Where(static part => FindCommonSteps(part).Length >= FewestMeasurements)
+            .SelectMany(static part => part.Select(static rank => rank.Rank));
+        int[] omitted = [.. members.Select(static rank => rank.Rank).Except(compared)];
+        if (omitted.Length == 0) return null;
+        string whose = omitted.Length == members.Length ? "the ranks' gradients" : $"the gradients of rank {RankList.Format(omitted)}";
+        return $"{whose} were not compared (odd-gradients): {ExplainOmission()}";
+    }
+
+    public Finding? Find()
+    {
+        var parts = GroupByPart();
+        Finding? found = parts.Select(CompareReplicas).FirstOrDefault(static one => one is not null);
         if (found is null || parts.Count == 1) return found;
         return found with { Remedy = $"{found.Remedy}; the source may also be a rank that holds another part of the same replica" };
     }
 
-    private static Finding? CompareReplicas((int Rank, Measurement[] Measured)[] ranks)
+    private string ExplainOmission()
     {
-        if (ranks.Length < 2) return null;
+        if (members.All(static rank => rank.Measured.Length == 0))
+        {
+            return "no rank recorded their norms, as when the ranks' data differs (shuffle sorted files), the strategy measures none, "
+                + "or the run is very short";
+        }
+
+        bool hasReplicas = members.DistinctBy(static rank => rank.Measured.LastOrDefault()?.Part ?? 0).Count() < members.Length;
+        return hasReplicas
+            ? $"that takes {FewestMeasurements} measurements since the last change of workers, or up to 1,000 steps"
+            : "no two ranks hold the same part of the model";
+    }
+
+    // An error flows back to the earlier stages of a pipeline, so the last one that shows it is its source.
+    private List<(int Rank, Measurement[] Measured)[]> GroupByPart() =>
+    [
+        .. members.Where(static rank => rank.Measured.Length >= FewestMeasurements).GroupBy(static rank => rank.Measured[^1].Part)
+            .OrderByDescending(static part => part.Key).Select(static part => part.ToArray()),
+    ];
+
+    private static long[] FindCommonSteps((int Rank, Measurement[] Measured)[] ranks)
+    {
+        if (ranks.Length < 2) return [];
         long first = ranks.Max(static rank => rank.Measured[0].Step);
         long last = ranks.Min(static rank => rank.Measured[^1].Step);
         // A slow asynchronous worker has fewer measurements, and repeating them would understate their noise.
         Measurement[] sparsest = ranks.MinBy(static rank => rank.Measured.Length).Measured;
-        long[] steps = [.. sparsest.Select(static one => one.Step).Where(step => step >= first && step <= last)];
+        return [.. sparsest.Select(static one => one.Step).Where(step => step >= first && step <= last)];
+    }
+
+    private static Finding? CompareReplicas((int Rank, Measurement[] Measured)[] ranks)
+    {
+        long[] steps = FindCommonSteps(ranks);
+        if (steps.Length < FewestMeasurements) return null;
         Measurement[][] aligned = [.. ranks.Select(rank => Align(rank.Measured, steps))];
         if (ranks.Length == 2) return ComparePair(0, 1) ?? ComparePair(1, 0);
 

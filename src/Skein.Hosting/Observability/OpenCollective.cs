@@ -30,19 +30,20 @@ public sealed record OpenCollective(
     /// <param name="recordings">The flight recordings in which the collective was found.</param>
     public string Describe(IReadOnlyList<FlightRecording> recordings)
     {
-        string calls = string.Join(
-            ", ", Entered.GroupBy(static entry => $"{entry.Value.Description} at {entry.Value.Site}", static entry => entry.Key)
-                .Select(static same => $"rank {string.Join(", ", same)} called {same.Key}"));
+        string calls = ListAlike(
+            Entered.ToLookup(static entry => $"called {entry.Value.Description} at {entry.Value.Site}", static entry => entry.Key), ", ");
         string leftOut = LeftOut is (int rank, { } call) ? $"; rank {rank} skipped {call.Description} at {call.Site}" : "";
         if (IsMismatch) return $"the ranks called different collectives: {calls}{leftOut}";
-        string missing = string.Concat(Missing.Select(entry =>
-        {
-            string fate = recordings.FirstOrDefault(recording => recording.Rank == entry.Key)?.Fate ?? "left no flight recorder";
-            return entry.Value is { } last
-                ? $"; rank {entry.Key} never did: its last call was #{last.Sequence} at {last.Site}, and it {fate}"
-                : $"; rank {entry.Key} never did, and it {fate}";
-        }));
+        string missing = Missing.Count == 0 ? "" : $"; {ListAlike(Missing.Keys.ToLookup(DescribeAbsence), "; ")}";
         return $"{calls}, and waited {WaitedSeconds(recordings):0.0} s{missing}{leftOut}";
+
+        string DescribeAbsence(int absent)
+        {
+            string fate = recordings.FirstOrDefault(recording => recording.Rank == absent)?.Fate ?? "left no flight recorder";
+            return Missing[absent] is { } last
+                ? $"never did: its last call was #{last.Sequence} at {last.Site}, and it {fate}"
+                : $"never did, and it {fate}";
+        }
     }
 
     /// <summary>Finds, for each group of the job's last generation, the first collective that some rank did not complete.</summary>
@@ -62,6 +63,9 @@ public sealed record OpenCollective(
                 .OfType<OpenCollective>().OrderBy(static open => open.Entered.Values.Min(static call => call.Began)),
         ];
     }
+
+    private static string ListAlike(ILookup<string, int> ranksByText, string separator) =>
+        RankList.Abridge(ranksByText.Select(static same => $"rank {RankList.Format(same)} {same.Key}"), separator);
 
     // A process may have joined several jobs of its own, one after the other.
     private static Dictionary<long, RecordedCall> BySequence(IEnumerable<RecordedCall> calls) =>

@@ -5,18 +5,11 @@ namespace Skein.Hosting.Observability;
 /// <summary>Finds a rank that is slower than the others, and why: all wait for it in every step.</summary>
 internal static class RankChecks
 {
-    private const int FewestSteps = 20;
     private const double LeastSeconds = 0.5;
     private const double LeastGain = 0.1;
 
-    // Ranks with the same work differ by less.
-    private const double Slower = 1.25;
-
     // For a core, as a share of the time.
     private const double LeastWait = 0.15;
-
-    // One long step is no habit.
-    private const double MostOfOneStep = 5;
 
     private const string SeeHost = "check the rank's host for competing processes, a lower clock speed or fewer cores";
 
@@ -30,15 +23,15 @@ internal static class RankChecks
         ("checkpoint", static step => step.CheckpointSeconds, "check the disk that this rank writes checkpoints to"),
     ];
 
+    /// <param name="run">The run.</param>
     /// <param name="replay">The run's steps.</param>
     /// <param name="haveOwnCores">False where ranks have to share their cores with each other.</param>
-    /// <param name="methods">Decide which remedies apply.</param>
-    public static IEnumerable<Finding> Find(StepReplay replay, bool haveOwnCores, RunMethods methods)
+    public static IEnumerable<Finding> Find(RunRecord run, StepReplay replay, bool haveOwnCores)
     {
         if (replay.Ranks.Count < 2) return [];
         // The first that is found explains the rest: who has more samples is slower too.
-        Finding? found = (replay.DividesModel ? null : UnevenBatch(replay) ?? BusyCore(replay, haveOwnCores)) ?? Straggler(replay);
-        if (found is { Remedy: SeeHost }) found = found with { Remedy = $"{SeeHost}; or {AdviseOnSlowRank(methods)}" };
+        Finding? found = (replay.DividesModel ? null : UnevenBatch(replay) ?? BusyCore(replay, haveOwnCores)) ?? Straggler(run, replay);
+        if (found is { Remedy: SeeHost }) found = found with { Remedy = $"{SeeHost}; or {AdviseOnSlowRank(run.Methods)}" };
         return found is null ? [] : [found];
     }
 
@@ -55,7 +48,7 @@ internal static class RankChecks
         double[] samples = [.. replay.Lines.Select(static rank => rank.Average(static line => line.OwnSamples))];
         int place = Array.IndexOf(samples, samples.Max());
         double fair = samples.Average();
-        if (fair <= 0 || samples[place] < Slower * fair) return null;
+        if (fair <= 0 || samples[place] < SlowSpell.Slower * fair) return null;
         // Where slow ranks are given less on purpose, nothing is gained by the same for all.
         double[] own = [.. replay.Lines.Select(static rank => rank.Average(static line => line.OwnSeconds))];
         if (own[place] < (1 + (LeastGain / 2)) * own.Average()) return null;
@@ -97,7 +90,7 @@ internal static class RankChecks
         return new Finding(
             "busy-core",
             $"rank {replay.Ranks[place]} waited {seconds:0.0} s ({share:0%} of the time) for a CPU core"
-            + (more.Length > 0 ? $", as did rank {string.Join(", ", more)}" : "") + $"; the other ranks waited {others:0%} of the time",
+            + (more.Length > 0 ? $", as did rank {RankList.Format(more)}" : "") + $"; the other ranks waited {others:0%} of the time",
             "check for other processes on that rank's cores, and for a container CPU limit below one core")
         {
             Rank = replay.Ranks[place],
@@ -107,43 +100,47 @@ internal static class RankChecks
         };
     }
 
-    private static Finding? Straggler(StepReplay replay)
+    private static Finding? Straggler(RunRecord run, StepReplay replay)
     {
-        Finding[] slow = [.. Enumerable.Range(0, replay.Ranks.Count).Select(place => Straggler(replay, place)).OfType<Finding>()];
+        SlowSpell[] spells = [.. SlowSpell.FindAll(replay).OrderByDescending(static spell => spell.Seconds - spell.Usual.Sum())];
+        // The ranks of a slow host hide each other: repairing only one of them would gain nothing.
+        bool isSlowMinority = !replay.DividesModel && spells.Length > 1 && 2 * spells.Length < replay.Ranks.Count;
+        if (isSlowMinority)
+        {
+            SlowSpell[] together = [.. spells.Where(spell => spell.First < spells[0].End && spells[0].First < spell.End)];
+            if (Straggler(run, replay, together) is { } shared) return shared;
+        }
+
+        Finding[] slow = [.. spells.Select(spell => Straggler(run, replay, [spell])).OfType<Finding>()];
         // Where all stages have become slower, the work has grown.
         return replay.DividesModel && slow.Length == replay.Ranks.Count ? null : slow.MaxBy(static found => found.CostSeconds);
     }
 
-    private static Finding? Straggler(StepReplay replay, int place)
+    /// <summary>Judges simultaneous spells of different ranks, of which the first is the worst.</summary>
+    private static Finding? Straggler(RunRecord run, StepReplay replay, SlowSpell[] spells)
     {
-        StepLine[] own = replay.Lines[place];
-        // A stage has other work than the others, and the same as in its own first steps.
+        SlowSpell worst = spells[0];
+        (int place, int first, StepLine[] slow, double[] usual) = worst;
+        Dictionary<int, SlowSpell> byPlace = spells.ToDictionary(static spell => spell.Place);
         StepLine[][] others = replay.DividesModel
-            ? [[.. own.Select((_, at) => own[at % FewestSteps])]]
-            : [.. replay.Lines.Where((_, other) => other != place)];
-        double[] usual = [.. own.Select((_, at) => Median(others.Select(other => other[at].OwnSeconds)))];
-        double limit = MostOfOneStep * Median(usual);
-        (int first, int last) = LargestSum([.. own.Select((step, at) => Math.Min(step.OwnSeconds - (Slower * usual[at]), limit))]);
-        if (last - first + 1 < FewestSteps) return null;
-
-        // A core that others have taken is not the rank's fault, and the next slowest would still be waited for.
-        StepLine[] slow = own[first..(last + 1)];
-        double ownSeconds = slow.Sum(Running), usualSeconds = usual[first..(last + 1)].Sum();
-        double least = replay.Width * slow.Select((line, at) => Running(line) - others.Max(other => Running(other[first + at]))).Sum();
-        if (least < LeastSeconds || least < LeastGain * replay.Seconds || ownSeconds < Slower * usualSeconds) return null;
-        // Another step's time in the place of its own: what ranks take still varies, and each step waits for the longest.
-        double gain = replay.GainOf(place, (line, at) => at < first || at > last
-            ? line.OwnSeconds
-            : Math.Min(line.OwnSeconds, usual[first + ((at + 1 - first) % slow.Length)]));
+            ? [SlowSpell.RepeatFirstSteps(replay.Lines[place])]
+            : [.. replay.Lines.Where((_, other) => !byPlace.ContainsKey(other))];
+        // The next slowest would still be waited for.
+        double nextSlowest = Enumerable.Range(first, slow.Length).Sum(at => others.Max(other => SlowSpell.Running(other[at])));
+        double least = replay.Width * (worst.Seconds - nextSlowest);
+        if (least < LeastSeconds || least < LeastGain * replay.Seconds) return null;
+        double gain = replay.GainOf((rank, line, at) => byPlace.GetValueOrDefault(rank)?.Shorten(line, at) ?? line.OwnSeconds);
+        string orEarlier = first == 0 && slow[0].FirstStep < run.DetailedSince + replay.Width ? " or earlier" : "";
+        string company = Locate(run, [.. spells.Select(spell => replay.Ranks[spell.Place])]);
         (string name, Func<StepLine, double> seconds, string remedy) = Phases.MaxBy(phase =>
-            slow.Sum(phase.Seconds) - others.Average(other => other[first..(last + 1)].Sum(phase.Seconds)));
-        double usually = others.Average(other => other[first..(last + 1)].Average(seconds));
+            slow.Sum(phase.Seconds) - others.Average(other => other[first..worst.End].Sum(phase.Seconds)));
+        double usually = others.Average(other => other[first..worst.End].Average(seconds));
         return new Finding(
             "straggler",
-            $"rank {replay.Ranks[place]} takes {Milliseconds(ownSeconds / slow.Length)} per step excluding communication, compared with "
-            + $"{Milliseconds(usualSeconds / slow.Length)}{(replay.DividesModel ? " initially" : " on the other ranks")}, from step "
-            + $"{slow[0].FirstStep} to {slow[^1].Step}; its {name} phase takes {Milliseconds(slow.Average(seconds))} instead of "
-            + $"{Milliseconds(usually)}",
+            $"rank {replay.Ranks[place]} takes {Milliseconds(worst.Seconds / slow.Length)} per step excluding communication, compared with "
+            + $"{Milliseconds(usual.Average())}{(replay.DividesModel ? " initially" : " on the other ranks")}, from step "
+            + $"{slow[0].FirstStep}{orEarlier} to {slow[^1].Step}; its {name} phase takes {Milliseconds(slow.Average(seconds))} "
+            + $"instead of {Milliseconds(usually)}{company}",
             remedy)
         {
             Rank = replay.Ranks[place],
@@ -154,28 +151,13 @@ internal static class RankChecks
         };
     }
 
-    private static double Running(StepLine line) => line.OwnSeconds - line.CoreWaitSeconds;
-
-    /// <summary>The part of a list whose sum is the largest (Kadane's algorithm).</summary>
-    private static (int First, int Last) LargestSum(double[] values)
+    private static string Locate(RunRecord run, HashSet<int> slow)
     {
-        (int first, int last, double best) = (0, -1, 0);
-        double sum = 0;
-        for (int at = 0, begin = 0; at < values.Length; at++)
-        {
-            sum += values[at];
-            if (sum > best) (first, last, best) = (begin, at, sum);
-            if (sum >= 0) continue;
-            (sum, begin) = (0, at + 1);
-        }
-
-        return (first, last);
-    }
-
-    private static double Median(IEnumerable<double> values)
-    {
-        double[] sorted = [.. values.Order()];
-        return (sorted[(sorted.Length - 1) / 2] + sorted[sorted.Length / 2]) / 2;
+        bool spansHosts = run.Recordings.DistinctBy(static rank => rank.Host).Skip(1).Any();
+        string hosts = run.Recordings.Where(rank => slow.Contains(rank.Rank)).ListHosts();
+        string where = spansHosts && hosts.Length > 0 ? $" on {hosts}" : "";
+        if (slow.Count > 1) return $"; {slow.Count} ranks are slow: {RankList.Format(slow)}{where}";
+        return where.Length == 0 ? "" : $"; it runs{where}";
     }
 
     private static string Milliseconds(double seconds) => $"{seconds * 1e3:0.0} ms";

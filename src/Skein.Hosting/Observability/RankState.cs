@@ -31,6 +31,9 @@ public sealed class RankState
     /// <summary>The time since the rank's last step ended.</summary>
     public TimeSpan Silence { get; private init; }
 
+    /// <summary>The recent step time without waits for other ranks, in seconds.</summary>
+    internal double WorkSeconds => StepSeconds * (1 - Phases["communication"]);
+
     /// <summary>The phases of a step in their order, and what a line has of them.</summary>
     internal static readonly (string Name, Func<StepLine, double> Seconds)[] PhasesOfStep =
     [

@@ -21,18 +21,23 @@ internal sealed record RunRecord(
     private const long MostRead = 64 << 20;
     private const int MostLinesPerRank = 20_000;
 
+    // The checks of trends need 40 lines that all ranks have, however many ranks share the budget.
+    private const int FewestLinesPerRank = 64;
+    private const int MostUnreadableNamed = 8;
+
     /// <param name="directory">The folder.</param>
     /// <param name="leftOut">Told of what is not read.</param>
     public static RunRecord Read(string directory, Action<string>? leftOut)
     {
         StoredFormat.RunDirectory.CheckFolder(directory);
-        IReadOnlyList<FlightRecording> recordings = RankClock.Align(FlightRecording.ReadAll(directory, leftOut));
+        IReadOnlyList<FlightRecording> recordings = RankClock.Align(ReadRecordings(directory, leftOut));
         var steps = new SortedDictionary<int, IReadOnlyList<StepLine>>();
         var rounds = new List<StepLine>();
         IReadOnlyDictionary<int, string> files = RunReader.MetricFiles(directory);
         List<StepPoint> losses = ReadLosses(files.Values);
         // The same part of each file covers about the same steps.
         double part = Math.Min(1, (double)MostRead / files.Values.Sum(static path => new FileInfo(path).Length));
+        if (losses.Count > 0) part = Math.Clamp((double)FewestLinesPerRank / losses.Count, part, 1);
         if (losses.Count > MostLinesPerRank) part = Math.Min(part, (double)MostLinesPerRank / losses.Count);
         foreach ((int rank, string path) in files)
         {
@@ -49,6 +54,17 @@ internal sealed record RunRecord(
         };
     }
 
+    /// <summary>Reads the recent calls of every rank, and names the first few unreadable files.</summary>
+    public static IReadOnlyList<FlightRecording> ReadRecordings(string directory, Action<string>? leftOut)
+    {
+        List<string> errors = [];
+        var recordings = FlightRecording.ReadRecent(RunFiles.Find(directory, RunFiles.RankRecorder).Values, errors.Add);
+        foreach (string error in errors.Take(MostUnreadableNamed)) leftOut?.Invoke(error);
+        int unnamed = errors.Count - MostUnreadableNamed;
+        if (unnamed > 0) leftOut?.Invoke($"{Plural.Count(unnamed, "more flight recorder")} could not be read");
+        return recordings;
+    }
+
     /// <summary>The step from which <see cref="Steps"/> covers a long run; null if it covers all of it.</summary>
     public long? DetailedSince { get; private init; }
 
@@ -60,19 +76,23 @@ internal sealed record RunRecord(
 
     public RunMethods Methods => field ??= RunMethods.Read(Directory);
 
+    public GradientCheck Gradients => field ??= GradientCheck.Read(this);
+
     /// <summary>A word of the configuration.</summary>
     public string? Text(string name) => Configuration.Text(name);
 
     /// <summary>The last lines that ranks have written in the latest attempt, from the end.</summary>
     public IEnumerable<(int Rank, string Line)> LogLines()
     {
-        foreach ((int rank, string path) in RunFiles.Find(Directory, RunFiles.RankLog))
+        SortedDictionary<int, string> logs = RunFiles.Find(Directory, RunFiles.RankLog);
+        long tail = Math.Min(LogEnd, MostRead / Math.Max(1, logs.Count));
+        foreach ((int rank, string path) in logs)
         {
             string recorder = Path.Combine(Directory, RunFiles.RankRecorder(rank));
             bool isOfEarlierAttempt = !File.Exists(recorder) && File.Exists($"{recorder}.earlier");
             if (isOfEarlierAttempt) continue;
             using var file = new FileStream(path, FileMode.Open, FileAccess.Read, FileShare.ReadWrite | FileShare.Delete);
-            if (file.Length > LogEnd) file.Seek(-LogEnd, SeekOrigin.End);
+            if (file.Length > tail) file.Seek(-tail, SeekOrigin.End);
             using var lines = new StreamReader(file);
             foreach (string line in lines.ReadToEnd().Split('\n').Reverse())
             {

@@ -25,7 +25,7 @@ internal static class SpeedChecks
     {
         Finding[] found =
         [
-            .. RankChecks.Find(replay, HaveOwnCores(run, replay), run.Methods),
+            .. RankChecks.Find(run, replay, HaveOwnCores(run, replay)),
             .. new[]
             {
                 SlowLink(run, replay), SlowInput(replay), SlowCheckpoints(run, replay), TooManyThreads(run, replay),

@@ -119,9 +119,8 @@ internal sealed class StepReplay
     /// <summary>The same, for a change that depends on the rank, which is given by its place.</summary>
     public double Gain(Func<int, StepLine, double> own) => Gain((place, line, _) => own(place, line), 1);
 
-    /// <summary>The same, for a change that concerns one rank, by its place.</summary>
-    public double GainOf(int place, Func<StepLine, int, double> own) =>
-        Gain((rank, line, at) => rank == place ? own(line, at) : line.OwnSeconds, 1);
+    /// <summary>The same, for a change that depends on the places of the rank and of the step.</summary>
+    public double GainOf(Func<int, StepLine, int, double> own) => Gain(own, 1);
 
     /// <summary>The same, if ranks had to wait less for a core.</summary>
     /// <param name="staying">The wait that each would still have, as a share of the time that the run has taken.</param>

@@ -5,19 +5,20 @@ namespace Skein.Hosting.Observability;
 /// <summary>Reads evenly spaced lines of a long metrics file, for trends that are too slow to show in its latest steps.</summary>
 internal static class StepSample
 {
-    private const int Places = 128;
+    private const int MostPlaces = 128, FewestPlaces = 64, PlacesOfAllRanks = 32_768;
     private const int BytesPerPlace = 16 << 10;
 
     /// <summary>Returns the sampled lines since the rank's last restart, in order.</summary>
-    public static StepLine[] Read(string path)
+    public static StepLine[] Read(string path, int ranks)
     {
+        int places = Math.Clamp(PlacesOfAllRanks / ranks, FewestPlaces, MostPlaces);
         using var file = new FileStream(path, FileMode.Open, FileAccess.Read, FileShare.ReadWrite | FileShare.Delete, bufferSize: 0);
         var parser = new MetricParser();
         var buffer = new byte[BytesPerPlace];
         var sample = new List<StepLine>();
-        for (int place = 0; place < Places; place++)
+        for (int place = 0; place < places; place++)
         {
-            file.Position = file.Length * place / Places;
+            file.Position = file.Length * place / places;
             if (ReadFirstStep(parser, buffer.AsSpan(0, file.Read(buffer))) is not { } line) continue;
             bool hasRestarted = sample is [.., var previous] && line.ElapsedSeconds < previous.ElapsedSeconds;
             if (hasRestarted) sample.Clear();

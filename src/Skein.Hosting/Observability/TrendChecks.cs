@@ -27,7 +27,7 @@ internal static class TrendChecks
         if (run.DetailedSince is null) return null;
         (int Rank, StepLine[] Lines)[] samples =
         [
-            .. RunReader.MetricFiles(run.Directory).Select(static file => (file.Key, Lines: StepSample.Read(file.Value)))
+            .. RunReader.MetricFiles(run.Directory).Select(file => (file.Key, Lines: StepSample.Read(file.Value, run.Steps.Count)))
                 .Where(static rank => rank.Lines.Length >= FewestSteps),
         ];
         return Leak([.. samples.Select(static rank => rank.Rank)], [.. samples.Select(static rank => rank.Lines)]);
@@ -43,7 +43,7 @@ internal static class TrendChecks
         bool isOne = ranks.Count > 1 && growing.Length == 1;
         string whose = growing.Length == ranks.Count
             ? "every rank"
-            : $"rank {string.Join(", ", growing.Select(rank => ranks[rank.Place]).Order())}";
+            : $"rank {RankList.Format(growing.Select(rank => ranks[rank.Place]))}";
         double tensors = (lines[^1].Tensors - lines[lines.Length / 2].Tensors) / (CountSteps(lines) / 2.0);
         bool areTensors = tensors > 0.1;
         return new Finding(

@@ -75,6 +75,6 @@ internal sealed class DivergenceGuard(ProcessGroup? group, int rank, string rate
         group.AllGather([began ? (byte)1 : (byte)0], all.AsSpan());
         int[] where = [.. Enumerable.Range(0, all.Length).Where(other => all[other] != 0)];
         // A loss that ranks compute together is no one's own.
-        return where.Length == 0 || where.Length == all.Length ? " on every rank" : $" on rank {string.Join(", ", where)}";
+        return where.Length == 0 || where.Length == all.Length ? " on every rank" : $" on rank {RankList.Format(where)}";
     }
 }

@@ -13,6 +13,7 @@ namespace Skein.Jobs;
 internal sealed class TrainProgress(JobRunner runner, string? directory, RunRecording recording, Func<string?> choice)
     : ITrainerCallback, IAsyncDisposable
 {
+    private const int MostSharesListed = 16;
     private static readonly TimeSpan Interval = TimeSpan.FromSeconds(2);
     private IJobView? view;
     private TimeSpan due = Interval;
@@ -76,8 +77,16 @@ internal sealed class TrainProgress(JobRunner runner, string? directory, RunReco
     {
         if (current == shares) return;
         shares = current;
-        string division = current is null ? "equal shares of the batch" : $"{string.Join(", ", current.Counts)} samples of each batch";
+        string division = current is null ? "equal shares of the batch" : $"{DescribeCounts(current.Counts)} samples of each batch";
         Messages.Inform($"balancing: the workers take {division} from step {step} on");
+    }
+
+    private static string DescribeCounts(IReadOnlyList<int> counts)
+    {
+        if (counts.Count <= MostSharesListed) return string.Join(", ", counts);
+        int fewest = counts.Min();
+        IEnumerable<int> slowest = Enumerable.Range(0, counts.Count).Where(rank => counts[rank] == fewest);
+        return $"{fewest} (rank {RankList.Format(slowest)}) to {counts.Max()}";
     }
 
     private bool IsDue(TimeSpan elapsed)

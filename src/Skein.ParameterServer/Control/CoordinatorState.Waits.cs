@@ -43,7 +43,7 @@ internal sealed partial class CoordinatorState
             () =>
             {
                 int[] awaited = [.. round.MissingOf(membership.AwaitedWorkers)];
-                string missing = $"{Plural.Inflect(awaited.Length, "worker")} {string.Join(", ", awaited)}";
+                string missing = $"{Plural.Inflect(awaited.Length, "worker")} {RankList.Format(awaited)}";
                 round.Fail(
                     $"worker {worker} waited {options.Timeout.TotalSeconds:0.###} s for {missing} to contribute to "
                     + $"the sum '{name}'");
@@ -103,7 +103,7 @@ internal sealed partial class CoordinatorState
             },
             () =>
             {
-                string held = string.Join(", ", queue.Held.Select(pair => $"chunk {pair.Value} (worker {pair.Key})"));
+                string held = RankList.Abridge(queue.Held.Select(pair => $"chunk {pair.Value} (worker {pair.Key})"));
                 return
                     $"worker {worker} waited {options.Timeout.TotalSeconds:0.###} s for other workers to complete their data chunks of "
                     + $"epoch {epoch}: {held}";

@@ -213,6 +213,6 @@ internal sealed class Membership(CoordinatorOptions options)
     private static string Numbers(string noun, IEnumerable<int> numbers)
     {
         int[] list = [.. numbers];
-        return list.Length == 0 ? "" : $"{noun}{(list.Length > 1 ? "s" : "")} {string.Join(", ", list)}";
+        return list.Length == 0 ? "" : $"{noun}{(list.Length > 1 ? "s" : "")} {RankList.Format(list)}";
     }
 }

@@ -39,13 +39,13 @@ public sealed class ReplicaMismatchException : SkeinException
         if (odd.Length == 0)
         {
             return $"the replicas differ {where}: "
-                + string.Join(", ", copies.Select(static copy => $"{copy.Hash:x16} on rank {copy.Rank}"))
+                + RankList.Abridge(copies.Select(static copy => $"{copy.Hash:x16} on rank {copy.Rank}"))
                 + "; no majority shows which is correct: resume from an earlier checkpoint";
         }
 
-        string others = string.Join(", ", copies.Select(static copy => copy.Rank).Except(odd));
+        string others = RankList.Format(copies.Select(static copy => copy.Rank).Except(odd));
         return
-            $"rank {string.Join(", ", odd)} differs from the majority (rank {others}) {where}: this suggests a memory or processor fault; "
+            $"rank {RankList.Format(odd)} differs from the majority (rank {others}) {where}: this suggests a memory or processor fault; "
             + "replace that machine and resume from an earlier checkpoint";
     }
 }

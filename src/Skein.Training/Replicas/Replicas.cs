@@ -213,5 +213,5 @@ internal static class Replicas
         return all;
     }
 
-    private static string Ranks(int[] ranks) => ranks.Length == 1 ? $"rank {ranks[0]}" : $"ranks {string.Join(", ", ranks)}";
+    private static string Ranks(int[] ranks) => ranks.Length == 1 ? $"rank {ranks[0]}" : $"ranks {RankList.Format(ranks)}";
 }

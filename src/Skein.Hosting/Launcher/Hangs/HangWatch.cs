@@ -48,7 +48,11 @@ internal sealed class HangWatch : IAsyncDisposable
         bool isTold = false;
         while (await timer.WaitForNextTickAsync(closing.Token).ConfigureAwait(false))
         {
-            string now = Progress();
+            long[] calls = [.. RunFiles.Find(directory, RunFiles.RankRecorder).Values.Select(FlightRecording.CountStarted)];
+            // On a shared disk, every node's launcher looks at every rank's files.
+            TimeSpan period = Beat * RankOverview.IntervalFactor(calls.Length);
+            if (period != timer.Period) timer.Period = period;
+            string now = Progress(calls);
             if (now != before)
             {
                 (before, since, isTold) = (now, clock.GetTimestamp(), false);
@@ -73,10 +77,8 @@ internal sealed class HangWatch : IAsyncDisposable
     }
 
     /// <summary>Something that differs as soon as any rank has begun a collective or a message, or ended a step.</summary>
-    private string Progress()
+    private string Progress(long[] calls)
     {
-        long[] calls =
-            [.. FlightRecording.ReadAll(directory).Select(static rank => rank.Calls + (rank.Messages is [.., var last] ? last.Number : 0))];
         string[] steps = [.. RunReader.MetricFiles(directory).Values];
         if (calls.Length + steps.Length == 0) return "";
         // A program that tells of no steps may say something.
@@ -90,7 +92,7 @@ internal sealed class HangWatch : IAsyncDisposable
     {
         // First, while the ranks wait: who is looked into stands still.
         IReadOnlyList<Finding> findings = Diagnosis.Of(directory);
-        IReadOnlyList<FlightRecording> recordings = FlightRecording.ReadAll(directory);
+        IReadOnlyList<FlightRecording> recordings = RunRecord.ReadRecordings(directory, leftOut: null);
         return new HangReport(silence, findings, [.. processes().OrderBy(static rank => rank.Key).Select(rank =>
         {
             // What was started may be a script, and the rank what that has started.

@@ -35,7 +35,7 @@ internal sealed class DashboardAnswers(RunLibrary library)
         "names" => Names(Run(query), query["find"].ToString()),
         "curves" => Curves(Run(query), query),
         "ranks" => Ranks(Run(query), query),
-        "collectives" => RunCalls.Read(Run(query).Directory),
+        "collectives" => Calls(Run(query)),
         "findings" => Run(query).Findings(),
         "logs" => RunLogs.Find(
             Run(query).Directory, query.TryGetValue("log", out var log) ? log.ToString() : null, query["find"].ToString()),
@@ -160,7 +160,7 @@ internal sealed class DashboardAnswers(RunLibrary library)
 
     private static object Ranks(RunFolder run, IQueryCollection query)
     {
-        int[] ranks = run.Ranks;
+        (int[] ranks, RankOverview? overview) = run.ChooseRanks();
         (MetricFile[] files, double read) = run.Metrics(ranks);
         string name = query["name"].ToString();
         long last = files.Select(static file => file.Last).DefaultIfEmpty().Max();
@@ -175,6 +175,7 @@ internal sealed class DashboardAnswers(RunLibrary library)
             Last = last,
             Start = from,
             Width = width,
+            Overview = overview is null ? null : Summarize(overview),
             Ranks = files.Select((file, at) => new
             {
                 Rank = ranks[at],
@@ -189,6 +190,16 @@ internal sealed class DashboardAnswers(RunLibrary library)
             }),
         };
     }
+
+    private static object Summarize(RankOverview overview) => new
+    {
+        Outliers = overview.Describe(),
+        overview.UsualSeconds,
+        Ranks = overview.Ranks.Select(static rank => rank.Rank),
+        WorkSeconds = overview.Ranks.Select(static rank => (float)rank.WorkSeconds),
+    };
+
+    private static RunCalls Calls(RunFolder run) => RunCalls.Read(run.Directory, run.ChooseRanks().Ranks);
 
     private static int Points(IQueryCollection query) => (int)Math.Clamp(Number(query, "points", 300), 10, MostPoints);
 

@@ -1,4 +1,5 @@
 using Skein.Collectives.Recording;
+using Skein.Core.Runs;
 
 namespace Skein.Hosting.Observability;
 
@@ -21,10 +22,16 @@ internal sealed record RunCalls(
     private const long FewestBytes = 1 << 20;
 
     /// <summary>Reads them from the run's folder, also while it runs.</summary>
-    public static RunCalls Read(string directory)
+    /// <param name="directory">The folder.</param>
+    /// <param name="chosen">The ranks to read if the run has too many; without any, its first ones are read.</param>
+    public static RunCalls Read(string directory, params int[] chosen)
     {
-        IReadOnlyList<FlightRecording> all =
-            [.. RankClock.Align(FlightRecording.ReadAll(directory)).Where(static rank => rank.Entries.Count > 0)];
+        SortedDictionary<int, string> files = RunFiles.Find(directory, RunFiles.RankRecorder);
+        bool readsChosen = files.Count > RankOverview.FewRanks && chosen.Length > 0;
+        int[] wanted = [.. readsChosen ? chosen.Where(files.ContainsKey) : files.Keys.Take(RankOverview.FewRanks)];
+        IReadOnlyList<FlightRecording> aligned = RankClock.Align(FlightRecording.ReadRecent([.. wanted.Select(rank => files[rank])]));
+        List<FlightRecording> all =
+            [.. aligned.Where(static rank => rank.Entries.Count > 0).OrderBy(rank => Array.IndexOf(wanted, rank.Rank))];
         if (all.Count == 0) return new RunCalls([], [], 0, 0, [], []);
         int shown = Math.Min(MostOfRank, MostShown / all.Count);
         // A time that all ranks tell of.

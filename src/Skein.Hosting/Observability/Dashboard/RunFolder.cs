@@ -18,8 +18,14 @@ internal sealed class RunFolder(string name, string directory)
 
     private const int LeastPause = 20;
 
+    // Of a large run: as many rows as the page can label.
+    private const int SampledRanks = 24;
+
     private readonly ConcurrentDictionary<int, MetricFile> files = [];
     private readonly Lock diagnosing = new();
+    private readonly Lock choosing = new();
+    private RankOverview? overview;
+    private long overviewAt;
     private (long Stamp, RunState State)? finished;
     private IReadOnlyList<Finding> findings = [];
     private TimeSpan diagnosisTime;
@@ -71,6 +77,29 @@ internal sealed class RunFolder(string name, string directory)
 
     /// <summary>The metrics of the first rank, read on by a little; null where there are none.</summary>
     public MetricFile? Leader => Metrics(Ranks.Take(1).ToArray(), TimeSpan.Zero).Files.FirstOrDefault();
+
+    /// <summary>Chooses the ranks whose whole history is read. A large run's are its diagnosed ranks, its outliers and a sample.</summary>
+    /// <returns>The ranks, and for a large run the latest state of all.</returns>
+    public (int[] Ranks, RankOverview? Overview) ChooseRanks()
+    {
+        int[] all = Ranks;
+        if (all.Length <= RankOverview.FewRanks) return (all, null);
+        lock (choosing)
+        {
+            if (overview is null || Stopwatch.GetElapsedTime(overviewAt).TotalSeconds > RankOverview.IntervalFactor(all.Length))
+            {
+                overview = new RankOverview(RankState.ReadAll(directory));
+                overviewAt = Stopwatch.GetTimestamp();
+            }
+
+            IEnumerable<int> diagnosed = findings.Select(static finding => finding.Rank).OfType<int>();
+            IEnumerable<int> sampled = overview.Choose(SampledRanks).Select(static rank => rank.Rank);
+            int[] chosen = [.. diagnosed.Union(sampled).Intersect(all).Take(SampledRanks)];
+            // The first rank's file also has the curves.
+            foreach (int rank in files.Keys.Except([all[0], .. chosen])) files.TryRemove(rank, out _);
+            return (chosen, overview);
+        }
+    }
 
     /// <summary>The metrics of ranks, read as far as there was time for.</summary>
     /// <param name="ranks">Which.</param>

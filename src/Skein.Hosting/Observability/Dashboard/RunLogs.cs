@@ -11,6 +11,8 @@ internal sealed partial record RunLogs(IReadOnlyList<string> Logs, IReadOnlyList
     private const int MostLines = 1000;
     private const int LongestLine = 2000;
     private const long MostBytes = 16 << 20;
+    private const long BytesOfAllLogs = 128 << 20;
+    private const int LinesOfManyLogs = 50;
 
     /// <summary>Looks through the ends of a run's logs.</summary>
     /// <param name="directory">The run's folder.</param>
@@ -20,6 +22,9 @@ internal sealed partial record RunLogs(IReadOnlyList<string> Logs, IReadOnlyList
     {
         string[] paths = [.. Directory.EnumerateFiles(directory, "*.log").OrderBy(static path => path.Length).ThenBy(static path => path)];
         string[] wanted = [.. paths.Where(path => log is null || Path.GetFileNameWithoutExtension(path) == log)];
+        bool areMany = wanted.Length > RankOverview.FewRanks;
+        int linesPerLog = areMany ? LinesOfManyLogs : MostLines / Math.Max(1, wanted.Length);
+        long bytesPerLog = Math.Min(MostBytes, BytesOfAllLogs / Math.Max(1, wanted.Length));
         var lines = new List<Line>();
         bool isCut = false;
         foreach (string path in wanted)
@@ -27,9 +32,9 @@ internal sealed partial record RunLogs(IReadOnlyList<string> Logs, IReadOnlyList
             string name = Path.GetFileNameWithoutExtension(path);
             var last = new Queue<Line>();
             using var file = new FileStream(path, FileMode.Open, FileAccess.Read, FileShare.ReadWrite | FileShare.Delete);
-            if (file.Length > MostBytes)
+            if (file.Length > bytesPerLog)
             {
-                file.Seek(-MostBytes, SeekOrigin.End);
+                file.Seek(-bytesPerLog, SeekOrigin.End);
                 isCut = true;
             }
 
@@ -38,7 +43,7 @@ internal sealed partial record RunLogs(IReadOnlyList<string> Logs, IReadOnlyList
             {
                 if (!line.Contains(text, StringComparison.OrdinalIgnoreCase)) continue;
                 last.Enqueue(new Line(name, Colour().Replace(line.Length > LongestLine ? $"{line.AsSpan(0, LongestLine)}…" : line, "")));
-                if (last.Count <= Math.Max(1, MostLines / wanted.Length)) continue;
+                if (last.Count <= linesPerLog) continue;
                 last.Dequeue();
                 isCut = true;
             }
@@ -46,7 +51,23 @@ internal sealed partial record RunLogs(IReadOnlyList<string> Logs, IReadOnlyList
             lines.AddRange(last);
         }
 
+        if (areMany) lines = [.. MergeEqualLogs(lines).Take(MostLines)];
+        isCut |= areMany && lines.Count == MostLines;
         return new RunLogs([.. paths.Select(static path => Path.GetFileNameWithoutExtension(path)!)], lines, isCut);
+    }
+
+    /// <summary>Lists logs with the same lines once, and the rarest first: one failure makes all other ranks write the same.</summary>
+    private static IEnumerable<Line> MergeEqualLogs(List<Line> lines)
+    {
+        var byContent = lines.GroupBy(static line => line.Log)
+            .GroupBy(static log => string.Join('\n', log.Select(static line => line.Text)));
+        foreach (var same in byContent.OrderBy(static same => same.Count()))
+        {
+            IGrouping<string, Line> first = same.First();
+            foreach (Line line in first) yield return line;
+            int copies = same.Count() - 1;
+            if (copies > 0) yield return new Line(first.Key, $"(the same in {Plural.Count(copies, "more log")})");
+        }
     }
 
     // What programs write to colour a terminal.

@@ -56,7 +56,10 @@ public static class RunReport
 
     private static Dictionary<string, object?> AnswersOfRun(RunFolder run, RunLibrary library)
     {
-        while (run.Metrics(run.Ranks).Read < 1) { }
+        // The diagnosis comes first, because a large run shows the ranks that it names.
+        run.Findings();
+        int[] ranks = [.. run.Ranks.Take(1).Union(run.ChooseRanks().Ranks)];
+        while (run.Metrics(ranks).Read < 1) { }
 
         var answers = new DashboardAnswers(library);
         var known = new Dictionary<string, object?>();
@@ -74,7 +77,7 @@ public static class RunReport
             question,
             new QueryCollection(query.Append(("run", run.Name)).ToDictionary(static part => part.Item1, static part => part.Item2)));
 
-        string[] Names(bool withZeros) => [.. run.Metrics(run.Ranks).Files.Take(1).SelectMany(file => file.Names(withZeros))];
+        string[] Names(bool withZeros) => run.Leader?.Names(withZeros) ?? [];
 
         static string Text(int number) => number.ToString(CultureInfo.InvariantCulture);
     }

@@ -233,7 +233,7 @@ internal sealed class NcclQueue : IDisposable
         if (waited > Grace && Departure(transfer) is { } departure) throw departure;
         if (waited <= job.Options.Timeout) return;
         throw new CollectiveTimeoutException(
-            $"rank {job.Rank} waited {waited.TotalSeconds:F0} s for rank {string.Join(", ", transfer.Peers)} in {transfer}; "
+            $"rank {job.Rank} waited {waited.TotalSeconds:F0} s for rank {RankList.Format(transfer.Peers)} in {transfer}; "
             + transfer.TimeoutRemedy);
     }
 

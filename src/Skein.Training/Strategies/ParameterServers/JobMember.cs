@@ -196,7 +196,7 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
     {
         Failed = true;
         int[] absent = [.. Enumerable.Range(0, WorldSize).Except(present)];
-        string missing = $"{Plural.Inflect(absent.Length, "worker")} {string.Join(", ", absent)}";
+        string missing = $"{Plural.Inflect(absent.Length, "worker")} {RankList.Format(absent)}";
         return new ParameterServerException(
             $"{missing} had already left the job when worker {coordinator.Id} started a sum over all workers: every worker must "
             + "make the same calls");

@@ -31,6 +31,11 @@ const app = {
     const before = app.state;
     app.state = { ...before, ...changes };
     if (!isReport) history.replaceState(null, '', `${location.pathname}#${addressOf(app.state)}`);
+    // The diagnosis of a large run takes seconds, during which the previous run's must not stand under its name.
+    if (app.state.runs[0] !== before.runs[0]) {
+      shownFindings = '';
+      banner.replaceChildren();
+    }
     if (app.state.view !== before.view || app.state.runs.join() !== before.runs.join()) open();
     else app.view?.refresh();
   },
@@ -163,6 +168,8 @@ const diagnose = oneAtATime(async () => {
       finding.since_step != null && ` since step ${format(finding.since_step)}`,
       finding.expected_gain != null && ` · ${format(finding.expected_gain, 'share')} of the time`),
     make('p', finding.evidence), make('p.remedy', finding.remedy))));
+  // A large run shows the ranks that its findings name.
+  if (app.state.view === 'ranks' && findings.length > 0) app.view?.refresh();
 });
 
 /** Opens the view that the state names, for the runs that it names. */

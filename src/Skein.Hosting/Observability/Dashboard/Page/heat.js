@@ -13,15 +13,19 @@ export class HeatMap extends Picture {
     Object.assign(this, { row, column, widest, isRate, zoom });
   }
 
-  /** Draws { start, width, ranks: [{ rank, means }] }: each column stands for so many; marks are { x, kind, text }. */
+  /**
+   * Draws { start, width, ranks: [{ rank, means }] }: each column stands for so many; marks are { x, kind, text }. The data may fix the
+   * `range` of the colours, and give the `count` of ranks if a row has several.
+   */
   draw(data, unit, title, marks = []) {
     Object.assign(this, { data, unit, marks });
     const values = data.ranks.flatMap(rank => rank.means).filter(value => value != null).sort((one, other) => one - other);
     const at = share => values[Math.floor(share * (values.length - 1))] ?? 0;
     // One long step would leave one colour for all others.
     [this.low, this.high] = this.isRate ? [values.at(-1), 0] : [at(0.02), Math.max(at(0.98), at(0.02) + 1e-12)];
+    if (data.range) [this.low, this.high] = data.range;
     this.canvas.setAttribute(
-      'aria-label', `${title} of ${data.ranks.length} ${this.row}s, from ${format(this.low, unit)} to ${format(this.high, unit)}`);
+      'aria-label', `${title} of ${data.count ?? data.ranks.length} ${this.row}s, from ${format(this.low, unit)} to ${format(this.high, unit)}`);
     this.paint();
   }
 
@@ -62,6 +66,7 @@ export class HeatMap extends Picture {
     const { ranks, start, width } = this.data;
     const rank = ranks[Math.floor(y / this.tall)], column = Math.floor((x - labelWidth) / this.cell);
     if (rank?.means[column] == null) return null;
+    if (this.data.count) return `${this.row} ${rank.rank + column}: ${format(rank.means[column], this.unit)}`;
     const first = start + column * width, steps = width > 1 ? `${format(first)}–${format(first + width - 1)}` : format(first);
     return `${this.row} ${rank.rank}, ${this.column} ${steps}: ${format(rank.means[column], this.unit)}`;
   }

@@ -12,6 +12,9 @@ const measures = [
 ];
 const mostLines = 12;
 
+// Between more ranks than this, a table of the slowest links replaces the matrix.
+const mostInMatrix = 64, mostLinks = 12;
+
 /** What each rank spends its time on, where and when; of a federation, what its clients are like. */
 export const ranksView = app => (app.selected[0].detail.axis === 'round' ? clientsView(app) : costsView(app));
 
@@ -23,6 +26,8 @@ function costsView(app) {
   const whole = make('button.quiet', { onclick: () => app.zoom() }, 'Reset zoom');
   const scale = make('span.scale'), hint = make('p.hint'), shares = make('div'), calls = make('div');
   const links = new HeatMap({ row: 'rank', column: 'to rank', widest: 84, isRate: true }), network = make('div');
+  const everyRank = new HeatMap({ row: 'rank' }), outliers = make('p.hint');
+  const overviewCard = card('Recent work per step, without waiting', outliers, everyRank.element);
   const element = make('div.view',
     make('div.tools', make('label', 'Show', select), scale, whole, hint),
     make('section.card', make('h2', 'Heat map by rank and step'), heat.element), lines.card('By rank'), card('Time breakdown', shares),
@@ -41,6 +46,11 @@ function costsView(app) {
       return;
     }
     hint.textContent = answer.read < 1 ? `Reading: ${Math.floor(answer.read * 100)} %` : '';
+    if (answer.overview) {
+      element.prepend(overviewCard);
+      outliers.textContent = describeOverview(answer);
+      everyRank.draw(gridOf(answer.overview), 'seconds', 'Work per step');
+    }
     const marks = marksOf(run.detail);
     heat.draw(answer, unit, titleOf(measure), marks);
     scale.replaceChildren(format(heat.low, unit), make('i.ramp'), format(heat.high, unit));
@@ -54,15 +64,17 @@ function costsView(app) {
     calls.replaceChildren(...(isRecorded ? [timeline.element, callTable(collectives.costs)] : [make('p.hint', 'No collectives are recorded.')]));
     if (isRecorded) timeline.draw(collectives, eventsOf(run.detail));
     const isSent = collectives.links.length > 0;
-    network.replaceChildren(...(isSent
+    const isLarge = collectives.links.some(link => Math.max(link.from, link.to) >= mostInMatrix);
+    network.replaceChildren(...(isLarge ? slowestLinks(collectives.links) : isSent
       ? [make('p.hint', 'Rows are sending ranks; columns are receiving ranks.'), links.element]
       : [make('p.hint', 'Little or no TCP traffic: ranks on the same host use shared memory.')]));
-    if (isSent) links.draw(matrixOf(collectives.links), 'bytes/s', 'Bandwidth');
+    if (isSent && !isLarge) links.draw(matrixOf(collectives.links), 'bytes/s', 'Bandwidth');
     if (answer.read < 1) setTimeout(refresh, 20);
   });
   return {
     element, refresh,
     close() {
+      everyRank.close();
       heat.close();
       lines.close();
       timeline.close();
@@ -70,6 +82,24 @@ function costsView(app) {
     },
   };
 }
+
+const describeOverview = ({ overview, ranks }) =>
+  `One cell for each of ${format(overview.ranks.length)} ranks; ${overview.outliers}. The median is ${format(overview.usual_seconds, 'seconds')}. `
+  + `The charts below show ${ranks.length} ranks, outliers first.`;
+
+/** Lays all ranks out in up to 16 rows. The colours reach to twice the median, so that noise does not look like a fault. */
+function gridOf({ ranks, work_seconds: seconds, usual_seconds: usual }) {
+  const cells = 1 + (ranks.at(-1) ?? 0), columns = 64 * Math.ceil(cells / 1024);
+  const rows = Array.from({ length: Math.ceil(cells / columns) }, (_, row) => ({ rank: row * columns, means: Array(columns).fill(null) }));
+  ranks.forEach((rank, at) => { rows[Math.floor(rank / columns)].means[rank % columns] = seconds[at]; });
+  return { start: 0, width: 1, ranks: rows, count: ranks.length, range: [0.8 * usual, 2 * usual] };
+}
+
+const slowestLinks = links => [
+  make('p.hint', 'The slowest links of the ranks shown.'),
+  table(['From', 'To', '#Bandwidth'], [...links].sort((one, other) => one.bytes_per_second - other.bytes_per_second).slice(0, mostLinks)
+    .map(link => [`rank ${link.from}`, `rank ${link.to}`, format(link.bytes_per_second, 'bytes/s')])),
+];
 
 /** A row for each rank that has sent, with what it has sent to each. */
 function matrixOf(links) {

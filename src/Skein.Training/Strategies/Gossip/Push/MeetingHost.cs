@@ -180,7 +180,7 @@ internal sealed class MeetingHost : Meeting
             else if (Stopwatch.GetElapsedTime(start) >= limit)
             {
                 throw new CollectiveTimeoutException(
-                    $"rank 0 waited {limit.TotalSeconds:0.###} s for rank {string.Join(", ", missing)} in {what}");
+                    $"rank 0 waited {limit.TotalSeconds:0.###} s for rank {RankList.Format(missing)} in {what}");
             }
         }
     }

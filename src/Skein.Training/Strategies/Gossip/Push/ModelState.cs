@@ -71,7 +71,7 @@ internal static class ModelState
     [
         Different,
         .. Encoding.UTF8.GetBytes(
-            $"the ranks hold different models: rank 0 differs from rank {string.Join(", ", peers)}; build the same model on every rank"),
+            $"the ranks hold different models: rank 0 differs from rank {RankList.Format(peers)}; build the same model on every rank"),
     ];
 
     private static byte[] Fingerprint(nn.Module model) =>

@@ -1,0 +1,38 @@
+using System.Globalization;
+
+namespace Skein;
+
+/// <summary>Keeps a message about many ranks or hosts short.</summary>
+internal static class RankList
+{
+    private const int MostItems = 8;
+    private const int ShortestRange = 4;
+
+    /// <summary>Returns ranks in order, such as "0-511, 513, 514". After eight numbers or ranges, it only counts the rest.</summary>
+    public static string Format(IEnumerable<int> ranks)
+    {
+        int[] sorted = [.. ranks.Order()];
+        var items = new List<string>();
+        int next = 0;
+        while (next < sorted.Length && items.Count < MostItems)
+        {
+            int first = sorted[next];
+            int length = 1;
+            while (next + length < sorted.Length && sorted[next + length] == first + length) length++;
+            if (length < ShortestRange) length = 1;
+            items.Add(length == 1 ? $"{first}" : $"{first}-{first + length - 1}");
+            next += length;
+        }
+
+        return string.Join(", ", items) + CountRest(sorted.Length - next);
+    }
+
+    /// <summary>Joins the first eight items, such as names of hosts, and counts the rest.</summary>
+    public static string Abridge(IEnumerable<string> items, string separator = ", ")
+    {
+        string[] all = [.. items];
+        return string.Join(separator, all.Take(MostItems)) + CountRest(all.Length - MostItems);
+    }
+
+    private static string CountRest(int count) => count > 0 ? string.Create(CultureInfo.InvariantCulture, $" and {count:N0} more") : "";
+}
