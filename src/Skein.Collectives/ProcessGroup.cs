@@ -158,7 +158,7 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     {
         get
         {
-            long bytes = connections?.BytesSent ?? 0;
+            long bytes = (connections?.BytesSent ?? 0) + (messages?.BytesSent ?? 0);
             foreach (ProcessGroup lane in lanes) bytes += lane.BytesSent;
             return bytes;
         }

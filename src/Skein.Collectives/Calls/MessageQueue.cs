@@ -52,6 +52,9 @@ internal sealed unsafe partial class MessageQueue : IDisposable
         }
     }
 
+    /// <summary>The bytes of all messages to other ranks.</summary>
+    public long BytesSent { get; private set; }
+
     public Operation Send(
         int to, int tag, ElementType type, byte* bytes, nint length, MemoryHandle pin, CollectiveHandle? handle, string file, int line)
     {
@@ -61,6 +64,7 @@ internal sealed unsafe partial class MessageQueue : IDisposable
         {
             ObjectDisposedException.ThrowIf(closed, typeof(ProcessGroup));
             sends[to].Enqueue(operation);
+            if (to != transport.Rank) BytesSent += length;
             Begin(operation, file, line);
         }
 

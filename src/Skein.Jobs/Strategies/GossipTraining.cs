@@ -44,7 +44,6 @@ internal class GossipTraining(string mode, GossipOptions options, DataPartition?
         {
             Notice = string.Create(
                 CultureInfo.InvariantCulture, $"gossip over {options.Topology} of {strategy.WorldSize}: spectral gap {gap:0.0000}"),
-            BytesSent = () => worker.Group!.BytesSent + strategy.BytesSent,
             Report = summary => Report(summary, strategy, gap, worker.Options.Compression is not null),
         });
     }

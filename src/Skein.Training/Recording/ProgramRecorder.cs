@@ -127,7 +127,6 @@ internal sealed class ProgramRecorder(string directory, ProcessGroupOptions plac
         ProcessGroup[] groups = [.. strategy.Others.Groups];
         Func<long> own = strategy switch
         {
-            Gossip gossip => () => gossip.BytesSent,
             GossipPush push => () => push.BytesSent,
             ParameterServerStrategy servers => () => servers.BytesSent,
             _ => static () => 0,
