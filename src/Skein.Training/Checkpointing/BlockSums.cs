@@ -6,7 +6,8 @@ namespace Skein.Training.Checkpointing;
 /// </summary>
 internal static class BlockSums
 {
-    private const int MostBlocks = 32;
+    public const int MostBlocks = 32;
+
     private const long Unit = 16 << 10;
 
     /// <summary>The length of each block but the last, in a slice of so many bytes.</summary>

@@ -32,7 +32,7 @@ public sealed partial class Checkpoint
             }
         }
 
-        return Write(storage, Index, held, part => Read(
+        return Write(storage, Index with { RankState = null }, held, part => Read(
             Index.Tensors.First(tensor => tensor.Name == part.Name), part.Box, isSame ? part.Copy : null)!);
 
         void Divide(SavedTensor tensor)

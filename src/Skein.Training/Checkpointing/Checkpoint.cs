@@ -20,7 +20,8 @@ public sealed partial class Checkpoint
     /// <param name="storage">Holds the checkpoint.</param>
     /// <param name="index">Its validated index.</param>
     /// <param name="folder">Its folder; null for the usual name.</param>
-    internal Checkpoint(CheckpointStorage storage, CheckpointIndex index, string? folder = null)
+    /// <param name="state">Its state; null to read all of it from the files.</param>
+    internal Checkpoint(CheckpointStorage storage, CheckpointIndex index, string? folder = null, TrainingState? state = null)
     {
         folder ??= CheckpointFolder.NameOf(index.Step);
         this.storage = storage;
@@ -28,7 +29,7 @@ public sealed partial class Checkpoint
         Index = index;
         Name = $"{storage.Name}/{folder}";
         reader = new CheckpointReader(storage, index, folder);
-        state = reader.State();
+        this.state = state ?? reader.State();
     }
 
     /// <summary>The checkpoint's path or URL.</summary>
@@ -40,8 +41,9 @@ public sealed partial class Checkpoint
     /// <summary>The saved state, whose values are read on demand.</summary>
     internal TrainingState State => state;
 
-    /// <summary>Opens one of the index's files.</summary>
-    internal Stream OpenFile(string file) => storage.OpenRead(folderName, file, 0, Index.Files[file]);
+    /// <summary>Returns the same checkpoint with other parts for some tensors, which this rank has received.</summary>
+    internal Checkpoint Replace(IEnumerable<(string Name, IEnumerable<SavedPart> Parts)> tensors) =>
+        new(storage, Index, folderName, state.Replace(tensors));
 
     /// <summary>Returns the step numbers of all checkpoints in the storage, latest first, including incomplete checkpoints.</summary>
     public static IReadOnlyList<long> Steps(CheckpointStorage storage) => new CheckpointFolder(storage).Steps();
@@ -157,11 +159,16 @@ public sealed partial class Checkpoint
     /// <exception cref="IOException">The storage cannot be read, which says nothing about the checkpoint.</exception>
     internal string? FindDamage(int rank, int ranks)
     {
-        // Dealing them out by size gives every rank about as many bytes.
+        // Few ranks open each file. Dealing its slices out by size gives each of them about as many bytes.
+        int teams = Math.Clamp(Index.Files.Count, 1, ranks);
+        (int member, int team) = Math.DivRem(rank, teams);
+        int members = (ranks - team + teams - 1) / teams;
+        HashSet<string> files = [.. Index.Files.Keys.Where((_, place) => place % teams == team)];
         IEnumerable<(SavedTensor Tensor, SavedSlice Slice)> share = Index.Tensors
             .SelectMany(static tensor => tensor.Slices, static (tensor, slice) => (Tensor: tensor, Slice: slice))
+            .Where(part => files.Contains(part.Slice.File))
             .OrderByDescending(static part => SafeTensorsHeader.Bytes(part.Slice.Shape, part.Tensor.Type))
-            .Where((_, place) => place % ranks == rank);
+            .Where((_, place) => place % members == member);
         try
         {
             var parallel = new ParallelOptions { MaxDegreeOfParallelism = storage.ReadsAtOnce };

@@ -220,9 +220,9 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
     {
         CheckpointPlan plan = CheckpointPlan.Make(ranks);
         var files = new List<WrittenFile>();
-        foreach ((int rank, IReadOnlyList<PlannedSlice> slices) in plan.Ranks.Index())
+        foreach (int rank in Enumerable.Range(0, plan.Ranks))
         {
-            using var image = new PartImage(slices);
+            using var image = new PartImage(plan.ListSlices(rank));
             image.Take(part => valueOf(rank, part));
             WritePart(about.Step, plan.FileOf(rank), image.Open());
             if (image.HasNonFiniteWeights(mustBeFinite: null)) about = about with { IsNonFinite = true };
@@ -276,6 +276,7 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
     public void DeleteAll()
     {
         foreach (long step in Steps().Order()) Delete(step);
+        HostCopies.DeleteOthers(storage, kept: []);
         new RollbackLog(storage).Clear();
     }
 

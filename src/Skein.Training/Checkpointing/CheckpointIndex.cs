@@ -19,11 +19,17 @@ public sealed partial record CheckpointIndex
     /// <summary>The value of <see cref="Format"/>.</summary>
     internal const string FormatName = "skein-checkpoint";
 
-    /// <summary>The only value of <see cref="Version"/> that is read.</summary>
-    internal const int PresentVersion = 1;
+    /// <summary>The <see cref="Version"/> that lists slices as JSON, which every release reads.</summary>
+    internal const int PlainVersion = 1;
 
-    /// <summary>The largest file that is written or read: some two million slices.</summary>
+    /// <summary>The <see cref="Version"/> that has <see cref="PackedSlices"/>.</summary>
+    internal const int PackedVersion = 2;
+
+    /// <summary>The largest file that is written or read.</summary>
     internal const int MaxBytes = 512 << 20;
+
+    // Up to 10 MB of JSON.
+    private const int MostPlainSlices = 20_000;
 
     private static ReadOnlySpan<byte> Checksum => ",\"crc32c\":"u8;
 
@@ -143,6 +149,12 @@ public sealed partial record CheckpointIndex
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal string? SkipSteps { get; init; }
 
+    /// <summary>The tag of the checkpoint's <see cref="HostCopies"/>; null if it has every rank's state itself.</summary>
+    [JsonInclude]
+    [JsonPropertyName("rank_state")]
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    internal string? RankState { get; init; }
+
     /// <summary>The total size of <see cref="Files"/>.</summary>
     internal long Bytes => Files.Values.Sum();
 
@@ -150,7 +162,7 @@ public sealed partial record CheckpointIndex
     internal static CheckpointIndex Empty(TrainingPosition position, string strategy, string? mesh = null) => new()
     {
         Format = FormatName,
-        Version = PresentVersion,
+        Version = PlainVersion,
         Step = position.TotalSteps,
         Position = position,
         World = new CheckpointWorld(1, strategy, mesh),
@@ -159,10 +171,14 @@ public sealed partial record CheckpointIndex
         Tensors = [],
     };
 
+    /// <summary>Returns the version in which an index of these tensors is written.</summary>
+    internal static int ChooseVersion(IEnumerable<SavedTensor> tensors) =>
+        tensors.Sum(static tensor => tensor.Slices.Count) > MostPlainSlices ? PackedVersion : PlainVersion;
+
     /// <summary>The bytes of the file. Its last member is the checksum of all that is before.</summary>
     internal byte[] Write()
     {
-        ReadOnlySpan<byte> members = JsonSerializer.SerializeToUtf8Bytes(this, Json).AsSpan()[..^1];
+        ReadOnlySpan<byte> members = JsonSerializer.SerializeToUtf8Bytes(Version == PackedVersion ? Pack() : this, Json).AsSpan()[..^1];
         byte[] file = [.. members, .. Checksum, .. Encoding.UTF8.GetBytes($"{Crc32C.Of(members)}}}")];
         return file.Length <= MaxBytes ? file : throw new IOException($"its index has {file.Length} bytes, and the limit is {MaxBytes}");
     }
@@ -173,30 +189,50 @@ public sealed partial record CheckpointIndex
     /// <exception cref="InvalidDataException">It is no such index, or one that does not fit together; says what.</exception>
     internal static CheckpointIndex Read(ReadOnlySpan<byte> json, string name)
     {
-        new StoredFormat(FormatName, PresentVersion).Check(name, json);
+        new StoredFormat(FormatName, PackedVersion).Check(name, json);
         try
         {
             CheckpointIndex index = JsonSerializer.Deserialize<CheckpointIndex>(json, Json)
                 ?? throw new InvalidDataException("it is null");
             index.Check();
+            if (index.Version == PackedVersion) index = index.Unpack();
+            foreach (SavedTensor tensor in index.Tensors) tensor.Check(index.Files);
             int members = json.LastIndexOf(Checksum);
             return members >= 0 && Encoding.UTF8.GetString(json[(members + Checksum.Length)..]) == $"{Crc32C.Of(json[..members])}}}"
                 ? index
                 : throw new InvalidDataException("its checksum does not match");
         }
-        catch (Exception error) when (error is JsonException or InvalidDataException or OverflowException or FormatException)
+        catch (Exception error) when (
+            error is JsonException or InvalidDataException or OverflowException or FormatException or EndOfStreamException)
         {
             throw new InvalidDataException($"{name} is damaged or not a checkpoint index: {error.Message}", error);
         }
     }
 
+    private CheckpointIndex Pack()
+    {
+        Dictionary<string, int> files = Files.Keys.Index().ToDictionary(static file => file.Item, static file => file.Index);
+        return this with { Tensors = [.. Tensors.Select(PackTensor)] };
+
+        SavedTensor PackTensor(SavedTensor tensor) => tensor with { Slices = [], Packed = PackedSlices.Encode(tensor, files) };
+    }
+
+    private CheckpointIndex Unpack()
+    {
+        string[] files = [.. Files.Keys];
+        return this with { Tensors = [.. Tensors.Select(UnpackTensor)] };
+
+        SavedTensor UnpackTensor(SavedTensor tensor) =>
+            tensor.Packed is null ? tensor : tensor with { Slices = new PackedSlices(tensor, files), Packed = null };
+    }
+
     private void Check()
     {
         if (Format != FormatName) throw new InvalidDataException($"its format is '{Format}'");
-        if (Version != PresentVersion)
+        if (Version is not (PlainVersion or PackedVersion))
         {
             throw new InvalidDataException(
-                $"its version is {Version}, and {PresentVersion} is read: use the version of Skein that wrote it");
+                $"its version is {Version}, and {PlainVersion} and {PackedVersion} are read: use the version of Skein that wrote it");
         }
 
         if (World is not { Size: > 0, Strategy: not null } || Files is null || Tensors is null || Tensors.Contains(null!) || Random is null)
@@ -221,7 +257,6 @@ public sealed partial record CheckpointIndex
             if (length < 0) throw new InvalidDataException($"{file} has {length} bytes");
         }
 
-        foreach (SavedTensor tensor in Tensors) tensor.Check(Files);
         if (Tensors.Select(static tensor => tensor.Name).Distinct().Count() != Tensors.Count)
         {
             throw new InvalidDataException("two tensors have the same name");
@@ -270,6 +305,12 @@ public sealed record SavedTensor(
     [JsonIgnore]
     public long Bytes => SafeTensorsHeader.Bytes(Shape, Type)!.Value;
 
+    /// <summary>The stored form of <see cref="PackedSlices"/>; null in an index that has been read.</summary>
+    [JsonInclude]
+    [JsonPropertyName("packed_slices")]
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    internal byte[]? Packed { get; init; }
+
     /// <summary>The rule.</summary>
     internal StateRule StateRule => Rules[Rule];
 
@@ -277,15 +318,11 @@ public sealed record SavedTensor(
     internal static string NameOf(StateRule rule, bool isWhole) =>
         rule == StateRule.Placed && isWhole ? "replicated" : Rules.First(entry => entry.Value == rule).Key;
 
-    /// <summary>Returns the place of a slice in the tensor.</summary>
-    internal Placement PlacementOf(SavedSlice slice) =>
-        new(TensorSlice.OfBox(Shape, slice.Offset, slice.Shape), StateRule, slice.Copy, Copies);
-
     /// <exception cref="InvalidDataException">Something does not fit.</exception>
     internal void Check(IReadOnlyDictionary<string, long> files)
     {
         if (string.IsNullOrEmpty(Name) || Shape is null || Slices is null || Rule is null || !Rules.ContainsKey(Rule)
-            || Slices.Count == 0 || Slices.Contains(null!) || Copies is < 1 or > MaxCopies)
+            || Copies is < 1 or > MaxCopies)
         {
             throw new InvalidDataException($"the tensor '{Name}' lacks a valid 'name', 'shape', 'rule', 'slices' or 'copies' field");
         }
@@ -296,22 +333,37 @@ public sealed record SavedTensor(
             throw new InvalidDataException($"tensor {Name} has a negative or oversized shape [{string.Join(", ", Shape)}]");
         }
 
+        SavedSlice? last = null;
+        long? bytes = null;
         foreach (SavedSlice slice in Slices)
         {
-            bool fits = slice?.Offset is not null && slice.Shape is not null && slice.File is not null && slice.Key is not null
-                && slice.Offset.Count == Shape.Count && slice.Shape.Count == Shape.Count
-                && slice.Copy >= 0 && slice.Copy < Copies && files.ContainsKey(slice.File)
-                && slice.Offset.Zip(slice.Shape, Shape).All(static range =>
-                    range.First >= 0 && range.Second >= 0 && range.Second <= range.Third - range.First)
-                && SafeTensorsHeader.Bytes(slice.Shape, Type) <= files[slice.File]
-                && (slice.Crc32cOfBlocks is not { } sums || sums.Count == BlockSums.Count(SafeTensorsHeader.Bytes(slice.Shape, Type) ?? 0));
-
+            if (slice?.SharesBoxWith(last) != true) bytes = MeasureBox(slice);
+            last = slice;
+            bool fits = slice is { File: not null, Key: not null, Copy: >= 0 } && slice.Copy < Copies
+                && files.TryGetValue(slice.File, out long length) && bytes <= length
+                && (slice.Crc32cOfBlocks is not { } sums || sums.Count == BlockSums.Count(bytes ?? 0));
             if (!fits)
             {
                 throw new InvalidDataException(
                     $"a slice of {Name} does not lie within [{string.Join(", ", Shape)}], or not within one of the files");
             }
         }
+
+        if (last is null) throw new InvalidDataException($"the tensor '{Name}' has no 'slices'");
+    }
+
+    /// <summary>Returns a slice's size in bytes; null unless it lies within the tensor.</summary>
+    private long? MeasureBox(SavedSlice? slice)
+    {
+        if (slice?.Offset is null || slice.Shape is null) return null;
+        if (slice.Offset.Count != Shape.Count || slice.Shape.Count != Shape.Count) return null;
+        for (int dimension = 0; dimension < Shape.Count; dimension++)
+        {
+            long start = slice.Offset[dimension];
+            if (start < 0 || slice.Shape[dimension] < 0 || slice.Shape[dimension] > Shape[dimension] - start) return null;
+        }
+
+        return SafeTensorsHeader.Bytes(slice.Shape, Type);
     }
 }
 
@@ -330,4 +382,10 @@ public sealed record SavedSlice(string File, string Key, IReadOnlyList<long> Off
     [JsonPropertyName("crc32c_of_blocks")]
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal IReadOnlyList<uint>? Crc32cOfBlocks { get; init; }
+
+    /// <summary>Returns the key of a tensor's slice, by its number among that tensor's in the file, from 1.</summary>
+    internal static string KeyOf(string tensor, int number) => number == 1 ? tensor : $"{tensor}#{number}";
+
+    /// <summary>Returns whether two slices share the objects that give their place, as a tensor's packed copies do.</summary>
+    internal bool SharesBoxWith(SavedSlice? other) => ReferenceEquals(Offset, other?.Offset) && ReferenceEquals(Shape, other?.Shape);
 }

@@ -1,8 +1,6 @@
 using System.Globalization;
-using System.Text.Json.Serialization;
 using Skein.Collectives;
 using TorchSharp;
-using static TorchSharp.torch;
 
 namespace Skein.Training.Checkpointing;
 
@@ -10,28 +8,84 @@ namespace Skein.Training.Checkpointing;
 /// The division of a checkpoint among the ranks that write it: each part is written once, by the rank that has the least to write of those
 /// that have it. Every rank makes the same plan from what all have told, and keeps it as long as they have the same parts.
 /// </summary>
-/// <param name="Rank">This rank, from 0, in an order of all ranks that they have in common.</param>
-/// <param name="Tag">Tells this plan's files from those of others.</param>
-/// <param name="Ranks">The slices that each rank writes, in their order in its file.</param>
-/// <param name="Parts">The parts that this rank had when the plan was made.</param>
-internal sealed record CheckpointPlan(int Rank, string Tag, IReadOnlyList<PlannedSlice>[] Ranks, IReadOnlyList<HeldPart> Parts)
+internal sealed class CheckpointPlan
 {
-    /// <summary>The name of a rank's file.</summary>
-    public string FileOf(int rank) => string.Create(CultureInfo.InvariantCulture, $"part-{rank}-of-{Ranks.Length}-{Tag}.safetensors");
+    // Beyond this many files, the checksums of blocks would be most of the index, so only a tensor's large slices have them.
+    private const int FewFiles = 32;
+
+    private readonly IReadOnlyList<RankParts> ranks;
+    private readonly bool[][] writes;
+
+    /// <param name="rank">This rank.</param>
+    /// <param name="tag">Tells this plan's files from those of others.</param>
+    /// <param name="ranks">What each rank has.</param>
+    /// <param name="isSpread">False gives each part to the first rank that has it.</param>
+    public CheckpointPlan(int rank, string tag, IReadOnlyList<RankParts> ranks, bool isSpread)
+    {
+        Rank = rank;
+        Tag = tag;
+        this.ranks = ranks;
+        writes = ChooseWriters(ranks, isSpread);
+    }
+
+    /// <summary>This rank, from 0, in an order of all ranks that they have in common.</summary>
+    public int Rank { get; }
+
+    /// <summary>Tells this plan's files from those of others.</summary>
+    public string Tag { get; }
+
+    /// <summary>The number of ranks, and of files.</summary>
+    public int Ranks => ranks.Count;
+
+    /// <summary>The parts that this rank had when the plan was made.</summary>
+    public IEnumerable<HeldPart> Parts => ranks[Rank].Parts.Select(part => part.ShiftCopy(ranks[Rank].Copy));
 
     /// <summary>Makes a plan with all other ranks. Collective.</summary>
     /// <param name="groups">Whose ranks train together: each rank is in one of each kind.</param>
     /// <param name="parts">What this rank has.</param>
     /// <param name="isSpread">False gives the first rank all that it has, since the others' files must be sent to it.</param>
-    public static CheckpointPlan Make(IEnumerable<ProcessGroup> groups, IReadOnlyList<HeldPart> parts, bool isSpread = true)
+    public static CheckpointPlan Make(IReadOnlyList<ProcessGroup> groups, IReadOnlyList<HeldPart> parts, bool isSpread = true)
     {
-        (int rank, IReadOnlyList<RankParts> all) = Agreement.Gather(groups, new RankParts(NewTag(), parts));
-        return Share(rank, all[0].Tag, [.. all.Select(static holder => holder.Parts)], isSpread);
+        if (groups.Count == 0) return Make([parts]);
+        int copy = parts.FirstOrDefault(static part => part.IsRankCopy)?.Copy ?? 0;
+        (int rank, IReadOnlyList<Standing> standings) = Agreement.Gather(groups, new Standing(NewTag(), copy));
+        HeldPart[][] lists = RankLists.Gather(groups, parts.Select(part => part.ShiftCopy(-copy)));
+        RankParts[] ranks = [.. lists.Zip(standings, static (list, standing) => new RankParts(list, standing.Copy))];
+        return new(rank, standings[0].Tag, ranks, isSpread);
     }
 
     /// <summary>Makes the plan of ranks that are not there, for one process that writes all of their files.</summary>
     /// <param name="ranks">What each is to have.</param>
-    public static CheckpointPlan Make(IReadOnlyList<IReadOnlyList<HeldPart>> ranks) => Share(0, NewTag(), ranks, isSpread: true);
+    public static CheckpointPlan Make(IReadOnlyList<IReadOnlyList<HeldPart>> ranks) =>
+        new(0, NewTag(), [.. ranks.Select(static parts => new RankParts(parts, 0))], isSpread: true);
+
+    /// <summary>The name of a rank's file.</summary>
+    public string FileOf(int rank) => string.Create(CultureInfo.InvariantCulture, $"part-{rank}-of-{Ranks}-{Tag}.safetensors");
+
+    /// <summary>Lists the slices that a rank writes, in their order in its file.</summary>
+    public List<PlannedSlice> ListSlices(int rank)
+    {
+        IReadOnlyList<HeldPart> parts = ranks[rank].Parts;
+        // Elements of 8 bytes first, so that all values are aligned.
+        IEnumerable<int> written = Enumerable.Range(0, parts.Count).Where(index => writes[rank][index])
+            .OrderByDescending(index => parts[index].Type.ElementSize());
+        List<PlannedSlice> slices = [];
+        Dictionary<string, int> keys = new(parts.Count);
+        foreach (int index in written)
+        {
+            HeldPart part = parts[index];
+            long from = 0;
+            foreach (TensorSlice box in part.Boxes)
+            {
+                int number = keys[part.Name] = keys.GetValueOrDefault(part.Name) + 1;
+                string key = SavedSlice.KeyOf(part.Name, number);
+                slices.Add(new(part, index, from, box, key, ranks[rank].CopyOf(part), HasBlocks(part, box)));
+                from += box.Count;
+            }
+        }
+
+        return slices;
+    }
 
     /// <summary>Says in an index what has been written.</summary>
     /// <param name="about">What else it is to say.</param>
@@ -40,132 +94,101 @@ internal sealed record CheckpointPlan(int Rank, string Tag, IReadOnlyList<Planne
     {
         SavedTensor[] tensors =
         [
-            .. files.SelectMany((file, rank) => Ranks[rank].Zip(SlicesIn(file, rank), static (slice, saved) => (slice, saved)))
-                .GroupBy(static entry => entry.slice.Part.Name)
-                .Select(static tensor =>
-                {
-                    HeldPart part = tensor.First().slice.Part;
-                    return new SavedTensor(
-                        part.Name, SafeTensorsHeader.NameOf(part.Type), part.Shape,
-                        SavedTensor.NameOf(part.Rule, tensor.All(static entry => entry.slice.Box.IsWhole)),
-                        [.. tensor.Select(static entry => entry.saved).OrderBy(static slice => slice.Copy)], part.Copies);
-                })
+            .. files.SelectMany(ListSaved).GroupBy(static entry => entry.Part.Name)
+                .Select(static tensor => DescribeTensor(tensor.First().Part, tensor.Select(static entry => entry.Slice)))
                 .OrderBy(static tensor => tensor.Name, StringComparer.Ordinal),
         ];
         return about with
         {
-            World = about.World with { Size = Ranks.Length },
+            Version = CheckpointIndex.ChooseVersion(tensors),
+            World = about.World with { Size = Ranks },
             Files = files.Index().ToDictionary(file => FileOf(file.Index), static file => file.Item.Length),
             Random = [.. tensors.Where(static tensor => tensor.Name.Split('.')[0] == "random").SelectMany(static tensor => tensor.Slices)],
             Tensors = tensors,
         };
     }
 
-    private IEnumerable<SavedSlice> SlicesIn(WrittenFile file, int rank)
+    private static SavedTensor DescribeTensor(HeldPart part, IEnumerable<SavedSlice> slices)
     {
-        int next = 0;
-        foreach (PlannedSlice slice in Ranks[rank])
-        {
-            uint[] sums = file.Checksums.AsSpan(next, BlockSums.Count(slice.Box.Count * slice.Part.Type.ElementSize())).ToArray();
-            next += sums.Length;
-            yield return new SavedSlice(FileOf(rank), slice.Key, slice.Box.Starts, slice.Box.Lengths, sums[^1], slice.Part.Copy)
-            {
-                Crc32cOfBlocks = sums.Length > 1 ? sums : null,
-            };
-        }
+        bool isWhole = part.Rule == StateRule.Placed && slices.All(slice => slice.Shape.SequenceEqual(part.Shape));
+        return new(
+            part.Name, SafeTensorsHeader.NameOf(part.Type), part.Shape, SavedTensor.NameOf(part.Rule, isWhole),
+            [.. slices.OrderBy(static slice => slice.Copy)], part.Copies);
     }
 
     private static string NewTag() => $"{Guid.NewGuid():N}"[..8];
 
-    private static CheckpointPlan Share(int rank, string tag, IReadOnlyList<IReadOnlyList<HeldPart>> ranks, bool isSpread)
+    /// <summary>Returns for each rank's parts whether it writes them.</summary>
+    private static bool[][] ChooseWriters(IReadOnlyList<RankParts> ranks, bool isSpread)
     {
-        var written = new List<PlannedSlice>[ranks.Count];
-        for (int i = 0; i < written.Length; i++) written[i] = [];
-        var load = new long[written.Length];
+        bool[][] writes = [.. ranks.Select(static rank => new bool[rank.Parts.Count])];
+        var load = new long[ranks.Count];
+        // Unless the model is divided, no two ranks have the same copy, which saves a look-up for each of a million parts.
+        bool haveOwnCopies = ranks.DistinctBy(static rank => rank.Copy).Count() == ranks.Count;
+        Dictionary<(string Identity, int Copy), List<(int Rank, int Index)>> holders = [];
+        foreach ((int rank, RankParts held) in ranks.Index())
+        {
+            foreach ((int index, HeldPart part) in held.Parts.Index())
+            {
+                (string, int) key = (part.Identity, held.CopyOf(part));
+                if (haveOwnCopies && part.IsRankCopy) Assign((rank, index));
+                else if (holders.TryGetValue(key, out List<(int, int)>? others)) others.Add((rank, index));
+                else holders[key] = [(rank, index)];
+            }
+        }
+
         // The largest first, so that what is small evens out the rest.
-        foreach (IGrouping<string, (int Rank, int Index, HeldPart Part)> copies in ranks
-            .SelectMany(static (own, holder) => own.Select((part, index) => (holder, index, part)))
-            .GroupBy(static held => held.part.Identity)
-            .OrderByDescending(static copies => copies.First().part.Bytes))
+        foreach (List<(int Rank, int Index)> candidates in holders.Values.OrderByDescending(candidates => BytesOf(candidates[0])))
         {
-            (int holder, int index, HeldPart part) = isSpread ? copies.MinBy(held => load[held.Rank]) : copies.First();
-            load[holder] += part.Bytes;
-            written[holder].AddRange(part.Slices(index));
+            Assign(isSpread ? candidates.MinBy(held => load[held.Rank]) : candidates[0]);
         }
 
-        return new CheckpointPlan(rank, tag, [.. written.Select(InOrder)], ranks[rank]);
+        return writes;
+
+        long BytesOf((int Rank, int Index) held) => ranks[held.Rank].Parts[held.Index].Bytes;
+
+        void Assign((int Rank, int Index) held)
+        {
+            writes[held.Rank][held.Index] = true;
+            load[held.Rank] += BytesOf(held);
+        }
     }
 
-    // Elements of 8 bytes first, so that all values are aligned.
-    private static IReadOnlyList<PlannedSlice> InOrder(List<PlannedSlice> slices)
+    private bool HasBlocks(HeldPart part, TensorSlice box)
     {
-        var keys = new Dictionary<string, int>();
-        return
-        [
-            .. slices.OrderByDescending(static slice => slice.Part.Type.ElementSize()).ThenBy(static slice => slice.Index)
-                .ThenBy(static slice => slice.From)
-                .Select(slice => slice with { Key = KeyOf(slice.Part.Name) }),
-        ];
+        if (Ranks <= FewFiles) return true;
+        return !part.IsRankCopy && box.Count * part.Type.ElementSize() * FewFiles >= SafeTensorsHeader.Bytes(part.Shape, part.Type);
+    }
 
-        string KeyOf(string name)
+    private IEnumerable<(HeldPart Part, SavedSlice Slice)> ListSaved(WrittenFile file, int rank)
+    {
+        string name = FileOf(rank);
+        int end = 0;
+        foreach (PlannedSlice slice in ListSlices(rank))
         {
-            int number = keys[name] = keys.GetValueOrDefault(name) + 1;
-            return number == 1 ? name : string.Create(CultureInfo.InvariantCulture, $"{name}#{number}");
+            int blocks = slice.HasBlocks ? BlockSums.Count(slice.Box.Count * slice.Part.Type.ElementSize()) : 1;
+            end += blocks;
+            var saved = new SavedSlice(name, slice.Key, slice.Box.Starts, slice.Box.Lengths, file.Checksums[end - 1], slice.Copy)
+            {
+                Crc32cOfBlocks = blocks > 1 ? file.Checksums[(end - blocks)..end] : null,
+            };
+            yield return (slice.Part, saved);
         }
     }
 
-    private sealed record RankParts(string Tag, IReadOnlyList<HeldPart> Parts);
+    /// <summary>A rank's parts, and the number by which their per-rank copies are to be shifted.</summary>
+    internal sealed record RankParts(IReadOnlyList<HeldPart> Parts, int Copy)
+    {
+        public int CopyOf(HeldPart part) => part.IsRankCopy ? part.Copy + Copy : part.Copy;
+    }
+
+    private sealed record Standing(string Tag, int Copy);
 }
 
 /// <summary>The file that a rank has written.</summary>
 /// <param name="Length">The file's, in bytes.</param>
-/// <param name="Checksums">The <see cref="BlockSums"/> of each slice, in order.</param>
+/// <param name="Checksums">Those of each slice, in order.</param>
 internal sealed record WrittenFile(long Length, uint[] Checksums);
-
-/// <summary>A <see cref="StateTensor"/> without its values, as ranks tell each other what they have.</summary>
-internal sealed record HeldPart(
-    string Name, ScalarType Type, StateRule Rule, int Copy, int Copies, long[] Shape, long[] Starts, long[] Lengths, long First, long Count)
-{
-    /// <summary>The same text for the same elements of the same tensor.</summary>
-    [JsonIgnore]
-    public string Identity { get; } = string.Create(
-        CultureInfo.InvariantCulture, $"{Name} {Copy} {string.Join(',', Starts)} {string.Join(',', Lengths)} {First} {Count}");
-
-    /// <summary>The length of its values.</summary>
-    [JsonIgnore]
-    public long Bytes => Count * Type.ElementSize();
-
-    public static HeldPart Of(string name, ScalarType type, Placement placement)
-    {
-        TensorSlice slice = placement.Slice;
-        return new HeldPart(
-            name, type, placement.Rule, placement.Index, placement.Count,
-            [.. slice.Shape], [.. slice.Starts], [.. slice.Lengths], slice.First, slice.Count);
-    }
-
-    /// <summary>The box that it is of, or all of.</summary>
-    [JsonIgnore]
-    public TensorSlice Box => TensorSlice.OfBox(Shape, Starts, Lengths);
-
-    /// <summary>The part as boxes.</summary>
-    /// <param name="index">The part's place among those of its rank.</param>
-    public IEnumerable<PlannedSlice> Slices(int index)
-    {
-        long from = 0;
-        foreach (TensorSlice box in Box.Range(First, Count).Boxes())
-        {
-            yield return new PlannedSlice(this, index, from, box, Name);
-            from += box.Count;
-        }
-    }
-
-    // By value, of which arrays have none.
-    public bool Equals(HeldPart? other) =>
-        other is not null && Identity == other.Identity && (Type, Rule, Copies) == (other.Type, other.Rule, other.Copies)
-        && Shape.SequenceEqual(other.Shape);
-
-    public override int GetHashCode() => Identity.GetHashCode(StringComparison.Ordinal);
-}
 
 /// <summary>A slice that is one tensor in a file.</summary>
 /// <param name="Part">What it is of.</param>
@@ -173,4 +196,6 @@ internal sealed record HeldPart(
 /// <param name="From">The first of the part's elements that are in it.</param>
 /// <param name="Box">Which elements of the whole tensor they are.</param>
 /// <param name="Key">Its name in the file.</param>
-internal sealed record PlannedSlice(HeldPart Part, int Index, long From, TensorSlice Box, string Key);
+/// <param name="Copy">The per-rank copy that it belongs to.</param>
+/// <param name="HasBlocks">Whether it has <see cref="BlockSums"/>, instead of one checksum.</param>
+internal sealed record PlannedSlice(HeldPart Part, int Index, long From, TensorSlice Box, string Key, int Copy, bool HasBlocks);

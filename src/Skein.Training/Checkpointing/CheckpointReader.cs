@@ -19,9 +19,7 @@ internal sealed unsafe class CheckpointReader(CheckpointStorage storage, Checkpo
     private readonly Dictionary<string, Dictionary<string, (long Begin, long Bytes)>> headers = [];
 
     /// <summary>Returns what was saved, whose values are read when a rank takes its part of them.</summary>
-    public TrainingState State() => new(index.Tensors.ToDictionary(
-        static tensor => tensor.Name,
-        tensor => (IReadOnlyList<SavedPart>)[.. tensor.Slices.Select(slice => new PartInFile(this, tensor, slice))]), storage.ReadsAtOnce);
+    public TrainingState State() => new(index.Tensors.ToDictionary(static tensor => tensor.Name, ListParts), storage.ReadsAtOnce);
 
     /// <summary>Compares the values of a slice with its checksum.</summary>
     /// <exception cref="InvalidDataException">They are not what was written; names the file and the tensor.</exception>
@@ -39,6 +37,20 @@ internal sealed unsafe class CheckpointReader(CheckpointStorage storage, Checkpo
         if (!SafeTensorsHeader.Write(tensors).AsSpan().SequenceEqual(header))
         {
             throw new InvalidDataException($"{storage.Name}/{folder}/{file} is damaged: its header has changed");
+        }
+    }
+
+    private IEnumerable<SavedPart> ListParts(SavedTensor tensor)
+    {
+        torch.ScalarType type = tensor.Type;
+        StateRule rule = tensor.StateRule;
+        SavedSlice? last = null;
+        TensorSlice? box = null;
+        foreach (SavedSlice slice in tensor.Slices)
+        {
+            if (box is null || !slice.SharesBoxWith(last)) box = TensorSlice.OfBox(tensor.Shape, slice.Offset, slice.Shape);
+            last = slice;
+            yield return new PartInFile(this, tensor, slice, new(box, rule, slice.Copy, tensor.Copies), type);
         }
     }
 
@@ -125,8 +137,8 @@ internal sealed unsafe class CheckpointReader(CheckpointStorage storage, Checkpo
     }
 
     /// <summary>A part that is read when it is needed.</summary>
-    private sealed class PartInFile(CheckpointReader reader, SavedTensor tensor, SavedSlice slice)
-        : SavedPart(tensor.PlacementOf(slice), tensor.Type)
+    private sealed class PartInFile(CheckpointReader reader, SavedTensor tensor, SavedSlice slice, Placement place, torch.ScalarType type)
+        : SavedPart(place, type)
     {
         public override void Copy(IReadOnlyList<CommonRun> runs, byte* to)
         {

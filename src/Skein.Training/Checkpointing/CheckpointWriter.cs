@@ -23,11 +23,14 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
     private CheckpointPlan? plan;
     private PartImage? image;
     private Task pending = Task.CompletedTask;
-    private string? posted;
+    private ReportTree? reports;
     private bool pendingHasRivals;
 
     /// <summary>Carries all files to the first rank, which then writes them; null if the ranks share the folder.</summary>
     public FileRelay? Relay { get; init; }
+
+    /// <summary>Keeps per-rank state out of the files; null if they hold it.</summary>
+    public HostCopies? HostCopies { get; init; }
 
     /// <summary>Called in the background before this rank writes. Its storage errors fail the checkpoint, and not the job.</summary>
     public Action? BeforeWriting { get; init; }
@@ -57,6 +60,9 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
         Wait();
         pendingHasRivals = hasRivals;
         long start = Stopwatch.GetTimestamp();
+        HostCopies.Division? division = HostCopies?.Divide(parts, index);
+        parts = division?.Parts ?? parts;
+        index = division?.Index ?? index;
         HeldPart[] held = [.. parts.Select(static part => HeldPart.Of(part.Name, part.Type, part.Placement))];
         bool isKnown = plan is not null && held.SequenceEqual(plan.Parts);
         foreach (ProcessGroup group in groups) isKnown = Agreement.All(group, isKnown);
@@ -64,13 +70,18 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
         {
             plan = CheckpointPlan.Make(groups, held, isSpread: Relay is null);
             image?.Dispose();
-            image = new PartImage(plan.Ranks[plan.Rank]);
+            image = new PartImage(plan.ListSlices(plan.Rank));
         }
 
         image!.Take(part => parts[part].Value);
+        StateMemory.Release(division?.Reduced ?? [], kept: []);
         (CheckpointPlan now, PartImage copy) = (plan!, image);
         string? failure = WriteRelayed(now, copy, index.Step);
-        pending = Task.Run(() => WriteAsync(now, copy, index, failure, written));
+        pending = Task.Run(() =>
+        {
+            division?.WriteLocal();
+            return WriteAsync(now, copy, index, failure, written);
+        });
         Pause += Stopwatch.GetElapsedTime(start);
     }
 
@@ -89,7 +100,7 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
         image = null;
     }
 
-    /// <summary>Writes the other ranks' files, which hold little more than their generators. Returns the first failure, or null.</summary>
+    /// <summary>Writes the other ranks' files, which hold their per-rank state. Returns the first failure, or null.</summary>
     private string? WriteRelayed(CheckpointPlan plan, PartImage image, long step)
     {
         string? failure = null;
@@ -135,8 +146,7 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
         try
         {
             if (groups.Length == 0) Finish(plan, index, [own], written);
-            else if (plan.Rank == 0) await LeadAsync(key, plan, index, own, written).ConfigureAwait(false);
-            else await FollowAsync(key, plan.Rank, own, index.Step).ConfigureAwait(false);
+            else await AgreeAsync(key, plan, index, own, written).ConfigureAwait(false);
         }
         catch (SkeinException error)
         {
@@ -144,31 +154,21 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
         }
     }
 
-    private async Task LeadAsync(string name, CheckpointPlan plan, CheckpointIndex index, byte[] own, Action<CheckpointIndex> written)
+    private async Task AgreeAsync(string name, CheckpointPlan plan, CheckpointIndex index, byte[] own, Action<CheckpointIndex> written)
     {
-        var ranks = new byte[plan.Ranks.Length][];
-        ranks[0] = own;
-        for (int rank = 1; rank < ranks.Length; rank++) ranks[rank] = await groups[0].ReadAsync($"{name}/{rank}").ConfigureAwait(false);
-        Finish(plan, index, ranks, written);
-        byte status = IsLatestNonFinite ? DoneNonFinite : Done;
-        await PostAsync($"{name}/done", [Latest == index.Step ? status : Failed]).ConfigureAwait(false);
-    }
+        reports ??= new ReportTree(groups[0], plan.Rank, plan.Ranks);
+        if (await reports.GatherAsync(name, own).ConfigureAwait(false) is { } ranks)
+        {
+            Finish(plan, index, ranks, written);
+            byte status = IsLatestNonFinite ? DoneNonFinite : Done;
+            await reports.AnswerAsync(name, Latest == index.Step ? status : Failed).ConfigureAwait(false);
+            return;
+        }
 
-    private async Task FollowAsync(string name, int rank, byte[] own, long step)
-    {
-        await PostAsync($"{name}/{rank}", own).ConfigureAwait(false);
-        byte[] answer = await groups[0].ReadAsync($"{name}/done").ConfigureAwait(false);
-        if (answer[0] == Failed) return;
-        IsLatestNonFinite = answer[0] == DoneNonFinite;
-        (Latest, Written) = (step, Written + 1);
-    }
-
-    private async Task PostAsync(string name, byte[] value)
-    {
-        // All have read that of the checkpoint before, since they have begun this one.
-        if (posted is not null) await groups[0].WithdrawAsync(posted).ConfigureAwait(false);
-        posted = name;
-        await groups[0].PostAsync(name, value).ConfigureAwait(false);
+        byte answer = await reports.ReadAnswerAsync(name).ConfigureAwait(false);
+        if (answer == Failed) return;
+        IsLatestNonFinite = answer == DoneNonFinite;
+        (Latest, Written) = (index.Step, Written + 1);
     }
 
     private void Finish(CheckpointPlan plan, CheckpointIndex index, byte[][] ranks, Action<CheckpointIndex> written)
@@ -202,6 +202,6 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
     private void Discard(CheckpointPlan plan, long step)
     {
         // A bucket does not fill up, and during its outage every further request would hold up the other ranks.
-        if (folder.Storage.AsBucket is null) folder.Discard(step, Enumerable.Range(0, plan.Ranks.Length).Select(plan.FileOf));
+        if (folder.Storage.AsBucket is null) folder.Discard(step, Enumerable.Range(0, plan.Ranks).Select(plan.FileOf));
     }
 }

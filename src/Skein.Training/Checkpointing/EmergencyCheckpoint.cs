@@ -1,5 +1,6 @@
 using Skein.Collectives;
 using Skein.Training.Data;
+using static TorchSharp.torch;
 
 namespace Skein.Training.Checkpointing;
 
@@ -42,13 +43,13 @@ internal sealed record EmergencyCheckpoint(
 
     /// <summary>Writes the state for all survivors.</summary>
     /// <returns>The step that is saved; null, after a warning, if the state is incomplete or the storage fails.</returns>
-    public long? Write(TrainingState state) => Write(state, PositionOf(state), acceptsLaterStep: false);
+    public long? Write(TrainingState state, RankFiles? copies = null) => Write(state, PositionOf(state), acceptsLaterStep: false, copies);
 
     /// <summary>Writes the state without knowing what the other survivors do, unless the storage has that step or a later one.</summary>
-    /// <inheritdoc cref="Write(TrainingState)"/>
+    /// <inheritdoc cref="Write(TrainingState, RankFiles)"/>
     public long? WriteAlone(TrainingState state, TrainingPosition position) => Write(state, position, acceptsLaterStep: true);
 
-    private long? Write(TrainingState state, TrainingPosition position, bool acceptsLaterStep)
+    private long? Write(TrainingState state, TrainingPosition position, bool acceptsLaterStep, RankFiles? copies = null)
     {
         CheckpointIndex about = Describe(position) with { IsAutomatic = Options.IsAutomatic };
         state = DropLostExpendables(state);
@@ -59,10 +60,12 @@ internal sealed record EmergencyCheckpoint(
         }
 
         // A history may be one entry longer on some survivors; the first one's counts, as in a restore from memory.
+        // Likewise, a reduction goes before the few per-rank copies that this rank has.
         StateTensor[] parts =
         [
             .. state.InMemory.Where(part => !Unstored.Contains(part.Name))
-                .Where(part => part.Placement.Slice.Shape.SequenceEqual(state[part.Name][0].Placement.Slice.Shape)),
+                .Where(part => part.Placement.Slice.Shape.SequenceEqual(state[part.Name][0].Placement.Slice.Shape))
+                .Where(part => part.Placement.Count == state[part.Name][0].Placement.Count),
         ];
         var folder = new CheckpointFolder(Options.Storage);
         try
@@ -71,9 +74,7 @@ internal sealed record EmergencyCheckpoint(
             if (existing is not null && !ShouldReplace(state, existing)) return about.Step;
             if (existing is { IsAutomatic: false }) about = about with { IsAutomatic = false };
             if (acceptsLaterStep && folder.Latest(static _ => { }) is { } latest && latest.Step > about.Step) return latest.Step;
-            HeldPart[] held = [.. parts.Select(static part => HeldPart.Of(part.Name, part.Type, part.Placement))];
-            // Even beside a chosen writer, a survivor that tires of waiting saves the same step alone.
-            folder.Finish(folder.WriteAll(about, [held], (_, part) => parts[part].Value, hasRivals: true), Options);
+            folder.Finish(WriteFiles(folder, about, parts, copies), Options);
             return about.Step;
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
@@ -81,6 +82,18 @@ internal sealed record EmergencyCheckpoint(
             Options.Warn($"the checkpoint of step {about.Step} was not written: {error.Message}");
             return null;
         }
+    }
+
+    private static CheckpointIndex WriteFiles(CheckpointFolder folder, CheckpointIndex about, StateTensor[] parts, RankFiles? copies)
+    {
+        HeldPart[][] files = copies is { Parts.Length: > 0 } ? [.. copies.Parts] : [[]];
+        HashSet<string> fetched = [.. files.SelectMany(static file => file).Select(static part => part.Name)];
+        StateTensor[] local = Array.FindAll(parts, part => !fetched.Contains(part.Name));
+        files[0] = [.. local.Select(static part => HeldPart.Of(part.Name, part.Type, part.Placement)), .. files[0]];
+        // Even beside a chosen writer, a survivor that tires of waiting saves the same step alone.
+        return folder.WriteAll(about, files, ValueOf, hasRivals: true);
+
+        Tensor ValueOf(int file, int part) => file == 0 && part < local.Length ? local[part].Value : copies!.Fetch(file, files[file][part]);
     }
 
     // One slow worker holds the position back, however far the others have trained.
@@ -118,6 +131,9 @@ internal sealed record EmergencyCheckpoint(
 
     private static bool IsComplete(IReadOnlyList<SavedPart> parts) =>
         Reshard.Covers(Placement.Whole(parts[0].Placement.Slice.Shape), parts);
+
+    /// <summary>The per-rank state of all ranks: the parts of each file, and a function that fetches one part of a file.</summary>
+    internal sealed record RankFiles(HeldPart[][] Parts, Func<int, HeldPart, Tensor> Fetch);
 
     private sealed record Template(CheckpointIndex Index, string[] Parameters, string[] Unstored);
 }

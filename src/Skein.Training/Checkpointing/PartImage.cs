@@ -57,9 +57,18 @@ internal sealed unsafe class PartImage : IDisposable
         }
     }
 
-    /// <summary>The <see cref="BlockSums"/> of each slice, in order.</summary>
-    public uint[] Checksums() =>
-        [.. places.SelectMany(place => BlockSums.Of(memory + values + place.Begin, place.End - place.Begin))];
+    /// <summary>The checksums of each slice, in order.</summary>
+    public uint[] Checksums()
+    {
+        List<uint> checksums = [];
+        foreach ((PlannedSlice slice, SafeTensor place) in slices.Zip(places))
+        {
+            uint[] blocks = BlockSums.Of(memory + values + place.Begin, place.End - place.Begin);
+            checksums.AddRange(slice.HasBlocks ? blocks : blocks[^1..]);
+        }
+
+        return [.. checksums];
+    }
 
     /// <summary>Returns whether any parameter, buffer or row of an embedding table is NaN, or infinite without being a mask.</summary>
     /// <param name="mustBeFinite">The names of the tensors that are known not to be masks; null if none is.</param>
@@ -70,7 +79,7 @@ internal sealed unsafe class PartImage : IDisposable
             HeldPart part = slice.Part;
             bool isWeight = part.Name.Split('.') is ["model", ..] or ["strategy", "table", ..];
             // The model ends with the buffers of the first rank.
-            if (!isWeight || part is { Rule: StateRule.PerRank, Copy: > 0 }) continue;
+            if (!isWeight || slice is { Part.Rule: StateRule.PerRank, Copy: > 0 }) continue;
             bool mayBeMask = mustBeFinite?.Contains(part.Name) != true;
             if (NonFiniteScan.Finds(memory + values + place.Begin, place.End - place.Begin, part.Type, mayBeMask)) return true;
         }

@@ -1,4 +1,5 @@
 using Skein.Collectives;
+using static TorchSharp.torch;
 
 namespace Skein.Training.Checkpointing;
 
@@ -37,9 +38,9 @@ internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy,
 
             long step = choice >> FlagBits;
             bool isNamed = (choice & Named) != 0;
-            Checkpoint found = relay?.Share(chooser, local, options.Storage.Name) ?? local ?? Open(step, isNamed);
-            // Without an earlier checkpoint there is nothing to fall back to, and loading reports any damage.
-            if ((choice & HasEarlier) == 0 || Verify(found)) return new(found, isNamed, (choice & Finished) != 0);
+            bool hasEarlier = (choice & HasEarlier) != 0;
+            Checkpoint? found = relay is null ? Load(local ?? Open(step, isNamed), hasEarlier) : Deliver(chooser, local, hasEarlier);
+            if (found is not null) return new(found, isNamed, (choice & Finished) != 0);
             if (chooses) folder.Supersede(step);
             below = step;
         }
@@ -83,6 +84,50 @@ internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy,
         return true;
     }
 
+    /// <summary>Prepares a checkpoint that all ranks can read. Returns null to fall back to an earlier one.</summary>
+    private Checkpoint? Load(Checkpoint checkpoint, bool hasEarlier)
+    {
+        // Without an earlier checkpoint there is nothing to fall back to, and loading reports any damage.
+        if (hasEarlier && !Verify(checkpoint)) return null;
+        return groups is [var group] && !strategy.DividesParameters ? AverageCopies(checkpoint, group) : checkpoint;
+    }
+
+    /// <summary>Sends one rank's checkpoint to the others. Returns null to fall back to an earlier one.</summary>
+    private Checkpoint? Deliver(int holder, Checkpoint? local, bool hasEarlier)
+    {
+        (Checkpoint checkpoint, string? damage) = new CheckpointDelivery(groups, holder, strategy).Run(local, options.Storage);
+        if (damage is null) return checkpoint;
+        if (!hasEarlier) throw new InvalidDataException(damage);
+        WarnOfFallback(damage);
+        return null;
+    }
+
+    /// <summary>Averages the copies of another world size together, so that each is read by one rank instead of all.</summary>
+    private static Checkpoint AverageCopies(Checkpoint checkpoint, ProcessGroup group)
+    {
+        SavedTensor[] tensors = [.. checkpoint.Index.Tensors.Where(NeedsMean)];
+        List<Tensor> means = CopyMean.Compute(group, tensors.Select(DescribeMean));
+        return checkpoint.Replace(tensors.Zip(means, static (tensor, mean) =>
+            (tensor.Name, (IEnumerable<SavedPart>)[new PartInMemory(mean, new(TensorSlice.Whole(tensor.Shape), StateRule.Averaged))])));
+
+        // A tensor that is larger than the files is damaged, which loading reports without allocating it.
+        bool NeedsMean(SavedTensor tensor) => tensor is { StateRule: StateRule.Averaged, Copies: > 1 }
+            && tensor.Copies != group.WorldSize && tensor.Bytes <= checkpoint.Index.Bytes;
+
+        CopyMean DescribeMean(SavedTensor tensor)
+        {
+            int[] copies = [.. tensor.Slices.Select(static slice => slice.Copy).Distinct().Order()];
+            int[] readers = [.. copies.Select((_, position) => (int)((long)position * group.WorldSize / copies.Length))];
+            long count = TensorSlice.Whole(tensor.Shape).Count;
+            return new(count, tensor.Type, readers, position => checkpoint.Read(tensor.Name, copies[position])!.reshape(count));
+        }
+    }
+
+    private void WarnOfFallback(string damage)
+    {
+        if (strategy.IsMain) options.Warn($"{damage}; falling back to the checkpoint before it");
+    }
+
     /// <summary>Returns whether every byte is intact, before any of them changes the model. The ranks divide the reading.</summary>
     private bool Verify(Checkpoint checkpoint)
     {
@@ -91,7 +136,7 @@ internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy,
         (int rank, IReadOnlyList<bool> readers) = Agreement.Gather(groups, reads);
         string local = reads ? checkpoint.FindDamage(rank, readers.Count) ?? "" : "";
         string? damage = Agreement.Gather(groups, local).All.FirstOrDefault(static message => message.Length > 0);
-        if (strategy.IsMain && damage is not null) options.Warn($"{damage}; falling back to the checkpoint before it");
+        if (damage is not null) WarnOfFallback(damage);
         return strategy.Others.OfFirst(damage is null ? 1 : 0) == 1;
     }
 

@@ -70,6 +70,7 @@ public sealed class TrainingCheckpoints : IDisposable
         writer = new CheckpointWriter(folder, strategy.Others.Groups, options.Warn)
         {
             Relay = relay,
+            HostCopies = relay is null ? null : HostCopies.Create(strategy, options.Storage, options.Warn),
             BeforeWriting = LocksInBackground ? AwaitLock : null,
         };
     }
@@ -230,8 +231,9 @@ public sealed class TrainingCheckpoints : IDisposable
             return null;
         }
 
-        found = point.Checkpoint;
         isNamed = point.IsNamed;
+        var copies = HostCopies.Create(strategy, isNamed ? source!.Storage : options.Storage, options.Warn);
+        found = copies?.Complete(point.Checkpoint) ?? point.Checkpoint;
         ResumedFrom = found.Index.Step;
         origin = options.Clock.GetUtcNow().AddSeconds(-found.Index.TrainedSeconds);
         if (!isNamed || source!.IsIn(options.Storage)) saved = ownResumed = ResumedFrom;

@@ -56,7 +56,8 @@ internal static partial class UnrecognizedFiles
 
     // Hidden files and lost+found belong to the file system, trainer-N to a launched program's later trainers, and fold-N to folds.
     [GeneratedRegex(
-        @"^(latest|(data-files|rollbacks)\.json|trainer-\d+/|fold-\d+-.*|probe-\w+/|checkpoints\.lock.*|\..*|lost\+found/|.*\.tmp)$")]
+        @"^(latest|(data-files|rollbacks)\.json|trainer-\d+/|(fold|rank-state)-\d+-.*|probe-\w+/"
+        + @"|checkpoints\.lock.*|\..*|lost\+found/|.*\.tmp)$")]
     private static partial Regex BesideSteps();
 
     [GeneratedRegex(@"^(part-.*\.safetensors|attempts|superseded|finished|\..*|.*\.tmp)$")]

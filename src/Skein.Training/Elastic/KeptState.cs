@@ -16,7 +16,7 @@ internal sealed class KeptState(Redundancy? redundancy, RestingState resting) : 
     /// <summary>Saves the state; null until this rank knows the job's checkpoints.</summary>
     public EmergencyCheckpoint? Emergency { get; set; }
 
-    /// <summary>The state of all ranks at the start of the generation; null if there is none.</summary>
+    /// <summary>The job's state at the start of the generation; null if there is none.</summary>
     public TrainingState? Exchanged { get; private set; }
 
     /// <summary>The step of <see cref="Exchanged"/>, whose tensors a mirror frees after the first step.</summary>
@@ -31,7 +31,8 @@ internal sealed class KeptState(Redundancy? redundancy, RestingState resting) : 
         Exchanged = null;
         ExchangedStep = null;
         live?.Dispose();
-        live = snapshot is null ? null : LiveState.Of(snapshot.Read(), snapshot.Position.TotalSteps, ranks);
+        StateTensor[] parts = [.. snapshot?.Read().Select(part => part with { Owner = resting.Rank }) ?? []];
+        live = snapshot is null ? null : LiveState.Of(parts, snapshot.Position.TotalSteps, ranks);
         if (snapshot is { IsWhole: true } && Mirror is null) Rest(new TrainingState([live!.Parts]));
     }
 
@@ -47,6 +48,7 @@ internal sealed class KeptState(Redundancy? redundancy, RestingState resting) : 
         if (Mirror is null) ExchangeReplicas(group);
         else RecoverFromMirror(group, Mirror);
         ExchangedStep = Exchanged is null ? null : EmergencyCheckpoint.PositionOf(Exchanged).TotalSteps;
+        Mirror?.ConfirmRecovery(group);
     }
 
     /// <summary>Starts the default backup of a divided state, if there is no mirror yet. Collective.</summary>
@@ -72,8 +74,7 @@ internal sealed class KeptState(Redundancy? redundancy, RestingState resting) : 
 
         // A new rank keeps the state too, because all the others may be lost before it has trained.
         live = new([.. Exchanged.InMemory], EmergencyCheckpoint.PositionOf(Exchanged).TotalSteps, null);
-        HashSet<object> reused = new(live.Parts.Select(static part => part.Value), ReferenceEqualityComparer.Instance);
-        foreach (StateTensor part in earlier.Where(part => !reused.Contains(part.Value))) part.Value.Dispose();
+        StateMemory.Release(earlier, live.Parts);
     }
 
     private void RecoverFromMirror(ProcessGroup group, StateMirror mirror)

@@ -16,8 +16,12 @@ internal sealed class MirrorLayout
 
     private readonly Place[][] ranks;
 
-    private MirrorLayout(Place[][] ranks, int blocks)
+    // Each rank's copy of per-rank state. Its places describe copy 0, so that ranks can share them.
+    private readonly int[] copies;
+
+    private MirrorLayout(Place[][] ranks, int[] copies, int blocks)
     {
+        this.copies = copies;
         this.ranks = ranks;
         BlockBytes = RoundUp((LongestOf(static place => place.IsMirrored) + blocks - 1) / blocks);
         OwnBytes = Math.Max(BlockBytes * blocks, LongestOf(static _ => true));
@@ -38,11 +42,14 @@ internal sealed class MirrorLayout
     /// <summary>Makes the layout for what the ranks have. Collective.</summary>
     public static MirrorLayout Of(ProcessGroup group, IReadOnlyList<StateTensor> own, Stripes stripes)
     {
-        SurvivingState.Description[][] all = group.GatherObjects<SurvivingState.Description[]>(
-            [.. own.Select(SurvivingState.Description.Of)]);
-        Dictionary<string, int> copies = all.SelectMany(static parts => parts).CountBy(static part => part.Held.Identity).ToDictionary();
-        return new MirrorLayout(
-            [.. all.Select(parts => Arrange(parts, part => copies[part.Held.Identity] <= stripes.Losses))], stripes.Blocks);
+        int copy = own.FirstOrDefault(static part => part.Placement.IsRankCopy)?.Placement.Index ?? 0;
+        int[] copies = group.GatherObjects(copy);
+        PartDescription[][] all = RankLists.Gather([group], own.Select(part => PartDescription.Of(part).ShiftCopy(-copy)));
+        Dictionary<string, int> holders = all.SelectMany(static parts => parts).CountBy(static part => part.Held.Identity).ToDictionary();
+        var places = all.Distinct().ToDictionary(static parts => parts, parts => Arrange(parts, IsMirrored));
+        return new MirrorLayout(Array.ConvertAll(all, parts => places[parts]), copies, stripes.Blocks);
+
+        bool IsMirrored(PartDescription part) => part.Held.IsRankCopy || holders[part.Held.Identity] <= stripes.Losses;
     }
 
     /// <summary>Tells whether the rank's state still has the same parts.</summary>
@@ -68,14 +75,14 @@ internal sealed class MirrorLayout
         .Select(place =>
     {
         using Tensor there = place.In(memory);
-        return place.Part.With(StateMemory.Copy(there));
+        return place.Part.ShiftCopy(copies[rank]).With(StateMemory.Copy(there)) with { Owner = rank };
     });
 
-    private static Place[] Arrange(SurvivingState.Description[] parts, Func<SurvivingState.Description, bool> isMirrored)
+    private static Place[] Arrange(PartDescription[] parts, Func<PartDescription, bool> isMirrored)
     {
         var places = new Place[parts.Length];
         long end = 0;
-        foreach ((int index, SurvivingState.Description part) in parts.Index().OrderBy(entry => !isMirrored(entry.Item)))
+        foreach ((int index, PartDescription part) in parts.Index().OrderBy(entry => !isMirrored(entry.Item)))
         {
             places[index] = new Place(part, end, isMirrored(part));
             end = RoundUp(places[index].End);
@@ -86,7 +93,7 @@ internal sealed class MirrorLayout
 
     private static long RoundUp(long bytes) => (bytes + Alignment - 1) / Alignment * Alignment;
 
-    private sealed record Place(SurvivingState.Description Part, long Start, bool IsMirrored)
+    private sealed record Place(PartDescription Part, long Start, bool IsMirrored)
     {
         public long End => Start + Part.Held.Bytes;
 

@@ -34,7 +34,7 @@ public sealed record Redundancy
 
     /// <summary>
     /// Whether the backups are Reed-Solomon parity instead of full copies. To survive R failures among N ranks, parity needs memory of R /
-    /// (N - R) times a rank's state, while copies need R times. Parity sends the same traffic but costs some computation.
+    /// min(N - R, 16) times a rank's state, while copies need R times. Parity sends the same traffic but costs some computation.
     /// </summary>
     public bool UseParity { get; }
 

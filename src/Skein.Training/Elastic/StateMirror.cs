@@ -33,6 +33,10 @@ internal sealed class StateMirror(Redundancy redundancy) : IAsyncDisposable
     private IReadOnlyList<StateTensor> beginning = [];
     private long beginningStep;
 
+    // The per-rank state that this rank has brought to a recovery, until its new holders are known to have it.
+    private IReadOnlyList<StateTensor> brought = [];
+    private long broughtStep;
+
     /// <summary>The step after which the latest mirror was begun.</summary>
     public long LastStep { get; private set; }
 
@@ -134,8 +138,11 @@ internal sealed class StateMirror(Redundancy redundancy) : IAsyncDisposable
             (step, parts) = (held.Step, mirror?.Recover(next, held.Stripes, held.Places) ?? []);
         }
 
-        TrainingState? state = SurvivingState.Exchange(next, parts, step);
-        // Whoever has come so far can tell all others everything, and so needs no older mirror.
+        if (broughtStep == step) parts = [.. parts, .. brought];
+        brought = [.. parts.Where(static part => part.Placement.IsRankCopy)];
+        broughtStep = step;
+        TrainingState? state = SurvivingState.Exchange(next, parts, step, backups: redundancy.Losses);
+        // Whoever has come so far has a whole state, and so needs no older mirror.
         Begin([.. state?.InMemory ?? []], step);
         foreach (MirroredStep mirror in mirrors) mirror.Forget();
         return state;
@@ -148,13 +155,17 @@ internal sealed class StateMirror(Redundancy redundancy) : IAsyncDisposable
         }
     }
 
+    /// <summary>Waits until all ranks have recovered, and frees the state that has moved to others. Collective.</summary>
+    public void ConfirmRecovery(ProcessGroup next)
+    {
+        next.Barrier();
+        StateMemory.Release(brought, beginning);
+        brought = [];
+    }
+
     private void Begin(IReadOnlyList<StateTensor> state, long step)
     {
-        foreach (StateTensor part in beginning.Where(part => !state.Any(other => ReferenceEquals(other.Value, part.Value))))
-        {
-            part.Value.Dispose();
-        }
-
+        StateMemory.Release(beginning, [.. state, .. brought]);
         (beginning, beginningStep) = (state, step);
     }
 

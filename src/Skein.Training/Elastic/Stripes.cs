@@ -13,6 +13,12 @@ internal sealed unsafe class Stripes
     // Still in the cache when it is added to the parity.
     private const int PieceBytes = 1 << 20;
 
+    // A rank connects to every other member of its stripes, and wider ones would save little memory.
+    private const int MostBlocks = 16;
+
+    // The limit of a Reed-Solomon code over bytes.
+    private const int MostMembers = 256;
+
     private readonly int ranks;
     private readonly ReedSolomon code;
     private readonly byte[] scratch = GC.AllocateUninitializedArray<byte>(PieceBytes, pinned: true);
@@ -21,7 +27,12 @@ internal sealed unsafe class Stripes
     {
         this.ranks = ranks;
         Losses = Math.Min(redundancy.Losses, ranks - 1);
-        Blocks = redundancy.UseParity ? ranks - Losses : 1;
+        if (Losses >= MostMembers)
+        {
+            throw new NotSupportedException($"the redundancy is {redundancy}: choose at most {MostMembers - 1} simultaneous failures");
+        }
+
+        Blocks = redundancy.UseParity ? Math.Min(MostBlocks, Math.Min(ranks, MostMembers) - Losses) : 1;
         code = new ReedSolomon(Blocks, Losses);
     }
 

@@ -195,11 +195,7 @@ internal sealed partial class Supervisor
     private TrainingCanceledException SaveAndStop(CancellationToken cancellationToken)
     {
         Control.IsSavingToStop = true;
-        ProcessGroup group = Group!;
-        int writer = Array.IndexOf(group.GatherObjects(kept.Emergency is not null), true);
-        long? written = group.Rank == writer && kept.Exchanged is { } state ? kept.Emergency!.Write(state) : null;
-        // If the writer has failed, so would the others.
-        long? step = group.GatherObjects(written).Max();
+        long? step = SurvivorsSave.Run(Group!, kept.Exchanged, kept.Emergency);
         resting.Release();
         return DescribeStop(kept.Exchanged, step, cancellationToken);
     }

@@ -6,62 +6,60 @@ namespace Skein.Training.Elastic;
 
 /// <summary>Sends the survivors' state to all ranks of the next generation.</summary>
 /// <remarks>
-/// Every rank briefly holds the whole state, so the job survives a second failure right after the first. Data parallel ranks compare hashes
-/// of their state, and it is broadcast only to ranks that lack it.
+/// Every rank briefly holds one whole state, so the job survives a second failure right after the first. Ranks compare hashes, and a tensor
+/// goes only to those that lack it. Per-rank state is reduced instead (<see cref="RankCopies"/>).
 /// </remarks>
 internal static class SurvivingState
 {
     /// <summary>Gives every rank the state of the ranks that have completed the most steps. Collective.</summary>
     /// <param name="group">The next generation.</param>
-    /// <param name="own">This rank's tensors in host memory; empty if it is new.</param>
+    /// <param name="own">This rank's tensors, contiguous in host memory; empty if it is new.</param>
     /// <param name="steps">The last step that this rank has completed.</param>
+    /// <param name="backups">The number of further ranks that keep each rank's own state.</param>
     /// <returns>Null if no rank has a state.</returns>
-    public static TrainingState? Exchange(ProcessGroup group, IReadOnlyList<StateTensor> own, long steps)
+    public static TrainingState? Exchange(ProcessGroup group, IReadOnlyList<StateTensor> own, long steps, int backups = 0)
     {
-        Standing[] standings = group.GatherObjects(new Standing(
-            own.Count == 0 ? -1 : steps, [.. own.Select(Description.Of)], [.. own.Select(static part => Replicas.Hash(part.Value))]));
-        long latest = standings.Max(static standing => standing.Steps);
+        long[] stepsOfRanks = group.GatherObjects(own.Count == 0 ? -1 : steps);
+        long latest = stepsOfRanks.Max();
         if (latest < 0) return null;
 
-        // A shared tensor is sent once, and not at all if every rank has it, as is true of a whole replica after a loss.
-        var parts = new List<StateTensor>();
-        var seen = new HashSet<string>();
-        foreach ((int rank, Standing standing) in standings.Index())
+        StateTensor[] local = [.. own.Where(static part => !part.Placement.IsRankCopy)];
+        List<StateTensor> common = ShareCommon(group, local, rank => stepsOfRanks[rank] == latest);
+        var copies = RankCopies.Gather(group, steps == latest ? own : []);
+        // The reduction of an earlier recovery includes the ranks that were lost since.
+        List<StateTensor> reduced = copies.Reduce(except: [.. common.Select(static part => part.Name)]);
+        List<StateTensor> kept = copies.Deal(backups);
+        return new TrainingState([common, reduced, kept]);
+    }
+
+    private static List<StateTensor> ShareCommon(ProcessGroup group, StateTensor[] local, Func<int, bool> isLatest)
+    {
+        IEnumerable<Offer> offered = local.Select(static part => new Offer(PartDescription.Of(part), Replicas.Hash(part.Value)));
+        Offer[][] offers = RankLists.Gather([group], offered);
+        Dictionary<Offer[], HashSet<Offer>> sets = offers.Distinct().ToDictionary(static list => list, static list => list.ToHashSet());
+        Dictionary<Offer, Tensor> values = [];
+        foreach ((Offer offer, StateTensor part) in offers[group.Rank].Zip(local)) values.TryAdd(offer, part.Value);
+
+        List<StateTensor> parts = [];
+        HashSet<string> seen = [];
+        var pace = new TransferPace(group);
+        foreach (int sender in Enumerable.Range(0, offers.Length).Where(isLatest).DistinctBy(rank => offers[rank]))
         {
-            if (standing.Steps != latest) continue;
-            foreach ((int i, Description part) in standing.Parts.Index())
+            foreach (Offer offer in offers[sender])
             {
-                if (!seen.Add(part.Held.Identity)) continue;
-                bool isEverywhere = standings.All(other => other.Has(i, part, standing.Hashes[i]));
-                Tensor value = isEverywhere || rank == group.Rank ? own[i].Value : StateMemory.Empty([part.Held.Count], part.Held.Type);
-                if (!isEverywhere) Replicas.Broadcast(group, [value], rank);
-                parts.Add(part.With(value));
+                HeldPart held = offer.Part.Held;
+                if (!seen.Add(held.Identity)) continue;
+                Tensor value = values.GetValueOrDefault(offer) ?? StateMemory.Empty([held.Count], held.Type);
+                parts.Add(offer.Part.With(value));
+                if (sets.Values.All(set => set.Contains(offer))) continue;
+                StateMessages.Spread(group, value, sender, lacks: rank => !sets[offers[rank]].Contains(offer));
+                pace.Add(held.Bytes);
             }
         }
 
-        return new TrainingState([parts]);
+        return parts;
     }
 
-    /// <param name="Steps">The rank's last completed step; -1 if it has no state.</param>
-    /// <param name="Parts">Its tensors.</param>
-    /// <param name="Hashes">The hashes of their values.</param>
-    private sealed record Standing(long Steps, Description[] Parts, ulong[] Hashes)
-    {
-        public bool Has(int place, Description part, ulong hash) =>
-            place < Parts.Length && Parts[place].Held.Identity == part.Held.Identity && Hashes[place] == hash;
-    }
-
-    /// <summary>A <see cref="StateTensor"/> without its values.</summary>
-    internal sealed record Description(string Kind, string Parameter, bool Follows, bool IsExpendable, HeldPart Held)
-    {
-        public static Description Of(StateTensor part) =>
-            new(part.Kind, part.Parameter, part.FollowsParameter, part.IsExpendable, HeldPart.Of(part.Name, part.Type, part.Placement));
-
-        public StateTensor With(Tensor value) =>
-            new(Kind, Parameter, value, new Placement(Held.Box.Range(Held.First, Held.Count), Held.Rule, Held.Copy, Held.Copies))
-            {
-                FollowsParameter = Follows,
-                IsExpendable = IsExpendable,
-            };
-    }
+    /// <summary>A tensor that a rank has, and the hash of its values.</summary>
+    private sealed record Offer(PartDescription Part, ulong Hash);
 }

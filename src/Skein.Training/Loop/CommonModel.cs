@@ -102,9 +102,13 @@ internal sealed class CommonModel : IDisposable
 
     private StateTensor[] Parts() =>
     [
-        .. strategy.LearnedHolders(model).SelectMany(static holder => holder.Parts(Kind, holder.Parameter)),
+        .. strategy.LearnedHolders(model).SelectMany(static holder => holder.Parts(Kind, holder.Parameter)).Select(AsCommon),
         .. strategy.State(model).Where(static part => part.Kind == "buffer").Select(static part => part with { Kind = Kind }),
     ];
+
+    // Ranks with weights of their own keep their average, which therefore needs to be saved and recovered only once.
+    private StateTensor AsCommon(StateTensor part) =>
+        strategy.Queue is null && part.Placement.Rule == StateRule.Averaged ? part with { Placement = new(part.Placement.Slice) } : part;
 
     // Where ranks have whole models of their own, also what the optimizer's values are rounded to.
     private Tensor[] Parameters()

@@ -31,6 +31,9 @@ public sealed record Placement(TensorSlice Slice, StateRule Rule = StateRule.Pla
     /// <summary>Returns the placement of a replicated tensor: every rank holds all of it.</summary>
     public static Placement Whole(params IReadOnlyList<long> shape) => new(TensorSlice.Whole(shape));
 
+    /// <summary>Whether it is one of several ranks' copies.</summary>
+    internal bool IsRankCopy => Rule != StateRule.Placed && Count > 1;
+
     /// <summary>The same ranks' placement of a number, such as a count of steps.</summary>
     internal Placement OfNumber() => this with { Slice = TensorSlice.Whole([]) };
 }

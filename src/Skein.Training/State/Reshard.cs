@@ -6,6 +6,10 @@ namespace Skein.Training.Checkpointing;
 /// <summary>
 /// Gives a rank its part of tensors that other ranks, however many, held in parts of their own. Exact: elements are only moved.
 /// </summary>
+/// <remarks>
+/// A rank that lacks some of a tensor's per-rank copies has their <em>reduction</em> as the first parts, placed as copy 0 of 1: the mean,
+/// or the first copy, as the rule says.
+/// </remarks>
 internal static class Reshard
 {
     /// <summary>Writes into the value of <paramref name="target"/> what its placement says of <paramref name="parts"/>.</summary>
@@ -61,32 +65,41 @@ internal static class Reshard
         {
             StateRule.Placed => Whole(parts, into),
             // That of a rank that was lost is not there, among as many ranks either.
-            _ when wanted.Count == saved.Count && Copy(wanted.Index) is { } own => own,
+            _ when Copy(wanted.Index, wanted.Count) is { } own => own,
             StateRule.Averaged => Mean(),
-            StateRule.PerRank => Copy(wanted.Index) ?? Copy(saved.Index),
+            StateRule.PerRank => Copy(wanted.Index, parts[^1].Placement.Count) ?? Copy(saved.Index, saved.Count),
             _ => null,
         };
 
-        Tensor? Copy(int index)
+        Tensor? Copy(int index, int count)
         {
-            SavedPart[] own = [.. parts.Where(part => part.Placement.Index == index)];
+            SavedPart[] own = [.. parts.Where(part => part.Placement.Index == index && part.Placement.Count == count)];
             return own.Length > 0 ? Whole(own, into) : null;
         }
 
         Tensor Mean()
         {
-            Tensor[] copies =
-            [
-                .. parts.GroupBy(static part => part.Placement.Index).OrderBy(static copy => copy.Key)
-                    .Select(copy => Whole([.. copy], null)),
-            ];
-            Tensor sum = zeros(slice.Count, float64);
-            foreach (Tensor copy in copies) sum.add_(copy);
-            Tensor mean = sum.div_(copies.Length);
-            return copies[0].is_integral() ? mean.round_() : mean;
+            ILookup<int, SavedPart> copies = parts.Where(part => part.Placement.Count == saved.Count)
+                .ToLookup(static part => part.Placement.Index);
+            Tensor? sum = null;
+            foreach (IGrouping<int, SavedPart> copy in copies.OrderBy(static copy => copy.Key))
+            {
+                using Tensor values = Whole([.. copy], null);
+                sum ??= zeros(slice.Count, float64);
+                sum.add_(values);
+            }
+
+            return DivideSum(sum!, copies.Count, parts[0].Type);
         }
 
         Tensor Whole(IReadOnlyList<SavedPart> those, Tensor? place) => Assemble(name, slice, those, place);
+    }
+
+    /// <summary>Turns a float64 sum of copies of the given type into their mean, in place.</summary>
+    public static Tensor DivideSum(Tensor sum, int copies, ScalarType type)
+    {
+        sum.div_(copies);
+        return is_integral(type) ? sum.round_() : sum;
     }
 
     private static unsafe Tensor Assemble(string name, TensorSlice slice, IReadOnlyList<SavedPart> parts, Tensor? into)

@@ -37,6 +37,10 @@ internal readonly record struct CommonRun(long To, long From, long Count);
 /// <summary>A part in this process's memory.</summary>
 internal sealed unsafe class PartInMemory(StateTensor part) : SavedPart(part.Placement, part.Type)
 {
+    /// <summary>Creates a part of a checkpoint, whose index has its name.</summary>
+    public PartInMemory(Tensor value, Placement placement)
+        : this(new StateTensor("", "", value, placement)) { }
+
     /// <summary>The part itself.</summary>
     public StateTensor Part => part;
 

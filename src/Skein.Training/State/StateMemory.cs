@@ -17,6 +17,13 @@ internal static unsafe class StateMemory
         return value;
     }
 
+    /// <summary>Disposes the tensors of <paramref name="parts"/> that are not also those of <paramref name="kept"/>.</summary>
+    public static void Release(IEnumerable<StateTensor> parts, IEnumerable<StateTensor> kept)
+    {
+        HashSet<object> reused = new(kept.Select(static part => part.Value), ReferenceEqualityComparer.Instance);
+        foreach (StateTensor part in parts.Where(part => !reused.Contains(part.Value))) part.Value.Dispose();
+    }
+
     /// <summary>Returns a copy of the same shape in such memory.</summary>
     public static Tensor Copy(Tensor source)
     {

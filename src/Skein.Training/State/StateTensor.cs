@@ -33,6 +33,9 @@ public sealed record StateTensor(string Kind, string Parameter, Tensor Value, Pl
     /// <summary>Whether training can continue without this part if the rank that held it is lost. It then keeps its value.</summary>
     internal bool IsExpendable { get; init; }
 
+    /// <summary>The rank of an elastic job that trained with this part; null if that is the placement's index.</summary>
+    internal int? Owner { get; init; }
+
     /// <summary>Takes what was written into <see cref="Value"/>, where that is a copy.</summary>
     internal Action? Restored { get; init; }
 

@@ -9,7 +9,7 @@ namespace Skein.Training.Checkpointing;
 /// </summary>
 public sealed class TrainingState
 {
-    private readonly IReadOnlyDictionary<string, IReadOnlyList<SavedPart>> parts;
+    private readonly IReadOnlyDictionary<string, IEnumerable<SavedPart>> parts;
     private readonly int readsAtOnce = Environment.ProcessorCount;
 
     /// <summary>Creates the full training state from each rank's list of state tensors.</summary>
@@ -22,11 +22,11 @@ public sealed class TrainingState
         parts = ranks.SelectMany(static rank => rank)
             .GroupBy(static part => part.Name)
             .ToDictionary(static group => group.Key, static group =>
-                (IReadOnlyList<SavedPart>)[.. group.Select(static part => new PartInMemory(part))]);
+                (IEnumerable<SavedPart>)[.. group.Select(static part => new PartInMemory(part))]);
     }
 
-    /// <summary>The state whose parts are read when they are needed.</summary>
-    internal TrainingState(IReadOnlyDictionary<string, IReadOnlyList<SavedPart>> parts, int readsAtOnce) =>
+    /// <summary>The state whose parts are listed and read when they are needed.</summary>
+    internal TrainingState(IReadOnlyDictionary<string, IEnumerable<SavedPart>> parts, int readsAtOnce) =>
         (this.parts, this.readsAtOnce) = (parts, readsAtOnce);
 
     /// <summary>The names of the tensors (<see cref="StateTensor.Name"/>).</summary>
@@ -42,7 +42,7 @@ public sealed class TrainingState
         parts.Values.SelectMany(static all => all).OfType<PartInMemory>().Select(static part => part.Part);
 
     /// <summary>All ranks' parts of a tensor; none if there is no such one.</summary>
-    internal IReadOnlyList<SavedPart> this[string name] => parts.GetValueOrDefault(name) ?? [];
+    internal IReadOnlyList<SavedPart> this[string name] => [.. parts.GetValueOrDefault(name) ?? []];
 
     /// <summary>Reads the values of <see cref="StateTensor.OfNumbers"/>; none if they were not saved.</summary>
     internal long[] Numbers(string kind)
@@ -54,13 +54,21 @@ public sealed class TrainingState
     /// <summary>Returns the same state with a tied parameter also under its first name, if it was saved only under another.</summary>
     internal TrainingState WithTiedNames(nn.Module model)
     {
-        var all = new Dictionary<string, IReadOnlyList<SavedPart>>(parts);
+        var all = new Dictionary<string, IEnumerable<SavedPart>>(parts);
         foreach (IEnumerable<string> names in model.named_parameters().Where(static entry => !entry.parameter.IsInvalid).GroupBy(
             static entry => entry.parameter, static entry => StateTensor.NameOf("model", entry.name), ModelParameters.Identity))
         {
             if (names.FirstOrDefault(parts.ContainsKey) is { } stored) all.TryAdd(names.First(), parts[stored]);
         }
 
+        return new TrainingState(all, readsAtOnce);
+    }
+
+    /// <summary>Returns the same state with other parts for some tensors.</summary>
+    internal TrainingState Replace(IEnumerable<(string Name, IEnumerable<SavedPart> Parts)> tensors)
+    {
+        var all = new Dictionary<string, IEnumerable<SavedPart>>(parts);
+        foreach ((string name, IEnumerable<SavedPart> replacement) in tensors) all[name] = replacement;
         return new TrainingState(all, readsAtOnce);
     }
 

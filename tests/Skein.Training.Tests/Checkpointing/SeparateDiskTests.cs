@@ -33,6 +33,61 @@ public sealed class SeparateDiskTests : IDisposable
         Assert.Equal((whole, 4), Train(disks, steps: 8, Replicate));
     }
 
+    [Theory]
+    [Trait("Tier", "Full")]
+    [InlineData(3)]
+    [InlineData(12)]
+    public void Local_state_resumes_exactly_when_the_hosts_change_places(int hosts)
+    {
+        string[] disks = [.. Enumerable.Range(0, hosts).Select(static host => $"host{host}")];
+        (string whole, _) = Train([.. disks.Select(static _ => "whole")], steps: 8, TrainLocally);
+        Train(disks, steps: 4, TrainLocally);
+
+        Assert.Equal((whole, 4), Train([.. disks[1..], disks[0]], steps: 8, TrainLocally));
+        Assert.All(warnings, static warning => Assert.Contains("do not share", warning, StringComparison.Ordinal));
+    }
+
+    [Theory]
+    [Trait("Tier", "Full")]
+    [InlineData(3)]
+    [InlineData(12)]
+    public void Fewer_hosts_resume_from_the_same_mean_as_with_a_shared_disk(int hosts)
+    {
+        string[] disks = [.. Enumerable.Range(0, hosts).Select(static host => $"host{host}")];
+        Train([.. disks.Select(static _ => "shared")], steps: 4, TrainLocally);
+        Train(disks, steps: 4, TrainLocally);
+
+        Assert.Equal(Train(["shared", "shared"], steps: 8, TrainLocally), Train(["new", disks[0]], steps: 8, TrainLocally));
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public void Many_hosts_resume_from_the_mean_without_one_disk_and_rotate_their_copies()
+    {
+        string[] disks = [.. Enumerable.Range(0, 12).Select(static host => $"host{host}")];
+        Train(disks, steps: 4, TrainLocally);
+        Directory.Delete(Path.Combine(directory, disks[0], CheckpointFolder.NameOf(2)), recursive: true);
+
+        Assert.Equal(4, Train([.. disks[..^1], "new"], steps: 6, TrainLocally).ResumedFrom);
+
+        Assert.Matches("no host has .*rank-state-00000004-.*-11; all ranks continue from the mean", warnings[^1]);
+        IEnumerable<string> folders = new FolderStorage(Path.Combine(directory, disks[1])).Folders();
+        Assert.Equal(["00000004", "00000006"], folders.Select(static folder => folder.Split('-')[2]).Order());
+    }
+
+    [Fact]
+    public void A_damaged_copy_sends_all_hosts_back_to_the_checkpoint_before()
+    {
+        (string whole, _) = Train(["a", "b", "c"], steps: 4, TrainLocally);
+        string file = Directory.GetFiles(Path.Combine(directory, "a", CheckpointFolder.NameOf(4)), "part-2-*").Single();
+        byte[] content = File.ReadAllBytes(file);
+        content[^1] ^= 1;
+        File.WriteAllBytes(file, content);
+
+        Assert.Equal((whole, 2), Train(["a", "b", "c"], steps: 4, TrainLocally));
+        Assert.Contains("falling back", warnings[^1], StringComparison.Ordinal);
+    }
+
     [Fact]
     public void A_divided_model_is_refused_before_training()
     {
@@ -105,13 +160,18 @@ public sealed class SeparateDiskTests : IDisposable
         Assert.Equal([7], Checkpoint.CompletedSteps(options.Storage));
     }
 
+    private static LocalSgd TrainLocally(ProcessGroup group) => new(group, LocalSgdOptions.DiLoCo(2));
+
     private static DataParallel Replicate(ProcessGroup group) => new(group);
 
     private (string Checksum, long? ResumedFrom) Train(string[] disks, int steps, Func<ProcessGroup, Strategy> create)
     {
         (string, long?) result = default;
-        Ranks.Run(disks.Length, TransportKind.Tcp, Fit, static options => options with { LocalRank = 0, LocalWorldSize = 1 });
+        Ranks.Run(disks.Length, TransportKind.Tcp, Fit, PlaceOnOwnHost);
         return result;
+
+        static ProcessGroupOptions PlaceOnOwnHost(ProcessGroupOptions options) =>
+            options with { LocalRank = 0, LocalWorldSize = 1, HostId = $"host{options.Rank}" };
 
         void Fit(ProcessGroup group)
         {
@@ -122,7 +182,7 @@ public sealed class SeparateDiskTests : IDisposable
                 Strategy = strategy,
                 BatchSize = 24,
                 MaxSteps = steps,
-                Checkpoints = new(new Disk(Path.Combine(directory, disks[group.Rank])))
+                Checkpoints = new(new HostDisk(Path.Combine(directory, disks[group.Rank])))
                 {
                     EverySteps = 2,
                     Resume = true,
@@ -141,25 +201,5 @@ public sealed class SeparateDiskTests : IDisposable
         public int Minutes { get; set; }
 
         public override DateTimeOffset GetUtcNow() => DateTimeOffset.UnixEpoch.AddMinutes(Minutes);
-    }
-
-    private sealed class Disk(string path) : CheckpointStorage
-    {
-        private readonly FolderStorage real = new(path);
-
-        public override string Name => "/home/run/checkpoints";
-
-        public override IReadOnlyList<string> Folders() => real.Folders();
-
-        public override IReadOnlyDictionary<string, long> Files(string folder) => real.Files(folder);
-
-        public override void Write(string folder, string file, Stream content) => real.Write(folder, file, content);
-
-        public override Stream OpenRead(string folder, string file, long offset, long length) =>
-            real.OpenRead(folder, file, offset, length);
-
-        public override void Delete(string folder, IReadOnlyCollection<string> files) => real.Delete(folder, files);
-
-        public override IDisposable? TryLock() => real.TryLock();
     }
 }

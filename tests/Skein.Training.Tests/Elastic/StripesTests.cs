@@ -40,14 +40,42 @@ public sealed class StripesTests
         }
     });
 
-    private static byte[] MemoryOf(int rank, Stripes stripes)
+    [Theory]
+    [InlineData(257, "1:parity", 16)]
+    [InlineData(1024, "8:parity", 16)]
+    [InlineData(1024, "250:parity", 6)]
+    public void Stripes_stay_narrow_on_many_ranks(int ranks, string redundancy, int blocks) =>
+        Assert.Equal(blocks, new Stripes(ranks, Redundancy.Parse(redundancy)).Blocks);
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public void Stripes_that_span_only_some_ranks_rebuild_neighbours_across_the_end() => Ranks.Run(21, TransportKind.InProcess, group =>
     {
-        byte[] bytes = Zeros(stripes.Blocks);
+        const int Length = 100;
+        var stripes = new Stripes(group.WorldSize, new Redundancy(2, useParity: true));
+        byte[] own = MemoryOf(group.Rank, stripes, Length), parity = Zeros(stripes.Losses, Length);
+        stripes.Spread(group, AddressOf(own), AddressOf(parity), Length);
+        int[] places = [-1, .. Enumerable.Range(1, 19), -1];
+        foreach (int lost in places[group.Rank] < 0 ? [] : (int[])[0, 20])
+        {
+            byte[] rebuilt = Zeros(stripes.Blocks, Length);
+            stripes.Rebuild(group, places, lost, AddressOf(own), AddressOf(parity), Length, AddressOf(rebuilt));
+            if (group.Rank == 1) Assert.Equal(MemoryOf(lost, stripes, Length), rebuilt);
+            GC.KeepAlive(rebuilt);
+        }
+
+        group.Barrier();
+        GC.KeepAlive((own, parity));
+    });
+
+    private static byte[] MemoryOf(int rank, Stripes stripes, int length = BlockBytes)
+    {
+        byte[] bytes = Zeros(stripes.Blocks, length);
         new Random(rank).NextBytes(bytes);
         return bytes;
     }
 
-    private static byte[] Zeros(int blocks) => GC.AllocateArray<byte>(blocks * BlockBytes, pinned: true);
+    private static byte[] Zeros(int blocks, int length = BlockBytes) => GC.AllocateArray<byte>(blocks * length, pinned: true);
 
     private static nint AddressOf(byte[] pinned) => Marshal.UnsafeAddrOfPinnedArrayElement(pinned, 0);
 }

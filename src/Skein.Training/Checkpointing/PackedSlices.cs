@@ -1,0 +1,106 @@
+using System.Collections;
+using System.Globalization;
+
+namespace Skein.Training.Checkpointing;
+
+/// <summary>
+/// A tensor's slices in the binary form of a large index, which docs/reference/stored-formats.md defines. Enumerating decodes them anew,
+/// so that a million slices take only a few bytes of memory each.
+/// </summary>
+/// <param name="tensor">Has the <see cref="SavedTensor.Packed"/> bytes.</param>
+/// <param name="files">The index's files, in order.</param>
+internal sealed class PackedSlices(SavedTensor tensor, string[] files) : IReadOnlyList<SavedSlice>
+{
+    // In the place of the number of checksums: the slice before it, but in the next file and of the next copy.
+    private const int NextCopy = 0;
+
+    public int Count => Decoded.Length;
+
+    private SavedSlice[] Decoded => field ??= [.. Decode()];
+
+    public SavedSlice this[int index] => Decoded[index];
+
+    /// <summary>Encodes a tensor's slices, given the position of each file.</summary>
+    public static byte[] Encode(SavedTensor tensor, Dictionary<string, int> files)
+    {
+        using var packed = new MemoryStream();
+        using var writer = new BinaryWriter(packed);
+        SavedSlice? last = null;
+        int lastFile = 0;
+        foreach (SavedSlice slice in tensor.Slices)
+        {
+            int file = files[slice.File];
+            if (last is not null && file == lastFile + 1 && IsNextCopy(last, slice))
+            {
+                writer.Write7BitEncodedInt(NextCopy);
+                writer.Write(slice.Crc32c);
+            }
+            else
+            {
+                WriteSlice(writer, tensor.Name, slice, file);
+            }
+
+            last = slice;
+            lastFile = file;
+        }
+
+        return packed.ToArray();
+    }
+
+    public IEnumerator<SavedSlice> GetEnumerator() => Decode().GetEnumerator();
+
+    IEnumerator IEnumerable.GetEnumerator() => GetEnumerator();
+
+    private static bool IsNextCopy(SavedSlice last, SavedSlice slice) =>
+        slice.Copy == last.Copy + 1 && slice.Key == last.Key && slice.Crc32cOfBlocks is null
+        && slice.Offset.SequenceEqual(last.Offset) && slice.Shape.SequenceEqual(last.Shape);
+
+    private static void WriteSlice(BinaryWriter writer, string name, SavedSlice slice, int file)
+    {
+        IReadOnlyList<uint> sums = slice.Crc32cOfBlocks ?? [slice.Crc32c];
+        int key = slice.Key == name ? 1 : int.Parse(slice.Key.AsSpan(name.Length + 1), CultureInfo.InvariantCulture);
+        long[] numbers = [sums.Count, file, key, slice.Copy, .. slice.Offset, .. slice.Shape];
+        foreach (long number in numbers) writer.Write7BitEncodedInt64(number);
+        foreach (uint sum in sums) writer.Write(sum);
+    }
+
+    private IEnumerable<SavedSlice> Decode()
+    {
+        using var packed = new MemoryStream(tensor.Packed!);
+        using var reader = new BinaryReader(packed);
+        SavedSlice? slice = null;
+        int file = 0;
+        while (packed.Position < packed.Length)
+        {
+            int sums = reader.Read7BitEncodedInt();
+            file = sums == NextCopy ? file + 1 : reader.Read7BitEncodedInt();
+            if (sums is < 0 or > BlockSums.MostBlocks || file < 0 || file >= files.Length || (sums == NextCopy && slice is null))
+            {
+                throw new InvalidDataException($"the 'packed_slices' of {tensor.Name} are invalid at byte {packed.Position}");
+            }
+
+            slice = sums == NextCopy
+                ? new(files[file], slice!.Key, slice.Offset, slice.Shape, reader.ReadUInt32(), slice.Copy + 1)
+                : ReadSlice(reader, files[file], sums);
+            yield return slice;
+        }
+    }
+
+    private SavedSlice ReadSlice(BinaryReader reader, string file, int blocks)
+    {
+        string key = SavedSlice.KeyOf(tensor.Name, reader.Read7BitEncodedInt());
+        int copy = reader.Read7BitEncodedInt();
+        long[] offset = ReadDimensions(reader);
+        long[] shape = ReadDimensions(reader);
+        var sums = new uint[blocks];
+        for (int block = 0; block < blocks; block++) sums[block] = reader.ReadUInt32();
+        return new(file, key, offset, shape, sums[^1], copy) { Crc32cOfBlocks = blocks > 1 ? sums : null };
+    }
+
+    private long[] ReadDimensions(BinaryReader reader)
+    {
+        var numbers = new long[tensor.Shape.Count];
+        for (int dimension = 0; dimension < numbers.Length; dimension++) numbers[dimension] = reader.Read7BitEncodedInt64();
+        return numbers;
+    }
+}

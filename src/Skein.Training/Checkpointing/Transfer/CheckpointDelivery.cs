@@ -1,0 +1,108 @@
+using Skein.Collectives;
+using TorchSharp;
+using static TorchSharp.torch;
+
+namespace Skein.Training.Checkpointing;
+
+/// <summary>
+/// Gives the ranks a checkpoint that only one of them can read. Each receives the common state, the reduction of the per-rank state (see
+/// <see cref="Reshard"/>) and its own copy.
+/// </summary>
+/// <param name="groups">The ranks that train together.</param>
+/// <param name="holder">The rank that has the checkpoint.</param>
+/// <param name="strategy">Tells which copy is this rank's.</param>
+internal sealed class CheckpointDelivery(ProcessGroup[] groups, int holder, Strategy strategy)
+{
+    private readonly RankRoutes routes = new(groups);
+    private readonly TransferPace pace = new(groups);
+    private string? damage;
+
+    private bool IsHolder => routes.Rank == holder;
+
+    /// <summary>Returns the checkpoint on every rank, and the reason why it is unusable if it is damaged. Collective.</summary>
+    /// <param name="local">The checkpoint on the holder, and null on the others.</param>
+    /// <param name="storage">Names the checkpoint on the others.</param>
+    public (Checkpoint Checkpoint, string? Damage) Run(Checkpoint? local, CheckpointStorage storage)
+    {
+        byte[] text = ShareIndex(local?.Index.Write() ?? []);
+        Checkpoint checkpoint = local ?? new(storage, CheckpointIndex.Read(text, $"the checkpoint of rank {holder}"));
+        IReadOnlyList<int> copies = Agreement.Gather(groups, strategy.Rank).All;
+        ILookup<int, int> heirs = Enumerable.Range(0, copies.Count).ToLookup(rank => copies[rank]);
+        // Copies of little more than a generator are not worth a connection from the holder to every rank.
+        bool isDirect = checkpoint.Index.Bytes > 2 * checkpoint.Index.Tensors.Sum(static tensor => (double)tensor.Bytes);
+
+        List<(string, IEnumerable<SavedPart>)> received = [];
+        foreach (SavedTensor tensor in checkpoint.Index.Tensors)
+        {
+            IReadOnlyList<SavedPart> parts = checkpoint.State[tensor.Name];
+            List<SavedPart> kept = [];
+            ShareCommon(checkpoint, tensor, parts, kept);
+            bool mayContinue = tensor.StateRule == StateRule.PerRank || tensor.Copies == strategy.WorldSize;
+            foreach (SavedPart part in parts.Where(part => mayContinue && part.Placement.IsRankCopy))
+            {
+                foreach (int heir in heirs[part.Placement.Index]) SendCopy(part, heir, isDirect, kept);
+            }
+
+            received.Add((tensor.Name, kept));
+        }
+
+        damage = Agreement.Gather(groups, damage).All[holder];
+        return (checkpoint.Replace(received), damage);
+    }
+
+    private byte[] ShareIndex(byte[] text)
+    {
+        int length = Agreement.Gather(groups, text.Length).All[holder];
+        Array.Resize(ref text, length);
+        foreach (StateMessages.Peer root in routes.ListRoots(holder)) root.Group.Broadcast(text.AsSpan(), root.Rank);
+        return text;
+    }
+
+    private void ShareCommon(Checkpoint checkpoint, SavedTensor tensor, IReadOnlyList<SavedPart> parts, List<SavedPart> kept)
+    {
+        if (!parts[0].Placement.IsRankCopy)
+        {
+            foreach (SavedPart part in parts) Spread(part.Placement, part.Read);
+        }
+        else if (tensor.StateRule != StateRule.Dropped)
+        {
+            Spread(new(TensorSlice.Whole(tensor.Shape), tensor.StateRule), () => checkpoint.Read(tensor.Name)!.DetachFromDisposeScope());
+        }
+
+        void Spread(Placement placement, Func<Tensor> read)
+        {
+            Tensor value = ReadOrAllocate(placement, tensor.Type, read);
+            foreach (StateMessages.Peer root in routes.ListRoots(holder)) StateMessages.Spread(root.Group, value, root.Rank);
+            kept.Add(new PartInMemory(value, placement));
+        }
+    }
+
+    private void SendCopy(SavedPart part, int heir, bool isDirect, List<SavedPart> kept)
+    {
+        (StateMessages.Peer? source, StateMessages.Peer? target) = routes.FindNeighbours(holder, heir, isDirect);
+        if (IsHolder || source is not null)
+        {
+            Tensor value = ReadOrAllocate(part.Placement, part.Type, part.Read);
+            StateMessages.Pass(value, source, target);
+            if (routes.Rank == heir) kept.Add(new PartInMemory(value, part.Placement));
+            else value.Dispose();
+        }
+
+        pace.Add(part.Placement.Slice.Count * part.Type.ElementSize());
+    }
+
+    private Tensor ReadOrAllocate(Placement placement, ScalarType type, Func<Tensor> read)
+    {
+        try
+        {
+            if (IsHolder && damage is null) return read();
+        }
+        catch (InvalidDataException error)
+        {
+            // The others expect every message, and hear of the damage at the end.
+            damage = error.Message;
+        }
+
+        return StateMemory.Empty([placement.Slice.Count], type).zero_();
+    }
+}

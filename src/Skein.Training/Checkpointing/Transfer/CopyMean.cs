@@ -1,0 +1,91 @@
+using Skein.Collectives;
+using TorchSharp;
+using static TorchSharp.torch;
+
+namespace Skein.Training.Checkpointing;
+
+/// <summary>The mean of a tensor's per-rank copies, computed where they are. A rank sends three copies' worth in float32.</summary>
+/// <remarks>
+/// The float64 sum passes from holder to holder in the order of the copies. An all-reduce would add in another order than
+/// <see cref="Reshard"/>, and a recovery would then have other bits than its replay from a checkpoint.
+/// </remarks>
+/// <param name="Count">The number of elements.</param>
+/// <param name="Type">Their type.</param>
+/// <param name="Holders">The rank that has each copy.</param>
+/// <param name="Read">Returns one of this rank's copies as a row, by its position. The result is disposed.</param>
+internal sealed record CopyMean(long Count, ScalarType Type, IReadOnlyList<int> Holders, Func<int, Tensor> Read)
+{
+    private const int PieceElements = StateMessages.PieceBytes / sizeof(double);
+
+    /// <summary>Returns the means as rows that the caller owns, with values on the ranks that want them. Collective.</summary>
+    public static List<Tensor> Compute(ProcessGroup group, IEnumerable<CopyMean> tensors, Func<int, bool>? wants = null)
+    {
+        List<Tensor> means = [];
+        List<CopyMean> batch = [];
+        long bytes = 0;
+        foreach (CopyMean tensor in tensors)
+        {
+            batch.Add(tensor);
+            bytes += tensor.Count * tensor.Type.ElementSize();
+            if (bytes < TransferPace.StretchBytes) continue;
+            means.AddRange(ComputeBatch(group, batch, wants));
+            // A rank that ran ahead would fill the memory of the next, and then wait for longer than the timeout.
+            group.Barrier();
+            batch.Clear();
+            bytes = 0;
+        }
+
+        return [.. means, .. ComputeBatch(group, batch, wants)];
+    }
+
+    private static Tensor[] ComputeBatch(ProcessGroup group, List<CopyMean> batch, Func<int, bool>? wants)
+    {
+        Tensor[] means = [.. batch.Select(static tensor => StateMemory.Empty([tensor.Count], tensor.Type))];
+        List<CollectiveHandle> sends = [];
+        List<Tensor> sums = [];
+        // A rank may have the first copy and the last. It starts all sums before it waits for one to come back.
+        IEnumerable<(int Channel, int First)> turns = batch
+            .SelectMany((tensor, channel) => tensor.ListTurns(group.Rank).Select(first => (Channel: channel, First: first)))
+            .OrderBy(static turn => turn.First);
+        foreach ((int channel, int first) in turns)
+        {
+            CopyMean tensor = batch[channel];
+            Tensor sum = StateMemory.Empty([tensor.Count], float64).zero_();
+            sums.Add(sum);
+            int next = tensor.AddCopies(group, sum, first, channel + 1, sends);
+            if (next == tensor.Holders.Count) means[channel].copy_(Reshard.DivideSum(sum, next, tensor.Type));
+        }
+
+        foreach (CollectiveHandle send in sends) send.Wait();
+        foreach (Tensor sum in sums) sum.Dispose();
+        foreach ((CopyMean tensor, Tensor mean) in batch.Zip(means)) StateMessages.Spread(group, mean, tensor.Holders[^1], wants);
+        return means;
+    }
+
+    /// <summary>Lists the positions at which the sum comes to a rank.</summary>
+    private IEnumerable<int> ListTurns(int rank) => Enumerable.Range(0, Holders.Count)
+        .Where(position => Holders[position] == rank && (position == 0 || Holders[position - 1] != rank));
+
+    /// <summary>Receives the sum, adds this rank's consecutive copies, and passes it on. Returns the next copy's position.</summary>
+    private int AddCopies(ProcessGroup group, Tensor sum, int first, int channel, List<CollectiveHandle> sends)
+    {
+        int position = first;
+        for (; position < Holders.Count && Holders[position] == group.Rank; position++)
+        {
+            using DisposeScope scope = NewDisposeScope();
+            using Tensor copy = Read(position);
+            bool receives = position == first && first > 0;
+            bool passesOn = position + 1 < Holders.Count && Holders[position + 1] != group.Rank;
+            for (long start = 0; start < Count; start += PieceElements)
+            {
+                long length = Math.Min(PieceElements, Count - start);
+                Tensor piece = sum.narrow(0, start, length);
+                if (receives) StateMessages.Pass(piece, new(group, Holders[first - 1]), null, channel);
+                piece.add_(copy.narrow(0, start, length));
+                if (passesOn) sends.AddRange(StateMessages.Post(piece, new(group, Holders[position + 1]), channel));
+            }
+        }
+
+        return position;
+    }
+}

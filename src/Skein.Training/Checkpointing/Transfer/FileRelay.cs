@@ -1,0 +1,64 @@
+using System.Runtime.InteropServices;
+using Skein.Collectives;
+
+namespace Skein.Training.Checkpointing;
+
+/// <summary>Moves the files of a checkpoint to the first rank, where the hosts share no folder. Collective.</summary>
+/// <param name="groups">The ranks that train together.</param>
+internal sealed class FileRelay(ProcessGroup[] groups)
+{
+    private const int PieceBytes = 8 << 20;
+
+    /// <summary>Passes every other rank's file to the first rank, one at a time, so that it never holds more than one.</summary>
+    /// <param name="image">This rank's file.</param>
+    /// <param name="write">Called on the first rank with each other rank and its file.</param>
+    public void Collect(PartImage image, Action<int, Stream> write)
+    {
+        (int rank, IReadOnlyList<long> lengths) = Agreement.Gather(groups, image.Length);
+        var routes = new RankRoutes(groups);
+        var pace = new TransferPace(groups);
+        // Files of little more than a generator are not worth a connection from every rank to the first.
+        bool areSmall = lengths.Skip(1).Sum() <= lengths[0];
+        var buffer = new byte[Math.Min(lengths.Skip(1).Max(), PieceBytes)];
+        for (int sender = 1; sender < lengths.Count; sender++)
+        {
+            // The first rank would have to keep whatever arrives before its turn.
+            if (!areSmall) routes.Pass([], 0, sender, isDirect: true);
+            using Stream? source = rank == sender ? image.Open() : null;
+            using FileMemory? received = rank == 0 ? new(lengths[sender]) : null;
+            using Stream? target = received?.Open();
+            for (long left = lengths[sender]; left > 0; left -= buffer.Length)
+            {
+                Span<byte> piece = buffer.AsSpan(0, (int)Math.Min(left, buffer.Length));
+                source?.ReadExactly(piece);
+                routes.Pass(piece, sender, 0, isDirect: !areSmall);
+                target?.Write(piece);
+                pace.Add(piece.Length);
+            }
+
+            if (received is null) continue;
+            // DurableFile would ask a memory stream for its pointer, which a safe buffer does not give.
+            using var content = new BufferedStream(received.Open());
+            write(sender, content);
+        }
+    }
+
+    /// <summary>The content of a file, which may exceed the 2 GiB of an array. It is freed when it is disposed or collected.</summary>
+    private sealed class FileMemory : SafeBuffer
+    {
+        public FileMemory(long length)
+            : base(ownsHandle: true)
+        {
+            SetHandle(Marshal.AllocHGlobal((nint)length));
+            Initialize((ulong)length);
+        }
+
+        public UnmanagedMemoryStream Open() => new(this, 0, (long)ByteLength, FileAccess.ReadWrite);
+
+        protected override bool ReleaseHandle()
+        {
+            Marshal.FreeHGlobal(handle);
+            return true;
+        }
+    }
+}

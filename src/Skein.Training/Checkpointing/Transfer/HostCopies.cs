@@ -1,0 +1,165 @@
+using System.Globalization;
+using Skein.Collectives;
+
+namespace Skein.Training.Checkpointing;
+
+/// <summary>
+/// Keeps each rank's own state on its host's disk, where many hosts share none. The checkpoint on the first rank has only the reduction,
+/// so no rank's traffic grows with the hosts. It resumes by itself, and exactly if the hosts still have their copies.
+/// </summary>
+/// <param name="group">The ranks, each of which has a whole model.</param>
+/// <param name="storage">This host's.</param>
+/// <param name="warn">Is told why a resume is not exact.</param>
+internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, Action<string> warn)
+{
+    // Up to this many ranks, the first one stores all copies, and its disk alone resumes exactly.
+    private const int MostRelayedRanks = 8;
+
+    private const string Prefix = "rank-state-";
+
+    /// <summary>Returns null if the ranks are few, or divide the model.</summary>
+    public static HostCopies? Create(Strategy strategy, CheckpointStorage storage, Action<string> warn)
+    {
+        ProcessGroup[] groups = [.. strategy.Others.Groups.Where(static group => group.WorldSize > 1)];
+        return groups is [{ WorldSize: > MostRelayedRanks } all] && !strategy.DividesParameters ? new(all, storage, warn) : null;
+    }
+
+    /// <summary>Deletes a host's copies of all steps but the given ones.</summary>
+    public static void DeleteOthers(CheckpointStorage storage, IEnumerable<long> kept)
+    {
+        string[] prefixes = [.. kept.Select(PrefixOf)];
+        foreach (string folder in storage.Folders().Where(static folder => folder.StartsWith(Prefix, StringComparison.Ordinal)))
+        {
+            if (storage.IsLink(folder) || prefixes.Any(prefix => folder.StartsWith(prefix, StringComparison.Ordinal))) continue;
+            storage.Delete(folder, [.. storage.Files(folder).Keys]);
+        }
+    }
+
+    /// <summary>Replaces the ranks' own state by its reduction. Returns null if that state is small. Collective.</summary>
+    /// <param name="parts">All of this rank's parts.</param>
+    /// <param name="about">The index without files and tensors.</param>
+    public Division? Divide(IReadOnlyList<StateTensor> parts, CheckpointIndex about)
+    {
+        bool hasLargeCopies = parts.Any(static part => part.Placement.IsRankCopy && part.FollowsParameter);
+        if (!Agreement.All(group, hasLargeCopies)) return null;
+
+        Standing[] standings = group.GatherObjects(new Standing($"{Guid.NewGuid():N}"[..8], ListSteps()));
+        about = about with { RankState = standings[0].Tag };
+        // The first rank of an earlier attempt may have been on another host.
+        long[] steps = [about.Step, .. standings.SelectMany(static standing => standing.Steps).Distinct()];
+        StateTensor[] local = [.. parts.Where(static part => part.Placement.IsRankCopy).Select(static part => part.Copy())];
+        var copies = RankCopies.Gather(group, local);
+        List<StateTensor> reduced = copies.Reduce(except: [], wants: static rank => rank == 0);
+        IEnumerable<StateTensor> common = parts.Where(static part => !part.Placement.IsRankCopy);
+        return new([.. common, .. group.Rank == 0 ? reduced : []], about, reduced, () => Write(local, about, steps));
+    }
+
+    /// <summary>Adds this rank's own state to a checkpoint, if the hosts have that of all ranks. Collective.</summary>
+    public Checkpoint Complete(Checkpoint checkpoint)
+    {
+        CheckpointIndex index = checkpoint.Index;
+        if (index.RankState is null || index.World.Size != group.WorldSize) return checkpoint;
+        int[] readers = ChooseReaders(index);
+        List<StateTensor> read = [];
+        int lost = Array.IndexOf(readers, -1);
+        string? problem = lost >= 0 ? $"no host has {storage.Name}/{FolderOf(index, lost)}" : null;
+        for (int owner = 0; owner < readers.Length && problem is null; owner++)
+        {
+            if (readers[owner] == group.Rank) problem = Read(FolderOf(index, owner), read);
+        }
+
+        problem = group.GatherObjects(problem).OfType<string>().FirstOrDefault();
+        if (problem is not null && group.Rank == 0)
+        {
+            warn($"{problem}; all ranks continue from the mean of their state, so the result differs slightly from an uninterrupted run");
+        }
+
+        List<StateTensor> local = problem is null ? RankCopies.Gather(group, read).Deal(backups: 0) : [];
+        StateMemory.Release(read, local);
+        return checkpoint.Replace(local.GroupBy(static part => part.Parameter, (name, parts) =>
+            (name, checkpoint.State[name].Concat(parts.Select(static part => new PartInMemory(part))))));
+    }
+
+    private static string PrefixOf(long step) => string.Create(CultureInfo.InvariantCulture, $"{Prefix}{step:D8}-");
+
+    private static string FolderOf(CheckpointIndex index, int rank) => $"{PrefixOf(index.Step)}{index.RankState}-{rank}";
+
+    private long[] ListSteps()
+    {
+        try
+        {
+            return [.. new CheckpointFolder(storage).Steps()];
+        }
+        catch (Exception error) when (error is IOException or UnauthorizedAccessException)
+        {
+            // Writing reports what is wrong with the disk.
+            return [];
+        }
+    }
+
+    /// <summary>Returns the rank that reads each copy, or -1. Hosts may have other ranks than when they saved. Collective.</summary>
+    private int[] ChooseReaders(CheckpointIndex index)
+    {
+        HashSet<string> folders = [.. storage.Folders()];
+        int[] ranks = [.. Enumerable.Range(0, group.WorldSize)];
+        int[][] visible = RankLists.Gather([group], ranks.Where(owner => folders.Contains(FolderOf(index, owner))));
+        int[] readers = Array.ConvertAll(ranks, owner => visible[owner].Contains(owner) ? owner : -1);
+        int[] loads = Array.ConvertAll(readers, static reader => reader < 0 ? 0 : 1);
+        foreach (int owner in ranks.Where(owner => readers[owner] < 0))
+        {
+            readers[owner] = ranks.Where(rank => visible[rank].Contains(owner)).OrderBy(rank => loads[rank]).FirstOrDefault(-1);
+            if (readers[owner] >= 0) loads[readers[owner]]++;
+        }
+
+        return readers;
+    }
+
+    /// <summary>Reads a copy's parts, each with its full name as its parameter. Returns the reason if that fails.</summary>
+    private string? Read(string folder, List<StateTensor> parts)
+    {
+        try
+        {
+            TrainingState state = Checkpoint.OpenFolder(storage, folder).State;
+            foreach (string name in state.Names)
+            {
+                parts.AddRange(state[name].Select(part => new StateTensor("", name, part.Read(), part.Placement)));
+            }
+
+            return null;
+        }
+        catch (Exception error) when (error is InvalidDataException or IOException or UnauthorizedAccessException)
+        {
+            return error.Message;
+        }
+    }
+
+    private void Write(StateTensor[] parts, CheckpointIndex about, long[] keptSteps)
+    {
+        var plan = CheckpointPlan.Make([Array.ConvertAll(parts, static part => HeldPart.Of(part.Name, part.Type, part.Placement))]);
+        using var image = new PartImage(plan.ListSlices(0));
+        image.Take(part => parts[part].Value);
+        foreach (StateTensor part in parts) part.Value.Dispose();
+        var bare = CheckpointIndex.Empty(about.Position, about.World.Strategy);
+        CheckpointIndex index = plan.Describe(bare, [new(image.Length, image.Checksums())]);
+        string folder = FolderOf(about, group.Rank);
+        try
+        {
+            if (group.LocalRank == 0) DeleteOthers(storage, keptSteps);
+            storage.Write(folder, plan.FileOf(0), image.Open());
+            storage.Write(folder, CheckpointIndex.FileName, new MemoryStream(index.Write()));
+        }
+        catch (Exception error) when (error is IOException or UnauthorizedAccessException)
+        {
+            warn($"rank {group.Rank} could not save its own state, so step {about.Step} will resume from the ranks' mean: {error.Message}");
+        }
+    }
+
+    /// <param name="Parts">This rank's parts of the checkpoint.</param>
+    /// <param name="Index">Its index, which names the copies.</param>
+    /// <param name="Reduced">The tensors to dispose once the parts are copied.</param>
+    /// <param name="WriteLocal">Writes this rank's own state, on any thread.</param>
+    internal sealed record Division(StateTensor[] Parts, CheckpointIndex Index, List<StateTensor> Reduced, Action WriteLocal);
+
+    /// <summary>A rank's proposal for the tag of the copies, and the steps of the checkpoints on its host.</summary>
+    private sealed record Standing(string Tag, long[] Steps);
+}

@@ -1,0 +1,52 @@
+using System.IO.Compression;
+using System.Text.Json;
+using Skein.Collectives;
+
+namespace Skein.Training.Checkpointing;
+
+/// <summary>Gathers long lists that many ranks have in common, such as the descriptions of their tensors.</summary>
+internal static class RankLists
+{
+    /// <summary>Returns every rank's list. Equal lists travel once, and equal lists and items are the same objects. Collective.</summary>
+    public static T[][] Gather<T>(IReadOnlyList<ProcessGroup> groups, IEnumerable<T> local)
+    {
+        byte[] packed = Pack(local);
+        ulong hash = Fingerprint.Of(packed, 0);
+        (int rank, IReadOnlyList<ulong> hashes) = Agreement.Gather(groups, hash);
+        bool isRepeated = hashes.Take(rank).Contains(hash);
+        IReadOnlyList<byte[]> sent = Agreement.Gather(groups, isRepeated ? [] : packed).All;
+
+        Dictionary<string, T> items = [];
+        Dictionary<ulong, T[]> lists = [];
+        foreach ((ulong key, byte[] content) in hashes.Zip(sent))
+        {
+            if (!lists.ContainsKey(key)) lists[key] = Unpack(content, items);
+        }
+
+        return [.. hashes.Select(key => lists[key])];
+    }
+
+    private static byte[] Pack<T>(IEnumerable<T> list)
+    {
+        using var packed = new MemoryStream();
+        using (var lines = new StreamWriter(new DeflateStream(packed, CompressionLevel.Optimal)))
+        {
+            foreach (T item in list) lines.WriteLine(JsonSerializer.Serialize(item));
+        }
+
+        return packed.ToArray();
+    }
+
+    private static T[] Unpack<T>(byte[] packed, Dictionary<string, T> known)
+    {
+        List<T> list = [];
+        using var lines = new StreamReader(new DeflateStream(new MemoryStream(packed), CompressionMode.Decompress));
+        while (lines.ReadLine() is { } line)
+        {
+            if (!known.TryGetValue(line, out T? item)) known[line] = item = JsonSerializer.Deserialize<T>(line)!;
+            list.Add(item);
+        }
+
+        return [.. list];
+    }
+}

@@ -1,0 +1,65 @@
+using Skein.Collectives;
+
+namespace Skein.Training.Checkpointing;
+
+/// <summary>
+/// Carries every rank's report to rank 0 through the job's store, while training uses the group. The reports join along a binomial tree,
+/// so a rank's requests grow with the logarithm of the ranks. All ranks must have ended a round before any begins the next.
+/// </summary>
+internal sealed class ReportTree(ProcessGroup group, int rank, int ranks)
+{
+    // The store's limit for a value. A shorter piece is the last.
+    private const int PieceBytes = 1 << 20;
+
+    private readonly Queue<string> posted = [];
+
+    /// <summary>Returns all ranks' reports on rank 0, and null on the others.</summary>
+    public async Task<byte[][]?> GatherAsync(string round, byte[] report)
+    {
+        while (posted.TryDequeue(out string? earlier)) await group.WithdrawAsync(earlier).ConfigureAwait(false);
+        List<byte> joined = [.. BitConverter.GetBytes(report.Length), .. report];
+        for (int distance = 1; (rank & distance) == 0 && rank + distance < ranks; distance *= 2)
+        {
+            for (int number = 0; ; number++)
+            {
+                byte[] piece = await group.ReadAsync($"{round}/{rank + distance}/{number}").ConfigureAwait(false);
+                joined.AddRange(piece);
+                if (piece.Length < PieceBytes) break;
+            }
+        }
+
+        byte[] all = [.. joined];
+        if (rank == 0) return Split(all);
+        for (int start = 0; start <= all.Length; start += PieceBytes)
+        {
+            Memory<byte> piece = all.AsMemory(start, Math.Min(PieceBytes, all.Length - start));
+            await PostAsync($"{round}/{rank}/{start / PieceBytes}", piece).ConfigureAwait(false);
+        }
+
+        return null;
+    }
+
+    /// <summary>Posts rank 0's answer to the reports.</summary>
+    public Task AnswerAsync(string round, byte answer) => PostAsync($"{round}/done", new[] { answer });
+
+    /// <summary>Waits for rank 0's answer.</summary>
+    public async Task<byte> ReadAnswerAsync(string round) => (await group.ReadAsync($"{round}/done").ConfigureAwait(false))[0];
+
+    private Task PostAsync(string name, ReadOnlyMemory<byte> value)
+    {
+        posted.Enqueue(name);
+        return group.PostAsync(name, value);
+    }
+
+    private byte[][] Split(ReadOnlySpan<byte> joined)
+    {
+        var reports = new byte[ranks][];
+        foreach (ref byte[] report in reports.AsSpan())
+        {
+            report = joined.Slice(sizeof(int), BitConverter.ToInt32(joined)).ToArray();
+            joined = joined[(sizeof(int) + report.Length)..];
+        }
+
+        return reports;
+    }
+}
