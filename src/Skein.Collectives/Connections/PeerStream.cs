@@ -13,7 +13,11 @@ public partial class PeerStream : Stream
     private NetworkStream network;
 
     /// <param name="socket">Connected, and owned from now on.</param>
-    internal PeerStream(Socket socket) => network = new NetworkStream(socket, ownsSocket: true);
+    internal PeerStream(Socket socket)
+    {
+        network = new NetworkStream(socket, ownsSocket: true);
+        ConnectionEvents.Opened?.Invoke(socket);
+    }
 
     /// <summary>The underlying socket, for its options and addresses. It carries ciphertext if <see cref="IsEncrypted"/>.</summary>
     public Socket Socket => network.Socket;

@@ -149,6 +149,7 @@ public sealed class TcpStore : Store
     {
         var answer = new TaskCompletionSource<StoreReply>(TaskCreationOptions.RunContinuationsAsynchronously);
         byte[] frame = request.Encode();
+        ConnectionEvents.Requested?.Invoke(request.Key);
         try
         {
             lock (sending)

@@ -17,6 +17,7 @@ internal static class FaultShare
         return chosen;
     }
 
-    private static int? Read(string variable) =>
+    /// <summary>Returns the number in an environment variable; null if it is not set.</summary>
+    public static int? Read(string variable) =>
         Environment.GetEnvironmentVariable(variable) is { Length: > 0 } text ? int.Parse(text, CultureInfo.InvariantCulture) : null;
 }

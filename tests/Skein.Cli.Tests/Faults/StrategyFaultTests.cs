@@ -60,7 +60,7 @@ public sealed class StrategyFaultTests : IDisposable
         Print($"the fault hits worker {cell.Victim} after step {cell.Step}");
         JobSpec job = cell.Configure(new() { Workload = problem.Name, RunDirectory = Run });
         if (IsRefused(job, cell.Variant)) return;
-        Impose(cell.Variant.Choice);
+        cell.Variant.ImposeChoice(folder);
         double undisturbedLoss = await TrainUndisturbedAsync(cell);
         problem.TakePasses();
 
@@ -93,14 +93,6 @@ public sealed class StrategyFaultTests : IDisposable
         await using var cluster = new ThreadCluster(job, cell.IsExact ? 1 : cell.Variant.Workers);
         Assert.All(await cluster.RunAsync(), Assert.Null);
         return UndisturbedLosses[key] = TrainSummary.Read(job.RunDirectory!)!.TestLoss;
-    }
-
-    private void Impose(TimedChoice? choice)
-    {
-        if (choice is null) return;
-        using var earlier = new RunWriter(Directory.CreateDirectory(Path.Combine(folder, "choices")).FullName);
-        earlier.Append(RunFiles.Choices, choice);
-        Environment.SetEnvironmentVariable(ChoiceLog.FollowVariable, earlier.FullPath);
     }
 
     /// <summary>Runs the job into its fault, and returns how the surviving workers have ended.</summary>

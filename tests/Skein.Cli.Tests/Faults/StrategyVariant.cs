@@ -1,3 +1,4 @@
+using Skein.Core.Runs;
 using Skein.Training;
 
 namespace Skein.Cli.Tests.Faults;
@@ -76,6 +77,15 @@ internal sealed record StrategyVariant(string Command)
 
     public JobSpec Configure(JobSpec job) =>
         $"--strategy {Command}".Split(' ').Chunk(2).Aggregate(job, static (spec, option) => spec.With(option[0], option[1]));
+
+    /// <summary>Makes jobs follow <see cref="Choice"/>, until <see cref="ChoiceLog.FollowVariable"/> is cleared.</summary>
+    public void ImposeChoice(string folder)
+    {
+        if (Choice is null) return;
+        using var earlier = new RunWriter(Directory.CreateDirectory(Path.Combine(folder, "choices")).FullName);
+        earlier.Append(RunFiles.Choices, Choice);
+        Environment.SetEnvironmentVariable(ChoiceLog.FollowVariable, earlier.FullPath);
+    }
 
     public override string ToString() => Choice is null ? Command : $"{Command} ({Choice.Value})";
 

@@ -18,7 +18,7 @@ internal sealed class ThreadCluster : IAsyncDisposable
     private readonly JobSpec job;
     private readonly ProcessGroupOptions place;
     private readonly TcpStoreServer store;
-    private readonly AsyncLocal<int> current = new();
+    private readonly AsyncLocal<int?> current = new();
     private ThreadServers? servers;
     private PortRange? ports;
     private volatile bool isTerminated;
@@ -65,7 +65,13 @@ internal sealed class ThreadCluster : IAsyncDisposable
     public bool HasFewestPorts { get; init; }
 
     /// <summary>The number of the worker whose thread asks.</summary>
-    public int CurrentWorker => current.Value;
+    public int CurrentWorker => current.Value ?? 0;
+
+    /// <summary>Whether a worker's thread asks, and not one of the store or of a server.</summary>
+    public bool IsInWorker => current.Value is not null;
+
+    /// <summary>Whether each worker stands for a host.</summary>
+    public bool HasSeparateHosts { get; init; }
 
     /// <summary>The last step that was completed.</summary>
     public long Steps => Interlocked.Read(ref steps);
@@ -163,6 +169,7 @@ internal sealed class ThreadCluster : IAsyncDisposable
         if (isTerminated) interruption.Terminate();
         int workers = Math.Max(place.WorldSize, process + 1);
         ProcessGroupOptions own = place with { Rank = process, LocalRank = process, WorldSize = workers, LocalWorldSize = workers };
+        if (HasSeparateHosts) own = own with { LocalRank = 0, LocalWorldSize = 1, HostId = $"host{process}" };
         try
         {
             await WorkerJob.RunAsync(new(options, own with { Ports = ports }, null, CPU), interruption);
