@@ -258,6 +258,15 @@ public sealed class ResolvedJobTests : IDisposable
         }
     }
 
+    [Theory]
+    [InlineData(null, false)]
+    [InlineData("model-for=384cee53", true)]
+    public void A_planned_job_keeps_rings_only_if_it_repeats_an_earlier_release(string? stored, bool keepsRings)
+    {
+        JobSpec planned = new JobPlanner(CreateTableJob() with { Resolved = stored }).Spec;
+        Assert.Equal(keepsRings, ResolvedJob.ChooseRings(Planned.Resolve(planned)));
+    }
+
     // Stored runs would silently lose their values if a digest changed.
     [Fact]
     public void The_conditions_of_stored_values_keep_their_digests()

@@ -118,7 +118,10 @@ internal static class JobResolver
             bool hasStrategy = fold is null || job.WorldSize > 1;
             options = options with { NeedsAllRows = hasStrategy && DataDivision.FindObstacle(job) is not null };
             options = options with { ReadResumedChecksum = () => job.Checkpoints.FindResumed(job.RunDirectory)?.Order?.Fingerprint };
-            return Plan(job with { Data = DefaultRefit.Prepare(job, Pinned(options, job)) });
+            job = Plan(job with { Data = DefaultRefit.Prepare(job, Pinned(options, job)) });
+            // Plans and studies store their values before any worker runs. Without this one, they would pass for an earlier release's.
+            ResolvedJob.ChooseRings(job);
+            return job;
         });
     }
 
