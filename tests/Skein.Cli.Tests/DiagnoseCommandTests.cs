@@ -28,6 +28,33 @@ public sealed class DiagnoseCommandTests : IDisposable
     }
 
     [Fact]
+    public async Task The_JSON_of_a_large_run_has_every_recorded_call()
+    {
+        const int Ranks = 65, Calls = 2048;
+        var first = new MadeUpRecorder(0, Ranks);
+        for (int call = 0; call < Calls; call++) first.AllReduce(1, 2);
+        first.Write(directory, 10);
+        for (int rank = 1; rank < Ranks; rank++) new MadeUpRecorder(rank, Ranks).Write(directory, 10);
+
+        (_, string[] lines, _) = await InProcess.RunAsync("recorder", directory, "--json");
+
+        Assert.Equal(Calls, JsonElement.Parse(lines[^1]).GetProperty("ranks")[0].GetProperty("entries").GetArrayLength());
+    }
+
+    [Theory]
+    [InlineData(null, "it is running")]
+    [InlineData("lost-host", "it was alive while the others waited")]
+    public async Task Only_a_late_rank_that_still_runs_is_said_to_be_running(string? host, string expected)
+    {
+        new MadeUpRecorder(0, 2).AllReduce(2).Write(directory, 60);
+        new MadeUpRecorder(1, 2) { Host = host ?? Environment.MachineName }.Write(directory, 60);
+
+        (_, string[] lines, _) = await InProcess.RunAsync("diagnose", directory, "--json");
+
+        Assert.Contains(expected, lines[^1], StringComparison.Ordinal);
+    }
+
+    [Fact]
     public async Task A_recorder_that_is_cut_is_named()
     {
         for (int rank = 0; rank < 2; rank++) new MadeUpRecorder(rank, 2).Write(directory, 10);

@@ -17,7 +17,7 @@ internal static class RecorderCommand
 
     private static int Show(ParseResult parsed, string directory)
     {
-        IReadOnlyList<FlightRecording> recordings = RunArgument.Recordings(directory);
+        IReadOnlyList<FlightRecording> recordings = RunArgument.Recordings(directory, readsEveryCall: parsed.GetValue(CommonOptions.Json));
         IReadOnlyList<OpenCollective> open = OpenCollective.Find(recordings);
         var result = new
         {

@@ -36,11 +36,13 @@ internal static class RunArgument
             : $"the directory {directory} does not exist: pass a run directory, for example runs/digits-1");
     }
 
-    /// <summary>Returns what its ranks have recorded.</summary>
+    /// <summary>Returns what its ranks have recorded: every call, or only the recent ones of a large run.</summary>
     /// <exception cref="InvalidDataException">No rank has recorded anything there.</exception>
-    public static IReadOnlyList<FlightRecording> Recordings(string directory)
+    public static IReadOnlyList<FlightRecording> Recordings(string directory, bool readsEveryCall)
     {
-        IReadOnlyList<FlightRecording> recordings = RunRecord.ReadRecordings(directory, Messages.Report);
+        IReadOnlyList<FlightRecording> recordings = readsEveryCall
+            ? FlightRecording.ReadAll(directory, Messages.Report)
+            : RunRecord.ReadRecordings(directory, Messages.Report);
         return recordings.Count > 0
             ? recordings
             : throw new InvalidDataException(

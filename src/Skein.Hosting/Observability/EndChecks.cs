@@ -169,16 +169,16 @@ internal static partial class EndChecks
 
         // Whoever was missing where this began has kept the others waiting, or has waited for one who was missing too and does not run.
         FlightRecording[] missing = [.. run.Recordings.Where(recording => open.Missing.ContainsKey(recording.Rank))];
-        return missing is not [var late, ..] || waited < LongWait || missing.Any(rank => Silence(rank, run) >= LongWait)
-            ? null
-            : new Finding(
-                "missing-collective", calls,
-                $"check what rank {late.Rank} does after {open.Missing[late.Rank]?.Site ?? "joining the job"}: it is running, but does not "
-                + $"reach the next collective (process {late.ProcessId} on {late.Host})")
-            {
-                Rank = late.Rank,
-                CostSeconds = waited,
-            };
+        if (missing is not [var late, ..] || waited < LongWait || missing.Any(rank => Silence(rank, run) >= LongWait)) return null;
+        string state = late.IsRunning ? "it is running, but does not" : "it was alive while the others waited, but did not";
+        return new Finding(
+            "missing-collective", calls,
+            $"check what rank {late.Rank} does after {open.Missing[late.Rank]?.Site ?? "joining the job"}: {state} "
+            + $"reach the next collective (process {late.ProcessId} on {late.Host})")
+        {
+            Rank = late.Rank,
+            CostSeconds = waited,
+        };
     }
 
     /// <summary>A rank that did not run any more, or was gone, when the others ended.</summary>

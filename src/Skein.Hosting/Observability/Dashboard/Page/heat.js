@@ -24,8 +24,9 @@ export class HeatMap extends Picture {
     // One long step would leave one colour for all others.
     [this.low, this.high] = this.isRate ? [values.at(-1), 0] : [at(0.02), Math.max(at(0.98), at(0.02) + 1e-12)];
     if (data.range) [this.low, this.high] = data.range;
+    const count = data.count ?? data.ranks.length;
     this.canvas.setAttribute(
-      'aria-label', `${title} of ${data.count ?? data.ranks.length} ${this.row}s, from ${format(this.low, unit)} to ${format(this.high, unit)}`);
+      'aria-label', `${title} of ${count} ${this.row}s, from ${format(this.low, unit)} to ${format(this.high, unit)}`);
     this.paint();
   }
 

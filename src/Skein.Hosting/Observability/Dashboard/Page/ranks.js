@@ -84,8 +84,8 @@ function costsView(app) {
 }
 
 const describeOverview = ({ overview, ranks }) =>
-  `One cell for each of ${format(overview.ranks.length)} ranks; ${overview.outliers}. The median is ${format(overview.usual_seconds, 'seconds')}. `
-  + `The charts below show ${ranks.length} ranks, outliers first.`;
+  `One cell for each of ${format(overview.ranks.length)} ranks; ${overview.outliers}. `
+  + `The median is ${format(overview.usual_seconds, 'seconds')}. The charts below show ${ranks.length} ranks, outliers first.`;
 
 /** Lays all ranks out in up to 16 rows. The colours reach to twice the median, so that noise does not look like a fault. */
 function gridOf({ ranks, work_seconds: seconds, usual_seconds: usual }) {
