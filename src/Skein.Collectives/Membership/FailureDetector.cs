@@ -203,7 +203,7 @@ internal sealed class FailureDetector : IAsyncDisposable
             {
                 throw new CollectiveTimeoutException(hub is not null
                     ? $"rank 0 waited {timeout.TotalSeconds:0.###} s at the end of the job for the shutdown of rank "
-                        + $"{string.Join(", ", awaited)}"
+                        + RankList.Format(awaited)
                     : $"rank {rank} waited {timeout.TotalSeconds:0.###} s at the end of the job for rank 0 to confirm the shutdown");
             }
         }

@@ -193,7 +193,7 @@ internal sealed class FailureDetectorHub(int worldSize, Action<FailureDetectorMe
         {
             Fail(asked.Count == 0 ? waited : waited with
             {
-                Message = $"{waited.Message}; rank {string.Join(", ", asked.Order())} does not answer: it is frozen, or its host is lost",
+                Message = $"{waited.Message}; rank {RankList.Format(asked)} does not answer: it is frozen, or its host is lost",
             });
         }
     }

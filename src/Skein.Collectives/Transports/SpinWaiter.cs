@@ -62,7 +62,8 @@ internal sealed class SpinWaiter(Job job, uint group, string groupName, int[] me
     public int Yields { get; set; }
 
     /// <summary>The group's name in errors, with its ranks in the job where these are not all of them.</summary>
-    public string Group => IsWorld ? "the group" : $"group {groupName} (ranks {string.Join(", ", members)})";
+    public string Group =>
+        IsWorld ? "the group" : $"group {groupName} (ranks {RankList.Abridge(members.Select(static rank => $"{rank}"))})";
 
     private bool IsWorld => groupName == ProcessGroup.WorldName;
 

@@ -34,5 +34,13 @@ internal static class RankList
         return string.Join(separator, all.Take(MostItems)) + CountRest(all.Length - MostItems);
     }
 
+    /// <summary>Lists each rank's size. For many ranks it groups equal sizes, largest first, so that an odd one is not cut off.</summary>
+    public static string FormatSizes<T>(T[] sizes)
+    {
+        if (sizes.Length <= MostItems) return string.Join(", ", sizes);
+        var bySize = Enumerable.Range(0, sizes.Length).GroupBy(rank => sizes[rank]).OrderByDescending(static same => same.Key);
+        return Abridge(bySize.Select(static same => $"{same.Key} (rank {Format(same)})"));
+    }
+
     private static string CountRest(int count) => count > 0 ? string.Create(CultureInfo.InvariantCulture, $" and {count:N0} more") : "";
 }

@@ -16,6 +16,7 @@ internal sealed class MeshTraining : TrainStrategy
 
     private const string Estimated = "estimated";
     private const string Profiled = "profiled";
+    private const int MostRanksListed = 16;
 
     /// <summary>The options that apply only if the mesh has a certain axis, with that axis.</summary>
     public static IReadOnlyDictionary<string, string> Needs { get; } = new Dictionary<string, string>
@@ -93,7 +94,7 @@ internal sealed class MeshTraining : TrainStrategy
             Strategy strategy = MeshStrategy.Create(mesh, worker.Model, Options(worker));
             return new JoinedStrategy(worker, strategy)
             {
-                Notice = worker.Options.Runner.Verbose ? mesh.ToString() : null,
+                Notice = worker.Options.Runner.Verbose ? mesh.Describe(MostRanksListed) : null,
                 BytesSent = () => mesh.BytesSent,
                 Choice = () => worker.Options.Compression is null ? null : DataParallelTraining.Choice(worker.Options, Copies(strategy)),
                 Report = summary => Report(summary, strategy, worker.Options),

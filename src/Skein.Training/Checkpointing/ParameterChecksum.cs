@@ -44,11 +44,11 @@ public static class ParameterChecksum
         byte[] mine = hash.GetHashAndReset();
         double[] numbers = [.. mine.Select(static value => (double)value)];
         IEnumerable<(int Rank, double[] Numbers)> others = strategy.Gather(numbers).Index();
-        string[] different = [.. others.Where(other => !other.Numbers.SequenceEqual(numbers)).Select(static other => $"{other.Rank}")];
+        int[] different = [.. others.Where(other => !other.Numbers.SequenceEqual(numbers)).Select(static other => other.Rank)];
         if (different.Length > 0)
         {
             throw new InvalidOperationException(
-                $"after training the parameters of rank {strategy.Rank} differ from those of rank {string.Join(", ", different)}");
+                $"after training the parameters of rank {strategy.Rank} differ from those of rank {RankList.Format(different)}");
         }
 
         return Convert.ToHexStringLower(mine);

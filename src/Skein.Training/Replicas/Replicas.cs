@@ -197,7 +197,7 @@ internal static class Replicas
             || lengths.Sum(static length => (long)length) > int.MaxValue)
         {
             throw new InvalidOperationException(
-                $"the ranks' {what} have {string.Join(", ", lengths)} bytes, but the limit is {LongestDescription} each");
+                $"the ranks' {what} have {RankList.FormatSizes(lengths)} bytes, but the limit is {LongestDescription} each");
         }
 
         byte[] everyone = new byte[lengths.Sum()];

@@ -16,7 +16,7 @@ internal static class UnevenRows
         long[] sizes = [.. all.Where(static (_, index) => index % 2 == 1)];
         if (sizes.Distinct().Count() == 1) return [.. all.Where(static (_, index) => index % 2 == 0)];
         throw new InvalidOperationException(
-            $"the ranks gather parts of {string.Join(", ", sizes)} bytes, which must be equal: only "
+            $"the ranks gather parts of {RankList.FormatSizes(sizes)} bytes, which must be equal: only "
             + $"{nameof(ProcessGroupExtensions.AllGatherRows)} takes unequal batches, and only in the first dimension");
     }
 

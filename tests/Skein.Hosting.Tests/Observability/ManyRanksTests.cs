@@ -27,6 +27,14 @@ public sealed class ManyRanksTests : IDisposable
     }
 
     [Fact]
+    public void An_odd_size_is_named_among_many()
+    {
+        int[] sizes = [.. Enumerable.Range(0, World).Select(static rank => rank == 99 ? 4 : 8)];
+        Assert.Equal("8, 4, 8", RankList.FormatSizes(sizes[98..101]));
+        Assert.Equal("8 (rank 0-98, 100-127), 4 (rank 99)", RankList.FormatSizes(sizes));
+    }
+
+    [Fact]
     public void A_host_whose_ranks_are_equally_slow_is_named()
     {
         WriteSteps(static rank => rank / 8 == 11);

@@ -63,15 +63,19 @@ public sealed class DeviceMesh : IAsyncDisposable
     }
 
     /// <summary>Returns a readable description of the grid, with one line per rank.</summary>
-    public override string ToString()
+    public override string ToString() => Describe(world.WorldSize);
+
+    /// <summary>Describes the grid with a line for each of its first ranks, and counts the rest.</summary>
+    internal string Describe(int mostRanks)
     {
         var text = new StringBuilder($"mesh {Shape}");
-        for (int rank = 0; rank < world.WorldSize; rank++)
+        for (int rank = 0; rank < Math.Min(mostRanks, world.WorldSize); rank++)
         {
             int[] coordinates = Shape.CoordinatesOf(rank);
             text.Append($"\n  rank {rank}: {string.Join(", ", Shape.Axes.Select((axis, i) => $"{axis.Name} {coordinates[i]}"))}");
         }
 
+        if (world.WorldSize > mostRanks) text.Append($"\n  and {Plural.Count(world.WorldSize - mostRanks, "more rank")}");
         return text.ToString();
     }
 
