@@ -310,7 +310,7 @@ public sealed partial class ProcessGroup : IAsyncDisposable
         connections?.Dispose();
     }
 
-    private static async Task<ProcessGroup> JoinAsync(ProcessGroupOptions options, Store? store, CancellationToken cancellationToken)
+    internal static async Task<ProcessGroup> JoinAsync(ProcessGroupOptions options, Store? store, CancellationToken cancellationToken)
     {
         Validate(options);
         for (long start = Stopwatch.GetTimestamp(); ;)

@@ -4,53 +4,61 @@ using System.Text;
 namespace Skein.Collectives.Rendezvous;
 
 /// <summary>
-/// The forming of an elastic job's generations: every process enters, and whoever is there becomes its ranks, once all are who have
-/// outlived the generation before. Who they are is decided once, by the first compare-and-set, so that there are never two jobs.
+/// The forming of an elastic job's generations: every process enters, and those present become its ranks once all survivors of the
+/// generation before are among them. The roster is decided once, by the first compare-and-set, so that there are never two jobs.
 /// </summary>
-/// <param name="member">This process, with the job's store.</param>
+/// <remarks>
+/// Taking attendance reads keys of every process, so only the last few arrivals and the holder of the <see cref="DeciderLease"/> do it.
+/// The others wait for the roster. This is the shape of torchft's lighthouse, but with a rank as the decider, so any store will do.
+/// </remarks>
+/// <param name="store">The job's.</param>
+/// <param name="options">This process's place, as its launcher gave it.</param>
+/// <param name="address">Where this process listens.</param>
 /// <param name="heartbeat">Tells which others live.</param>
-internal sealed class ElasticRendezvous(RankMembership member, Heartbeat heartbeat)
+internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options, RankAddress address, Heartbeat heartbeat)
 {
-    // The first who is there looks more often than the others, who would have to take its place.
+    // After the loss of up to a host of eight ranks, the last survivor still decides at once.
+    private const int LastArrivals = 9;
+    private const int MostNamed = 16;
+
+    // Precedes the entry of a process that accepts fewer ranks than the minimum, so that this wish ends with the process.
+    private const char FewerMark = '!';
+
     private static readonly TimeSpan Often = TimeSpan.FromMilliseconds(50);
     private static readonly TimeSpan Seldom = TimeSpan.FromMilliseconds(250);
 
-    private readonly Store store = member.Store!;
-    private readonly TimeProvider clock = member.Options.Clock;
-    private readonly string job = member.JobName;
-    private readonly ElasticSize size = member.Options.Elastic!;
-    private readonly int process = member.Options.Rank;
-    private readonly string entry = Entrant.Write(member.Options.Rank, member.Options.Restarts, member.Address);
+    private readonly TimeSpan deciderPause = heartbeat.Pace / 2 > Often ? heartbeat.Pace / 2 : Often;
+    private readonly TimeSpan followerPause = heartbeat.Pace > Seldom ? heartbeat.Pace : Seldom;
+    private readonly TimeProvider clock = options.Clock;
+    private readonly string job = options.JobId;
+    private readonly ElasticSize size = options.Elastic!;
+    private readonly Entrant self = new(options.Rank, options.Restarts, address);
+
+    // The latest generation that this process knows to be formed, and its ranks.
+    private long formed = -1;
     private Entrant[] ranks = [];
+
+    public ElasticRendezvous(RankMembership member, Heartbeat heartbeat)
+        : this(member.Store!, member.Options, member.Address, heartbeat)
+    {
+    }
 
     /// <summary>Enters the next generation, and waits until it is formed.</summary>
     /// <exception cref="CollectiveTimeoutException">Too few came in time.</exception>
     public async Task<Generation> JoinAsync(CancellationToken cancellationToken)
     {
         // As a launcher asks, before it has a rank dump.
-        await store.SetAsync(Generation.EnteredKey(job, process), ReadOnlyMemory<byte>.Empty, cancellationToken).ConfigureAwait(false);
+        await store.SetAsync(Generation.EnteredKey(job, self.Process), ReadOnlyMemory<byte>.Empty, cancellationToken).ConfigureAwait(false);
         while (true)
         {
-            if (await heartbeat.ListenAsync([(process, member.Options.Restarts)], cancellationToken).ConfigureAwait(false)
-                is [Liveness.Ended])
+            long number = await FindCurrentAsync(cancellationToken).ConfigureAwait(false);
+            if (!await TryReadRosterAsync(number, cancellationToken).ConfigureAwait(false))
             {
-                throw new PeerLostException($"process {process} lost contact with its job, and another process has replaced it");
-            }
-
-            long number = await Generation.CurrentAsync(store, job, cancellationToken).ConfigureAwait(false);
-            string name = Generation.NameOf(job, number);
-            if (await store.TryReadAsync(Generation.OutcomeKey(name), cancellationToken).ConfigureAwait(false) is null)
-            {
-                await store.SetAsync(
-                    Generation.RankKey(name, process), Encoding.UTF8.GetBytes(entry), cancellationToken).ConfigureAwait(false);
-                ranks = Entrant.ReadAll(await OutcomeAsync(number, cancellationToken).ConfigureAwait(false));
-                if (ranks.Any(rank => rank.Text == entry))
-                {
-                    return new Generation(name, number, [.. ranks.Select(static rank => rank.Address)])
-                    {
-                        Processes = [.. ranks.Select(static rank => rank.Process)],
-                    };
-                }
+                if (formed != number - 1) await TryReadRosterAsync(number - 1, cancellationToken).ConfigureAwait(false);
+                string roster = await AwaitRosterAsync(Generation.NameOf(job, number), cancellationToken).ConfigureAwait(false);
+                ranks = Entrant.ReadAll(roster);
+                formed = number;
+                if (ranks.Any(self.Matches)) return Generation.Create(job, number, ranks);
             }
 
             // Who comes too late, or is one too many, waits in the next.
@@ -58,119 +66,124 @@ internal sealed class ElasticRendezvous(RankMembership member, Heartbeat heartbe
         }
     }
 
-    /// <summary>Returns those of some ranks of this generation that have ended, or whose sign of life is overdue.</summary>
+    /// <summary>Returns those of some ranks of this generation that have ended, or whose heartbeat is overdue.</summary>
     public async Task<int[]> MissingAsync(int[] some, CancellationToken cancellationToken)
     {
-        Liveness[] states = await ListenAsync(some.Select(rank => ranks[rank]), cancellationToken).ConfigureAwait(false);
+        Liveness[] states = await heartbeat.ListenAsync([.. some.Select(rank => ranks[rank].Id)], cancellationToken).ConfigureAwait(false);
         return [.. some.Where((_, i) => states[i] != Liveness.Heard)];
     }
 
     /// <summary>
     /// Tells whether so many processes wait for the next generation that it would have more ranks, or another one is formed.
     /// </summary>
-    /// <param name="number">The present generation's.</param>
-    /// <param name="cancellationToken">Gives up.</param>
-    public async Task<bool> HasNewcomersAsync(long number, CancellationToken cancellationToken)
+    public async Task<bool> HasNewcomersAsync(CancellationToken cancellationToken)
     {
         long current = await Generation.CurrentAsync(store, job, cancellationToken).ConfigureAwait(false);
-        if (current == number) return false;
-        string next = Generation.NameOf(job, number + 1);
-        return current > number + 1
-            || await store.TryReadAsync(Generation.OutcomeKey(next), cancellationToken).ConfigureAwait(false) is not null
-            || size.RanksOf(ranks.Length + (await EnteredAsync(next, cancellationToken).ConfigureAwait(false)).Count) > ranks.Length;
+        if (current == formed) return false;
+        if (current > formed + 1) return true;
+        string next = Generation.NameOf(job, current);
+        if (await store.TryReadAsync(Generation.OutcomeKey(next), cancellationToken).ConfigureAwait(false) is not null) return true;
+        Attendance attendance = await TakeAttendanceAsync(next, expected: [], cancellationToken).ConfigureAwait(false);
+        return size.RanksOf(ranks.Length + attendance.Present.Length) > ranks.Length;
     }
 
-    /// <summary>Waits for the outcome, and is the one who decides it when nobody else does.</summary>
-    private async Task<string> OutcomeAsync(long number, CancellationToken cancellationToken)
+    private async Task<long> FindCurrentAsync(CancellationToken cancellationToken)
     {
-        string name = Generation.NameOf(job, number);
-        Entrant[] before = [];
-        if (number > 0)
+        string[] keys = [Roster.EndedKey(job, self.Process), Generation.CurrentKey(job)];
+        string?[] texts = await store.ReadAllAsync(keys, cancellationToken).ConfigureAwait(false);
+        if (!Roster.HasEnded(texts[0], self.Restarts)) return Store.ParseCounter(texts[1]);
+        throw new PeerLostException($"process {self.Process} lost contact with its job, and another process has replaced it");
+    }
+
+    private async Task<bool> TryReadRosterAsync(long number, CancellationToken cancellationToken)
+    {
+        string key = Generation.OutcomeKey(Generation.NameOf(job, number));
+        if (await store.TryReadAsync(key, cancellationToken).ConfigureAwait(false) is not { } roster) return false;
+        ranks = Entrant.ReadAll(roster);
+        formed = number;
+        return true;
+    }
+
+    /// <summary>Enters a generation and waits for its roster, which this process decides if nobody else does.</summary>
+    private async Task<string> AwaitRosterAsync(string name, CancellationToken cancellationToken)
+    {
+        bool acceptsFewer = await EnterAsync(name, cancellationToken).ConfigureAwait(false);
+        (int Process, int Restarts)[] expected = ListExpected();
+        long? ticket = null;
+        if (ranks.Length == 0 || expected.Contains(self.Id))
         {
-            string last = Generation.OutcomeKey(Generation.NameOf(job, number - 1));
-            before = Entrant.ReadAll((await store.TryReadAsync(last, cancellationToken).ConfigureAwait(false))!);
+            ticket = await store.AddAsync(Generation.ArrivalsKey(name), 1, cancellationToken).ConfigureAwait(false);
         }
 
-        long start = clock.GetTimestamp();
-        while (true)
+        var lease = new DeciderLease(store, name, self.Process, ticket);
+        bool mayBeLast = ticket > expected.Length - LastArrivals || options.WorldSize <= LastArrivals;
+        for (long start = clock.GetTimestamp(); ; mayBeLast = false)
         {
-            // Before any wait: the last one to come decides at once.
-            IReadOnlyList<Entrant> there = await EnteredAsync(name, cancellationToken).ConfigureAwait(false);
-            Entrant[] survivors = [.. there.Where(entrant => before.Any(entrant.IsOf))];
-            (int[] awaited, int[] silent) = await AbsentAsync(before, there, cancellationToken).ConfigureAwait(false);
-            // While the others train on, whoever wants to join them waits for the end of a step.
-            bool onlyNew = number > 0 && survivors.Length == 0;
-            if (onlyNew && awaited.Length > 0) start = clock.GetTimestamp();
-            bool isLate = clock.GetElapsedTime(start) > member.Options.Timeout;
-            // Whoever is only silent may come back with all that has been learned, and must not meet another job then.
-            bool isDecidable = awaited.Length == 0 ? !onlyNew || silent.Length == 0 : isLate;
-            int count = !isDecidable ? 0
-                : member.Options.AcceptFewerRanks.IsCancellationRequested ? Math.Min(there.Count, size.Most)
-                : size.RanksOf(there.Count);
-            if (count > 0)
+            bool isLate = clock.GetElapsedTime(start) > options.Timeout;
+            Attendance? attendance = null;
+            if (mayBeLast || lease.IsHeld || isLate)
             {
-                // Copies of a divided model have their parts in the same order: no part may be left out with all who have it.
-                IEnumerable<Entrant> whole = survivors
-                    .GroupBy(one => Array.FindIndex(before, one.IsOf) % size.Multiple).SelectMany(static part => part.Index())
-                    .OrderBy(static holder => holder.Index).Select(static holder => holder.Item);
-                IEnumerable<Entrant> chosen = whole.Concat(there.Except(survivors)).Take(count).OrderBy(static entrant => entrant.Process);
-                await Generation.EndAsync(store, name, Entrant.WriteAll(chosen), cancellationToken).ConfigureAwait(false);
+                attendance = await TakeAttendanceAsync(name, expected, cancellationToken).ConfigureAwait(false);
+                Entrant[] chosen = attendance.ChooseRanks(size, isLate);
+                if (chosen.Length == 0) await lease.ClaimAsync(attendance.IsTraining, cancellationToken).ConfigureAwait(false);
+                else await Generation.EndAsync(store, name, Entrant.WriteAll(chosen), cancellationToken).ConfigureAwait(false);
             }
 
-            try
-            {
-                TimeSpan patience = there.Count > 0 && there[0].Process == process ? Often : Seldom;
-                return Encoding.UTF8.GetString(
-                    await store.GetAsync(Generation.OutcomeKey(name), patience, cancellationToken).ConfigureAwait(false));
-            }
-            catch (CollectiveTimeoutException error)
-            {
-                if (isLate) throw new CollectiveTimeoutException(TooFew(there.Count, [.. awaited, .. silent]), error);
-            }
+            TimeSpan pause = lease.IsHeld ? deciderPause : followerPause;
+            string? roster = await store.TryWaitAsync(Generation.OutcomeKey(name), pause, cancellationToken).ConfigureAwait(false);
+            if (roster is not null) return roster;
+            if (isLate && attendance is { IsTraining: false }) throw TooFew(attendance);
+
+            if (!lease.IsHeld) await lease.LookAsync(cancellationToken).ConfigureAwait(false);
+            if (attendance?.IsTraining ?? lease.IsTraining) start = clock.GetTimestamp();
+            bool isEntryStale = acceptsFewer != options.AcceptFewerRanks.IsCancellationRequested;
+            if (isEntryStale) acceptsFewer = await EnterAsync(name, cancellationToken).ConfigureAwait(false);
         }
     }
 
-    private string TooFew(int count, int[] missing)
+    /// <summary>Writes this process's entry, and returns whether that accepts fewer ranks than the minimum.</summary>
+    private async Task<bool> EnterAsync(string name, CancellationToken cancellationToken)
     {
-        string who = missing.Length > 0 ? $"; missing: process {string.Join(", ", missing)}" : "";
-        return string.Create(
+        bool acceptsFewer = options.AcceptFewerRanks.IsCancellationRequested;
+        string line = self.Format();
+        byte[] entry = Encoding.UTF8.GetBytes(acceptsFewer ? FewerMark + line : line);
+        await store.SetAsync(Generation.RankKey(name, self.Process), entry, cancellationToken).ConfigureAwait(false);
+        return acceptsFewer;
+    }
+
+    // Those who were started together begin together.
+    private (int Process, int Restarts)[] ListExpected() => ranks.Length == 0
+        ? [.. Enumerable.Range(0, options.WorldSize).Select(static process => (process, 0))]
+        : Array.ConvertAll(ranks, static rank => rank.Id);
+
+    private async Task<Attendance> TakeAttendanceAsync(
+        string name, (int Process, int Restarts)[] expected, CancellationToken cancellationToken)
+    {
+        int numbers = Math.Max(size.Most, options.WorldSize);
+        string?[] entries = await Generation.ReadEntriesAsync(store, name, numbers, cancellationToken).ConfigureAwait(false);
+        Entrant[] entered = [.. entries.OfType<string>().SelectMany(static entry => Entrant.ReadAll(entry.TrimStart(FewerMark)))];
+        (int Process, int Restarts)[] all = [.. entered.Select(static entrant => entrant.Id).Union(expected)];
+        Liveness[] heard = await heartbeat.ListenAsync(all, cancellationToken).ConfigureAwait(false);
+        Dictionary<(int Process, int Restarts), Liveness> states = all.Zip(heard).ToDictionary();
+
+        Entrant[] present = Array.FindAll(entered, entrant => entrant.Process == self.Process || states[entrant.Id] == Liveness.Heard);
+        // In the first generation, a restarted process stands for the one that was started first.
+        IEnumerable<(int Process, int Restarts)> absent =
+            expected.Except(present.Select(entrant => ranks.Length == 0 ? (entrant.Process, 0) : entrant.Id));
+        return new Attendance(ranks, present, [.. absent.Select(id => (id.Process, states[id]))])
+        {
+            AcceptsFewer = present.Any(entrant => entries[entrant.Process]![0] == FewerMark),
+        };
+    }
+
+    private CollectiveTimeoutException TooFew(Attendance attendance)
+    {
+        int[] missing = attendance.Missing;
+        string who = missing.Length > 0 ? $"; missing: process {string.Join(", ", missing.Take(MostNamed))}" : "";
+        if (missing.Length > MostNamed) who += $" and {missing.Length - MostNamed} more";
+        return new CollectiveTimeoutException(string.Create(
             CultureInfo.InvariantCulture,
-            $"process {process} waited {member.Options.Timeout.TotalSeconds:0.###} s for an elastic job of {size} ranks to form, but ")
-            + $"only {count} joined{who}";
+            $"process {self.Process} waited {options.Timeout.TotalSeconds:0.###} s for an elastic job of {size} ranks to form, but "
+            + $"only {attendance.Present.Length} joined{who}"));
     }
-
-    /// <summary>The numbers of those who have not ended and are not there, though they are expected: some give signs of life.</summary>
-    private async Task<(int[] Awaited, int[] Silent)> AbsentAsync(
-        Entrant[] before, IReadOnlyList<Entrant> there, CancellationToken cancellationToken)
-    {
-        // Those who were started together begin together; they give no sign before they come.
-        (int Process, int Restarts)[] absent = before.Length == 0
-            ? [.. Enumerable.Range(0, member.Options.WorldSize).Except(there.Select(static one => one.Process)).Select(static i => (i, 0))]
-            : [.. before.Where(other => !there.Any(other.IsOf)).Select(static other => (other.Process, other.Restarts))];
-        Liveness[] states = await heartbeat.ListenAsync(absent, cancellationToken).ConfigureAwait(false);
-        List<int> awaited = [], silent = [];
-        for (int i = 0; i < absent.Length; i++)
-        {
-            if (states[i] == Liveness.Ended) continue;
-            // To leave out one who was only late costs a meeting; together with another it may take the last copy of some state along.
-            bool isLost = before.Length > 0 && (states[i] == Liveness.Silent || (states[i] == Liveness.Overdue && absent.Length == 1));
-            (isLost ? silent : awaited).Add(absent[i].Process);
-        }
-
-        return ([.. awaited], [.. silent]);
-    }
-
-    /// <summary>Those who wait in a generation, in order of their numbers.</summary>
-    private async Task<IReadOnlyList<Entrant>> EnteredAsync(string name, CancellationToken cancellationToken)
-    {
-        IEnumerable<int> numbers = Enumerable.Range(0, Math.Max(size.Most, member.Options.WorldSize));
-        string?[] entries = await store.ReadAllAsync(
-            [.. numbers.Select(other => Generation.RankKey(name, other))], cancellationToken).ConfigureAwait(false);
-        Entrant[] entered = [.. entries.OfType<string>().Select(Entrant.Read)];
-        Liveness[] states = await ListenAsync(entered, cancellationToken).ConfigureAwait(false);
-        return [.. entered.Where((entrant, i) => entrant.Process == process || states[i] == Liveness.Heard)];
-    }
-
-    private Task<Liveness[]> ListenAsync(IEnumerable<Entrant> entrants, CancellationToken cancellationToken) =>
-        heartbeat.ListenAsync([.. entrants.Select(static entrant => (entrant.Process, entrant.Restarts))], cancellationToken);
 }

@@ -3,33 +3,78 @@ using System.Text;
 
 namespace Skein.Collectives.Rendezvous;
 
-/// <summary>A process that has entered a generation of an elastic job.</summary>
+/// <summary>A process that has entered a generation.</summary>
 /// <param name="Process">The number that its launcher gave it.</param>
-/// <param name="Restarts">How many processes had that number before.</param>
+/// <param name="Restarts">How many processes had that number before, in an elastic job.</param>
 /// <param name="Address">Where it listens.</param>
-/// <param name="Text">All of it, as it stands in the store.</param>
-internal sealed record Entrant(int Process, int Restarts, RankAddress Address, string Text)
+internal readonly record struct Entrant(int Process, int Restarts, RankAddress Address)
 {
-    public static string Write(int process, int restarts, RankAddress address) =>
-        string.Create(CultureInfo.InvariantCulture, $"{process} {restarts} {Encoding.UTF8.GetString(address.Encode())}");
+    // An empty host id and host. Launchers of earlier releases, which need only the two numbers, still parse such a line.
+    private const string SameHost = "||";
 
-    /// <exception cref="RendezvousException">It is nothing that <see cref="Write"/> has made.</exception>
-    public static Entrant Read(string text)
+    /// <summary>Identifies the process, wherever it listens.</summary>
+    public (int Process, int Restarts) Id => (Process, Restarts);
+
+    /// <summary>Parses a roster.</summary>
+    /// <exception cref="RendezvousException">It is malformed.</exception>
+    public static Entrant[] ReadAll(ReadOnlySpan<char> text)
     {
-        string[] parts = text.Split(' ', 3);
-        return parts.Length == 3 && int.TryParse(parts[0], CultureInfo.InvariantCulture, out int process)
-            && int.TryParse(parts[1], CultureInfo.InvariantCulture, out int restarts)
-            ? new Entrant(process, restarts, RankAddress.Decode(Encoding.UTF8.GetBytes(parts[2])), text)
-            : throw new RendezvousException(
-                "the rendezvous store contains a malformed entry; check that all ranks run the same version of Skein");
+        var entrants = new Entrant[text.Count('\n') + 1];
+        for (int i = 0; i < entrants.Length; i++)
+        {
+            int process = ParseNumber(Take(ref text, ' '));
+            int restarts = ParseNumber(Take(ref text, ' '));
+            ReadOnlySpan<char> place = Take(ref text, '\n');
+            RankAddress address = i > 0 && place.StartsWith(SameHost, StringComparison.Ordinal)
+                ? entrants[i - 1].Address with { Port = ParseNumber(place[SameHost.Length..], most: ushort.MaxValue) }
+                : RankAddress.Parse(place.ToString());
+            entrants[i] = new Entrant(process, restarts, address);
+        }
+
+        return entrants;
     }
 
-    /// <summary>Reads the ranks of a generation, as its outcome names them.</summary>
-    public static Entrant[] ReadAll(string text) => [.. text.Split('\n').Select(Read)];
+    /// <summary>
+    /// Formats a roster, one process a line. Every rank downloads it, so a line omits the host of the line before, and the long host ids,
+    /// which ranks only compare with each other, become numbers.
+    /// </summary>
+    public static string WriteAll(IEnumerable<Entrant> entrants)
+    {
+        List<string> lines = [];
+        Dictionary<string, string> hostNumbers = [];
+        RankAddress? previous = null;
+        foreach (Entrant entrant in entrants)
+        {
+            RankAddress address = entrant.Address;
+            hostNumbers.TryAdd(address.HostId, hostNumbers.Count.ToString(CultureInfo.InvariantCulture));
+            bool isSameHost = address.HostId == previous?.HostId && address.Host == previous.Host;
+            RankAddress shortened = isSameHost ? new("", "", address.Port) : address with { HostId = hostNumbers[address.HostId] };
+            lines.Add((entrant with { Address = shortened }).Format());
+            previous = address;
+        }
 
-    /// <summary>Returns what <see cref="ReadAll"/> reads.</summary>
-    public static string WriteAll(IEnumerable<Entrant> entrants) => string.Join('\n', entrants.Select(static entrant => entrant.Text));
+        return string.Join('\n', lines);
+    }
 
-    /// <summary>Tells whether it is the same process, wherever it listens.</summary>
-    public bool IsOf(Entrant other) => (Process, Restarts) == (other.Process, other.Restarts);
+    /// <summary>Formats one line that <see cref="ReadAll"/> parses.</summary>
+    public string Format() =>
+        string.Create(CultureInfo.InvariantCulture, $"{Process} {Restarts} {Encoding.UTF8.GetString(Address.Encode())}");
+
+    /// <summary>Tells whether a line of a roster is this process with this listener.</summary>
+    public bool Matches(Entrant listed) => listed.Id == Id && listed.Address.Host == Address.Host && listed.Address.Port == Address.Port;
+
+    private static ReadOnlySpan<char> Take(ref ReadOnlySpan<char> text, char separator)
+    {
+        int end = text.IndexOf(separator);
+        ReadOnlySpan<char> taken = end < 0 ? text : text[..end];
+        text = end < 0 ? default : text[(end + 1)..];
+        return taken;
+    }
+
+    private static int ParseNumber(ReadOnlySpan<char> text, int most = int.MaxValue)
+    {
+        if (int.TryParse(text, NumberStyles.None, CultureInfo.InvariantCulture, out int number) && number <= most) return number;
+        throw new RendezvousException(
+            "the rendezvous store contains a malformed entry; check that all ranks run the same version of Skein");
+    }
 }

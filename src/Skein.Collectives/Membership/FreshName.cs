@@ -41,20 +41,24 @@ internal static class FreshName
 
     private static async Task TellAsync(Store store, string job, int worldSize, string name, CancellationToken cancellationToken)
     {
-        var answered = new string?[worldSize];
+        string[] requests = [.. Enumerable.Range(1, worldSize - 1).Select(rank => Request(job, rank))];
+        byte[] answer = Encoding.UTF8.GetBytes(name);
+        var answered = new string?[requests.Length];
         try
         {
             while (true)
             {
-                for (int rank = 1; rank < worldSize; rank++)
+                string?[] numbers = await store.ReadAllAsync(requests, cancellationToken).ConfigureAwait(false);
+                List<Task> answers = [];
+                for (int i = 0; i < numbers.Length; i++)
                 {
-                    if (await store.TryReadAsync(Request(job, rank), cancellationToken).ConfigureAwait(false) is not { } number
-                        || number == answered[rank]) continue;
-                    await store.SetAsync(Answer(job, number), Encoding.UTF8.GetBytes(name), cancellationToken).ConfigureAwait(false);
-                    answered[rank] = number;
+                    if (numbers[i] is not { } number || number == answered[i]) continue;
+                    answers.Add(store.SetAsync(Answer(job, number), answer, cancellationToken));
+                    answered[i] = number;
                 }
 
-                await Task.Delay(Array.IndexOf(answered, null, 1) > 0 ? Period : LatePeriod, cancellationToken).ConfigureAwait(false);
+                await Task.WhenAll(answers).ConfigureAwait(false);
+                await Task.Delay(Array.IndexOf(answered, null) >= 0 ? Period : LatePeriod, cancellationToken).ConfigureAwait(false);
             }
         }
         catch (Exception error) when (error is SkeinException or OperationCanceledException or ObjectDisposedException)

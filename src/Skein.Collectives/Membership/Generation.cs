@@ -8,7 +8,8 @@ namespace Skein.Collectives.Rendezvous;
 /// One forming of a job's group: every rank enters its address in the store, and the generation is formed when all have. A rank
 /// may find itself entered already, by an earlier membership or by a process that is gone. It then opens the next generation,
 /// to which whoever still waits in this one moves: so survivors of a loss and newcomers meet. How a generation ended is decided
-/// once, by the first compare-and-set, so that all its ranks see it alike.
+/// once, by the first compare-and-set, so that all its ranks see it alike. The last rank to enter publishes all addresses with that
+/// outcome, so that each of the others reads one key.
 /// </summary>
 /// <param name="Name">Sets its keys in the store apart from those of other generations.</param>
 /// <param name="Number">From 0; one more whenever a rank enters anew.</param>
@@ -20,8 +21,15 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
 
     // In place of an address, before the reason: no process has that rank any more, or ever will.
     private const string Gone = "gone:";
-    private const string Formed = "formed";
+    private const string Formed = "formed\n";
     private const string Superseded = "superseded by rank ";
+
+    /// <summary>Returns the generation that a roster describes.</summary>
+    public static Generation Create(string job, long number, Entrant[] ranks) =>
+        new(NameOf(job, number), number, Array.ConvertAll(ranks, static rank => rank.Address))
+        {
+            Processes = Array.ConvertAll(ranks, static rank => rank.Process),
+        };
 
     /// <summary>Enters a rank and waits until all are there.</summary>
     /// <param name="store">The job's.</param>
@@ -42,15 +50,12 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
         {
             long number = await EnterAsync(store, job, rank, address, cancellationToken).ConfigureAwait(false);
             string name = NameOf(job, number);
-            if (await store.AddAsync($"{name}/entered", 1, cancellationToken).ConfigureAwait(false) == worldSize)
-            {
-                await EndAsync(store, name, Formed, cancellationToken).ConfigureAwait(false);
-            }
-
+            bool isLast = await store.AddAsync(ArrivalsKey(name), 1, cancellationToken).ConfigureAwait(false) == worldSize;
             TimeSpan rest = timeout - Stopwatch.GetElapsedTime(start);
             string outcome;
             try
             {
+                if (isLast) await PublishAsync(store, name, worldSize, cancellationToken).ConfigureAwait(false);
                 outcome = await OutcomeAsync(
                     store, name, worldSize, rest > TimeSpan.Zero ? rest : TimeSpan.Zero, cancellationToken).ConfigureAwait(false);
             }
@@ -61,9 +66,11 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
                 throw;
             }
 
-            if (outcome == Formed)
+            if (outcome.StartsWith(Formed, StringComparison.Ordinal))
             {
-                return new Generation(name, number, await ReadAsync(store, name, worldSize, cancellationToken).ConfigureAwait(false));
+                Entrant[] ranks = Entrant.ReadAll(outcome.AsSpan(Formed.Length));
+                if (ranks.Length != worldSize) throw WorldSizesDiffer(worldSize);
+                return Create(job, number, ranks);
             }
 
             if (!outcome.StartsWith(Superseded, StringComparison.Ordinal))
@@ -118,7 +125,7 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
         for (long number = await CurrentAsync(store, job, cancellationToken).ConfigureAwait(false); number >= 0; number--)
         {
             string? entry = await store.TryReadAsync(RankKey(NameOf(job, number), rank), cancellationToken).ConfigureAwait(false);
-            if (entry is not null) return IsGone(entry) ? null : (number, RankAddress.Decode(Encoding.UTF8.GetBytes(entry)));
+            if (entry is not null) return IsGone(entry) ? null : (number, RankAddress.Parse(entry));
         }
 
         return null;
@@ -134,9 +141,7 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
 
     /// <summary>The generation that a rank would enter now.</summary>
     internal static async Task<long> CurrentAsync(Store store, string job, CancellationToken cancellationToken) =>
-        await store.TryReadAsync(CurrentKey(job), cancellationToken).ConfigureAwait(false) is { } text
-            ? long.Parse(text, CultureInfo.InvariantCulture)
-            : 0;
+        Store.ParseCounter(await store.TryReadAsync(CurrentKey(job), cancellationToken).ConfigureAwait(false));
 
     /// <summary>Enters for a rank that it will never come, and ends the wait of those who are there, unless it has entered.</summary>
     internal static async Task EnterGoneAsync(Store store, string job, int rank, string reason, CancellationToken cancellationToken)
@@ -176,29 +181,26 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
         }
         catch (CollectiveTimeoutException error)
         {
-            for (int rank = 0; rank < worldSize; rank++)
-            {
-                if (await store.TryReadAsync(RankKey(name, rank), cancellationToken).ConfigureAwait(false) is null)
-                {
-                    throw new MissingRankException(rank, error);
-                }
-            }
-
+            string?[] entries = await ReadEntriesAsync(store, name, worldSize, cancellationToken).ConfigureAwait(false);
+            int missing = Array.IndexOf(entries, null);
+            if (missing >= 0) throw new MissingRankException(missing, error);
             throw;
         }
     }
 
-    private static async Task<RankAddress[]> ReadAsync(Store store, string name, int worldSize, CancellationToken cancellationToken)
+    private static async Task PublishAsync(Store store, string name, int worldSize, CancellationToken cancellationToken)
     {
-        var addresses = new RankAddress[worldSize];
-        for (int rank = 0; rank < worldSize; rank++)
-        {
-            addresses[rank] = RankAddress.Decode(
-                await store.GetAsync(RankKey(name, rank), TimeSpan.Zero, cancellationToken).ConfigureAwait(false));
-        }
-
-        return addresses;
+        string?[] entries = await ReadEntriesAsync(store, name, worldSize, cancellationToken).ConfigureAwait(false);
+        if (Array.IndexOf(entries, null) >= 0) throw WorldSizesDiffer(worldSize);
+        string roster = Entrant.WriteAll(entries.Select(static (entry, rank) => new Entrant(rank, 0, RankAddress.Parse(entry!))));
+        await EndAsync(store, name, Formed + roster, cancellationToken).ConfigureAwait(false);
     }
+
+    private static RendezvousException WorldSizesDiffer(int worldSize) =>
+        new($"this rank has world size {worldSize}, but others joined with another one: give every rank the same WORLD_SIZE");
+
+    internal static Task<string?[]> ReadEntriesAsync(Store store, string name, int count, CancellationToken cancellationToken) =>
+        store.ReadAllAsync([.. Enumerable.Range(0, count).Select(rank => RankKey(name, rank))], cancellationToken);
 
     internal static Task<bool> EndAsync(Store store, string name, string outcome, CancellationToken cancellationToken) =>
         store.CompareAndSetAsync(OutcomeKey(name), null, Encoding.UTF8.GetBytes(outcome), cancellationToken);
@@ -215,9 +217,11 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
 
     internal static string EnteredKey(string job, int rank) => string.Create(CultureInfo.InvariantCulture, $"{job}/entered/{rank}");
 
+    internal static string ArrivalsKey(string name) => $"{name}/entered";
+
     internal static string OutcomeKey(string name) => $"{name}/outcome";
 
-    private static string CurrentKey(string job) => $"{job}/generation";
+    internal static string CurrentKey(string job) => $"{job}/generation";
 }
 
 /// <summary>A rank did not enter in time.</summary>

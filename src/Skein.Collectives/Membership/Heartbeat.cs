@@ -1,5 +1,4 @@
 using System.Collections.Concurrent;
-using System.Globalization;
 using System.Text;
 
 namespace Skein.Collectives.Rendezvous;
@@ -30,6 +29,10 @@ internal sealed class Heartbeat : IAsyncDisposable
     private static readonly TimeSpan LongestSilence = TimeSpan.FromSeconds(10);
     private static readonly TimeSpan ShortestInterval = TimeSpan.FromMilliseconds(100);
 
+    // Of all processes together, as long as each still beats several times before it would count as silent.
+    private const double BeatsPerSecond = 2000;
+    private const int LeastBeatsPerSilence = 4;
+
     // Where a program blocks all threads of the pool, that makes a new one only every half second, and meanwhile nobody would be heard.
     private const int LeastThreads = 64;
 
@@ -46,13 +49,16 @@ internal sealed class Heartbeat : IAsyncDisposable
     /// <param name="process">This process's number.</param>
     /// <param name="timeout">The job's, which all other times follow from.</param>
     /// <param name="clock">Times the heartbeats and the silences.</param>
-    public Heartbeat(Store store, string job, int process, TimeSpan timeout, TimeProvider clock)
+    /// <param name="processes">The number of processes that the job was launched with.</param>
+    public Heartbeat(Store store, string job, int process, TimeSpan timeout, TimeProvider clock, int processes = 1)
     {
         this.clock = clock;
         this.store = store;
         this.job = job;
         Silence = TimeSpan.FromSeconds(
             Math.Clamp(timeout.TotalSeconds / 150, ShortestSilence.TotalSeconds, LongestSilence.TotalSeconds));
+        Pace = TimeSpan.FromSeconds(Math.Min(processes / BeatsPerSecond, Silence.TotalSeconds / LeastBeatsPerSilence));
+        Interval = new[] { ShortestInterval, Silence / 20, Pace }.Max();
         ThreadPool.GetMinThreads(out int threads, out int ports);
         ThreadPool.SetMinThreads(Math.Max(threads, LeastThreads), ports);
         beating = BeatAsync(process);
@@ -62,7 +68,10 @@ internal sealed class Heartbeat : IAsyncDisposable
     public TimeSpan Silence { get; }
 
     /// <summary>The time between two beats.</summary>
-    public TimeSpan Interval => Silence / 20 > ShortestInterval ? Silence / 20 : ShortestInterval;
+    public TimeSpan Interval { get; }
+
+    /// <summary>The least time between two periodic requests of a process. It grows with the job, to spare the store.</summary>
+    public TimeSpan Pace { get; }
 
     private TimeSpan LongestBetween => 2.5 * Interval;
 
@@ -72,18 +81,29 @@ internal sealed class Heartbeat : IAsyncDisposable
     public async Task<Liveness[]> ListenAsync(IReadOnlyList<(int Process, int Restarts)> processes, CancellationToken cancellationToken)
     {
         var keys = new List<string>();
-        foreach ((int process, _) in processes) keys.AddRange(Roster.EndedKey(job, process), KeyOf(process), OverdueKeyOf(process));
+        foreach ((int process, _) in processes) keys.AddRange(Roster.EndedKey(job, process), Pulse.KeyOf(job, process));
         string?[] texts = await store.ReadAllAsync(keys, cancellationToken).ConfigureAwait(false);
         var states = new Liveness[processes.Count];
+        List<Task> notes = [];
         for (int i = 0; i < states.Length; i++)
         {
-            (string? ended, string? sign, string? overdue) = (texts[3 * i], texts[(3 * i) + 1], texts[(3 * i) + 2]);
             (int process, int restarts) = processes[i];
-            states[i] = Roster.HasEnded(ended, restarts) ? Liveness.Ended : Judge(process, sign, sign is not null && sign == overdue);
-            if (states[i] is Liveness.Heard or Liveness.Ended || sign is null || sign == overdue) continue;
-            await store.SetAsync(OverdueKeyOf(process), Encoding.UTF8.GetBytes(sign), cancellationToken).ConfigureAwait(false);
+            if (Roster.HasEnded(texts[2 * i], restarts))
+            {
+                states[i] = Liveness.Ended;
+                continue;
+            }
+
+            string? text = texts[(2 * i) + 1];
+            Pulse? pulse = Pulse.Parse(text);
+            TimeSpan silence = MeasureSilence(process, pulse);
+            states[i] = Judge(pulse, silence);
+            if (pulse is null || states[i] == Judge(pulse, pulse.KnownSilence)) continue;
+            Pulse noted = pulse with { KnownSilence = silence };
+            notes.Add(store.TryReplaceAsync(Pulse.KeyOf(job, process), text, noted.Format(), cancellationToken));
         }
 
+        await Task.WhenAll(notes).ConfigureAwait(false);
         return states;
     }
 
@@ -93,12 +113,11 @@ internal sealed class Heartbeat : IAsyncDisposable
         await beating.ConfigureAwait(false);
     }
 
-    private Liveness Judge(int process, string? sign, bool isKnownAsOverdue)
+    private TimeSpan MeasureSilence(int process, Pulse? pulse)
     {
         long now = clock.GetTimestamp();
-        TimeSpan promised = sign is null ? Silence : new TimeSpan(long.Parse(sign.Split(' ')[^1], CultureInfo.InvariantCulture));
         TimeSpan silence = TimeSpan.Zero;
-        if (heard.TryGetValue(process, out Hearing? last) && last.Sign == sign)
+        if (heard.TryGetValue(process, out Hearing? last) && last.Stamp == pulse?.Stamp)
         {
             // Where nobody has looked for longer, this process or the store may have stood still, and not the other one.
             TimeSpan between = clock.GetElapsedTime(last.LookedAt, now);
@@ -106,21 +125,27 @@ internal sealed class Heartbeat : IAsyncDisposable
         }
 
         // Nobody needs to wait again for what another has waited for in vain.
-        if (isKnownAsOverdue && silence < promised) silence = promised;
-        heard[process] = new Hearing(sign, now, silence);
-        return silence >= Silence ? Liveness.Silent : silence >= promised ? Liveness.Overdue : Liveness.Heard;
+        if (pulse is not null && pulse.KnownSilence > silence) silence = pulse.KnownSilence;
+        heard[process] = new Hearing(pulse?.Stamp, now, silence);
+        return silence;
+    }
+
+    private Liveness Judge(Pulse? pulse, TimeSpan silence)
+    {
+        if (silence >= Silence) return Liveness.Silent;
+        return silence >= pulse?.Promised ? Liveness.Overdue : Liveness.Heard;
     }
 
     private async Task BeatAsync(int process)
     {
         for (long last = clock.GetTimestamp(); !ending.IsCancellationRequested;)
         {
-            TimeSpan promised = Punctuality.OfThisProcess.Promise(clock.GetElapsedTime(last), Silence);
+            TimeSpan promised = Punctuality.Of(clock).Promise(clock.GetElapsedTime(last), Silence);
             last = clock.GetTimestamp();
             try
             {
-                byte[] sign = Encoding.UTF8.GetBytes(string.Create(CultureInfo.InvariantCulture, $"{last} {promised.Ticks}"));
-                await store.SetAsync(KeyOf(process), sign, ending.Token).ConfigureAwait(false);
+                byte[] sign = Encoding.UTF8.GetBytes(new Pulse(last, promised).Format());
+                await store.SetAsync(Pulse.KeyOf(job, process), sign, ending.Token).ConfigureAwait(false);
             }
             catch (Exception error) when (error is OperationCanceledException or SkeinException or ObjectDisposedException)
             {
@@ -131,10 +156,5 @@ internal sealed class Heartbeat : IAsyncDisposable
         }
     }
 
-    private string KeyOf(int process) => string.Create(CultureInfo.InvariantCulture, $"{job}/pulse/{process}");
-
-    /// <summary>Of the last sign of life that was followed by none for too long.</summary>
-    private string OverdueKeyOf(int process) => string.Create(CultureInfo.InvariantCulture, $"{job}/overdue/{process}");
-
-    private sealed record Hearing(string? Sign, long LookedAt, TimeSpan Silence);
+    private sealed record Hearing(long? Stamp, long LookedAt, TimeSpan Silence);
 }

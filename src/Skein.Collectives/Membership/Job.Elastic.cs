@@ -6,9 +6,10 @@ namespace Skein.Collectives;
 internal sealed partial class Job
 {
     private readonly CancellationTokenSource watchEnd = new();
+    private GenerationWatch? watch;
 
     /// <summary>True if others wait for the next generation, as rank 0 knows first.</summary>
-    public bool HasNewcomers { get; private set; }
+    public bool HasNewcomers => watch?.HasNewcomers == true;
 
     /// <summary>Tells the launchers whether this process holds the job's latest state.</summary>
     public Task ReportStateAsync(bool isHeld) => Options.Elastic is null || Store is null
@@ -55,34 +56,10 @@ internal sealed partial class Job
 
     private async Task WatchAsync(ElasticRendezvous meeting)
     {
-        Heartbeat heartbeat = member.Heartbeat!;
-        // All look after rank 0, and that after all of them.
-        int[] others = Rank == 0 ? [.. Enumerable.Range(1, WorldSize - 1)] : [0];
-        while (!watchEnd.IsCancellationRequested)
-        {
-            using var limit = CancellationTokenSource.CreateLinkedTokenSource(watchEnd.Token);
-            try
-            {
-                await Task.Delay(heartbeat.Interval, watchEnd.Token).ConfigureAwait(false);
-                limit.CancelAfter(heartbeat.Silence);
-                foreach (int other in await meeting.MissingAsync(others, limit.Token).ConfigureAwait(false))
-                {
-                    if (StateOf(other) == PeerState.Left) continue;
-                    Abandon($"rank {other} was lost: its process has exited or stopped sending heartbeats");
-                    return;
-                }
+        watch = new GenerationWatch(meeting, member.Heartbeat!, Options.Clock);
+        string? loss = await watch.AwaitLossAsync(Rank, WorldSize, HasLeft, watchEnd.Token).ConfigureAwait(false);
+        if (loss is not null) Abandon(loss);
 
-                limit.CancelAfter(heartbeat.Silence);
-                if (Rank == 0) HasNewcomers = await meeting.HasNewcomersAsync(GenerationNumber, limit.Token).ConfigureAwait(false);
-            }
-            catch (Exception error) when (error is OperationCanceledException or SkeinException or ObjectDisposedException)
-            {
-                if (watchEnd.IsCancellationRequested) return;
-                Abandon(
-                    $"rank {Rank} has not reached the job's store for {heartbeat.Silence.TotalSeconds:0.#} s: "
-                    + "it is cut off from the others");
-                return;
-            }
-        }
+        bool HasLeft(int rank) => StateOf(rank) == PeerState.Left;
     }
 }

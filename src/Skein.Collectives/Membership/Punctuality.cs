@@ -1,3 +1,5 @@
+using System.Runtime.CompilerServices;
+
 namespace Skein.Collectives.Rendezvous;
 
 /// <summary>
@@ -20,12 +22,14 @@ internal sealed class Punctuality
     // With ten signs a second, this outlasts a packet that TCP sends again.
     private const int Margin = 4;
 
+    private static readonly ConditionalWeakTable<TimeProvider, Punctuality> ByClock = [];
+
     private readonly Lock gate = new();
     private TimeSpan longest;
     private long signs;
 
-    /// <summary>That of this process, which outlasts its generations.</summary>
-    public static Punctuality OfThisProcess { get; } = new();
+    /// <summary>Returns that of the process with this clock. It outlasts the generations.</summary>
+    public static Punctuality Of(TimeProvider clock) => ByClock.GetValue(clock, static _ => new Punctuality());
 
     /// <summary>Counts a sign, and returns the time after which the next one is overdue.</summary>
     /// <param name="gap">The time since the sign before.</param>

@@ -21,9 +21,11 @@ public sealed record RankAddress(string HostId, string Host, int Port)
 
     /// <summary>Deserializes an address produced by <see cref="Encode"/>.</summary>
     /// <exception cref="RendezvousException">The bytes are not a valid address.</exception>
-    public static RankAddress Decode(byte[] bytes)
+    public static RankAddress Decode(byte[] bytes) => Parse(Encoding.UTF8.GetString(bytes));
+
+    internal static RankAddress Parse(string text)
     {
-        string[] parts = Encoding.UTF8.GetString(bytes).Split('|');
+        string[] parts = text.Split('|');
         return parts.Length == 3 && int.TryParse(parts[2], out int port) && port is >= 0 and <= ushort.MaxValue
             ? new RankAddress(parts[0], parts[1], port)
             : throw new RendezvousException(

@@ -278,7 +278,8 @@ public sealed partial class RankMembership : IAsyncDisposable
         var endpoint = new IPEndPoint(Node.ChooseInterface(here.Address), 0);
         Listener = AuthenticatedListener.StartWithin(Node.Ports, endpoint, secret, Options.Logger);
         Address = Address with { Host = Node.Advertise(here.Address), Port = Listener.Endpoint.Port };
-        if (Options.Elastic is not null) Heartbeat = new Heartbeat(Store, JobName, Options.Rank, Options.Timeout, Options.Clock);
+        if (Options.Elastic is null) return;
+        Heartbeat = new Heartbeat(Store, JobName, Options.Rank, Options.Timeout, Options.Clock, Options.WorldSize);
     }
 
     private void WarnOfForeignListeners()

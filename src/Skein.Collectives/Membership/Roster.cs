@@ -103,7 +103,7 @@ public static class Roster
         {
             string key = Generation.OutcomeKey(Generation.NameOf(jobId, number));
             if (await store.TryReadAsync(key, cancellationToken).ConfigureAwait(false) is not { } ranks) continue;
-            return [.. Entrant.ReadAll(ranks).Select(static rank => (rank.Process, rank.Restarts))];
+            return [.. Entrant.ReadAll(ranks).Select(static rank => rank.Id)];
         }
 
         return [];
@@ -124,9 +124,13 @@ public static class Roster
     internal static Task ReportStateAsync(Store store, string jobId, int process, bool isHeld) =>
         store.SetAsync(StateKey(jobId, process), Encoding.UTF8.GetBytes(isHeld ? HeldState : "lacking"));
 
-    /// <summary>Returns whether the job's state survives with this process alone.</summary>
-    internal static async Task<bool> HoldsStateAsync(Store store, string jobId, int process, CancellationToken cancellationToken) =>
-        await store.TryReadAsync(StateKey(jobId, process), cancellationToken).ConfigureAwait(false) is null or HeldState;
+    /// <summary>Returns whether the job's state survives with one of these processes alone.</summary>
+    internal static async Task<bool> AnyHoldsStateAsync(Store store, string jobId, int[] processes, CancellationToken cancellationToken)
+    {
+        string[] keys = Array.ConvertAll(processes, process => StateKey(jobId, process));
+        string?[] states = await store.ReadAllAsync(keys, cancellationToken).ConfigureAwait(false);
+        return states.Any(static state => state is null or HeldState);
+    }
 
     internal static string EndedKey(string jobId, int process) => string.Create(CultureInfo.InvariantCulture, $"{jobId}/ended/{process}");
 

@@ -188,10 +188,16 @@ public sealed class RedisStore : Store
     /// <inheritdoc/>
     public override ValueTask DisposeAsync() => connection.DisposeAsync();
 
-    // Not by MGET, which a cluster refuses for keys on several nodes.
-    internal override async Task<string?[]> ReadAllAsync(IReadOnlyList<string> keys, CancellationToken cancellationToken) =>
-        (await AskAsync(Task.WhenAll(keys.Select(key => database.StringGetAsync(prefix + key))), cancellationToken).ConfigureAwait(false))
-            .ToStringArray();
+    internal override async Task<string?[]> ReadAllAsync(IReadOnlyList<string> keys, CancellationToken cancellationToken)
+    {
+        RedisKey[] prefixed = [.. keys.Select(key => prefix + key)];
+        // A cluster refuses an MGET whose keys are in different hash slots. A single server has no slots.
+        bool usesOneCommand = prefixed.Length > 1 && connection.GetHashSlot(prefixed[0]) < 0;
+        Task<RedisValue[]> reading = usesOneCommand
+            ? database.StringGetAsync(prefixed)
+            : Task.WhenAll(prefixed.Select(key => database.StringGetAsync(key)));
+        return (await AskAsync(reading, cancellationToken).ConfigureAwait(false)).ToStringArray();
+    }
 
     /// <summary>Deletes the keys written through this object when a job has ended. Waits for one round trip at most.</summary>
     internal async Task RemoveOwnKeysAsync()

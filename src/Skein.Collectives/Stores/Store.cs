@@ -1,3 +1,4 @@
+using System.Globalization;
 using System.Text;
 
 namespace Skein.Collectives.Rendezvous;
@@ -42,7 +43,33 @@ public abstract class Store : IAsyncDisposable
         (await ReadAllAsync([key], cancellationToken).ConfigureAwait(false))[0];
 
     /// <summary>The texts at some keys, in the time of one answer, though not all of one moment; null where nobody has set one.</summary>
-    internal abstract Task<string?[]> ReadAllAsync(IReadOnlyList<string> keys, CancellationToken cancellationToken);
+    /// <remarks>Not abstract, because a user's subclass cannot override it.</remarks>
+    internal virtual Task<string?[]> ReadAllAsync(IReadOnlyList<string> keys, CancellationToken cancellationToken) =>
+        Task.WhenAll(keys.Select(key => TryWaitAsync(key, TimeSpan.Zero, cancellationToken)));
+
+    /// <summary>Waits for the text at <paramref name="key"/>; null if nobody sets it in time.</summary>
+    internal async Task<string?> TryWaitAsync(string key, TimeSpan timeout, CancellationToken cancellationToken)
+    {
+        try
+        {
+            return Encoding.UTF8.GetString(await GetAsync(key, timeout, cancellationToken).ConfigureAwait(false));
+        }
+        catch (CollectiveTimeoutException)
+        {
+            return null;
+        }
+    }
+
+    /// <summary><see cref="CompareAndSetAsync"/> for texts.</summary>
+    internal Task<bool> TryReplaceAsync(string key, string? expected, string desired, CancellationToken cancellationToken)
+    {
+        ReadOnlyMemory<byte>? bytes = null;
+        if (expected is not null) bytes = Encoding.UTF8.GetBytes(expected);
+        return CompareAndSetAsync(key, bytes, Encoding.UTF8.GetBytes(desired), cancellationToken);
+    }
+
+    /// <summary>Parses the text of a counter, which is 0 until somebody adds to it.</summary>
+    internal static long ParseCounter(string? text) => text is null ? 0 : long.Parse(text, CultureInfo.InvariantCulture);
 
     private protected static void CheckKey(string key)
     {

@@ -158,6 +158,9 @@ public sealed record LaunchOptions
     /// <summary>Times grace periods, silences and back-offs. Tests replace it. Polling and waits for I/O follow the real clock.</summary>
     internal TimeProvider Clock { get; init; } = TimeProvider.System;
 
+    /// <summary>Replaces this node's connection to the store of node 0, in simulations.</summary>
+    internal Store? GivenStore { get; init; }
+
     internal NodeAddress Node => new(AdvertisedHost, Ports);
 }
 

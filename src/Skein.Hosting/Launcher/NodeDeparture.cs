@@ -20,7 +20,7 @@ internal sealed class NodeDeparture(NodeRendezvous nodes, LaunchOptions options)
 
     // Several heartbeats, and a small part of the time that clouds leave to a preempted host.
     private static readonly TimeSpan Patience = TimeSpan.FromSeconds(5);
-    private static readonly TimeSpan Poll = TimeSpan.FromMilliseconds(100);
+    private static readonly TimeSpan Poll = TimeSpan.FromMilliseconds(250);
 
     /// <summary>Returns the key of the counter that a node raises when it has got SIGTERM.</summary>
     public static string LeavingKey(int node) => $"launcher/leaving/{node}";
@@ -55,57 +55,78 @@ internal sealed class NodeDeparture(NodeRendezvous nodes, LaunchOptions options)
 
     private async Task<bool> HandOverAsync(CancellationToken cancellationToken)
     {
-        if (await FindStayingNodesAsync(cancellationToken).ConfigureAwait(false) is not [int successor, ..]) return false;
+        if (await FindSuccessorAsync(cancellationToken).ConfigureAwait(false) is not { } successor) return false;
         if (nodes.HostsStore) await nodes.Movable!.MoveToAsync(successor, cancellationToken).ConfigureAwait(false);
         return true;
     }
 
-    /// <summary>Returns the node of each worker that lives and stays; none if they are too few.</summary>
-    private async Task<int[]> FindStayingNodesAsync(CancellationToken cancellationToken)
+    /// <summary>Returns a node that lives and stays; null if too few workers do.</summary>
+    private async Task<int?> FindSuccessorAsync(CancellationToken cancellationToken)
     {
         long start = options.Clock.GetTimestamp();
         await nodes.Store.AddAsync(LeavingKey(options.NodeRank), 1, cancellationToken).ConfigureAwait(false);
-        long[] firstBeats = await ReadCountersAsync(NodeRendezvous.BeatOf, cancellationToken).ConfigureAwait(false);
-        while (true)
+        Reading? first = null;
+        for (TimeSpan pause = TimeSpan.Zero; !await IsStoppingAsync(pause, cancellationToken).ConfigureAwait(false);)
         {
             bool hasWaited = options.Clock.GetElapsedTime(start) >= Spread;
-            long[] beats = await ReadCountersAsync(NodeRendezvous.BeatOf, cancellationToken).ConfigureAwait(false);
-            long[] leaving = await ReadCountersAsync(LeavingKey, cancellationToken).ConfigureAwait(false);
-            int[] workers = await FindNodesOfWorkersAsync(cancellationToken).ConfigureAwait(false);
-            bool isStopping = await nodes.Store.AddAsync(StoppingKey, 0, cancellationToken).ConfigureAwait(false) > 0;
+            Reading now = await ReadAsync(cancellationToken).ConfigureAwait(false);
+            first ??= now;
+            if (nodes.Failure.IsCompleted || now.Staying.Length < options.Elastic!.Least) return null;
 
-            int[] staying = Array.FindAll(workers, node => leaving[node] == 0);
-            if (isStopping || nodes.Failure.IsCompleted || staying.Length < options.Elastic!.Least) return [];
-            // A node that has just been killed is still listed, but its heartbeat stands still.
-            int[] living = Array.FindAll(staying, node => beats[node] != firstBeats[node]);
+            // A node that has just been killed is still listed, but its heartbeats stand still. Those of a worker count as well as those
+            // of its launcher, which may be slower than this decision.
+            bool HasLauncherBeaten(int node) => now.Beats[node] != first.Beats[node];
+            int[] living = Array.FindAll(
+                now.Staying, worker => now.Pulses[worker] != first.Pulses[worker] || HasLauncherBeaten(NodeOf(worker)));
             bool areEnough = hasWaited && living.Length >= options.Elastic.Least;
-            if (areEnough && await HoldStateAsync(living, cancellationToken).ConfigureAwait(false)) return living;
-            await Task.Delay(Poll, cancellationToken).ConfigureAwait(false);
-        }
-    }
+            // A worker that has just joined, or that only waits for the first team, would have to start again from a checkpoint.
+            if (areEnough && await Roster.AnyHoldsStateAsync(nodes.Store, nodes.JobId, living, cancellationToken).ConfigureAwait(false))
+            {
+                return living.Select(NodeOf).FirstOrDefault(HasLauncherBeaten, NodeOf(living[0]));
+            }
 
-    /// <summary>Returns the node of each worker of the current generation; before the first one, of every worker.</summary>
-    private async Task<int[]> FindNodesOfWorkersAsync(CancellationToken cancellationToken)
-    {
-        var members = await Roster.ProcessesAsync(nodes.Store, nodes.JobId, cancellationToken).ConfigureAwait(false);
-        IEnumerable<int> processes = members.Count > 0
-            ? members.Select(static member => member.Process)
-            : Enumerable.Range(0, options.Nodes * options.ProcessesPerNode);
-        return [.. processes.Select(process => process / options.ProcessesPerNode).Where(node => node < options.Nodes)];
-    }
-
-    // A worker that has just joined, or that only waits for the first team, would have to start again from a checkpoint.
-    private async Task<bool> HoldStateAsync(int[] staying, CancellationToken cancellationToken)
-    {
-        var members = await Roster.ProcessesAsync(nodes.Store, nodes.JobId, cancellationToken).ConfigureAwait(false);
-        foreach ((int process, _) in members.Where(member => staying.Contains(member.Process / options.ProcessesPerNode)))
-        {
-            if (await Roster.HoldsStateAsync(nodes.Store, nodes.JobId, process, cancellationToken).ConfigureAwait(false)) return true;
+            TimeSpan rest = Spread - options.Clock.GetElapsedTime(start);
+            pause = rest > Poll ? rest : Poll;
         }
 
-        return members.Count == 0;
+        return null;
     }
 
-    private Task<long[]> ReadCountersAsync(Func<int, string> keyOf, CancellationToken cancellationToken) =>
-        Task.WhenAll(Enumerable.Range(0, options.Nodes).Select(node => nodes.Store.AddAsync(keyOf(node), 0, cancellationToken)));
+    /// <summary>Waits for the news that the whole job stops.</summary>
+    private async Task<bool> IsStoppingAsync(TimeSpan pause, CancellationToken cancellationToken)
+    {
+        string? stopping = await nodes.Store.TryWaitAsync(StoppingKey, pause, cancellationToken).ConfigureAwait(false);
+        return Store.ParseCounter(stopping) > 0;
+    }
+
+    private async Task<Reading> ReadAsync(CancellationToken cancellationToken)
+    {
+        int processes = options.Nodes * options.ProcessesPerNode;
+        // All at once, because a distant store answers only a few times within the notice period.
+        var roster = Roster.ProcessesAsync(nodes.Store, nodes.JobId, cancellationToken);
+        Task<string?[][]> reading = Task.WhenAll(
+            ReadEachAsync(options.Nodes, LeavingKey),
+            ReadEachAsync(options.Nodes, NodeHeartbeats.KeyOf),
+            ReadEachAsync(processes, process => Pulse.KeyOf(nodes.JobId, process)));
+        await Task.WhenAll(roster, reading).ConfigureAwait(false);
+        var members = await roster.ConfigureAwait(false);
+        string?[][] texts = await reading.ConfigureAwait(false);
+
+        IEnumerable<int> workers = members.Count > 0 ? members.Select(static member => member.Process) : Enumerable.Range(0, processes);
+        long[] leaving = Array.ConvertAll(texts[0], Store.ParseCounter);
+        return new Reading(
+            Staying: [.. workers.Where(worker => worker < processes && leaving[NodeOf(worker)] == 0)],
+            Beats: Array.ConvertAll(texts[1], Store.ParseCounter),
+            Pulses: Array.ConvertAll(texts[2], static text => Pulse.Parse(text)?.Stamp));
+
+        Task<string?[]> ReadEachAsync(int count, Func<int, string> keyOf) =>
+            nodes.Store.ReadAllAsync([.. Enumerable.Range(0, count).Select(keyOf)], cancellationToken);
+    }
+
+    private int NodeOf(int worker) => worker / options.ProcessesPerNode;
+
+    /// <param name="Staying">The current generation's workers (before the first, all workers) whose nodes have got no SIGTERM.</param>
+    /// <param name="Beats">The latest heartbeat of each launcher.</param>
+    /// <param name="Pulses">The latest heartbeat of each worker.</param>
+    private sealed record Reading(int[] Staying, long[] Beats, long?[] Pulses);
 }

@@ -38,14 +38,8 @@ internal sealed partial class NodeRendezvous
         using var limit = new CancellationTokenSource(Beat);
         try
         {
-            if (await TryReadAsync(Store, FailureKey, limit.Token).ConfigureAwait(false) is not null) return true;
-            foreach (int node in Enumerable.Range(0, options.Nodes).Except([options.NodeRank]))
-            {
-                if (IsSilent(node)) continue;
-                if (await TryReadAsync(Store, PlaceOf(node), limit.Token).ConfigureAwait(false) is not null) return false;
-            }
-
-            return true;
+            if (await Store.TryReadAsync(FailureKey, limit.Token).ConfigureAwait(false) is not null) return true;
+            return !await AreOthersPresentAsync(limit.Token).ConfigureAwait(false);
         }
         catch (Exception error) when (error is SkeinException or OperationCanceledException or ObjectDisposedException)
         {
@@ -55,16 +49,11 @@ internal sealed partial class NodeRendezvous
 
     private static string PlaceOf(int node) => $"launcher/node/{node}";
 
-    private static async Task<string?> TryReadAsync(Store store, string key, CancellationToken cancellationToken)
+    private async Task<bool> AreOthersPresentAsync(CancellationToken cancellationToken)
     {
-        try
-        {
-            return Encoding.UTF8.GetString(await store.GetAsync(key, TimeSpan.Zero, cancellationToken).ConfigureAwait(false));
-        }
-        catch (CollectiveTimeoutException)
-        {
-            return null;
-        }
+        IEnumerable<int> others = Enumerable.Range(0, options.Nodes).Where(node => node != options.NodeRank && !heartbeats.IsSilent(node));
+        string?[] holders = await Store.ReadAllAsync([.. others.Select(PlaceOf)], cancellationToken).ConfigureAwait(false);
+        return holders.Any(static holder => holder is not null);
     }
 
     /// <summary>Asks the store until it answers: this node may be cut off from it for a while.</summary>
@@ -87,8 +76,8 @@ internal sealed partial class NodeRendezvous
     /// <exception cref="LaunchException">A running launcher holds the rank, or the job has ended.</exception>
     private async Task TakePlaceAsync(CancellationToken cancellationToken)
     {
-        var failed = await TryReadAsync(Store, FailureKey, cancellationToken).ConfigureAwait(false);
-        if (failed is not null || await TryReadAsync(Store, DoneKey, cancellationToken).ConfigureAwait(false) is not null)
+        var failed = await Store.TryReadAsync(FailureKey, cancellationToken).ConfigureAwait(false);
+        if (failed is not null || await Store.TryReadAsync(DoneKey, cancellationToken).ConfigureAwait(false) is not null)
         {
             var advice = NodeStore.Redis is null ? "" : $": to start it again, set SKEIN_JOB_ID to a name other than '{JobId}'";
             throw new LaunchException($"the job has ended already{advice}");
@@ -97,7 +86,7 @@ internal sealed partial class NodeRendezvous
         var place = PlaceOf(options.NodeRank);
         while (!await Store.CompareAndSetAsync(place, null, Name, cancellationToken).ConfigureAwait(false))
         {
-            if (await TryReadAsync(Store, place, cancellationToken).ConfigureAwait(false) is not { } other) continue;
+            if (await Store.TryReadAsync(place, cancellationToken).ConfigureAwait(false) is not { } other) continue;
             if (await LivesAsync(options.NodeRank, cancellationToken).ConfigureAwait(false)) throw IsTaken(other);
             var before = Encoding.UTF8.GetBytes(other);
             if (await Store.CompareAndSetAsync(place, before, Name, cancellationToken).ConfigureAwait(false)) return;
@@ -106,11 +95,11 @@ internal sealed partial class NodeRendezvous
 
     private async Task<bool> LivesAsync(int node, CancellationToken cancellationToken)
     {
-        var before = await Store.AddAsync(BeatOf(node), 0, cancellationToken).ConfigureAwait(false);
+        var before = await Store.AddAsync(NodeHeartbeats.KeyOf(node), 0, cancellationToken).ConfigureAwait(false);
         for (long start = options.Clock.GetTimestamp(); options.Clock.GetElapsedTime(start) < ShortestSilence;)
         {
-            await Task.Delay(Beat / 2, cancellationToken).ConfigureAwait(false);
-            if (await Store.AddAsync(BeatOf(node), 0, cancellationToken).ConfigureAwait(false) != before) return true;
+            await Task.Delay(Beat / 2, options.Clock, cancellationToken).ConfigureAwait(false);
+            if (await Store.AddAsync(NodeHeartbeats.KeyOf(node), 0, cancellationToken).ConfigureAwait(false) != before) return true;
         }
 
         return false;
@@ -126,8 +115,8 @@ internal sealed partial class NodeRendezvous
     {
         for (var answered = options.Clock.GetTimestamp(); !closing.IsCancellationRequested && (!finished || HostsStore);)
         {
-            using var round = CancellationTokenSource.CreateLinkedTokenSource(closing.Token);
-            round.CancelAfter(silenceLimit + Beat);
+            using var timer = new CancellationTokenSource(silenceLimit + Beat, options.Clock);
+            using var round = CancellationTokenSource.CreateLinkedTokenSource(closing.Token, timer.Token);
             try
             {
                 if (!await HearNewsAsync(round.Token).ConfigureAwait(false)) return;
@@ -161,8 +150,9 @@ internal sealed partial class NodeRendezvous
             return false;
         }
 
-        if (await TryReadAsync(Store, DoneKey, cancellationToken).ConfigureAwait(false) is not null) done.TrySetResult();
-        var holder = await TryReadAsync(Store, PlaceOf(options.NodeRank), cancellationToken).ConfigureAwait(false);
+        string?[] texts = await Store.ReadAllAsync([DoneKey, PlaceOf(options.NodeRank)], cancellationToken).ConfigureAwait(false);
+        if (texts[0] is not null) done.TrySetResult();
+        string? holder = texts[1];
         if (!finished && holder != Encoding.UTF8.GetString(Name))
         {
             Fail(1, holder is null
@@ -171,7 +161,8 @@ internal sealed partial class NodeRendezvous
             return false;
         }
 
-        foreach (var silent in await ListenAsync(cancellationToken).ConfigureAwait(false))
+        await heartbeats.SendAsync(Store, cancellationToken).ConfigureAwait(false);
+        foreach (var silent in await heartbeats.ListenAsync(Store, HostsStore, cancellationToken).ConfigureAwait(false))
         {
             if (finished || done.Task.IsCompleted) break;
             options.LossSurvived(
@@ -220,12 +211,9 @@ internal sealed partial class NodeRendezvous
 
         // The store ends with this node, and whoever is still there needs it.
         finished = true;
-        foreach (int node in Enumerable.Range(0, options.Nodes).Except([options.NodeRank]))
+        while (!watch.IsCompleted && await AreOthersPresentAsync(closing.Token).ConfigureAwait(false))
         {
-            while (!IsSilent(node) && await TryReadAsync(Store, PlaceOf(node), closing.Token).ConfigureAwait(false) is not null)
-            {
-                await Task.Delay(Beat / 4, closing.Token).ConfigureAwait(false);
-            }
+            await Task.Delay(Beat / 4, closing.Token).ConfigureAwait(false);
         }
     }
 }

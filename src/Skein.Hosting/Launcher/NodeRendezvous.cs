@@ -21,9 +21,7 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
     private readonly LaunchOptions options;
     private readonly TimeSpan silenceLimit;
     private readonly NodeStore link;
-    private readonly long[] beats;
-    private readonly long[] heard;
-    private readonly HashSet<int> missed = [];
+    private readonly NodeHeartbeats heartbeats;
     private readonly CancellationTokenSource closing = new();
     private readonly TaskCompletionSource<LaunchOutcome> failure = new(TaskCreationOptions.RunContinuationsAsynchronously);
     private Task watch = Task.CompletedTask;
@@ -36,9 +34,7 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
         silenceLimit = TimeSpan.FromSeconds(
             Math.Clamp(options.Timeout.TotalSeconds, ShortestSilence.TotalSeconds, LongestSilence.TotalSeconds));
         JobId = jobId;
-        beats = new long[options.Nodes];
-        heard = new long[options.Nodes];
-        Array.Fill(heard, options.Clock.GetTimestamp());
+        heartbeats = new NodeHeartbeats(options, silenceLimit);
     }
 
     /// <summary>The job's name, the same on all nodes.</summary>
@@ -229,7 +225,7 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
     private async Task TakeFreePlaceAsync(CancellationToken cancellationToken)
     {
         if (await Store.CompareAndSetAsync(PlaceOf(options.NodeRank), null, Name, cancellationToken).ConfigureAwait(false)) return;
-        throw IsTaken(await TryReadAsync(Store, PlaceOf(options.NodeRank), cancellationToken).ConfigureAwait(false));
+        throw IsTaken(await Store.TryReadAsync(PlaceOf(options.NodeRank), cancellationToken).ConfigureAwait(false));
     }
 
     private LaunchException IsTaken(string? holder) =>
@@ -266,8 +262,8 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
         while (!closing.IsCancellationRequested && !finished)
         {
             // Each round asks the store twice or more, so a round without an end is a store without an answer.
-            using var round = CancellationTokenSource.CreateLinkedTokenSource(closing.Token);
-            round.CancelAfter(silenceLimit + Beat);
+            using var timer = new CancellationTokenSource(silenceLimit + Beat, options.Clock);
+            using var round = CancellationTokenSource.CreateLinkedTokenSource(closing.Token, timer.Token);
             try
             {
                 if (await ReadFailureAsync(round.Token).ConfigureAwait(false) is { } news)
@@ -276,9 +272,11 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
                     return;
                 }
 
-                if (await ListenAsync(round.Token).ConfigureAwait(false) is [var silent, ..])
+                await heartbeats.SendAsync(Store, round.Token).ConfigureAwait(false);
+                // The store's host watches all nodes. If it is lost itself, the store stops answering.
+                if (HostsStore && await heartbeats.ListenAsync(Store, HostsStore, round.Token).ConfigureAwait(false) is [var silent, ..])
                 {
-                    Fail(1, $"the launcher of node {silent} has been silent for {silenceLimit.TotalSeconds:0} s");
+                    await ReportSilentAsync(silent, round.Token).ConfigureAwait(false);
                     return;
                 }
             }
@@ -314,33 +312,15 @@ internal sealed partial class NodeRendezvous : IAsyncDisposable
         }
     }
 
-    /// <summary>Says that this node lives, and listens for the others.</summary>
-    /// <returns>Those who have become silent.</returns>
-    private async Task<IReadOnlyList<int>> ListenAsync(CancellationToken cancellationToken)
+    /// <summary>Ends the job on all nodes, of which only this one has noticed.</summary>
+    private async Task ReportSilentAsync(int node, CancellationToken cancellationToken)
     {
-        var silent = new List<int>();
-        await Store.AddAsync(BeatOf(options.NodeRank), 1, cancellationToken).ConfigureAwait(false);
-        for (var node = 0; node < beats.Length; node++)
-        {
-            var beat = await Store.AddAsync(BeatOf(node), 0, cancellationToken).ConfigureAwait(false);
-            if (beat != beats[node])
-            {
-                beats[node] = beat;
-                heard[node] = options.Clock.GetTimestamp();
-                missed.Remove(node);
-            }
-
-            // A node that never came is reported by the workers' rendezvous, after the job's own timeout.
-            if (beat > 0 && IsSilent(node) && missed.Add(node)) silent.Add(node);
-        }
-
-        return silent;
+        if (finished) return;
+        var outcome = new LaunchOutcome(1, null, $"the launcher of node {node} has been silent for {silenceLimit.TotalSeconds:0} s");
+        byte[] record = FailureRecord.Format(outcome, options.NodeRank, isTermination: false);
+        await Store.CompareAndSetAsync(FailureKey, null, record, cancellationToken).ConfigureAwait(false);
+        failure.TrySetResult(outcome);
     }
-
-    private bool IsSilent(int node) => options.Clock.GetElapsedTime(heard[node]) >= silenceLimit;
-
-    /// <summary>Returns the key of the counter that a node raises about once a second.</summary>
-    public static string BeatOf(int node) => $"launcher/beat/{node}";
 
     private string DescribeLostHost() =>
         Movable is null ? $"lost the launcher of node 0 at {Endpoint.Host}:{Endpoint.Port}" : "lost the launcher that hosted the store";

@@ -25,7 +25,7 @@ internal sealed class NodeStore(LaunchOptions options, JobSecret secret) : IAsyn
     public bool IsInRedis => options.Elastic is not null && Redis is not null;
 
     /// <summary>Whether the store ends with this node.</summary>
-    public bool IsHere => Movable?.IsHere ?? (server is not null);
+    public bool IsHere => Movable?.IsHere ?? (server is not null || options is { GivenStore: not null, NodeRank: 0 });
 
     /// <summary>The address of node 0.</summary>
     public DnsEndPoint Rendezvous => server is null
@@ -36,6 +36,8 @@ internal sealed class NodeStore(LaunchOptions options, JobSecret secret) : IAsyn
     /// <exception cref="SkeinException">The store was not reached in time.</exception>
     public async Task OpenAsync(string jobId, CancellationToken cancellationToken)
     {
+        store = options.GivenStore;
+        if (store is not null) return;
         if (options.NodeRank == 0 && (!IsInRedis || options.Nodes == 1)) server = await HostAsync(cancellationToken).ConfigureAwait(false);
         if (IsInRedis)
         {
