@@ -9,7 +9,7 @@ namespace Skein.Collectives.Rendezvous;
 /// </summary>
 /// <remarks>
 /// A worker is dropped after missing heartbeats for 1/150 of <c>SKEIN_TIMEOUT_SECONDS</c>, clamped to 1–10 seconds. If its heartbeats were
-/// regular and no other worker is missing, the limit is four times its longest recent interval, or about half a second.
+/// regular and no other worker is missing, the limit is four times its longest recent interval, half a second in a small job.
 /// </remarks>
 internal sealed class Punctuality
 {

@@ -117,7 +117,7 @@ public sealed class MembershipScaleTests(ITestOutputHelper output)
 
     [Theory]
     [InlineData(20)]
-    [InlineData(1024, Traits = ["Tier", "Full", "Duration", "Long"])]
+    [InlineData(1024, Traits = ["Tier", "Full"])]
     public Task Launchers_keep_a_healthy_job_and_all_name_a_silent_node(int nodes) => Task.Run(() =>
     {
         var cluster = new VirtualCluster(nodes, 1, size: null);
