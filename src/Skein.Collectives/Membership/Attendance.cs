@@ -32,6 +32,9 @@ internal sealed class Attendance
     /// <summary>Whether a present process has <see cref="ProcessGroupOptions.AcceptFewerRanks"/> set.</summary>
     public bool AcceptsFewer { get; init; }
 
+    /// <summary>Whether a present process has timed out. It will soon end, or return at another address to save its state.</summary>
+    public bool IsAnyGivingUp { get; init; }
+
     /// <summary>The expected processes that have neither entered nor ended.</summary>
     public int[] Missing => [.. awaited, .. silent];
 
@@ -43,7 +46,7 @@ internal sealed class Attendance
     /// <param name="isLate">Whether the time for missing processes is up.</param>
     public Entrant[] ChooseRanks(ElasticSize size, bool isLate)
     {
-        if (awaited.Count > 0 && !isLate) return [];
+        if (IsAnyGivingUp || (awaited.Count > 0 && !isLate)) return [];
         // A silent process may come back with all that has been learned, and must not meet another job then.
         if (hasOnlyNewcomers && Missing.Length > 0) return [];
         int count = AcceptsFewer ? Math.Min(Present.Length, size.Most) : size.RanksOf(Present.Length);

@@ -21,8 +21,8 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
     private const int LastArrivals = 9;
     private const int MostNamed = 16;
 
-    // Precedes the entry of a process that accepts fewer ranks than the minimum, so that this wish ends with the process.
-    private const char FewerMark = '!';
+    // An entry's first character is the state of its process, so that the state ends with the process.
+    private const char Waiting = '+', AcceptingFewer = '<', GivingUp = '-';
 
     private static readonly TimeSpan Often = TimeSpan.FromMilliseconds(50);
     private static readonly TimeSpan Seldom = TimeSpan.FromMilliseconds(250);
@@ -107,7 +107,8 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
     /// <summary>Enters a generation and waits for its roster, which this process decides if nobody else does.</summary>
     private async Task<string> AwaitRosterAsync(string name, CancellationToken cancellationToken)
     {
-        bool acceptsFewer = await EnterAsync(name, cancellationToken).ConfigureAwait(false);
+        char state = options.AcceptFewerRanks.IsCancellationRequested ? AcceptingFewer : Waiting;
+        await WriteEntryAsync(name, state, cancellationToken).ConfigureAwait(false);
         (int Process, int Restarts)[] expected = ListExpected();
         long? ticket = null;
         if (ranks.Length == 0 || expected.Contains(self.Id))
@@ -132,24 +133,30 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
             TimeSpan pause = lease.IsHeld ? deciderPause : followerPause;
             string? roster = await store.TryWaitAsync(Generation.OutcomeKey(name), pause, cancellationToken).ConfigureAwait(false);
             if (roster is not null) return roster;
-            if (isLate && attendance is { IsTraining: false }) throw TooFew(attendance);
+            if (isLate && attendance is { IsTraining: false })
+            {
+                return await GiveUpAsync(name, cancellationToken).ConfigureAwait(false) ?? throw TooFew(attendance);
+            }
 
             if (!lease.IsHeld) await lease.LookAsync(cancellationToken).ConfigureAwait(false);
             if (attendance?.IsTraining ?? lease.IsTraining) start = clock.GetTimestamp();
-            bool isEntryStale = acceptsFewer != options.AcceptFewerRanks.IsCancellationRequested;
-            if (isEntryStale) acceptsFewer = await EnterAsync(name, cancellationToken).ConfigureAwait(false);
+            if (state == Waiting && options.AcceptFewerRanks.IsCancellationRequested)
+            {
+                state = AcceptingFewer;
+                await WriteEntryAsync(name, state, cancellationToken).ConfigureAwait(false);
+            }
         }
     }
 
-    /// <summary>Writes this process's entry, and returns whether that accepts fewer ranks than the minimum.</summary>
-    private async Task<bool> EnterAsync(string name, CancellationToken cancellationToken)
+    /// <summary>Keeps this process's address out of later decisions, and returns the roster of any that was already under way.</summary>
+    private async Task<string?> GiveUpAsync(string name, CancellationToken cancellationToken)
     {
-        bool acceptsFewer = options.AcceptFewerRanks.IsCancellationRequested;
-        string line = self.Format();
-        byte[] entry = Encoding.UTF8.GetBytes(acceptsFewer ? FewerMark + line : line);
-        await store.SetAsync(Generation.RankKey(name, self.Process), entry, cancellationToken).ConfigureAwait(false);
-        return acceptsFewer;
+        await WriteEntryAsync(name, GivingUp, cancellationToken).ConfigureAwait(false);
+        return await store.TryWaitAsync(Generation.OutcomeKey(name), followerPause, cancellationToken).ConfigureAwait(false);
     }
+
+    private Task WriteEntryAsync(string name, char state, CancellationToken cancellationToken) =>
+        store.SetAsync(Generation.RankKey(name, self.Process), Encoding.UTF8.GetBytes(state + self.Format()), cancellationToken);
 
     // Those who were started together begin together.
     private (int Process, int Restarts)[] ListExpected() => ranks.Length == 0
@@ -161,7 +168,7 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
     {
         int numbers = Math.Max(size.Most, options.WorldSize);
         string?[] entries = await Generation.ReadEntriesAsync(store, name, numbers, cancellationToken).ConfigureAwait(false);
-        Entrant[] entered = [.. entries.OfType<string>().SelectMany(static entry => Entrant.ReadAll(entry.TrimStart(FewerMark)))];
+        Entrant[] entered = [.. entries.OfType<string>().SelectMany(static entry => Entrant.ReadAll(entry.AsSpan(1)))];
         (int Process, int Restarts)[] all = [.. entered.Select(static entrant => entrant.Id).Union(expected)];
         Liveness[] heard = await heartbeat.ListenAsync(all, cancellationToken).ConfigureAwait(false);
         Dictionary<(int Process, int Restarts), Liveness> states = all.Zip(heard).ToDictionary();
@@ -172,7 +179,8 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
             expected.Except(present.Select(entrant => ranks.Length == 0 ? (entrant.Process, 0) : entrant.Id));
         return new Attendance(ranks, present, [.. absent.Select(id => (id.Process, states[id]))])
         {
-            AcceptsFewer = present.Any(entrant => entries[entrant.Process]![0] == FewerMark),
+            AcceptsFewer = present.Any(entrant => entries[entrant.Process]![0] == AcceptingFewer),
+            IsAnyGivingUp = present.Any(entrant => entries[entrant.Process]![0] == GivingUp),
         };
     }
 

@@ -1,5 +1,6 @@
 using System.Globalization;
 using Skein.Collectives;
+using Skein.Collectives.Rendezvous;
 
 namespace Skein.Hosting.Tests.Membership;
 
@@ -113,6 +114,40 @@ public sealed class MembershipScaleTests(ITestOutputHelper output)
         cluster.Workers[cluster.Decider == 1 ? 2 : 1].Stopping.Cancel();
 
         Assert.InRange(cluster.Settle(15), 0, 1);
+    });
+
+    [Fact]
+    public Task Ranks_that_give_up_and_return_to_save_meet_at_their_new_addresses() => Task.Run(static () =>
+    {
+        for (double lag = 0; lag < 1; lag += 0.05)
+        {
+            var time = new VirtualTime();
+            var store = new VirtualStore(time);
+            _ = Roster.ReportEndedAsync(store.Connect(new VirtualProcess(time)), "job", 2, restarts: 0);
+            Task<Generation> first = JoinAsync(store, new VirtualProcess(time), rank: 0);
+            time.Run(lag);
+            Task<Generation> second = JoinAsync(store, new VirtualProcess(time), rank: 1);
+            time.Run(6);
+            Assert.Equal(ResultOf(first).Addresses, ResultOf(second).Addresses);
+        }
+
+        static async Task<Generation> JoinAsync(VirtualStore store, VirtualProcess process, int rank)
+        {
+            var timeout = TimeSpan.FromSeconds(2);
+            var options = new ProcessGroupOptions { Rank = rank, WorldSize = 3, JobId = "job", Elastic = new(3, 3) };
+            options = options with { Timeout = timeout, Clock = process };
+            Store connection = store.Connect(process);
+            var heartbeat = new Heartbeat(connection, "job", rank, timeout, process);
+            try
+            {
+                return await new ElasticRendezvous(connection, options, new("host", "::1", 10 + rank), heartbeat).JoinAsync(default);
+            }
+            catch (CollectiveTimeoutException)
+            {
+                options = options with { AcceptFewerRanks = new CancellationToken(canceled: true) };
+                return await new ElasticRendezvous(connection, options, new("host", "::1", 20 + rank), heartbeat).JoinAsync(default);
+            }
+        }
     });
 
     [Theory]
