@@ -92,6 +92,9 @@ public sealed unsafe partial class ProcessGroup
         return handle;
     }
 
+    /// <summary>Connects ahead of the first message, so that the ranks of a chain do not connect one after the other.</summary>
+    internal void PrepareToSend(int destination) => Messages(destination).Connect(destination);
+
     private MessageQueue Messages(int peer)
     {
         ObjectDisposedException.ThrowIf(disposed, this);

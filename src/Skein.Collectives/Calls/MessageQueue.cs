@@ -115,7 +115,8 @@ internal sealed unsafe partial class MessageQueue : IDisposable
         thread?.Join();
     }
 
-    private void Connect(int to)
+    /// <summary>Opens the connection to a rank, unless it is open.</summary>
+    public void Connect(int to)
     {
         lock (gate)
         {

@@ -72,7 +72,8 @@ internal sealed class MeasuredJob(StrategyVariant variant, string? compression, 
     {
         emptyMemory = MeasureMemory();
         int disks = 0;
-        await using var cluster = new ThreadCluster(Describe(), workers)
+        // The heartbeats follow the timeout, and many workers on few cores are often late.
+        await using var cluster = new ThreadCluster(Describe(), workers, TimeSpan.FromMinutes(25))
         {
             HasSeparateHosts = true,
             ChangeCheckpoints = settings => variant.DividesState

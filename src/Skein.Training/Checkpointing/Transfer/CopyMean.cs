@@ -69,6 +69,8 @@ internal sealed record CopyMean(long Count, ScalarType Type, IReadOnlyList<int> 
     /// <summary>Receives the sum, adds this rank's consecutive copies, and passes it on. Returns the next copy's position.</summary>
     private int AddCopies(ProcessGroup group, Tensor sum, int first, int channel, List<CollectiveHandle> sends)
     {
+        int successor = Holders.Skip(first).FirstOrDefault(holder => holder != group.Rank, -1);
+        if (successor >= 0) group.PrepareToSend(successor);
         int position = first;
         for (; position < Holders.Count && Holders[position] == group.Rank; position++)
         {
@@ -82,7 +84,7 @@ internal sealed record CopyMean(long Count, ScalarType Type, IReadOnlyList<int> 
                 Tensor piece = sum.narrow(0, start, length);
                 if (receives) StateMessages.Pass(piece, new(group, Holders[first - 1]), null, channel);
                 piece.add_(copy.narrow(0, start, length));
-                if (passesOn) sends.AddRange(StateMessages.Post(piece, new(group, Holders[position + 1]), channel));
+                if (passesOn) sends.AddRange(StateMessages.Post(piece, new(group, successor), channel));
             }
         }
 

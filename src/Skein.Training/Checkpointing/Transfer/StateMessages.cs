@@ -25,6 +25,7 @@ internal static unsafe class StateMessages
     /// <summary>Receives one message, sends it, or both.</summary>
     public static void Pass(Span<byte> piece, Peer? source, Peer? target, int channel = 0)
     {
+        target?.Group.PrepareToSend(target.Rank);
         source?.Group.Recv(piece, source.Rank, FirstTag + channel);
         target?.Group.Send<byte>(piece, target.Rank, FirstTag + channel);
     }
