@@ -55,7 +55,7 @@ public sealed class GrowthTests : IDisposable
 
     private static void AssertGrowth(StrategyVariant variant, RankCost few, RankCost many)
     {
-        Assert.InRange(many.Requests, 0, (2 * few.Requests) + 4);
+        Assert.InRange(many.Requests, 0, few.Requests + 8);
         // A documented limit: the first rank of push gossip sends the common model to each peer.
         int served = variant is { Strategy: "gossip", IsAsynchronous: true } ? Many - Few : 0;
         Assert.InRange(many.Sent, 0, (2 * few.Sent) + 2 + served);
