@@ -186,8 +186,8 @@ internal sealed partial class Supervisor
         }
         catch (Exception second) when (second is SkeinException or InvalidDataException)
         {
-            // The first error is the one to report.
-            return null;
+            // The first error is the one to report. The writer depends on its peers, but after the exchange any rank can save alone.
+            return resting.Save();
         }
     }
 
