@@ -28,7 +28,7 @@ public sealed unsafe class SharedBuffer<T>(nint pointer, int length, Action<nint
     }
 
     /// <inheritdoc/>
-    public override MemoryHandle Pin(int elementIndex = 0) => new(pointer + elementIndex);
+    public override MemoryHandle Pin(int elementIndex = 0) => new(pointer + elementIndex, pinnable: this);
 
     /// <inheritdoc/>
     public override void Unpin() { }

@@ -1,6 +1,5 @@
 using Skein.Collectives;
 using Skein.Core.Runs;
-using Skein.Data;
 using Skein.Hosting.Observability;
 using Skein.TestKit;
 using Skein.Training;

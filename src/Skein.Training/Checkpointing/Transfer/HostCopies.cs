@@ -46,7 +46,8 @@ internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, 
         Standing[] standings = group.GatherObjects(new Standing($"{Guid.NewGuid():N}"[..8], ListSteps()));
         about = about with { RankState = standings[0].Tag };
         // The first rank of an earlier attempt may have been on another host.
-        long[] steps = [about.Step, .. standings.SelectMany(static standing => standing.Steps).Distinct()];
+        bool areStepsKnown = standings.All(static standing => standing.Steps is not null);
+        long[]? steps = areStepsKnown ? [about.Step, .. standings.SelectMany(static standing => standing.Steps!).Distinct()] : null;
         StateTensor[] local = [.. parts.Where(static part => part.Placement.IsRankCopy).Select(static part => part.Copy())];
         var copies = RankCopies.Gather(group, local);
         List<StateTensor> reduced = copies.Reduce(except: [], wants: static rank => rank == 0);
@@ -84,7 +85,7 @@ internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, 
 
     private static string FolderOf(CheckpointIndex index, int rank) => $"{PrefixOf(index.Step)}{index.RankState}-{rank}";
 
-    private long[] ListSteps()
+    private long[]? ListSteps()
     {
         try
         {
@@ -93,7 +94,7 @@ internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, 
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {
             // Writing reports what is wrong with the disk.
-            return [];
+            return null;
         }
     }
 
@@ -133,7 +134,7 @@ internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, 
         }
     }
 
-    private void Write(StateTensor[] parts, CheckpointIndex about, long[] keptSteps)
+    private void Write(StateTensor[] parts, CheckpointIndex about, long[]? keptSteps)
     {
         var plan = CheckpointPlan.Make([Array.ConvertAll(parts, static part => HeldPart.Of(part.Name, part.Type, part.Placement))]);
         using var image = new PartImage(plan.ListSlices(0));
@@ -144,7 +145,7 @@ internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, 
         string folder = FolderOf(about, group.Rank);
         try
         {
-            if (group.LocalRank == 0) DeleteOthers(storage, keptSteps);
+            if (group.LocalRank == 0 && keptSteps is not null) DeleteOthers(storage, keptSteps);
             storage.Write(folder, plan.FileOf(0), image.Open());
             storage.Write(folder, CheckpointIndex.FileName, new MemoryStream(index.Write()));
         }
@@ -160,6 +161,6 @@ internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, 
     /// <param name="WriteLocal">Writes this rank's own state, on any thread.</param>
     internal sealed record Division(StateTensor[] Parts, CheckpointIndex Index, List<StateTensor> Reduced, Action WriteLocal);
 
-    /// <summary>A rank's proposal for the tag of the copies, and the steps of the checkpoints on its host.</summary>
-    private sealed record Standing(string Tag, long[] Steps);
+    /// <summary>A rank's proposal for the tag of the copies, and the steps of the checkpoints on its host; null if unknown.</summary>
+    private sealed record Standing(string Tag, long[]? Steps);
 }

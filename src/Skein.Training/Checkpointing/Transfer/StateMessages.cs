@@ -36,7 +36,8 @@ internal static unsafe class StateMessages
         List<CollectiveHandle> sends = [];
         foreach ((nint address, int length) in ListPieces(value))
         {
-            var piece = new SharedBuffer<byte>(address, length, null);
+            // If the caller throws, only the pending send keeps the tensor from being finalized.
+            var piece = new SharedBuffer<byte>(address, length, _ => GC.KeepAlive(value));
             sends.Add(target.Group.SendAsync<byte>(piece.Memory, target.Rank, FirstTag + channel));
         }
 

@@ -1,5 +1,4 @@
 using System.Text.Json.Nodes;
-using Skein.Data;
 using Skein.Data.Preprocessing;
 
 namespace Skein.Workloads.Tables;
