@@ -55,7 +55,7 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
             string outcome;
             try
             {
-                if (isLast) await PublishAsync(store, name, worldSize, cancellationToken).ConfigureAwait(false);
+                if (isLast) await PublishAsync(store, name, rank, worldSize, cancellationToken).ConfigureAwait(false);
                 outcome = await OutcomeAsync(
                     store, name, worldSize, rest > TimeSpan.Zero ? rest : TimeSpan.Zero, cancellationToken).ConfigureAwait(false);
             }
@@ -69,8 +69,9 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
             if (outcome.StartsWith(Formed, StringComparison.Ordinal))
             {
                 Entrant[] ranks = Entrant.ReadAll(outcome.AsSpan(Formed.Length));
-                if (ranks.Length != worldSize) throw WorldSizesDiffer(worldSize);
-                return Create(job, number, ranks);
+                // With a longer roster, rank 0's failure detector finds the world sizes that differ, and tells every rank.
+                if (ranks.Length >= worldSize) return Create(job, number, ranks[..worldSize]);
+                throw await ReportWorldSizeAsync(store, name, rank, worldSize, cancellationToken).ConfigureAwait(false);
             }
 
             if (!outcome.StartsWith(Superseded, StringComparison.Ordinal))
@@ -188,16 +189,26 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
         }
     }
 
-    private static async Task PublishAsync(Store store, string name, int worldSize, CancellationToken cancellationToken)
+    private static async Task PublishAsync(Store store, string name, int publisher, int worldSize, CancellationToken cancellationToken)
     {
         string?[] entries = await ReadEntriesAsync(store, name, worldSize, cancellationToken).ConfigureAwait(false);
-        if (Array.IndexOf(entries, null) >= 0) throw WorldSizesDiffer(worldSize);
+        if (Array.IndexOf(entries, null) >= 0)
+        {
+            throw await ReportWorldSizeAsync(store, name, publisher, worldSize, cancellationToken).ConfigureAwait(false);
+        }
+
         string roster = Entrant.WriteAll(entries.Select(static (entry, rank) => new Entrant(rank, 0, RankAddress.Parse(entry!))));
         await EndAsync(store, name, Formed + roster, cancellationToken).ConfigureAwait(false);
     }
 
-    private static RendezvousException WorldSizesDiffer(int worldSize) =>
-        new($"this rank has world size {worldSize}, but others joined with another one: give every rank the same WORLD_SIZE");
+    /// <summary>Tells rank 0, so that the others do not wait for this rank, and returns this rank's error.</summary>
+    private static async Task<RendezvousException> ReportWorldSizeAsync(
+        Store store, string name, int rank, int worldSize, CancellationToken cancellationToken)
+    {
+        string message = $"rank {rank} was started with WORLD_SIZE={worldSize}, unlike other ranks; start all ranks with the same value";
+        await store.SetAsync(CannotJoinKey(name), Encoding.UTF8.GetBytes(message), cancellationToken).ConfigureAwait(false);
+        return new RendezvousException(message);
+    }
 
     internal static Task<string?[]> ReadEntriesAsync(Store store, string name, int count, CancellationToken cancellationToken) =>
         store.ReadAllAsync([.. Enumerable.Range(0, count).Select(rank => RankKey(name, rank))], cancellationToken);
@@ -218,6 +229,8 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
     internal static string EnteredKey(string job, int rank) => string.Create(CultureInfo.InvariantCulture, $"{job}/entered/{rank}");
 
     internal static string ArrivalsKey(string name) => $"{name}/entered";
+
+    internal static string CannotJoinKey(string name) => $"{name}/cannot-join";
 
     internal static string OutcomeKey(string name) => $"{name}/outcome";
 

@@ -72,7 +72,7 @@ internal sealed partial class Job
         catch (RendezvousException error)
         {
             await member.Store!.SetAsync(
-                $"{generation.Name}/cannot-join", Encoding.UTF8.GetBytes(error.Message), cancellationToken).ConfigureAwait(false);
+                Generation.CannotJoinKey(generation.Name), Encoding.UTF8.GetBytes(error.Message), cancellationToken).ConfigureAwait(false);
             throw;
         }
     }

@@ -282,7 +282,7 @@ internal sealed partial class Job : IAsyncDisposable
     {
         try
         {
-            byte[] message = await Store!.GetAsync($"{Name}/cannot-join", Options.Timeout, member.Joining).ConfigureAwait(false);
+            byte[] message = await Store!.GetAsync(Generation.CannotJoinKey(Name), Options.Timeout, member.Joining).ConfigureAwait(false);
             detector!.ReportFailure(FailureKind.Aborted, Encoding.UTF8.GetString(message));
         }
         catch (Exception error) when (error is SkeinException or OperationCanceledException or ObjectDisposedException)

@@ -37,6 +37,35 @@ public sealed class GenerationTests(RedisServer redis) : IClassFixture<RedisServ
         }
     }
 
+    [Fact]
+    public Task Every_rank_names_a_wrong_world_size_without_waiting_for_the_timeout()
+    {
+        return Task.WhenAll(
+            JoinInOrderAsync((1, 2), (0, 3), (2, 3)),
+            JoinInOrderAsync((2, 3), (1, 2), (0, 3)),
+            JoinInOrderAsync((0, 2), (1, 3), (2, 3)),
+            JoinInOrderAsync((1, 4), (0, 3), (2, 3)));
+
+        static async Task JoinInOrderAsync(params (int Rank, int WorldSize)[] ranks)
+        {
+            await using var store = new InProcessStore();
+            var options = new ProcessGroupOptions { JobId = $"{Guid.NewGuid():N}", Secret = JobSecret.Generate(), Timeout = Patience };
+            string arrivals = Generation.ArrivalsKey(Generation.NameOf(options.JobId, 0));
+            List<Task> joins = [];
+            foreach ((int rank, int size) in ranks)
+            {
+                joins.Add(ProcessGroup.JoinAsync(options with { Rank = rank, WorldSize = size, LocalWorldSize = size }, store, default));
+                while (!joins[^1].IsCompleted && await store.AddAsync(arrivals, 0) < joins.Count) await Task.Yield();
+            }
+
+            foreach (Task join in joins)
+            {
+                SkeinException error = await Assert.ThrowsAnyAsync<SkeinException>(() => join);
+                Assert.Contains("was started with WORLD_SIZE=", error.Message);
+            }
+        }
+    }
+
     [Theory]
     [InlineData("memory")]
     [InlineData("tcp")]
