@@ -18,7 +18,7 @@ public static class ConnectionPurpose
     /// <summary>A connection for control calls to parameter servers and their coordinator.</summary>
     public const byte Control = 4;
 
-    /// <summary>A connection that carries parameters and gradients between a worker and a server.</summary>
+    /// <summary>A connection for parameters and gradients between a worker and a server, or a broadcast of push gossip.</summary>
     public const byte Data = 5;
 
     /// <summary>A connection that carries models between gossip peers without a process group.</summary>

@@ -8,6 +8,9 @@ public sealed class GrowthTests : IDisposable
     // At any size, and mostly buffers. What earlier jobs free late makes the small job's figure too unsteady to compare with.
     private const int MostHeld = 45;
 
+    // A push and a relay in each of a stage's four steps, and the rank's share of the average.
+    private const int MostPushes = 9;
+
     private const string DiLoCo = "plain: local-sgd --local-steps 4 --outer diloco --fragments 2";
 
     // From 4 to 16 the logarithm doubles, while the number of a rank's peers grows fivefold.
@@ -56,9 +59,9 @@ public sealed class GrowthTests : IDisposable
     private static void AssertGrowth(StrategyVariant variant, RankCost few, RankCost many)
     {
         Assert.InRange(many.Requests, 0, few.Requests + 8);
-        // A documented limit: the first rank of push gossip sends the common model to each peer.
-        int served = variant is { Strategy: "gossip", IsAsynchronous: true } ? Many - Few : 0;
-        Assert.InRange(many.Sent, 0, (2 * few.Sent) + 2 + served);
+        // Timing decides how many pushes fall into a stage, so the small job's figure is too unsteady to compare with.
+        bool pushes = variant is { Strategy: "gossip", IsAsynchronous: true };
+        Assert.InRange(many.Sent, 0, pushes ? MostPushes + Math.Log2(Many) : (2 * few.Sent) + 2);
         // Rank 0 watches every peer, and up to 64 ranks a group's small all-gathers connect all pairs in both directions.
         int groups = variant.DividesState ? 3 : 1;
         Assert.InRange(many.Sockets, 1, (2 * few.Sockets) + ((1 + (2 * groups)) * (Many - Few)));

@@ -30,15 +30,19 @@ public sealed class GossipFuzzTests
 
     [Fact]
     public void Shares_of_the_final_average() => Fuzz.Run([Share], Mutants, static bytes =>
-        Assert.Equal([0, 2], FinalAverage.Decode(FinalAverage.Answer([Share, null, bytes], 3), 3, 3).Finished));
+        Assert.Equal([0, 2], FinalAverage.OfSlice([Share, null, bytes], 3).Finished));
 
     [Fact]
-    public void Final_averages() => Fuzz.Run([FinalAverage.Answer([Share, Share], 3)], Mutants, static bytes =>
+    public void Final_averages() => Fuzz.Run([FinalAverage.Answer([FinalAverage.OfSlice([Share, Share], 3)])], Mutants, static bytes =>
     {
         FinalAverage average = FinalAverage.Decode(bytes, parameters: 3, peers: 2);
         Assert.Equal(3, average.Mean.Length);
         Assert.All(average.Finished, static rank => Assert.InRange(rank, 0, 1));
     });
+
+    [Fact]
+    public void Sources_of_a_broadcast() => Fuzz.Run([[2, 3, 0, 0, 0]], Mutants, static bytes =>
+        Assert.InRange(ModelBroadcast.ReadSource(bytes, ranks: 5), 1, 4));
 
     [Fact]
     public void Requests_for_chunks() => Fuzz.Run([ChunkMessages.Encode(new ChunkRequest(1, 2, true))], Mutants, static bytes =>

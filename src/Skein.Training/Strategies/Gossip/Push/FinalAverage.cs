@@ -11,6 +11,14 @@ namespace Skein.Training;
 internal sealed record FinalAverage(float[] Mean, double Weight, double Distance, int[] Finished)
 {
     private const int HeaderLength = 2 * sizeof(double);
+    private const int ModelsPerRound = 4;
+
+    // Shorter slices would cost round trips, and save less memory than a socket's buffer takes.
+    private const int ShortestSlice = 1 << 14;
+
+    /// <summary>The parameters to average in one round, so that all peers' slices together are as large as a few models.</summary>
+    public static int SliceLength(int parameters, int peers) =>
+        Math.Max(ShortestSlice, (int)Math.Ceiling((double)parameters * ModelsPerRound / peers));
 
     /// <summary>The most bytes of a message.</summary>
     public static int MaximumLength(int parameters, int peers) => checked(HeaderLength + ((parameters + peers) * sizeof(float)));
@@ -19,9 +27,9 @@ internal sealed record FinalAverage(float[] Mean, double Weight, double Distance
     public static byte[] Encode(ReadOnlySpan<float> x, double weight) =>
         [.. MemoryMarshal.AsBytes(new ReadOnlySpan<double>(in weight)), .. MemoryMarshal.AsBytes(x)];
 
-    /// <summary>The answer to what all have brought; null for those that are lost.</summary>
+    /// <summary>Averages one slice of the parameters. The share of a lost peer is null.</summary>
     /// <exception cref="InvalidDataException">Someone brought as many values as no model of ours has.</exception>
-    public static byte[] Answer(byte[]?[] all, int parameters)
+    public static FinalAverage OfSlice(byte[]?[] all, int parameters)
     {
         var mean = new float[parameters];
         double weight = 0;
@@ -31,7 +39,7 @@ internal sealed record FinalAverage(float[] Mean, double Weight, double Distance
             if (all[peer]!.Length != sizeof(double) + (parameters * sizeof(float)))
             {
                 throw new InvalidDataException(
-                    $"rank {peer} sent {all[peer]!.Length} bytes for the final average, which does not match the model's {parameters} "
+                    $"rank {peer} sent {all[peer]!.Length} bytes for the final average, which does not match the slice's {parameters} "
                     + "parameters");
             }
 
@@ -49,16 +57,24 @@ internal sealed record FinalAverage(float[] Mean, double Weight, double Distance
             squares += distance * distance;
         }
 
-        double[] header = [weight, Math.Sqrt(squares / finished.Length)];
-        return
-        [
-            .. MemoryMarshal.AsBytes(header.AsSpan()), .. MemoryMarshal.AsBytes(mean.AsSpan()),
-            .. MemoryMarshal.AsBytes(finished.AsSpan()),
-        ];
+        return new FinalAverage(mean, weight, Math.Sqrt(squares / finished.Length), finished);
 
         static double Weight(byte[] bytes) => MemoryMarshal.Read<double>(bytes);
 
         static ReadOnlySpan<float> Vector(byte[] bytes) => MemoryMarshal.Cast<byte, float>(bytes.AsSpan(sizeof(double)));
+    }
+
+    /// <summary>Joins consecutive slices into the message for <see cref="Decode"/>. The peers of the last slice have finished.</summary>
+    public static byte[] Answer(IReadOnlyList<FinalAverage> slices)
+    {
+        FinalAverage last = slices[^1];
+        double[] header = [last.Weight, Math.Sqrt(slices.Sum(static slice => slice.Distance * slice.Distance))];
+        var answer = new byte[MaximumLength(slices.Sum(static slice => slice.Mean.Length), last.Finished.Length)];
+        using var writer = new MemoryStream(answer);
+        writer.Write(MemoryMarshal.AsBytes(header.AsSpan()));
+        foreach (FinalAverage slice in slices) writer.Write(MemoryMarshal.AsBytes(slice.Mean.AsSpan()));
+        writer.Write(MemoryMarshal.AsBytes(last.Finished.AsSpan()));
+        return answer;
     }
 
     /// <exception cref="InvalidDataException">The answer does not fit the model or the number of peers.</exception>

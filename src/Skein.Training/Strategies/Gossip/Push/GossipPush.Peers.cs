@@ -121,8 +121,8 @@ public sealed partial class GossipPush
         public void UpdateRejoinedRanks()
         {
             Tensor[] tensors = ModelState.Of(push.model!);
-            byte[] values = push.meeting!.Round(
-                "the broadcast of the best model", [], _ => push.Restarts > 0 ? TensorBytes.Read(tensors) : []);
+            byte[] values = push.broadcast!.Run(
+                "the broadcast of the best model", () => push.Restarts > 0 ? TensorBytes.Read(tensors) : []);
             if (values.Length > 0) TensorBytes.Write(tensors, values);
         }
 

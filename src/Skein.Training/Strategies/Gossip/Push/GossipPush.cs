@@ -41,6 +41,7 @@ public sealed partial class GossipPush : Strategy
     private PushExchange? exchange;
     private Meeting? meeting;
     private MeetingHost? host;
+    private ModelBroadcast? broadcast;
     private float[] own = [];
     private float[] change = [];
 
@@ -134,7 +135,8 @@ public sealed partial class GossipPush : Strategy
         longest = Math.Max(longest, (MostValuesPerRound + network.WorldSize) * sizeof(double));
         host = network.Rank == 0 ? new MeetingHost(network, longest) : null;
         meeting = host ?? (Meeting)MeetingGuest.JoinAsync(network, longest, CancellationToken.None).Block();
-        (firstStep, double weight) = ModelState.Unify(meeting, model);
+        broadcast = new ModelBroadcast(network, meeting);
+        (firstStep, double weight) = ModelState.Unify(meeting, broadcast, model);
         parameters.Read(own);
         exchange.Sum.Begin(own, weight);
         // The others wait for who was let in at the end, even when no step is left.
@@ -232,7 +234,7 @@ public sealed partial class GossipPush : Strategy
     {
         bool areEqual = meeting!.CombineFlags("a pause of training", hasUpdates ? 1 : 0) == 0;
         if (areEqual) return false;
-        FinalAverage average = exchange!.Average(meeting, own);
+        FinalAverage average = exchange!.Average(meeting, broadcast!, own);
         ConsensusDistance = average.Distance;
         Weight = average.Weight;
         living = average.Finished;
@@ -246,7 +248,7 @@ public sealed partial class GossipPush : Strategy
         CheckFitted();
         Tensor[] buffers = [.. model!.buffers()];
         if (buffers.Length == 0) return;
-        TensorBytes.Write(buffers, meeting!.Round("the broadcast of rank 0's buffers", [], _ => TensorBytes.Read(buffers)));
+        TensorBytes.Write(buffers, broadcast!.Run("the broadcast of rank 0's buffers", () => TensorBytes.Read(buffers)));
     }
 
     /// <inheritdoc/>
@@ -293,6 +295,7 @@ public sealed partial class GossipPush : Strategy
         network.PeerLost -= Report;
         if (exchange is not null) await exchange.StopPushingAsync().ConfigureAwait(false);
         if (meeting is not null) await meeting.DisposeAsync().ConfigureAwait(false);
+        if (broadcast is not null) await broadcast.DisposeAsync().ConfigureAwait(false);
         await network.DisposeAsync().ConfigureAwait(false);
     }
 

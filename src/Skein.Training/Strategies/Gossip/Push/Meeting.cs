@@ -6,7 +6,7 @@ using Skein.Core;
 namespace Skein.Training;
 
 /// <summary>
-/// The collectives of peers that push: all come to rank 0, which answers everyone alike. A peer is waited for as long as it reports
+/// The collectives of peers that push: all come to rank 0, which answers each of them. A peer is waited for as long as it reports
 /// progress, and a lost one not at all; rank 0 has to stay. Called by one thread.
 /// </summary>
 internal abstract class Meeting : IAsyncDisposable
@@ -46,10 +46,10 @@ internal abstract class Meeting : IAsyncDisposable
     private protected PushNetwork Network { get; }
 
     /// <summary>The most bytes of a frame's content.</summary>
-    private protected int MaximumLength { get; }
+    public int MaximumLength { get; }
 
     /// <summary>The rounds so far: all peers have the same ones in the same order, but for those before they came.</summary>
-    private protected long Rounds { get; set; }
+    public long Rounds { get; private protected set; }
 
     /// <summary>Sends requests to all peers, unless they are known. From any thread.</summary>
     public void Request(ControlRequests wanted)
@@ -91,7 +91,11 @@ internal abstract class Meeting : IAsyncDisposable
     /// <param name="mine">What this peer brings.</param>
     /// <param name="answer">Run on rank 0: makes the answer from what each peer has brought; null for those that are lost.</param>
     /// <exception cref="Skein.Collectives.SkeinException">Somebody did not come in time, or rank 0 is lost.</exception>
-    public abstract byte[] Round(string what, byte[] mine, Func<byte[]?[], byte[]> answer);
+    public byte[] Round(string what, byte[] mine, Func<byte[]?[], byte[]> answer) =>
+        Scatter(what, mine, all => [.. Enumerable.Repeat(answer(all), all.Length)]);
+
+    /// <summary>Runs a <see cref="Round"/> with a separate answer for each rank, and returns this rank's.</summary>
+    public abstract byte[] Scatter(string what, byte[] mine, Func<byte[]?[], byte[][]> answer);
 
     /// <summary>Returns the bitwise OR of all peers' flags, in one round.</summary>
     public int CombineFlags(string what, int local)

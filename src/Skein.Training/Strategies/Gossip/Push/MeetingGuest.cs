@@ -55,7 +55,7 @@ internal sealed class MeetingGuest : Meeting
     }
 
     /// <inheritdoc/>
-    public override byte[] Round(string what, byte[] mine, Func<byte[]?[], byte[]> answer)
+    public override byte[] Scatter(string what, byte[] mine, Func<byte[]?[], byte[][]> answer)
     {
         long round = Rounds++;
         _ = host.SendAsync(Frame(Bring, round, content: mine));

@@ -41,19 +41,24 @@ internal sealed class MeetingHost : Meeting
     public ChunkServer? Chunks { get; set; }
 
     /// <inheritdoc/>
-    public override byte[] Round(string what, byte[] mine, Func<byte[]?[], byte[]> answer)
+    public override byte[] Scatter(string what, byte[] mine, Func<byte[]?[], byte[][]> answer)
     {
         var all = new byte[]?[guests.Length];
         all[0] = mine;
         Guest[] present = WaitForAll(what, all);
-        byte[] result = answer(all);
+        byte[][] answers = answer(all);
         lock (gate)
         {
-            byte[] frame = Frame(Bring, Rounds++, content: result);
-            foreach (Guest guest in present) Answer(guest, frame);
+            long round = Rounds++;
+            // Guests with the same answer share one frame, since it may hold a model.
+            foreach (IGrouping<byte[], Guest> alike in present.GroupBy(guest => answers[guest.Peer]))
+            {
+                byte[] frame = Frame(Bring, round, content: alike.Key);
+                foreach (Guest guest in alike) Answer(guest, frame);
+            }
         }
 
-        return result;
+        return answers[0];
     }
 
     /// <summary>Lets those in who have come back. Between rounds, so that they take part in the next one.</summary>

@@ -18,6 +18,7 @@ internal static class ModelState
     private const byte Admitted = 0;
     private const byte Different = 1;
     private const byte Ended = 2;
+    private const byte BeginTogether = 3;
 
     /// <summary>The parameters and buffers that peers send to each other.</summary>
     public static Tensor[] Of(nn.Module model) => [.. Replicas.Sent(model).Concat(model.buffers())];
@@ -28,14 +29,15 @@ internal static class ModelState
     /// <summary>Makes the tensors equal to those of rank 0.</summary>
     /// <exception cref="InvalidOperationException">The peers' models differ in names, types or shapes.</exception>
     /// <exception cref="RendezvousException">Training has ended.</exception>
-    public static Admission Unify(Meeting meeting, nn.Module model)
+    public static Admission Unify(Meeting meeting, ModelBroadcast broadcast, nn.Module model)
     {
         byte[] answer = meeting.Round("the model consistency check", Fingerprint(model), all =>
         {
             int[] others =
                 [.. Enumerable.Range(0, all.Length).Where(peer => all[peer] is { } print && !print.AsSpan().SequenceEqual(all[0]))];
-            return others.Length == 0 ? Admit(model, new Admission(0, 1)) : AreDifferent(others);
+            return others.Length == 0 ? [BeginTogether] : AreDifferent(others);
         });
+        if (answer is [BeginTogether]) answer = broadcast.Run("the broadcast of rank 0's model", () => Admit(model, new Admission(0, 1)));
         Tensor[] tensors = Of(model);
         Admission admission = ReadAdmission(answer, TensorBytes.Length(tensors));
         TensorBytes.Write(tensors, answer.AsSpan(1 + Unsafe.SizeOf<Admission>()));

@@ -8,6 +8,8 @@ namespace Skein.Training;
 /// <summary>Mixes one rank's parameters with the others': by a push in each step, and exactly when all meet. Not thread-safe.</summary>
 internal sealed class PushExchange : IDisposable
 {
+    private const string Averaging = "the average of the models";
+
     private readonly PushNetwork network;
     private readonly PushReceiver receiver;
     private readonly PushSender sender;
@@ -32,7 +34,7 @@ internal sealed class PushExchange : IDisposable
     /// <summary>The most bytes of a message that <see cref="Average"/> exchanges with rank 0.</summary>
     public int MaximumLength => Math.Max(
         FinalAverage.MaximumLength(Sum.Length, network.WorldSize),
-        checked(network.WorldSize * network.WorldSize * Unsafe.SizeOf<Delivery>()));
+        checked(network.WorldSize * Unsafe.SizeOf<Delivery>()));
 
     /// <summary>Adds the optimizer's update, starts a push, and writes the parameters for the next step.</summary>
     public void Mix(ReadOnlySpan<float> update, Span<float> parameters)
@@ -44,18 +46,16 @@ internal sealed class PushExchange : IDisposable
     }
 
     /// <summary>Writes the exact mean of the living ranks, from which all continue with a weight of 1. Collective.</summary>
-    public FinalAverage Average(Meeting meeting, Span<float> parameters)
+    public FinalAverage Average(Meeting meeting, ModelBroadcast broadcast, Span<float> parameters)
     {
         Pause(meeting);
         WaitForMessages(meeting);
         RescaleAfterLoss();
         meeting.ForgetStop();
-        // If rank 0 is lost in the round, this estimate is the model to save.
+        // If rank 0 is lost in the next rounds, this estimate is the model to save.
         Sum.Fold(parameters);
-        var mass = new float[Sum.Length];
-        double weight = Sum.TakeAll(mass);
-        byte[] share = FinalAverage.Encode(mass, weight);
-        byte[] answer = meeting.Round("the average of the models", share, all => FinalAverage.Answer(all, Sum.Length));
+        List<FinalAverage> slices = AverageSlices(meeting);
+        byte[] answer = broadcast.Run(Averaging, () => FinalAverage.Answer(slices));
         FinalAverage average = FinalAverage.Decode(answer, Sum.Length, network.WorldSize);
         average.Mean.CopyTo(parameters);
         Sum.Begin(parameters);
@@ -93,24 +93,47 @@ internal sealed class PushExchange : IDisposable
         if (Interlocked.Exchange(ref hasLostMass, false)) Sum.Rescale();
     }
 
+    /// <summary>Gives up this rank's x and w. Returns the slices of the mean on rank 0, and none elsewhere. Collective.</summary>
+    /// <remarks>Each slice is divided by its own Σw, so it is a weighted mean even if a rank is lost between two slices.</remarks>
+    private List<FinalAverage> AverageSlices(Meeting meeting)
+    {
+        var mass = new float[Sum.Length];
+        double weight = Sum.TakeAll(mass);
+        List<FinalAverage> slices = [];
+        int start = 0;
+        do
+        {
+            int length = Math.Min(FinalAverage.SliceLength(mass.Length, network.WorldSize), mass.Length - start);
+            meeting.Round(Averaging, FinalAverage.Encode(mass.AsSpan(start, length), weight), all =>
+            {
+                slices.Add(FinalAverage.OfSlice(all, length));
+                return [];
+            });
+            start += length;
+        }
+        while (start < mass.Length);
+        return slices;
+    }
+
     /// <summary>Waits for every message that another rank has sent here. Collective.</summary>
     private void WaitForMessages(Meeting meeting)
     {
         int peers = network.WorldSize;
-        byte[] answer = meeting.Round("the count of pushed messages", MemoryMarshal.AsBytes(sender.Delivered).ToArray(), all =>
+        byte[] answer = meeting.Scatter("the count of pushed messages", MemoryMarshal.AsBytes(sender.Delivered).ToArray(), all =>
         {
-            var table = new Delivery[peers * peers];
-            for (int peer = 0; peer < peers; peer++)
+            byte[][] byReceiver = [.. all.Select(_ => new byte[peers * Unsafe.SizeOf<Delivery>()])];
+            for (int from = 0; from < peers; from++)
             {
-                if (all[peer] is { } bytes) MemoryMarshal.Cast<byte, Delivery>(bytes).CopyTo(table.AsSpan(peer * peers, peers));
+                ReadOnlySpan<Delivery> sent = MemoryMarshal.Cast<byte, Delivery>(all[from].AsSpan());
+                for (int to = 0; to < sent.Length; to++) MemoryMarshal.Cast<byte, Delivery>(byReceiver[to].AsSpan())[from] = sent[to];
             }
 
-            return MemoryMarshal.AsBytes(table.AsSpan()).ToArray();
+            return byReceiver;
         });
-        ReadOnlySpan<Delivery> table = MemoryMarshal.Cast<byte, Delivery>(answer);
+        ReadOnlySpan<Delivery> deliveries = MemoryMarshal.Cast<byte, Delivery>(answer);
         for (int peer = 0; peer < peers; peer++)
         {
-            Delivery here = table[(peer * peers) + network.Rank];
+            Delivery here = deliveries[peer];
             // Messages to an earlier process of this rank will not arrive.
             if (here.Incarnation == network.Incarnation) receiver.WaitFor(peer, here.Count);
         }

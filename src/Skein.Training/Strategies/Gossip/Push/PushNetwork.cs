@@ -60,7 +60,7 @@ internal sealed class PushNetwork(RankMembership member) : IAsyncDisposable
     }
 
     /// <summary>From now on connections for a purpose go to <paramref name="handler"/>.</summary>
-    /// <param name="purpose">To push is <see cref="ConnectionPurpose.Gossip"/>, to meet <see cref="ConnectionPurpose.Lifeline"/>.</param>
+    /// <param name="purpose">A <see cref="ConnectionPurpose"/>: Gossip to push, Lifeline to meet, Data to fetch a broadcast.</param>
     /// <param name="handler">Serves one connection of a peer's incarnation to its end, and owns the stream.</param>
     public void Accept(byte purpose, Func<int, long, PeerStream, Task> handler) =>
         member.Serve(purpose, (peer, incarnation, stream) => handler(peer, incarnation, Slow(stream)));
