@@ -62,7 +62,7 @@ internal static class TestParts
     private static TestSuite[] SuitesOf(string part, bool isSmoke) => part switch
     {
         Gpu => GpuSuites(isSmoke),
-        All => [WholeEndToEndSuite(), .. Projects.Select(static project => Suite(project)), WineSuite(isSmoke)],
+        All => [WholeEndToEndSuite(), .. Projects.SelectMany(WholeSuites), WineSuite(isSmoke)],
         Quick => [EndToEndSuite(Quick), .. Projects.Except([Timing]).Select(static project => Suite(project, Without, Slow))],
         Platforms => [EndToEndSuite(Platforms), .. InstructionSets.Suites(isSmoke), WineSuite(isSmoke)],
         _ => [EndToEndSuite(part), .. Projects.Where(project => PartOf(project) == part).Select(static name => Suite(name, With, Slow))],
@@ -80,6 +80,22 @@ internal static class TestParts
     // Alone: ranks that spin while they wait for each other, and tests that compare with the clock.
     private static TestSuite Suite(string project, params string[] filters) =>
         new(project, [.. filters, Without, OnlyOnGpu]) { RunsAlone = project is Collectives or Timing };
+
+    // The command's tests run one at a time. In a single process, they would outlast all other suites and leave a core idle.
+    private static TestSuite[] WholeSuites(string project) =>
+        project == Cli ? [CliSuite('A', 'F'), CliSuite('G', 'Z')] : [Suite(project)];
+
+    // It excludes the other initials, because a second --filter-class would widen the user's.
+    private static TestSuite CliSuite(char first, char last)
+    {
+        List<string> filters = [];
+        for (char initial = 'A'; initial <= 'Z'; initial++)
+        {
+            if (initial < first || initial > last) filters.AddRange("--filter-not-class", $"{Cli}.{initial}*");
+        }
+
+        return Suite(Cli, [.. filters]) with { Name = $"{Cli}.{first}-{last}" };
+    }
 
     private static TestSuite WholeEndToEndSuite() => new(EndToEnd, Without, OnGpu, Without, OnWine);
 
