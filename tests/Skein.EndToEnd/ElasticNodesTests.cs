@@ -37,6 +37,7 @@ public sealed class ElasticNodesTests(RedisServer redis) : IClassFixture<RedisSe
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Who_is_killed_or_stands_still_is_taken_back_and_a_node_that_is_told_to_end_has_all_save()
     {
         steps = 1_000_000;
@@ -103,6 +104,7 @@ public sealed class ElasticNodesTests(RedisServer redis) : IClassFixture<RedisSe
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task The_store_moves_away_from_preempted_hosts_and_their_replacements_find_it()
     {
         steps = 1_000_000;
@@ -127,6 +129,7 @@ public sealed class ElasticNodesTests(RedisServer redis) : IClassFixture<RedisSe
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Only_the_part_of_a_network_that_has_the_store_goes_on_be_it_the_smaller_one()
     {
         network = NetworkOfHosts.Create(Nodes);

@@ -45,6 +45,7 @@ public sealed class ElasticTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Workers_that_share_a_batch_unevenly_end_with_the_bits_of_their_replay_alone_too()
     {
         // The one that is left has a core more than before, and is not to use it. The tests' own setting would hide that.
@@ -84,6 +85,7 @@ public sealed class ElasticTests(TrainingRuns runs) : IDisposable
     [InlineData("pipeline", "--micro-batches", "2")]
     [InlineData("tensor")]
     [Trait("Platform", "Linux")]
+    [Trait("Duration", "Long")]
     public async Task A_lost_part_of_a_model_comes_back_from_the_memory_of_the_other_worker(params string[] strategy)
     {
         string[] training = ["digits", "--strategy", .. strategy, "--workers", "2", "--max-steps", "200"];

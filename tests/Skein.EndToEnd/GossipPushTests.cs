@@ -41,6 +41,7 @@ public sealed class GossipPushTests(RedisServer redis, TrainingRuns runs) : ICla
 
     [Fact]
     [Trait("Platform", "Linux")]
+    [Trait("Duration", "Long")]
     public async Task A_worker_that_is_killed_twice_comes_back_and_training_is_as_good()
     {
         double undisturbed = (await runs.OnceAsync(FourWorkers)).GetProperty("test_loss").GetDouble();

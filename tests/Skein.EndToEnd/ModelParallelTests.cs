@@ -66,6 +66,7 @@ public sealed class ModelParallelTests(TrainingRuns runs)
     [InlineData(Sharded)]
     [InlineData($"{Pipeline} --schedule zero-bubble")]
     [InlineData(PipelineOfParts)]
+    [Trait("Duration", "Long")]
     public async Task The_same_command_gives_the_same_parameters_to_the_last_bit(string options)
     {
         string? checksum = (await runs.LanguageAsync(options)).Checksum();

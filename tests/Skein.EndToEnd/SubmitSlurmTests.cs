@@ -11,6 +11,7 @@ public sealed class SubmitSlurmTests
     private static readonly int Requeues = int.Parse(Environment.GetEnvironmentVariable("SLURM_TEST_REQUEUES") ?? "2");
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_job_that_is_requeued_at_its_time_limit_computes_the_bits_of_an_uninterrupted_run()
     {
         await using TestCluster cluster = await StartAsync();

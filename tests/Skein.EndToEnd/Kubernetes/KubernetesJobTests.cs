@@ -39,6 +39,7 @@ public sealed class KubernetesJobTests(KubernetesTestCluster cluster) : IAsyncLi
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Evictions_use_no_retries_and_end_with_the_bits_of_an_undisturbed_run()
     {
         int planned = int.Parse(Environment.GetEnvironmentVariable("KUBERNETES_TEST_EVICTIONS") ?? "3");

@@ -9,6 +9,7 @@ namespace Skein.EndToEnd.Packages;
 public sealed class InstallTests(PackageFeed feed) : IClassFixture<InstalledFeed>
 {
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Installing_the_same_version_again_updates_everything_and_uninstalling_removes_only_that()
     {
         const string Changed = "second installation";

@@ -75,9 +75,11 @@ public sealed class ProgramFromPackagesTests(PackageFeed feed) : IClassFixture<I
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_program_in_FSharp_works_as_well() => Assert.Equal("sum 3", await SumAsync("fsharp"));
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task TorchVision_reads_and_writes_images_beside_Skein()
     {
         // Two pixels, (10, 20, 30) and (40, 50, 60), encoded by zlib and not by Skia.
@@ -88,6 +90,7 @@ public sealed class ProgramFromPackagesTests(PackageFeed feed) : IClassFixture<I
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_program_with_a_project_reference_may_use_TorchSharp_first()
     {
         string folder = feed.MakeFolder("referencing");
@@ -117,6 +120,7 @@ public sealed class ProgramFromPackagesTests(PackageFeed feed) : IClassFixture<I
     [InlineData("OwnStrategy", 0)]
     [InlineData("ParameterServers", 0)]
     [InlineData("Federated", 0)]
+    [Trait("Duration", "Long")]
     public async Task A_sample_that_is_built_from_packages_says_what_it_says_in_the_checkout(string sample, double tolerance)
     {
         string program = await feed.ProgramAsync(sample);
@@ -128,6 +132,7 @@ public sealed class ProgramFromPackagesTests(PackageFeed feed) : IClassFixture<I
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task The_service_that_is_built_from_packages_trains_and_its_process_is_left_alone()
     {
         string program = await feed.ProgramAsync("HostedService");
