@@ -103,6 +103,7 @@ public sealed class ElasticTests(TrainingRuns runs) : IDisposable
     [InlineData("local-sgd")]
     [InlineData("gossip")]
     [Trait("Platform", "Linux")]
+    [Trait("Duration", "Long")]
     public async Task Where_workers_train_by_themselves_the_rest_go_on_and_a_replay_is_refused(string strategy)
     {
         await using SkeinProcess job = SkeinProcess.Start(

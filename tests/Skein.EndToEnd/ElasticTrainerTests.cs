@@ -14,6 +14,7 @@ public sealed partial class ElasticTrainerTests : IDisposable
 
     // RepeatedLossTests has the strategies with redundancy, on threads.
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_training_that_loses_each_rank_and_the_one_with_the_result_ends_as_one_without_losses()
     {
         await using RankProcesses ranks = Start("ddp", 2);

@@ -20,6 +20,7 @@ public sealed class FailedJobTests(TrainingRuns runs) : IDisposable
     [InlineData("mlp", 2, 0)]
     [InlineData("trees", 2, 1)]
     [InlineData("mlp", 3, 1)]
+    [Trait("Duration", "Long")]
     public async Task The_survivors_save_a_step_that_resumes_to_the_undisturbed_model(string model, int ranks, int lost)
     {
         string[] job = CreateJob($"--model {model} --fit-workers 2");

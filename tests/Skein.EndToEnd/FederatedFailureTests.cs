@@ -18,6 +18,7 @@ public sealed class FederatedFailureTests(TrainingRuns runs) : IDisposable
     public void Dispose() => Directory.Delete(directory, recursive: true);
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Updates_arrive_over_a_slow_line_with_gaps_from_a_device_whose_clock_is_off()
     {
         using NetworkOfHosts? network = NetworkOfHosts.Create(2);

@@ -148,6 +148,7 @@ public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) :
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Of_two_servers_on_a_Redis_one_may_be_lost_in_a_round()
     {
         redis.SkipIfMissing();
@@ -155,6 +156,7 @@ public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) :
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Of_two_servers_on_a_PostgreSQL_one_may_be_lost_in_a_round_with_all_updates_in_a_bucket()
     {
         await using PostgresServer? postgres = await PostgresServer.StartAsync();

@@ -45,6 +45,7 @@ public sealed class FitWorkerTests(TrainingRuns runs) : IDisposable
     [InlineData(2, "{images}")]
     [InlineData(1, "{divided-images} --image-size 112 --validation-split 0.01")]
     [InlineData(1, "{table} --target y --lora 2")]
+    [Trait("Duration", "Long")]
     public async Task A_team_trains_any_network_like_a_job_of_its_size(int team, string options)
     {
         string[] job = [.. Expand(options), "--batch-size", "6", "--max-steps", "3"];

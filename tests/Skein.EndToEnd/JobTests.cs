@@ -20,6 +20,7 @@ public sealed class JobTests : IDisposable
     public void Dispose() => Directory.Delete(folder, recursive: true);
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_custom_workload_is_reproduced_by_its_job_file_and_by_replay()
     {
         JsonElement first = await SucceedAsync(
@@ -38,6 +39,7 @@ public sealed class JobTests : IDisposable
     [Theory]
     [InlineData(1)]
     [InlineData(2)]
+    [Trait("Duration", "Long")]
     public async Task A_job_that_its_workers_refuse_changes_no_file(int workers)
     {
         string[] saving = ["--max-steps", "4", "--checkpoint-every", "2", "--run-dir", Run];
@@ -76,6 +78,7 @@ public sealed class JobTests : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Ranks_that_divide_a_table_fit_the_preprocessing_of_one_process()
     {
         string table = Path.Combine(folder, "table.csv");

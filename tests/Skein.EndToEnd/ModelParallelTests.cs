@@ -52,6 +52,7 @@ public sealed class ModelParallelTests(TrainingRuns runs)
     [Theory]
     [InlineData("--workers 4 --strategy mesh --mesh dp=2,pp=2 --transport tcp")]
     [InlineData("--workers 4 --strategy mesh --mesh dp=2,tp=2")]
+    [Trait("Duration", "Long")]
     public async Task Copies_of_a_divided_model_send_fewer_bytes_with_compression(string options)
     {
         JsonElement whole = await runs.DigitsAsync(options), half = await runs.DigitsAsync($"{options} --compression fp16");

@@ -49,6 +49,7 @@ public sealed class ParameterServerTests(TrainingRuns runs)
     [Theory]
     [InlineData("mf")]
     [InlineData("two-tower")]
+    [Trait("Duration", "Long")]
     public async Task Embeddings_on_the_servers_are_learned_alike_by_any_number_of_workers(string model)
     {
         string[] arguments = ["lecture-ratings", "--model", model, "--max-steps", $"{Steps}", "--strategy", "parameter-server"];

@@ -41,6 +41,7 @@ public sealed partial class SampleTests
         HasEqualNumbersAsync("Elastic", ("accuracy", 0.95, 1, 0.001));
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Four_kinds_of_network_learn_the_same_on_one_rank_and_on_two()
     {
         string[] alone = await ReadLinesAsync("Networks", ranks: 1);
@@ -65,6 +66,7 @@ public sealed partial class SampleTests
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Records_give_the_same_prediction_with_the_programs_own_workers_and_on_every_rank_of_a_launcher()
     {
         string alone = await AloneAsync("OwnData");

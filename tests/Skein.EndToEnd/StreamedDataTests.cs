@@ -38,6 +38,7 @@ public sealed class StreamedDataTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Commands_read_a_bucket_once_despite_cut_connections_and_explain_failures()
     {
         await using S3Server? server = await S3Server.StartAsync();
