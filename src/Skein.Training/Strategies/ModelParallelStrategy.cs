@@ -40,7 +40,8 @@ public abstract partial class ModelParallelStrategy : IDeclaresTraits
     /// <inheritdoc/>
     protected internal override TimeSpan GradientCopyTime => Inner.GradientCopyTime;
 
-    internal override int ModelPart => (Inner.ModelPart * Group.WorldSize) + Group.Rank;
+    /// <inheritdoc cref="Strategy.ModelPart"/>
+    internal int NestedPart => (Inner.ModelPart * Group.WorldSize) + Group.Rank;
 
     /// <summary>The ranks that divide a model.</summary>
     private protected ProcessGroup Group { get; }

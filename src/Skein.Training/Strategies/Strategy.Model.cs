@@ -100,7 +100,7 @@ public abstract partial class Strategy
     internal Func<IEnumerable<Parameter>, bool>? CompleteGradients { get; set; }
 
     /// <summary>Numbers the pipeline stage and tensor shard that this rank computes. Data-parallel replicas have the same number.</summary>
-    internal virtual int ModelPart => 0;
+    internal int ModelPart => (this as ModelParallelStrategy)?.NestedPart ?? 0;
 
     /// <summary>The parameters that require a gradient, of the attached model, each once.</summary>
     internal IReadOnlyList<Parameter> Trained { get; private set; } = [];
