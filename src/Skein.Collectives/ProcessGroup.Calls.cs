@@ -1,3 +1,5 @@
+using System.Buffers;
+using System.Numerics;
 using Skein.Collectives.Algorithms;
 using Skein.Collectives.Transports;
 using Skein.Collectives.Transports.SharedMemory;
@@ -25,15 +27,17 @@ public sealed unsafe partial class ProcessGroup
 
     /// <summary>Starts a call whose arguments have been checked: only then are its buffers pinned.</summary>
     private CollectiveHandle Start<T>(CollectiveCall call, ReadOnlyMemory<T> input, ReadOnlyMemory<T> output, string file, int line)
-        where T : unmanaged
+        where T : unmanaged => Enqueue(call, input.Pin(), output.Pin(), file, line);
+
+    private CollectiveHandle Enqueue(CollectiveCall call, MemoryHandle input, MemoryHandle output, string file, int line)
     {
         (call.File, call.Line) = (file, line);
         var handle = new CollectiveHandle();
         call.Handle = handle;
         try
         {
-            call.InputPin = input.Pin();
-            call.OutputPin = output.Pin();
+            call.InputPin = input;
+            call.OutputPin = output;
             call.Input = (byte*)call.InputPin.Pointer;
             call.Output = (byte*)call.OutputPin.Pointer;
             queue.Enqueue(call);
@@ -61,14 +65,14 @@ public sealed unsafe partial class ProcessGroup
         return call;
     }
 
-    private CollectiveCall AllReduceCall<T>(void* buffer, int length, ReduceOperation operation) where T : unmanaged
+    private CollectiveCall AllReduceCall<T>(void* buffer, long length, ReduceOperation operation) where T : unmanaged
     {
         CollectiveCall call = NewCall(CollectiveCode.AllReduce, ElementTypes.Of<T>(), null, buffer, length, operation);
         call.Algorithm = AlgorithmFor(call.Count * call.ElementSize);
         return call;
     }
 
-    private CollectiveCall ReduceScatterCall<T>(void* input, int inputLength, void* output, int outputLength, ReduceOperation operation)
+    private CollectiveCall ReduceScatterCall<T>(void* input, long inputLength, void* output, long outputLength, ReduceOperation operation)
         where T : unmanaged
     {
         CheckLength(
@@ -79,12 +83,14 @@ public sealed unsafe partial class ProcessGroup
         return call;
     }
 
-    private CollectiveCall AllGatherCall<T>(void* input, int inputLength, void* output, int outputLength, ReadOnlySpan<int> counts)
+    private CollectiveCall AllGatherCall<T, TCount>(
+        void* input, long inputLength, void* output, long outputLength, ReadOnlySpan<TCount> counts)
         where T : unmanaged
+        where TCount : IBinaryInteger<TCount>
     {
         CollectiveCall call = NewCall(CollectiveCode.AllGather, ElementTypes.Of<T>(), input, output, outputLength);
         call.SendCounts = FillCounts(call.SendCounts, counts, outputLength, "an all-gather's output");
-        if (!counts.IsEmpty) call.Layout = HashOf(counts);
+        if (!counts.IsEmpty) call.Layout = HashOf(call.SendCounts);
         CheckLength(inputLength, call.SendCounts[Rank], "the input of an all-gather", "this rank's part of the output");
         return call;
     }
@@ -146,7 +152,8 @@ public sealed unsafe partial class ProcessGroup
         return call;
     }
 
-    private long[] FillCounts(long[] into, ReadOnlySpan<int> counts, int length, string what)
+    private long[] FillCounts<TCount>(long[] into, ReadOnlySpan<TCount> counts, long length, string what)
+        where TCount : IBinaryInteger<TCount>
     {
         if (into.Length != WorldSize) into = new long[WorldSize];
         if (counts.IsEmpty)
@@ -164,7 +171,7 @@ public sealed unsafe partial class ProcessGroup
         for (int rank = 0; rank < WorldSize; rank++)
         {
             ArgumentOutOfRangeException.ThrowIfNegative(counts[rank], nameof(counts));
-            sum += into[rank] = counts[rank];
+            sum += into[rank] = long.CreateChecked(counts[rank]);
         }
 
         CheckLength(length, sum, what, "the sum of the counts");
@@ -179,10 +186,10 @@ public sealed unsafe partial class ProcessGroup
         }
     }
 
-    private static long HashOf(ReadOnlySpan<int> counts)
+    private static long HashOf(long[] counts)
     {
         ulong hash = 14695981039346656037;
-        foreach (int count in counts) hash = (hash ^ (uint)count) * 1099511628211;
+        foreach (long count in counts) hash = (hash ^ (ulong)count) * 1099511628211;
         return (long)(hash | 1);
     }
 

@@ -71,7 +71,7 @@ public sealed unsafe partial class ProcessGroup
     {
         fixed (T* source = input, target = output)
         {
-            Run(AllGatherCall<T>(source, input.Length, target, output.Length, counts), file, line);
+            Run(AllGatherCall<T, int>(source, input.Length, target, output.Length, counts), file, line);
         }
     }
 
@@ -80,7 +80,7 @@ public sealed unsafe partial class ProcessGroup
         ReadOnlyMemory<T> input, Memory<T> output, ReadOnlySpan<int> counts = default,
         [CallerFilePath] string file = "", [CallerLineNumber] int line = 0)
         where T : unmanaged =>
-        Start(AllGatherCall<T>(null, input.Length, null, output.Length, counts), input, output, file, line);
+        Start(AllGatherCall<T, int>(null, input.Length, null, output.Length, counts), input, output, file, line);
 
     /// <summary>Copies the root's buffer to all ranks.</summary>
     /// <param name="buffer">Sent by the root, filled on the others; the same length on every rank.</param>

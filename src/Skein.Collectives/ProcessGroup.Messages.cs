@@ -36,7 +36,7 @@ public sealed unsafe partial class ProcessGroup
         ElementType type = ElementTypes.Of<T>();
         nint length = (nint)buffer.Length * sizeof(T);
         return WithPinned(
-            buffer, (pin, handle) => queue.Send(destination, tag, type, (byte*)pin.Pointer, length, pin, handle, file, line));
+            buffer.Pin(), (pin, handle) => queue.Send(destination, tag, type, (byte*)pin.Pointer, length, pin, handle, file, line));
     }
 
     /// <summary>
@@ -71,14 +71,13 @@ public sealed unsafe partial class ProcessGroup
         MessageQueue queue = Messages(source);
         ElementType type = ElementTypes.Of<T>();
         nint length = (nint)buffer.Length * sizeof(T);
-        return WithPinned<T>(
-            buffer, (pin, handle) => queue.Receive(source, tag, type, (byte*)pin.Pointer, length, pin, handle, file, line));
+        return WithPinned(
+            buffer.Pin(), (pin, handle) => queue.Receive(source, tag, type, (byte*)pin.Pointer, length, pin, handle, file, line));
     }
 
-    private static CollectiveHandle WithPinned<T>(ReadOnlyMemory<T> buffer, Action<MemoryHandle, CollectiveHandle> start)
+    private static CollectiveHandle WithPinned(MemoryHandle pin, Action<MemoryHandle, CollectiveHandle> start)
     {
         var handle = new CollectiveHandle();
-        MemoryHandle pin = buffer.Pin();
         try
         {
             start(pin, handle);

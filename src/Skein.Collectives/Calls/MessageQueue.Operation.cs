@@ -21,7 +21,7 @@ internal sealed unsafe partial class MessageQueue
 
         public void Check()
         {
-            if (magic != MagicValue || Bytes is < 0 or > int.MaxValue)
+            if (magic != MagicValue || Bytes < 0)
             {
                 throw new CollectiveMismatchException(
                     "received a message with an invalid header; check that all ranks run the same version of Skein");
@@ -36,7 +36,7 @@ internal sealed unsafe partial class MessageQueue
         public bool IsClosed;
         public nint Done, Length;
         public Operation? Receive;
-        public byte[] Kept = [];
+        public KeptMessage? Kept;
     }
 
     /// <summary>One send or receive.</summary>

@@ -1,4 +1,3 @@
-using System.Buffers;
 using System.Runtime.InteropServices;
 using Skein.Collectives.Rendezvous;
 using Skein.Collectives.Transports;
@@ -38,8 +37,7 @@ internal sealed unsafe partial class MessageQueue
     {
         if (!sends[self].TryDequeue(out Operation? send)) return false;
         var envelope = new Envelope(send.Tag, send.Type, send.Length);
-        byte[] copy = ArrayPool<byte>.Shared.Rent((int)send.Length);
-        new Span<byte>(send.Bytes, (int)send.Length).CopyTo(copy);
+        var copy = KeptMessage.CopyOf(send.Bytes, send.Length);
         Complete(send);
         Deliver(self, envelope, copy);
         return true;
@@ -77,7 +75,7 @@ internal sealed unsafe partial class MessageQueue
             int piece = (int)Math.Min(transport.PieceBytes - (arrival.Done % transport.PieceBytes), arrival.Length - arrival.Done);
             Span<byte> into = arrival.Receive is { } receive
                 ? new Span<byte>(receive.Bytes + arrival.Done, piece)
-                : arrival.Kept.AsSpan((int)arrival.Done, piece);
+                : arrival.Kept!.Slice(arrival.Done, piece);
             int got = transport.TryReceive(peer, default, into);
             if (got == 0) return moved;
             arrival.Done += got;
@@ -92,8 +90,8 @@ internal sealed unsafe partial class MessageQueue
         }
         else
         {
-            Deliver(peer, arrival.Envelope, arrival.Kept);
-            arrival.Kept = [];
+            Deliver(peer, arrival.Envelope, arrival.Kept!);
+            arrival.Kept = null;
         }
 
         return true;
@@ -118,8 +116,7 @@ internal sealed unsafe partial class MessageQueue
         arrival.Done = 0;
         arrival.Length = (nint)arrival.Envelope.Bytes;
         arrival.Receive = Take(peer, arrival.Envelope);
-        // Pooled: large arrays that live for a moment would start garbage collections in the middle of other threads' native calls.
-        if (arrival.Receive is null) arrival.Kept = ArrayPool<byte>.Shared.Rent((int)arrival.Length);
+        if (arrival.Receive is null) arrival.Kept = new KeptMessage(arrival.Length);
     }
 
     /// <summary>The receive that a message is for, if there is one yet.</summary>
@@ -138,7 +135,7 @@ internal sealed unsafe partial class MessageQueue
     }
 
     /// <summary>A message nobody had asked for when it began; somebody may have by now. Its memory is rented.</summary>
-    private void Deliver(int from, in Envelope envelope, byte[] bytes)
+    private void Deliver(int from, in Envelope envelope, KeptMessage bytes)
     {
         if (Take(from, envelope) is not { } receive)
         {
@@ -146,9 +143,7 @@ internal sealed unsafe partial class MessageQueue
             return;
         }
 
-        int length = (int)envelope.Bytes;
-        bytes.AsSpan(0, length).CopyTo(new Span<byte>(receive.Bytes, length));
-        ArrayPool<byte>.Shared.Return(bytes);
+        bytes.MoveTo(receive.Bytes);
         Complete(receive);
     }
 
@@ -156,7 +151,7 @@ internal sealed unsafe partial class MessageQueue
     {
         for (var node = unexpected.First; node is not null; node = node.Next)
         {
-            (int from, Envelope envelope, byte[] bytes) = node.Value;
+            (int from, Envelope envelope, KeptMessage bytes) = node.Value;
             if (!receive.Matches(from, envelope)) continue;
             unexpected.Remove(node);
             Deliver(from, envelope, bytes);

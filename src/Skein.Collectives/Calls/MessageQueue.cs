@@ -11,7 +11,7 @@ namespace Skein.Collectives;
 /// </summary>
 /// <remarks>
 /// A message that nobody has asked for yet is kept in memory when it arrives, so that a send never waits for its
-/// receive for want of order; the sender is authenticated, and its length is bounded by what a span can hold.
+/// receive for want of order; the sender is authenticated.
 /// </remarks>
 internal sealed unsafe partial class MessageQueue : IDisposable
 {
@@ -25,7 +25,7 @@ internal sealed unsafe partial class MessageQueue : IDisposable
     private readonly Queue<Operation>[] sends;
     private readonly Arrival[] arrivals;
     private readonly List<Operation> receives = [];
-    private readonly LinkedList<(int From, Envelope Envelope, byte[] Bytes)> unexpected = [];
+    private readonly LinkedList<(int From, Envelope Envelope, KeptMessage Bytes)> unexpected = [];
     private Thread? thread;
     private bool driving;
     private bool closed;

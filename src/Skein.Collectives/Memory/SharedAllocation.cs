@@ -23,7 +23,7 @@ internal static unsafe class SharedAllocation
         long rounded = (Math.Max(bytes, 1) + (2 << 20) - 1) / (2 << 20) * (2 << 20);
         var segments = new SharedSegment[group.WorldSize];
         SharedSegment mine = segments[group.Rank] = SystemMemory.Current.Create($"skein-{job.Options.JobId}-buffer", rounded);
-        new Span<byte>(mine.Address, (int)Math.Min(int.MaxValue, bytes)).Clear();
+        NativeMemory.Clear(mine.Address, (nuint)bytes);
         byte[] locations = new byte[LocationBytes * group.WorldSize];
         byte[] location = new byte[LocationBytes];
         Encoding.UTF8.GetBytes(mine.Location, location);

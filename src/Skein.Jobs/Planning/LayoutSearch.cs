@@ -1,4 +1,3 @@
-using Skein.Core.Units;
 using Skein.Training.Planning;
 using Skein.Workloads.Tasks;
 
@@ -51,10 +50,7 @@ internal sealed class LayoutSearch(TrainOptions job, ModelProfile profile, Colle
             return $"--gradient-accumulation is {job.Spec.GradientAccumulation}, but a worker has only {Plural.Count(share, "sample")}";
         }
 
-        if (plan.Zero is null || !profile.IsLayered) return null;
-        int elementBytes = asked is { IsBFloat16: false, Lora: null } ? sizeof(float) : sizeof(ushort);
-        long bytes = elementBytes * profile.Layers.Max(layer => ModelProfile.Elements([layer], plan.Tensor));
-        return bytes > int.MaxValue ? $"a layer has {Quantity.FormatBytes(bytes)}, but ZeRO gathers less than 2 GiB at once" : null;
+        return null;
     }
 
     private ParallelPlan ChooseMicroBatches(ParallelPlan plan)

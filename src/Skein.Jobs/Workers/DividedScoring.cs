@@ -43,7 +43,7 @@ internal sealed class DividedScoring(Worker worker, Strategy strategy, nn.Module
         if (form is []) return null;
         using var scope = NewDisposeScope();
         features = features?.contiguous() ?? empty(form[1..], (ScalarType)form[0]);
-        group.Broadcast(features.bytes, 0);
+        group.Broadcast(features, 0);
 
         // A training step has shown that so many rows fit.
         int rows = Math.Max(strategy.WorldSize, worker.Options.Plan.BatchSize / worker.Options.Plan.GradientAccumulation);

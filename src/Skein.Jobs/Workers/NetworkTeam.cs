@@ -1,4 +1,5 @@
 using Skein.Collectives;
+using Skein.Training;
 using Skein.Workloads;
 using Skein.Workloads.Scheduling;
 using Skein.Workloads.Tasks;
@@ -51,7 +52,7 @@ internal sealed class NetworkTeam(FitTeams teams, bool isTable) : IAsyncDisposab
     {
         foreach (Tensor value in local.Model.state_dict().Values.Where(static value => value.numel() > 0))
         {
-            Everyone.Broadcast(value.bytes, root: 0);
+            Everyone.Broadcast(value, root: 0);
         }
 
         bool choseEpoch = local.Peers.Concat(local.ChoseEpoch)[0];

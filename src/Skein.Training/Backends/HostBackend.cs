@@ -62,33 +62,17 @@ internal sealed class HostBackend(ProcessGroup group) : TensorBackend(group)
 
     private CollectiveHandle? Dispatch<T>(in TensorCall call, bool inBackground, string file, int line) where T : unmanaged
     {
-        (ReduceOperation operation, int peer, int tag) = (call.Operation, call.Peer ?? 0, call.Tag);
-        if (inBackground)
+        // A message has one tensor, which is staged only on the side that the call uses.
+        NativeRange<T> input = call.Kind == TensorCallKind.Receive ? default : TensorMemory.Range<T>(call.Input);
+        NativeRange<T> output = call.Kind == TensorCallKind.Send ? default : TensorMemory.Range<T>(call.Output);
+        return call.Kind switch
         {
-            return call.Kind switch
-            {
-                TensorCallKind.AllReduce => Group.AllReduceAsync(Memory(call.Output), operation, file, line),
-                TensorCallKind.AllGather => Group.AllGatherAsync<T>(Memory(call.Input), Memory(call.Output), call.Counts, file, line),
-                TensorCallKind.ReduceScatter => Group.ReduceScatterAsync<T>(Memory(call.Input), Memory(call.Output), operation, file, line),
-                TensorCallKind.Send => Group.SendAsync<T>(Memory(call.Input), peer, tag, file, line),
-                _ => Group.RecvAsync(Memory(call.Output), peer, tag, file, line),
-            };
-        }
-
-        switch (call.Kind)
-        {
-            case TensorCallKind.AllReduce: Group.AllReduce(Span(call.Output), operation, file, line); break;
-            case TensorCallKind.AllGather: Group.AllGather<T>(Span(call.Input), Span(call.Output), call.Counts, file, line); break;
-            case TensorCallKind.ReduceScatter: Group.ReduceScatter<T>(Span(call.Input), Span(call.Output), operation, file, line); break;
-            case TensorCallKind.Send: Group.Send<T>(Span(call.Input), peer, tag, file, line); break;
-            default: Group.Recv(Span(call.Output), peer, tag, file, line); break;
-        }
-
-        return null;
-
-        static Memory<T> Memory(Tensor tensor) => new TensorMemory<T>(tensor).Memory;
-
-        static Span<T> Span(Tensor tensor) => TensorMemory.Span<T>(tensor);
+            TensorCallKind.AllReduce => Group.AllReduceNative(output, call.Operation, inBackground, file, line),
+            TensorCallKind.AllGather => Group.AllGatherNative(input, output, call.Counts, inBackground, file, line),
+            TensorCallKind.ReduceScatter => Group.ReduceScatterNative(input, output, call.Operation, inBackground, file, line),
+            TensorCallKind.Send => Group.SendNative(input, call.Peer!.Value, call.Tag, inBackground, file, line),
+            _ => Group.RecvNative(output, call.Peer!.Value, call.Tag, inBackground, file, line),
+        };
     }
 
     private sealed class Transfer(string site) : ITransfer

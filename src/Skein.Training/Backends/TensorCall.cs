@@ -28,7 +28,7 @@ internal readonly record struct TensorCall(TensorCallKind Kind, Tensor Input, Te
     public int Tag { get; private init; }
 
     /// <summary>The bytes of each rank's part in an all-gather of unequal parts, which must be in host memory; otherwise null.</summary>
-    public int[]? Counts { get; init; }
+    public long[]? Counts { get; init; }
 
     /// <summary>Reduces a tensor in place. The result is bitwise equal on all ranks.</summary>
     public static TensorCall AllReduce(Tensor tensor, ReduceOperation operation = ReduceOperation.Sum) =>

@@ -1,5 +1,4 @@
 using System.Runtime.CompilerServices;
-using System.Runtime.InteropServices;
 using Skein.Training.LibTorch;
 using TorchSharp;
 using TorchSharp.Modules;
@@ -55,7 +54,7 @@ internal static class Gradients
             else
             {
                 using Tensor wide = gradient.dtype == float32 ? gradient : gradient.to(float32), host = HostStaging.ToHost(wide, site);
-                MemoryMarshal.Cast<byte, float>(host.bytes).CopyTo(values);
+                TensorMemory.Span<float>(host).CopyTo(values);
             }
 
             values = values[length..];

@@ -31,8 +31,8 @@ internal static class UnevenRows
         long rowBytes = CountRowBytes(rows);
         Tensor mine = HostStaging.ToHost(rows);
         Tensor all = empty([counts.Sum(), .. rows.shape[1..]], rows.dtype);
-        int[] lengths = Array.ConvertAll(counts, count => checked((int)(count * rowBytes)));
-        if (all.numel() > 0) group.AllGather(mine.numel() > 0 ? mine.bytes : [], all.bytes, lengths);
+        long[] lengths = Array.ConvertAll(counts, count => count * rowBytes);
+        if (all.numel() > 0) group.AllGatherNative(TensorMemory.Range<byte>(mine), TensorMemory.Range<byte>(all), lengths);
         return HostStaging.ToDevice(all, rows.device).MoveToOuterDisposeScope();
     }
 

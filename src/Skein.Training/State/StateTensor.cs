@@ -1,4 +1,3 @@
-using System.Runtime.InteropServices;
 using TorchSharp;
 using static TorchSharp.torch;
 
@@ -77,7 +76,7 @@ public sealed record StateTensor(string Kind, string Parameter, Tensor Value, Pl
         return new StateTensor(kind, parameter, value, placement)
         {
             FollowsParameter = true,
-            Restored = () => MemoryMarshal.Cast<byte, float>(value.bytes).CopyTo(array.AsSpan(start, count)),
+            Restored = () => TensorMemory.Span<float>(value).CopyTo(array.AsSpan(start, count)),
         };
     }
 

@@ -96,7 +96,7 @@ public sealed class WireFuzzTests
         {
             var header = MemoryMarshal.Read<MessageQueue.Envelope>([.. bytes, .. new byte[MessageQueue.Envelope.Size]]);
             header.Check();
-            Assert.InRange(header.Bytes, 0, int.MaxValue);
+            Assert.True(header.Bytes >= 0);
         },
         static error => error is CollectiveMismatchException);
 

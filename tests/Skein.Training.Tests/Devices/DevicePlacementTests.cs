@@ -30,7 +30,7 @@ public sealed class DevicePlacementTests
     public void Address_of_a_tensor_on_another_device_is_refused()
     {
         using Tensor elsewhere = empty(4, device: META);
-        Assert.Contains("meta", Assert.Throws<InvalidOperationException>(() => new TensorMemory<byte>(elsewhere)).Message);
+        Assert.Contains("meta", Assert.Throws<InvalidOperationException>(() => TensorMemory.Range<byte>(elsewhere)).Message);
     }
 
     [Theory]

@@ -5,6 +5,7 @@ using System.Text;
 using Skein.Collectives;
 using Skein.ParameterServer;
 using Skein.ParameterServer.Control;
+using Skein.Training.Checkpointing;
 using TorchSharp;
 using static TorchSharp.torch;
 
@@ -34,7 +35,7 @@ internal sealed class FixedState : IDisposable
         form = SHA256.HashData(Encoding.UTF8.GetBytes(description));
         using var hash = IncrementalHash.CreateHash(HashAlgorithmName.SHA256);
         hash.AppendData(form);
-        foreach ((_, Tensor value) in this.state) hash.AppendData(TensorBytes.Read(value));
+        foreach ((_, Tensor value) in this.state) TensorStream.Write(value, hash.AppendData);
         digest = hash.GetHashAndReset();
     }
 
@@ -164,7 +165,7 @@ internal sealed class FixedState : IDisposable
         using var hash = IncrementalHash.CreateHash(HashAlgorithmName.SHA256);
         foreach ((string name, Tensor value) in ModelParameters.Of(model))
         {
-            if (names.Contains(name)) hash.AppendData(TensorBytes.Read(value));
+            if (names.Contains(name)) TensorStream.Write(value, hash.AppendData);
         }
 
         string digest = Convert.ToHexStringLower(hash.GetHashAndReset(), 0, sizeof(long));

@@ -213,6 +213,9 @@ internal sealed class BoundaryExchange(TensorBackend backend, int chunks, Device
     {
         public const int DescriptionLength = MostDimensions + 2;
 
+        // No device holds more, so such a description is damaged.
+        private const long MostSampleElements = 1L << 36;
+
         public static BoundaryFormat Of(Tensor value, int samples, int boundary)
         {
             long[] shape = value.shape;
@@ -240,7 +243,7 @@ internal sealed class BoundaryExchange(TensorBackend backend, int chunks, Device
         {
             long[] rest = [.. description.Skip(2).TakeWhile(static length => length >= 0)];
             double elements = rest.Aggregate((double)description[1], static (product, length) => product * length);
-            if (!Enum.IsDefined((ScalarType)description[0]) || description[1] < 1 || elements > int.MaxValue)
+            if (!Enum.IsDefined((ScalarType)description[0]) || description[1] < 1 || elements > MostSampleElements)
             {
                 throw new InvalidOperationException(
                     $"chunk {boundary} of the pipeline sent the invalid tensor type and shape [{string.Join(", ", description)}]");

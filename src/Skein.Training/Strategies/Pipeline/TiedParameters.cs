@@ -85,19 +85,18 @@ internal sealed class TiedParameters(ProcessGroup group)
         }
     }
 
-    // Without a gradient the message is empty. A gradient on a device is announced by one byte, and follows through the backend.
+    // Without a gradient the message is empty. A gradient is announced by one byte, and follows through the backend.
     private void Send(TensorBackend backend, Tensor? gradient, int stage, int tag)
     {
-        if (gradient is null || !HostStaging.IsAddressable(gradient)) group.Send<byte>(gradient is null ? [] : [1], stage, tag);
+        group.Send<byte>(gradient is null ? [] : [1], stage, tag);
         if (gradient is not null) backend.Run(TensorCall.Send(gradient, stage, tag));
     }
 
     private Tensor? Receive(TensorBackend backend, Parameter parameter, int stage, int tag)
     {
+        if (group.Recv(stackalloc byte[1], stage, tag).Count == 0) return null;
         Tensor buffer = empty(parameter.shape, parameter.dtype, parameter.device);
-        bool isAnnounced = !HostStaging.IsAddressable(buffer);
-        if (group.Recv(isAnnounced ? stackalloc byte[1] : TensorMemory.Span<byte>(buffer), stage, tag).Count == 0) return null;
-        if (isAnnounced) backend.Run(TensorCall.Receive(buffer, stage, tag));
+        backend.Run(TensorCall.Receive(buffer, stage, tag));
         return buffer;
     }
 }

@@ -41,13 +41,6 @@ internal sealed class ShardedUnit : IDisposable
         FreesParameters = options.Stage == ZeroStage.Parameters && Modules.Count > 0;
         layout = new UnitLayout(group, Parameters);
         Parameter first = Parameters[0].Parameter;
-        if (Length * first.ElementSize > int.MaxValue)
-        {
-            throw new NotSupportedException(
-                $"the unit '{Name}' has {Length * first.ElementSize} bytes; at most {int.MaxValue} can be gathered at once: "
-                + "choose smaller units with ShardedOptions.Units");
-        }
-
         using DisposeScope scope = NewDisposeScope();
         using var noGradient = no_grad();
         memory = new UnitMemory(Length, first.dtype, first.device);

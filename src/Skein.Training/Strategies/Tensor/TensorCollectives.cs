@@ -54,7 +54,7 @@ internal sealed class TensorCollectives(ProcessGroup group) : IDisposable
         Tensor all = Stage(scope, rooms.Sum(), part);
         Tensor own = isPadded ? all.narrow(0, Rank * rooms[0], rooms[0]) : part.detach().contiguous();
         if (isPadded) own.narrow(0, 0, part.numel()).view(shape).copy_(part.detach());
-        Run(TensorCall.AllGather(own, all) with { Counts = isPadded ? null : [.. rooms.Select(room => (int)(room * part.ElementSize))] });
+        Run(TensorCall.AllGather(own, all) with { Counts = isPadded ? null : [.. rooms.Select(room => room * part.ElementSize)] });
         var parts = new Tensor[WorldSize];
         long start = 0;
         for (int rank = 0; rank < parts.Length; rank++)
@@ -106,14 +106,9 @@ internal sealed class TensorCollectives(ProcessGroup group) : IDisposable
     // On the CPU, its memory is the next collective's: nothing of it may be returned.
     private Tensor Stage(DisposeScope scope, long elements, Tensor like)
     {
-        if (!HostStaging.IsAddressable(like)) return empty(elements, like.dtype, like.device);
         long bytes = elements * like.ElementSize;
-        if (bytes > int.MaxValue)
-        {
-            throw new NotSupportedException(
-                $"a tensor of {bytes} bytes exceeds the limit of {int.MaxValue} bytes per collective: use smaller micro-batches");
-        }
-
+        bool fitsSharedBuffer = HostStaging.IsAddressable(like) && bytes <= int.MaxValue;
+        if (!fitsSharedBuffer) return empty(elements, like.dtype, like.device);
         if (staging is null || staging.Length < bytes)
         {
             int longer = (int)Math.Min(int.MaxValue, Math.Max(bytes, 2L * (staging?.Length ?? 0)));
