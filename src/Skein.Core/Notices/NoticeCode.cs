@@ -130,4 +130,7 @@ internal enum NoticeCode
 
     // Warnings about the measured traffic.
     [Warning(IsOperational = true)] CostlyCompression,
+
+    // Notes on the backend.
+    [Note] UnusedNccl,
 }

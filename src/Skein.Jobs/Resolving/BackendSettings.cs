@@ -1,5 +1,7 @@
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
+using Skein.Training;
+using Skein.Training.LibTorch;
 
 namespace Skein.Jobs;
 
@@ -16,13 +18,7 @@ internal static class BackendSettings
     {
         JobSpec spec = job.Spec;
         if (Read(spec) == CollectiveBackend.Host) return;
-        string? conflict =
-            LauncherEnvironment.ReadEncryption() ? "does not encrypt its traffic, but the job is encrypted: set SKEIN_ENCRYPTION=off"
-            : job.Device != "cuda" ? "needs GPUs: add --device cuda"
-            : !job.StrategyKind.Accepts("--backend") ? $"needs another strategy: use --strategy {StrategyTable.TakersOf("--backend")}"
-            : job.Compression is not null ? "cannot send compressed gradients: remove --compression"
-            : spec.BackupWorkers > 0 ? "waits for every worker: remove --backup-workers"
-            : null;
+        string? conflict = FindConflict(job);
         if (conflict is null) return;
         throw new UsageException($"{(spec.Backend is null ? $"{Variable}=nccl" : "--backend nccl")} {conflict}, or pass --backend host");
     }
@@ -44,4 +40,24 @@ internal static class BackendSettings
             NoticeLog.Raise(NoticeCode.UnusedOption, $"{setting} has no effect on the tensors that --backend nccl sends");
         }
     }
+
+    /// <summary>Names NCCL if the workers of a fit could use it, and the user has not chosen a backend.</summary>
+    public static void SuggestNccl(TrainOptions job, ProcessGroup? group)
+    {
+        bool isChosen = job.Spec.Backend is not null || Environment.GetEnvironmentVariable(Variable) is { Length: > 0 };
+        if (isChosen || group is not { WorldSize: > 1 } || FindConflict(job) is not null) return;
+        bool mayShareGpu = CudaProblem.CountGpus() < group.LocalWorldSize;
+        if (mayShareGpu || NcclBackend.Problem is not null) return;
+        NoticeLog.Raise(NoticeCode.UnusedNccl,
+            "the GPUs exchange their tensors through host memory: on a trusted network, pass --backend nccl to send them with NCCL");
+    }
+
+    /// <summary>Returns the setting that rules out NCCL, with its remedy; null if there is none.</summary>
+    private static string? FindConflict(TrainOptions job) =>
+        LauncherEnvironment.ReadEncryption() ? "does not encrypt its traffic, but the job is encrypted: set SKEIN_ENCRYPTION=off"
+        : job.Device != "cuda" ? "needs GPUs: add --device cuda"
+        : !job.StrategyKind.Accepts("--backend") ? $"needs another strategy: use --strategy {StrategyTable.TakersOf("--backend")}"
+        : job.Compression is not null ? "cannot send compressed gradients: remove --compression"
+        : job.Spec.BackupWorkers > 0 ? "waits for every worker: remove --backup-workers"
+        : null;
 }

@@ -32,6 +32,16 @@ public sealed class NcclCommandTests : IDisposable
             "train", "digits", "--max-steps", "20", "--backend", backend, "--run-dir", Path.Combine(folder, backend));
     }
 
+    [Theory]
+    [InlineData("--strategy sharded", true)]
+    [InlineData("--backend host", false)]
+    [InlineData("--compression fp16", false)]
+    public async Task A_note_names_nccl_where_it_would_work_and_no_backend_is_chosen(string options, bool isNamed)
+    {
+        JsonElement result = await JsonAsync(["train", "digits", "--max-steps", "1", "--run-dir", folder, .. options.Split(' ')]);
+        Assert.Equal(isNamed, result.GetProperty("notices").GetRawText().Contains("unused-nccl", StringComparison.Ordinal));
+    }
+
     // It kills and freezes real processes, and restarts one in an elastic job.
     [Fact]
     public async Task Doctor_passes_every_check_of_the_gpus()
