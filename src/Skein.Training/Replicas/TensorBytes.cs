@@ -1,3 +1,4 @@
+using Skein.Training.Compression;
 using TorchSharp;
 using static TorchSharp.torch;
 
@@ -6,8 +7,15 @@ namespace Skein.Training;
 /// <summary>The values of tensors as bytes, one tensor after the other, for those who take them over without a process group.</summary>
 internal static class TensorBytes
 {
-    public static int Length(IEnumerable<Tensor> tensors) =>
-        checked((int)tensors.Sum(static tensor => tensor.numel() * tensor.element_size()));
+    /// <exception cref="NotSupportedException">They exceed an array.</exception>
+    public static int Length(IEnumerable<Tensor> tensors)
+    {
+        long bytes = tensors.Sum(static tensor => tensor.numel() * tensor.element_size());
+        if (bytes <= VectorLimit.MostLength) return (int)bytes;
+        throw new NotSupportedException(
+            $"the workers must share {bytes:N0} bytes of the model at once, but the limit of push gossip and parameter servers is "
+            + $"{VectorLimit.MostLength:N0}: use data parallelism or sharding");
+    }
 
     public static byte[] Read(params IReadOnlyCollection<Tensor> tensors)
     {

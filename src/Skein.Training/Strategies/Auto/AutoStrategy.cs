@@ -94,7 +94,8 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
             EmbeddingBytes = trained.Where(embeddings.Contains).Sum(CountBytes),
             LastGradientBytes = bucketed.Take(1).Sum(CountBytes),
             DefaultBuckets = BucketPlan.CountRefined(model, ranks),
-            CanCompress = trained.All(static parameter => parameter.dtype == ScalarType.Float32),
+            CanCompress = trained.All(static one => one.dtype == ScalarType.Float32 && one.numel() <= SyncCosts.MostCompressedValues),
+            Parameters = trained.Sum(static parameter => parameter.numel()),
         };
 
         static long CountBytes(Parameter parameter) => parameter.numel() * parameter.ElementSize;
@@ -228,7 +229,8 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
 
     private SyncMethod AcceptIfAllowed(SyncMethod proposed, FitTraits fit)
     {
-        bool isAllowed = proposed.IsLocal ? fit.Obstacle is null : DescribeModel(model, WorldSize).CanCompress;
+        SyncCosts costs = DescribeModel(model, WorldSize);
+        bool isAllowed = proposed.IsLocal ? fit.Obstacle is null && costs.CanStepLocally : costs.CanCompress;
         return isAllowed ? proposed : SyncMethod.Exact;
     }
 

@@ -32,6 +32,9 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
 
     private static readonly int LargestBucket = new DataParallelOptions().BucketBytes;
 
+    /// <summary>The longest vector that every method can compress.</summary>
+    public static long MostCompressedValues { get; } = VectorLimit.CountMostValues(SyncMethod.Int8);
+
     /// <summary>The size of the gradients that are complete only at the end of the backward pass, such as an embedding's.</summary>
     public long LastGradientBytes { get; init; }
 
@@ -47,6 +50,12 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
     /// <summary>Whether gradients can be compressed, which needs FP32.</summary>
     public bool CanCompress { get; init; } = true;
 
+    /// <summary>The number of trainable parameters; by default, that of float32 gradients.</summary>
+    public long Parameters { get; init; } = GradientBytes / sizeof(float);
+
+    /// <summary>Whether the model fits into the one fragment that local steps have.</summary>
+    public bool CanStepLocally => Parameters <= MostCompressedValues;
+
     /// <summary>Lists the methods with at most <paramref name="mostLocalSteps"/>, each with the buckets that suit the link.</summary>
     public IEnumerable<SyncMethod> ListMethods(int mostLocalSteps)
     {
@@ -56,6 +65,8 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
             yield return ChooseBuckets(SyncMethod.Int8);
             yield return ChooseBuckets(SyncMethod.Qsgd);
         }
+
+        if (!CanStepLocally) yield break;
 
         // With error feedback, int8 costs no quality, and it shortens the interval that the link needs.
         double most = Math.Min(mostLocalSteps, LongestRoundSeconds / ComputeSeconds);

@@ -1,7 +1,7 @@
 using System.Collections.Concurrent;
 using System.Diagnostics;
-using System.Runtime.InteropServices;
 using Skein.Collectives;
+using Skein.Training.Compression;
 using Skein.Training.Optimizers;
 using TorchSharp;
 using TorchSharp.Modules;
@@ -70,6 +70,7 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
     /// <inheritdoc/>
     protected override void Prepare(nn.Module model, bool isChanged)
     {
+        VectorLimit.CheckTrainable(model, "backup workers");
         // Before the ranks meet in it: the first to go on may soon need this one's part.
         parameters = ModelParameters.Trainable(model);
         own = new float[checked((int)parameters.Sum(static parameter => parameter.numel()) + parameters.Length + 3)];
@@ -163,7 +164,7 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
             {
                 using DisposeScope scope = NewDisposeScope();
                 Tensor values = empty(parameter.shape);
-                sum.AsSpan(offset, length).CopyTo(MemoryMarshal.Cast<byte, float>(values.bytes));
+                sum.AsSpan(offset, length).CopyTo(TensorMemory.Span<float>(values));
                 parameter.grad = HostStaging.ToDevice(values.mul_(scale).to(parameter.dtype), parameter.device);
             }
 

@@ -36,14 +36,23 @@ internal sealed class CompressedBucket : GradientBucket
                 $"parameter '{parameters[0].Name}' is {first.dtype}, but gradient compression requires Float32");
         }
 
+        long most = VectorLimit.CountMostValues(spec, options.WarmupSteps, group.WorldSize);
+        if (FlagsOffset > most)
+        {
+            string remedy = parameters.Count > 1 ? "use smaller buckets" : "choose a stronger compression, or none";
+            throw new NotSupportedException(
+                $"the bucket of '{parameters[0].Name}' has {FlagsOffset:N0} values, but the limit of compression {spec} is {most:N0}: "
+                + remedy);
+        }
+
         this.inOrder = inOrder;
-        buffer = new StagedBuffer<float>(group, FlagsOffset, 0, ScalarType.Float32, first.device);
+        buffer = new StagedBuffer<float>(group, (int)FlagsOffset, 0, ScalarType.Float32, first.device);
         tail = new float[parameters.Count + Scalars + 1];
         used = new bool[parameters.Count];
         PlaceSlots(buffer.Tensor);
         var places =
             Parameters.Zip(Offsets, static (parameter, offset) => ParameterPlace.Of(parameter.Name, offset, parameter.Parameter.shape));
-        Average = new CompressedAverage(group, spec, options, places, FlagsOffset, index);
+        Average = new CompressedAverage(group, spec, options, places, (int)FlagsOffset, index);
     }
 
     public override bool CarriesScalars => true;

@@ -3,7 +3,10 @@ using static TorchSharp.torch;
 
 namespace Skein.Training;
 
-/// <summary>A bucket on an accelerator. Its flags and scalars stay on the host, so that reading them never waits for the device.</summary>
+/// <summary>
+/// A bucket on an accelerator, or one that is too long for a shared buffer. Its flags and scalars stay on the host, so that reading them
+/// never waits for the device.
+/// </summary>
 internal sealed class DeviceBucket : GradientBucket
 {
     private readonly TensorBackend backend;

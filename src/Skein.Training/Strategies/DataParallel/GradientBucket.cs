@@ -1,4 +1,5 @@
 using Skein.Collectives;
+using Skein.Training.Compression;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -36,7 +37,7 @@ internal abstract class GradientBucket : IDisposable
         }
 
         Offsets = offsets;
-        FlagsOffset = checked((int)end);
+        FlagsOffset = end;
         scalarsOffset = FlagsOffset + parameters.Count;
     }
 
@@ -49,13 +50,15 @@ internal abstract class GradientBucket : IDisposable
     /// <summary>The element at which each parameter's gradient begins.</summary>
     private protected IReadOnlyList<long> Offsets { get; }
 
-    private protected int FlagsOffset { get; }
+    private protected long FlagsOffset { get; }
 
     /// <summary>A bucket for <paramref name="parameters"/>. Collective: every rank makes the same buckets in the same order.</summary>
     public static GradientBucket Create(ProcessGroup group, IReadOnlyList<NamedParameter> parameters)
     {
         Parameter first = parameters[0].Parameter;
-        if (!HostStaging.IsAddressable(first) && first.is_floating_point()) return new DeviceBucket(group, parameters);
+        // So large a parameter has a bucket to itself.
+        bool fitsSharedBuffer = HostStaging.IsAddressable(first) && first.numel() <= VectorLimit.MostLength;
+        if (!fitsSharedBuffer && first.is_floating_point()) return new DeviceBucket(group, parameters);
         return first.dtype switch
         {
             ScalarType.Float32 => new Of<float>(group, parameters, first, static value => value, static value => value),
@@ -206,7 +209,7 @@ internal abstract class GradientBucket : IDisposable
             this.group = group;
             this.read = read;
             this.write = write;
-            buffer = new StagedBuffer<T>(group, FlagsOffset, parameters.Count + Scalars, first.dtype, first.device);
+            buffer = new StagedBuffer<T>(group, (int)FlagsOffset, parameters.Count + Scalars, first.dtype, first.device);
             PlaceSlots(buffer.Tensor);
         }
 

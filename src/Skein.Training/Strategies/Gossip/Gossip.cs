@@ -85,6 +85,10 @@ public sealed class Gossip : GroupStrategy, IDeclaresTraits
     /// <inheritdoc/>
     protected override void Prepare(nn.Module model, bool isChanged)
     {
+        long most = options.Compression == CompressionSpec.None
+            ? VectorLimit.MostLength / sizeof(float)
+            : VectorLimit.CountMostValues(options.Compression);
+        VectorLimit.CheckTrainable(model, "gossip", most);
         base.Prepare(model, isChanged);
         if (!isChanged) return;
         parameters = new FlatParameters(model, OptimizedOf);

@@ -64,7 +64,9 @@ internal sealed class OuterOptimizer : IDisposable
 
         Dispose();
         NamedParameter[] named = [.. ModelParameters.Of(model).Where(static entry => entry.Parameter.requires_grad)];
-        foreach (IReadOnlyList<NamedParameter> part in Split(named, options.Fragments))
+        IReadOnlyList<NamedParameter>[] parts = [.. Split(named, options.Fragments)];
+        foreach (IReadOnlyList<NamedParameter> part in parts) CheckSize(part, group.WorldSize);
+        foreach (IReadOnlyList<NamedParameter> part in parts)
         {
             fragments.Add(new ParameterFragment(group, part, optimized, options.Compression, fragments.Count));
         }
@@ -96,6 +98,19 @@ internal sealed class OuterOptimizer : IDisposable
     {
         foreach (ParameterFragment fragment in fragments) fragment.Dispose();
         fragments.Clear();
+    }
+
+    private void CheckSize(IReadOnlyList<NamedParameter> fragment, int ranks)
+    {
+        long count = fragment.Sum(static entry => entry.Parameter.numel());
+        long most = options.Compression is { } compression
+            ? VectorLimit.CountMostValues(compression.Rules.Common, compression.WarmupSteps, ranks)
+            : VectorLimit.MostLength;
+        if (count <= most) return;
+        string remedy = fragment.Count > 1
+            ? $"raise --fragments (LocalSgdOptions.Fragments) to {Math.Ceiling((double)options.Fragments * count / most)} or more"
+            : $"freeze '{fragment[0].Name}', or use data parallelism or sharding";
+        throw new NotSupportedException($"a fragment of local SGD has {count:N0} parameters, but the limit is {most:N0}: {remedy}");
     }
 
     /// <summary>Fragments synchronize at equal distances, the last one at the end of each H steps.</summary>

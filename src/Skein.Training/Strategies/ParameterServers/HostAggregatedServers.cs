@@ -3,6 +3,7 @@ using System.Text;
 using Skein.Collectives;
 using Skein.ParameterServer;
 using Skein.Training.Checkpointing;
+using Skein.Training.Compression;
 using Skein.Training.Data;
 using Skein.Training.Optimizers;
 using TorchSharp.Modules;
@@ -97,6 +98,7 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
             throw new NotSupportedException("server-side embedding tables cannot be used with per-host gradient aggregation");
         }
 
+        VectorLimit.CheckTrainable(model, "gradient aggregation on hosts");
         var now = HeldParameters.Of(model, OptimizedOf);
         if (held is not null) ModelParameters.CheckSame(held.All, now.All);
         Parameter[] trainable = [.. now.Trained.Select(static entry => entry.Parameter)];

@@ -127,6 +127,7 @@ public sealed partial class GossipPush : Strategy
             return;
         }
 
+        VectorLimit.CheckTrainable(model, "push gossip", VectorLimit.MostLength / sizeof(float));
         parameters = new FlatParameters(model, OptimizedOf);
         own = parameters.NewVector();
         change = parameters.NewVector();
