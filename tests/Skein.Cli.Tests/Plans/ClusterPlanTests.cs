@@ -28,6 +28,16 @@ public sealed class ClusterPlanTests : IDisposable
         Assert.Equal(1e12, (double)(planner.TrainingPlan!.Steps * planner.TrainingPlan.TokensPerStep)!, 1e9);
     }
 
+    [Theory]
+    [InlineData("Qwen2.5-7B")]
+    [InlineData("Phi-4-mini")]
+    public void A_layer_above_2_GiB_can_be_sharded(string name)
+    {
+        JobSpec job = CreateJob(size: null, workers: 8) with { Model = PublishedShapeTests.WriteConfig(name, folder), BatchSize = 8 };
+
+        Assert.Contains(Rank(new(job), 80 * Gibibyte), static one => one.Plan is { Data: 8, Zero: ZeroStage.Parameters });
+    }
+
     [Fact]
     public void Tensor_parallelism_wins_only_a_job_that_does_not_need_muon()
     {
