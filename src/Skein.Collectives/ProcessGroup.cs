@@ -188,7 +188,7 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     /// <exception cref="CollectiveTimeoutException">A rank did not join in time; names it.</exception>
     public static Task<ProcessGroup> InitializeAsync(
         ProcessGroupOptions? options = null, CancellationToken cancellationToken = default) =>
-        JoinAsync(options ?? LauncherEnvironment.Read(), null, cancellationToken);
+        JoinAsync(options ?? LauncherEnvironment.Read(), cancellationToken);
 
     /// <summary>Creates a job whose ranks all run in this process, for tests and simulation. Each rank needs its own thread.</summary>
     /// <param name="worldSize">The number of ranks, at least 1.</param>
@@ -211,8 +211,8 @@ public sealed partial class ProcessGroup : IAsyncDisposable
                 LocalWorldSize = worldSize,
                 JobId = jobId,
                 Secret = secret,
+                Store = template.Store ?? store,
             },
-            store,
             CancellationToken.None))));
     }
 
@@ -310,7 +310,7 @@ public sealed partial class ProcessGroup : IAsyncDisposable
         connections?.Dispose();
     }
 
-    internal static async Task<ProcessGroup> JoinAsync(ProcessGroupOptions options, Store? store, CancellationToken cancellationToken)
+    private static async Task<ProcessGroup> JoinAsync(ProcessGroupOptions options, CancellationToken cancellationToken)
     {
         Validate(options);
         for (long start = Stopwatch.GetTimestamp(); ;)
@@ -318,7 +318,7 @@ public sealed partial class ProcessGroup : IAsyncDisposable
             Job? job = null;
             try
             {
-                job = await Job.JoinAsync(options, store, cancellationToken).ConfigureAwait(false);
+                job = await Job.JoinAsync(options, cancellationToken).ConfigureAwait(false);
                 ProcessGroup world = await CreateAsync(
                     job, WorldName, [.. Enumerable.Range(0, job.WorldSize)], ownsJob: true).ConfigureAwait(false);
                 job.AllJoined();

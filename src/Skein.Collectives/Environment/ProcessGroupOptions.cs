@@ -72,7 +72,13 @@ public sealed record ProcessGroupOptions
     /// <summary>A Redis URL or connection string to use as the rendezvous store instead of the TCP store, or null.</summary>
     public string? RedisStore { get; init; }
 
-    /// <summary>The job's name, which separates jobs that share a Redis store.</summary>
+    /// <summary>
+    /// A custom rendezvous store, like the <c>store</c> of PyTorch's <c>init_process_group</c>. It replaces the TCP store and
+    /// <see cref="RedisStore"/>. All ranks must see the same values in it, and the caller disposes it after the group. Default null.
+    /// </summary>
+    public Store? Store { get; init; }
+
+    /// <summary>The job's name, which separates jobs that share a Redis store or a custom <see cref="Store"/>.</summary>
     public string JobId { get; init; } = "default";
 
     /// <summary>

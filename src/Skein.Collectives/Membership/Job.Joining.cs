@@ -7,7 +7,7 @@ namespace Skein.Collectives;
 /// <content>How a process becomes a rank of a job's groups: it enters a generation, and ties its failure detector to rank 0.</content>
 internal sealed partial class Job
 {
-    public static async Task<Job> JoinAsync(ProcessGroupOptions options, Store? givenStore, CancellationToken cancellationToken)
+    public static async Task<Job> JoinAsync(ProcessGroupOptions options, CancellationToken cancellationToken)
     {
         if (options.Emulation is not null || InjectedFaults.OfThisProcess.CutsConnections)
         {
@@ -21,7 +21,7 @@ internal sealed partial class Job
             options = options with { Transport = TransportKind.Tcp };
         }
 
-        RankMembership member = await RankMembership.OpenAsync(options, givenStore, cancellationToken).ConfigureAwait(false);
+        RankMembership member = await RankMembership.OpenAsync(options, cancellationToken).ConfigureAwait(false);
         if (options is { WorldSize: 1, Elastic: null }) return new Job(member, new Generation(member.JobName, 0, [member.Address]), null);
         FailureDetector? detector = null;
         try

@@ -272,8 +272,8 @@ internal sealed partial class Job : IAsyncDisposable
 
         AppDomain.CurrentDomain.UnhandledException -= Record;
         Recorder.Leave();
-        // What an elastic job leaves there is still read by those who go on.
-        if (Store is RedisStore redis && Options.Elastic is null) await redis.RemoveOwnKeysAsync().ConfigureAwait(false);
+        // What an elastic job leaves there is still read by the remaining ranks, and a caller's store may serve other groups.
+        if (Store is RedisStore redis && Options is { Elastic: null, Store: null }) await redis.RemoveOwnKeysAsync().ConfigureAwait(false);
         await member.DisposeAsync().ConfigureAwait(false);
         acceptor.Dispose();
     }

@@ -27,15 +27,13 @@ public sealed partial class RankMembership : IAsyncDisposable
     private static readonly TimeSpan LongestFarewell = TimeSpan.FromSeconds(1);
 
     private readonly CancellationTokenSource joining = new();
-    private readonly Store? givenStore;
     private TcpStoreServer? server;
 
-    private RankMembership(ProcessGroupOptions options, Store? givenStore)
+    private RankMembership(ProcessGroupOptions options)
     {
         Options = options;
         JobName = options.JobId;
         Address = new RankAddress(options.HostId ?? RankAddress.LocalHostId(), "127.0.0.1", 0);
-        this.givenStore = givenStore;
         IsOnSeveralNodes = options.LocalWorldSize < options.WorldSize;
         // A node may have SKEIN_ADVERTISE for all its jobs. One that cannot get peers elsewhere stays on loopback.
         bool mayHaveRemotePeers = IsOnSeveralNodes || options.Elastic is not null;
@@ -79,7 +77,7 @@ public sealed partial class RankMembership : IAsyncDisposable
     internal CancellationToken Joining => joining.Token;
 
     /// <summary>
-    /// Joins the job as a rank. It waits only for rank 0, and only if rank 0 hosts the store or the rendezvous uses Redis.
+    /// Joins the job as a rank. It waits only for rank 0, and only if rank 0 hosts the store, or that is Redis or a custom one.
     /// </summary>
     /// <param name="options">This process's place in the job.</param>
     /// <param name="cancellationToken">Cancels the operation.</param>
@@ -87,7 +85,7 @@ public sealed partial class RankMembership : IAsyncDisposable
     public static async Task<RankMembership> JoinAsync(ProcessGroupOptions options, CancellationToken cancellationToken = default)
     {
         ArgumentNullException.ThrowIfNull(options);
-        RankMembership member = await OpenAsync(options, null, cancellationToken).ConfigureAwait(false);
+        RankMembership member = await OpenAsync(options, cancellationToken).ConfigureAwait(false);
         if (member.Store is not { } store) return member;
         try
         {
@@ -104,12 +102,10 @@ public sealed partial class RankMembership : IAsyncDisposable
 
     /// <summary>Finds the job's store and begins to listen, without entering yet.</summary>
     /// <param name="options">This process's place in the job.</param>
-    /// <param name="givenStore">The store of a job whose ranks are all in this process; else null.</param>
     /// <param name="cancellationToken">Gives up.</param>
-    internal static async Task<RankMembership> OpenAsync(
-        ProcessGroupOptions options, Store? givenStore, CancellationToken cancellationToken)
+    internal static async Task<RankMembership> OpenAsync(ProcessGroupOptions options, CancellationToken cancellationToken)
     {
-        var member = new RankMembership(options, givenStore);
+        var member = new RankMembership(options);
         if (options is { WorldSize: 1, Elastic: null }) return member;
         try
         {
@@ -210,9 +206,12 @@ public sealed partial class RankMembership : IAsyncDisposable
     /// <summary>The error of a rank that waited in vain for another one to join.</summary>
     internal CollectiveTimeoutException DidNotJoin(int rank, Exception error)
     {
-        string advice = Options.RedisStore is null
-            ? string.Create(CultureInfo.InvariantCulture, $"does it reach {Options.MasterAddress}:{Options.MasterPort}?")
-            : $"does it have the same SKEIN_REDIS_STORE and the job id '{Options.JobId}'?";
+        string advice = Options switch
+        {
+            { Store: not null } => $"does it have the same store and the job id '{Options.JobId}'?",
+            { RedisStore: not null } => $"does it have the same SKEIN_REDIS_STORE and the job id '{Options.JobId}'?",
+            _ => string.Create(CultureInfo.InvariantCulture, $"does it reach {Options.MasterAddress}:{Options.MasterPort}?"),
+        };
         return new CollectiveTimeoutException(string.Create(
             CultureInfo.InvariantCulture,
             $"rank {Options.Rank} waited {Options.Timeout.TotalSeconds:0.###} s for rank {rank} to join the job of "
@@ -228,7 +227,7 @@ public sealed partial class RankMembership : IAsyncDisposable
         if (Heartbeat is not null) await Heartbeat.DisposeAsync().ConfigureAwait(false);
         QuitSignal.Dispose();
         if (Listener is not null) await Listener.DisposeAsync().ConfigureAwait(false);
-        if (Store is not null && Store != givenStore) await Store.DisposeAsync().ConfigureAwait(false);
+        if (Store is not null && Store != Options.Store) await Store.DisposeAsync().ConfigureAwait(false);
         if (server is not null) await server.DisposeAsync().ConfigureAwait(false);
     }
 
@@ -239,17 +238,17 @@ public sealed partial class RankMembership : IAsyncDisposable
             throw new RendezvousException(shortage);
         }
 
-        if (givenStore is null && MpiRendezvous.Applies(Options))
+        if (Options.Store is null && MpiRendezvous.Applies(Options))
         {
             (Options, server) = await MpiRendezvous.MeetAsync(Options, Node, cancellationToken).ConfigureAwait(false);
         }
 
-        if (givenStore is null && AgentRendezvous.Applies(Options))
+        if (Options.Store is null && AgentRendezvous.Applies(Options))
         {
             (Options, server) = await AgentRendezvous.MeetAsync(Options, cancellationToken).ConfigureAwait(false);
         }
 
-        if (givenStore is null && server is null && Options is { RedisStore: null, MasterPort: 0 })
+        if (server is null && Options is { Store: null, RedisStore: null, MasterPort: 0 })
         {
             throw new RendezvousException(
                 $"rank {Options.Rank} of {Options.WorldSize} has no MASTER_PORT: set MASTER_ADDR and MASTER_PORT on every rank to the "
@@ -272,9 +271,10 @@ public sealed partial class RankMembership : IAsyncDisposable
             Options.MasterAddress, Options.LocalWorldSize == Options.WorldSize, Options.MasterAddressSetting, Options.Timeout,
             Options.Logger, Dns.GetHostAddressesAsync, cancellationToken).ConfigureAwait(false);
         Options = Options with { Secret = secret, MasterAddress = here.Master };
-        Store = givenStore ?? await FindStoreAsync(here.Address, secret, cancellationToken).ConfigureAwait(false);
+        Store = Options.Store ?? await FindStoreAsync(here.Address, secret, cancellationToken).ConfigureAwait(false);
+        bool mayOutliveJobs = Store is not (TcpStore or InProcessStore);
         // The processes of an elastic job come and go, so that its id has to be a new one.
-        if (Store is RedisStore && Options.Elastic is null) await FindNameAsync(cancellationToken).ConfigureAwait(false);
+        if (mayOutliveJobs && Options.Elastic is null) await FindNameAsync(cancellationToken).ConfigureAwait(false);
         var endpoint = new IPEndPoint(Node.ChooseInterface(here.Address), 0);
         Listener = AuthenticatedListener.StartWithin(Node.Ports, endpoint, secret, Options.Logger);
         Address = Address with { Host = Node.Advertise(here.Address), Port = Listener.Endpoint.Port };

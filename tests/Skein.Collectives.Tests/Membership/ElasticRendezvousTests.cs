@@ -137,7 +137,7 @@ public sealed class ElasticMeetingTests : IAsyncDisposable
             Timeout = Timeout,
             Clock = clock,
         };
-        RankMembership member = await RankMembership.OpenAsync(options, store, CancellationToken.None);
+        RankMembership member = await RankMembership.OpenAsync(options with { Store = store }, CancellationToken.None);
         opened.Enqueue((one, member));
         (Generation generation, _) = await member.MeetAsync(CancellationToken.None);
         string outcome = string.Join(' ', generation.Addresses.Select(static address => address.Port));

@@ -54,7 +54,8 @@ public sealed class GenerationTests(RedisServer redis) : IClassFixture<RedisServ
             List<Task> joins = [];
             foreach ((int rank, int size) in ranks)
             {
-                joins.Add(ProcessGroup.JoinAsync(options with { Rank = rank, WorldSize = size, LocalWorldSize = size }, store, default));
+                joins.Add(ProcessGroup.InitializeAsync(
+                    options with { Rank = rank, WorldSize = size, LocalWorldSize = size, Store = store }));
                 while (!joins[^1].IsCompleted && await store.AddAsync(arrivals, 0) < joins.Count) await Task.Yield();
             }
 

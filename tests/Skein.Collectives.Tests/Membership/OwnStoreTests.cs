@@ -1,4 +1,5 @@
 using System.Collections.Concurrent;
+using System.Reflection;
 using Skein.Collectives.Rendezvous;
 
 namespace Skein.Collectives.Tests.Membership;
@@ -25,11 +26,47 @@ public sealed class OwnStoreTests
 
         await Task.WhenAll(Enumerable.Range(0, Ranks).Select(rank => Task.Run(async () =>
         {
-            await using ProcessGroup group = await ProcessGroup.JoinAsync(options with { Rank = rank }, stores[rank], default);
+            await using ProcessGroup group = await ProcessGroup.InitializeAsync(options with { Rank = rank, Store = stores[rank] });
             Assert.Equal((rank, Ranks), (group.Rank, group.WorldSize));
         }))).WaitAsync(TimeSpan.FromMinutes(1));
 
         Assert.Equal(3, stores.Max(static store => store.Keys.Count(static key => key.Contains("/world/", StringComparison.Ordinal))));
+    }
+
+    // These tests see internal members, so they would compile even if a user's subclass could not.
+    [Fact]
+    public void A_store_has_no_abstract_member_that_a_user_cannot_see() => Assert.DoesNotContain(
+        typeof(Store).GetMethods(BindingFlags.Instance | BindingFlags.NonPublic), static method => method.IsAbstract);
+
+    [Fact]
+    public async Task Fixed_jobs_of_one_id_follow_each_other_on_a_store_that_stays_open()
+    {
+        await using var store = new OwnStore(new InProcessStore());
+        var options = new ProcessGroupOptions { Store = store, Secret = JobSecret.Generate(), Transport = TransportKind.Tcp };
+
+        Assert.Equal(6, await SumAsync(options with { WorldSize = 3 }, 0, 1, 2));
+        Assert.Equal(3, await SumAsync(options with { WorldSize = 2 }, 0, 1));
+        Assert.False(store.IsDisposed);
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task An_elastic_job_regroups_without_its_first_rank()
+    {
+        await using var store = new OwnStore(new InProcessStore());
+        var options = new ProcessGroupOptions
+        {
+            Store = store,
+            Secret = JobSecret.Generate(),
+            Transport = TransportKind.Tcp,
+            WorldSize = 3,
+            Elastic = new ElasticSize(3, 3),
+        };
+        Assert.Equal(6, await SumAsync(options, 0, 1, 2));
+
+        await Roster.ReportEndedAsync(store, options.JobId, process: 0, restarts: 0);
+
+        Assert.Equal(5, await SumAsync(options with { Elastic = new ElasticSize(2, 3) }, 1, 2));
     }
 
     [Theory]
@@ -44,9 +81,24 @@ public sealed class OwnStoreTests
         Assert.Equal(new RankAddress("a", "10.0.0.1", 8), Entrant.ReadAll(roster)[1].Address);
     }
 
+    /// <summary>Forms a group in which each process contributes its number plus one to a sum.</summary>
+    private static async Task<int> SumAsync(ProcessGroupOptions options, params int[] processes)
+    {
+        int[] sums = await Task.WhenAll(processes.Select(process => Task.Run(async () =>
+        {
+            await using ProcessGroup group = await ProcessGroup.InitializeAsync(options with { Rank = process });
+            int[] sum = [process + 1];
+            await group.AllReduceAsync<int>(sum);
+            return sum[0];
+        })));
+        return Assert.Single(sums.Distinct());
+    }
+
     private sealed class OwnStore(Store inner) : Store
     {
         public ConcurrentQueue<string> Keys { get; } = [];
+
+        public bool IsDisposed { get; private set; }
 
         public override Task SetAsync(string key, ReadOnlyMemory<byte> value, CancellationToken cancellationToken = default) =>
             inner.SetAsync(Record(key), value, cancellationToken);
@@ -64,7 +116,11 @@ public sealed class OwnStoreTests
         public override Task<bool> DeleteAsync(string key, CancellationToken cancellationToken = default) =>
             inner.DeleteAsync(Record(key), cancellationToken);
 
-        public override ValueTask DisposeAsync() => inner.DisposeAsync();
+        public override ValueTask DisposeAsync()
+        {
+            IsDisposed = true;
+            return inner.DisposeAsync();
+        }
 
         private string Record(string key)
         {
