@@ -6,7 +6,7 @@ import shlex
 import statistics
 import subprocess
 
-SIZES = "4KiB,16KiB,17KiB,64KiB,68KiB,256KiB,1MiB,4MiB,25MiB,100MiB"
+SIZES = "4KiB,16KiB,17KiB,64KiB,68KiB,256KiB,544KiB,545KiB,1MiB,4MiB,17MiB,25MiB,100MiB"
 LINKS = [("25Gbit", "50us"), ("1Gbit", "20ms")]
 
 

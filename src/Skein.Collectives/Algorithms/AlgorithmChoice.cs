@@ -16,7 +16,7 @@ internal sealed class AlgorithmChoice
         ranks = layout.Sizes.Sum();
         // Not from the transport in use: a rank that is alone on its host has another than the rest.
         bool isRouted = options.Transport == TransportKind.Auto && !isFlat;
-        table = calibrated ?? AlgorithmTable.Default(sharesMemory, isRouted, ranks);
+        table = calibrated ?? AlgorithmTable.Default(sharesMemory, isRouted, layout);
         rings = calibrated ?? AlgorithmTable.OfRings(sharesMemory, isRouted);
     }
 

@@ -1,4 +1,5 @@
 using System.Text.Json;
+using Skein.Collectives.Algorithms;
 using Skein.Collectives.Files;
 
 namespace Skein.Collectives;
@@ -39,10 +40,19 @@ public sealed partial class AlgorithmTable
     }
 
     /// <summary>Returns the table for ranks that were never calibrated.</summary>
-    internal static AlgorithmTable Default(bool sharedMemory, bool severalRanksOnSeveralHosts, int ranks)
+    internal static AlgorithmTable Default(bool sharedMemory, bool severalRanksOnSeveralHosts, HostLayout layout)
     {
-        if (sharedMemory || ranks <= LargestRing) return OfRings(sharedMemory, severalRanksOnSeveralHosts);
-        return new([(long.MaxValue, AllReduceAlgorithm.Bruck)]);
+        AlgorithmTable rings = OfRings(sharedMemory, severalRanksOnSeveralHosts);
+        if (sharedMemory) return rings;
+        if (layout.Sizes.Sum() > LargestRing) return new([(long.MaxValue, AllReduceAlgorithm.Bruck)]);
+        if (layout.Sizes.Length != 3) return rings;
+        // On three hosts, Bruck's algorithm sends a ring's bytes in two steps instead of four.
+        return new(
+        [
+            (HalvingDoublingAllReduce.WholeExchangeBytes, AllReduceAlgorithm.HalvingDoubling),
+            (BruckExchange.LargestSingleStep, AllReduceAlgorithm.Bruck),
+            rings.rows[^1],
+        ]);
     }
 
     /// <summary>Returns the table for a few ranks. Runs of releases up to 0.3.0 depend on its rounding, on any number of ranks.</summary>

@@ -14,12 +14,25 @@ namespace Skein.Collectives.Algorithms;
 /// <param name="starts">The byte offset of each part, and then that of the end. Parts may be empty.</param>
 internal readonly unsafe ref struct BruckExchange(Links links, int[] members, byte* buffer, ReadOnlySpan<nint> starts)
 {
+    /// <summary>Up to this many bytes, three members take both steps at once, because neither forwards the other's data.</summary>
+    /// <remarks>Above it, a ring is as fast on nearby hosts, and within 1.5 times a tree on distant ones.</remarks>
+    public const int LargestSingleStep = 544 << 10;
+
     private readonly ReadOnlySpan<nint> starts = starts;
     private readonly int local = Array.IndexOf(members, links.Rank);
+
+    private bool TakesSingleStep => members.Length == 3 && starts[^1] <= LargestSingleStep;
 
     /// <summary>Gives every member the parts of all others.</summary>
     public void AllGather()
     {
+        if (TakesSingleStep)
+        {
+            int next = Wrap(local + 1), previous = Wrap(local - 1);
+            links.ExchangeAll([OpenPart(next, local), OpenPart(previous, local)], [OpenPart(next, next), OpenPart(previous, previous)]);
+            return;
+        }
+
         Connect(direction: 1);
         // The first step has the ring's neighbours, so ranks that disagree on the algorithm still see each other's signatures.
         for (int distance = 1; distance < members.Length; distance *= 2)
@@ -34,6 +47,12 @@ internal readonly unsafe ref struct BruckExchange(Links links, int[] members, by
     /// <param name="held">How many ranks' contributions each member brings; one by default.</param>
     public void ReduceScatter(CollectiveCall call, int[]? held = null)
     {
+        if (TakesSingleStep)
+        {
+            ReduceScatterInSingleStep(call, held);
+            return;
+        }
+
         Connect(direction: -1);
         for (int distance = (int)BitOperations.RoundUpToPowerOf2((uint)members.Length) / 2; distance > 0; distance /= 2)
         {
@@ -41,6 +60,24 @@ internal readonly unsafe ref struct BruckExchange(Links links, int[] members, by
             Exchange(Select(to, to, distance), Select(Wrap(local + distance), local, distance), new Reduction(call, held, distance));
         }
     }
+
+    private void ReduceScatterInSingleStep(CollectiveCall call, int[]? held)
+    {
+        int next = Wrap(local + 1), previous = Wrap(local - 1);
+        nint length = starts[local + 1] - starts[local];
+        byte* fromPrevious = links.ReserveScratch(2 * length);
+        byte* fromNext = fromPrevious + length;
+        links.ExchangeAll(
+            [OpenPart(next, next), OpenPart(previous, previous)],
+            [new(members[previous], fromPrevious, length), new(members[next], fromNext, length)]);
+
+        // The order is that of two steps, so the rounding is too.
+        int localRanks = held?[local] ?? 1, previousRanks = held?[previous] ?? 1;
+        links.Accumulate(call, buffer + starts[local], fromPrevious, length, localRanks, previousRanks);
+        links.Accumulate(call, buffer + starts[local], fromNext, length, localRanks + previousRanks, held?[next] ?? 1);
+    }
+
+    private Links.Stream OpenPart(int member, int part) => new(members[member], buffer + starts[part], starts[part + 1] - starts[part]);
 
     private void Connect(int direction)
     {

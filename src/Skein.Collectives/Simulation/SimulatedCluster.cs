@@ -125,7 +125,7 @@ public sealed class SimulatedCluster
                 "the direct algorithm uses shared memory, so it cannot run on a simulated network: choose another algorithm");
         }
 
-        AlgorithmTable table = AlgorithmTable.Default(sharedMemory: false, Hosts > 1 && Hosts < Ranks, Ranks);
+        AlgorithmTable table = AlgorithmTable.Default(sharedMemory: false, Hosts > 1 && Hosts < Ranks, new(places, rank: 0));
         var time = new VirtualTime(Ranks);
         var network = new SimulatedNetwork(this, time);
         long sent = 0;

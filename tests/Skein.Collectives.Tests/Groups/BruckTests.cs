@@ -3,12 +3,14 @@ using Skein.TestKit;
 
 namespace Skein.Collectives.Tests.Groups;
 
-/// <summary>The default algorithms of more than four ranks.</summary>
+/// <summary>The default algorithms of three hosts, and of more than four ranks.</summary>
 [Trait("Tier", "Full")]
 public sealed class BruckTests
 {
     /// <summary>Each letter is the host of one rank.</summary>
     [Theory]
+    [InlineData("abc")]
+    [InlineData("abbc")]
     [InlineData("abcdefg")]
     [InlineData("aaabbbccc")]
     [InlineData("aaaaabbccc")]
@@ -59,12 +61,14 @@ public sealed class BruckTests
             Math.Sqrt(actual.Select((value, i) => Math.Pow(((float)value / means[first + i]) - 1, 2)).Average());
     }
 
-    [Fact]
-    public void Kept_rings_sum_each_part_in_ring_order() => Ranks.Run(6, TransportKind.Tcp, static group =>
+    [Theory]
+    [InlineData(3)]
+    [InlineData(6)]
+    public void Kept_rings_sum_each_part_in_ring_order(int ranks) => Ranks.Run(ranks, TransportKind.Tcp, group =>
     {
         const int Length = 60_000;
         float[] buffer = [.. Enumerable.Range(0, Length).Select(i => Value(group.Rank, i))];
-        var part = new float[Length / 6];
+        var part = new float[Length / ranks];
         group.KeepRings();
 
         group.ReduceScatter<float>(buffer, part);
@@ -75,7 +79,7 @@ public sealed class BruckTests
 
         static float Value(int rank, int i) => 1f / (1 + rank + i);
 
-        static float SumFrom(int first, int i) => Enumerable.Range(first, 6).Aggregate(0f, (sum, rank) => sum + Value(rank % 6, i));
+        float SumFrom(int first, int i) => Enumerable.Range(first, ranks).Aggregate(0f, (sum, rank) => sum + Value(rank % ranks, i));
     });
 
     [Fact]
@@ -95,6 +99,18 @@ public sealed class BruckTests
 
         Assert.Equal(2 * depth, seconds, 0.01);
         Assert.Equal(2 * (hosts - 1), (double)crossed / Bytes, 0.02);
+    }
+
+    [Theory]
+    [InlineData(3, 17 << 10)]
+    [InlineData(3, 512 << 10)]
+    [InlineData(12, 256 << 10)]
+    public void Three_hosts_send_the_bytes_of_a_ring_in_two_steps(int ranks, int bytes)
+    {
+        (double seconds, _, long crossed) = new SimulatedCluster(ranks, 3) { Latency = TimeSpan.FromSeconds(1) }.AllReduce(bytes);
+
+        Assert.Equal(2, seconds, 0.01);
+        Assert.Equal(4, (double)crossed / bytes, 0.02);
     }
 
     // All partial sums are small integers, so nothing is rounded.
