@@ -14,7 +14,7 @@ internal sealed record SlowSpell(int Place, int First, StepLine[] Lines, double[
 
     private const int FewestSteps = 20;
 
-    // One long step is no habit.
+    // Caps the weight of one step, in usual step times, so that a single pause does not count as a slow spell.
     private const double MostOfOneStep = 5;
 
     public int End => First + Lines.Length;
@@ -59,14 +59,23 @@ internal sealed record SlowSpell(int Place, int First, StepLine[] Lines, double[
     /// <summary>The part of a list whose sum is the largest (Kadane's algorithm).</summary>
     private static (int First, int Last) LargestSum(double[] values)
     {
-        (int first, int last, double best) = (0, -1, 0);
+        int first = 0;
+        int last = -1;
+        double best = 0;
         double sum = 0;
         for (int at = 0, begin = 0; at < values.Length; at++)
         {
             sum += values[at];
-            if (sum > best) (first, last, best) = (begin, at, sum);
+            if (sum > best)
+            {
+                first = begin;
+                last = at;
+                best = sum;
+            }
+
             if (sum >= 0) continue;
-            (sum, begin) = (0, at + 1);
+            sum = 0;
+            begin = at + 1;
         }
 
         return (first, last);

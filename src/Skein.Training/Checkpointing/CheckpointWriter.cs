@@ -168,7 +168,8 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
         byte answer = await reports.ReadAnswerAsync(name).ConfigureAwait(false);
         if (answer == Failed) return;
         IsLatestNonFinite = answer == DoneNonFinite;
-        (Latest, Written) = (index.Step, Written + 1);
+        Latest = index.Step;
+        Written++;
     }
 
     private void Finish(CheckpointPlan plan, CheckpointIndex index, byte[][] ranks, Action<CheckpointIndex> written)
@@ -188,7 +189,8 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
             CheckpointIndex whole = plan.Describe(index, [.. ranks.Select(static rank => new WrittenFile(
                 BitConverter.ToInt64(rank, 1), MemoryMarshal.Cast<byte, uint>(rank.AsSpan(1 + sizeof(long))).ToArray()))]);
             folder.Write(whole, pendingHasRivals);
-            (Latest, Written) = (index.Step, Written + 1);
+            Latest = index.Step;
+            Written++;
             IsLatestNonFinite = whole.IsNonFinite;
             written(whole);
         }

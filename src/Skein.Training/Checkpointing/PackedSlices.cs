@@ -4,8 +4,8 @@ using System.Globalization;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// A tensor's slices in the binary form of a large index, which docs/reference/stored-formats.md defines. Enumerating decodes them anew,
-/// so that a million slices take only a few bytes of memory each.
+/// A tensor's slices in the binary form of a large index, which docs/reference/stored-formats.md defines. They are decoded on every
+/// enumeration and not cached, so that a million slices take only a few bytes of memory each.
 /// </summary>
 /// <param name="tensor">Has the <see cref="SavedTensor.Packed"/> bytes.</param>
 /// <param name="files">The index's files, in order.</param>

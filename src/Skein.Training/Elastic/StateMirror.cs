@@ -142,7 +142,7 @@ internal sealed class StateMirror(Redundancy redundancy) : IAsyncDisposable
         brought = [.. parts.Where(static part => part.Placement.IsRankCopy)];
         broughtStep = step;
         TrainingState? state = SurvivingState.Exchange(next, parts, step, backups: redundancy.Losses);
-        // Whoever has come so far has a whole state, and so needs no older mirror.
+        // After the exchange this rank has the whole state, so it no longer needs the older mirrors.
         Begin([.. state?.InMemory ?? []], step);
         foreach (MirroredStep mirror in mirrors) mirror.Forget();
         return state;
