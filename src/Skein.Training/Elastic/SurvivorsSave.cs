@@ -1,3 +1,4 @@
+using System.Diagnostics;
 using Skein.Collectives;
 using Skein.Training.Checkpointing;
 using static TorchSharp.torch;
@@ -7,13 +8,21 @@ namespace Skein.Training.Elastic;
 /// <summary>Lets one survivor write the exchanged state. It fetches the other ranks' own state one file at a time.</summary>
 internal sealed class SurvivorsSave
 {
-    private const int NoFile = -1;
+    private const int NoFile = -1, StillWriting = -2;
 
+    // Shorter than any job's timeout.
+    private static readonly TimeSpan HeartbeatInterval = TimeSpan.FromSeconds(0.5);
+
+    // After this time the storage counts as hung, and the other ranks time out.
+    private static readonly TimeSpan LongestSave = TimeSpan.FromHours(1);
+
+    // The writer's two threads take turns on the group.
+    private readonly Lock gate = new();
     private readonly ProcessGroup group;
     private readonly RankCopies copies;
     private readonly int writer;
     private readonly RankCopies.Bundle[][] files;
-    private readonly List<StateTensor> received = [];
+    private readonly List<StateTensor> fetched = [];
     private readonly Dictionary<HeldPart, Tensor> values = [];
     private int current = NoFile;
 
@@ -52,39 +61,76 @@ internal sealed class SurvivorsSave
 
     private long? Write(TrainingState state, EmergencyCheckpoint emergency)
     {
-        long? step = emergency.Write(state, new(Array.ConvertAll(files, Describe), Fetch));
+        using var ended = new ManualResetEventSlim();
+        var heartbeats = new Thread(() => SendHeartbeats(ended)) { IsBackground = true, Name = "skein last save" };
+        heartbeats.Start();
+        long? step;
+        try
+        {
+            step = emergency.Write(state, new(Array.ConvertAll(files, Describe), Fetch));
+        }
+        finally
+        {
+            ended.Set();
+            heartbeats.Join();
+        }
+
+        ReleaseFile();
         Request(NoFile);
         return step;
+    }
+
+    /// <summary>Keeps the other ranks waiting, because storing one file may take longer than the timeout.</summary>
+    private void SendHeartbeats(ManualResetEventSlim ended)
+    {
+        long start = Stopwatch.GetTimestamp();
+        try
+        {
+            while (!ended.Wait(HeartbeatInterval) && Stopwatch.GetElapsedTime(start) < LongestSave)
+            {
+                lock (gate) Request(StillWriting);
+            }
+        }
+        catch (Exception error) when (error is SkeinException or ObjectDisposedException)
+        {
+            // The writer's next request fails in the same way.
+        }
     }
 
     private void Serve()
     {
         for (int file = Request(NoFile); file != NoFile; file = Request(NoFile))
         {
-            foreach (CollectiveHandle send in files[file].SelectMany(bundle => copies.Send(bundle, writer))) send.Wait();
+            if (file != StillWriting) MoveToWriter(file);
         }
     }
 
     private Tensor Fetch(int file, HeldPart wanted)
     {
         if (file == current) return values[wanted];
-        current = Request(file);
-        foreach (RankCopies.Bundle bundle in files[file])
+        ReleaseFile();
+        lock (gate)
         {
-            StateTensor[] parts = copies.Receive(bundle);
-            if (!bundle.Holders.Contains(writer)) received.AddRange(parts);
-            foreach (StateTensor part in parts) values[HeldPart.Of(part.Name, part.Type, part.Placement)] = part.Value;
+            current = Request(file);
+            fetched.AddRange(MoveToWriter(file));
         }
 
+        foreach (StateTensor part in fetched) values[HeldPart.Of(part.Name, part.Type, part.Placement)] = part.Value;
         return values[wanted];
     }
 
-    /// <summary>Frees the last file's tensors, and returns the file that the writer asks for. Collective.</summary>
+    private List<StateTensor> MoveToWriter(int file) => copies.Move(files[file].Select(bundle => (bundle, writer)));
+
+    private void ReleaseFile()
+    {
+        StateMemory.Release(fetched, kept: copies.LocalParts);
+        fetched.Clear();
+        values.Clear();
+    }
+
+    /// <summary>Returns the file that the writer asks for. Collective.</summary>
     private int Request(int file)
     {
-        foreach (StateTensor part in received) part.Value.Dispose();
-        received.Clear();
-        values.Clear();
         Span<int> number = [file];
         group.Broadcast(number, writer);
         return number[0];

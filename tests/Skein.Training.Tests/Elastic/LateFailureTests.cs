@@ -1,4 +1,5 @@
 using Skein.Collectives;
+using Skein.TestKit;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using Skein.Training.Elastic;
@@ -13,6 +14,7 @@ public sealed class LateFailureTests : IDisposable
 {
     private readonly string directory = Directory.CreateTempSubdirectory("skein-late-failure-").FullName;
     private readonly InMemoryDataset data = Models.Data();
+    private HostDisk? storage;
 
     public void Dispose()
     {
@@ -91,6 +93,38 @@ public sealed class LateFailureTests : IDisposable
     }
 
     [Fact]
+    public async Task A_survivor_saves_alone_if_the_joint_save_fails()
+    {
+        var clock = new LeapingClock();
+        var disk = new HostDisk(directory);
+        disk.Writing = file =>
+        {
+            if (!file.StartsWith("part-", StringComparison.Ordinal)) return;
+            disk.Writing = null;
+            throw new PeerLostException("a peer was lost between two files");
+        };
+        storage = disk;
+        await using var job = new ThreadJob(2, new ElasticSize(2, 2));
+
+        await job.RunAsync(
+            async options =>
+            {
+                await using ElasticTrainer<(Tensor, Tensor)> elastic = Elastic("zero3", options with { Clock = clock }, step =>
+                {
+                    if (options.Rank == 0 || step.Step < 6) return;
+                    clock.StartLeaping();
+                    throw new ThreadJob.Death();
+                });
+                if (options.Rank == 1) await elastic.FitAsync(data, 3);
+                return await Assert.ThrowsAsync<RendezvousException>(() => elastic.FitAsync(data, 3));
+            },
+            restarts: false);
+
+        Assert.Null(disk.Writing);
+        Assert.Empty(Checkpoint.Open(disk).Verify());
+    }
+
+    [Fact]
     public async Task The_survivor_of_a_job_of_fixed_size_saves_its_replica()
     {
         await using var job = new ThreadJob(2, null);
@@ -155,7 +189,23 @@ public sealed class LateFailureTests : IDisposable
             Strategy = strategy,
             BatchSize = 24,
             Validation = new(data),
-            Checkpoints = new CheckpointOptions(directory) { Resume = resume, Resumed = static _ => { }, Warned = static _ => { } },
+            Checkpoints = new((CheckpointStorage?)storage ?? new FolderStorage(directory))
+            {
+                Resume = resume,
+                Resumed = static _ => { },
+                Warned = static _ => { },
+            },
             StepCompleted = completed,
         };
+
+    /// <summary>Once started, it gains an hour at every reading, so that the wait for a replacement ends without a short timeout.</summary>
+    private sealed class LeapingClock : TimeProvider
+    {
+        private long leap;
+        private long gained;
+
+        public void StartLeaping() => Volatile.Write(ref leap, 3600 * TimestampFrequency);
+
+        public override long GetTimestamp() => base.GetTimestamp() + Interlocked.Add(ref gained, Volatile.Read(ref leap));
+    }
 }

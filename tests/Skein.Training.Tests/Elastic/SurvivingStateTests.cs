@@ -76,6 +76,43 @@ public sealed class SurvivingStateTests : IDisposable
         for (int rank = 0; rank < 4; rank++) AssertRestores(isTogether ? Draw(rank) : Average([0, 1, 2, 3]), saved, rank, 4);
     }
 
+    [Fact]
+    [Trait("Tier", "Full")]
+    public void The_writer_sends_heartbeats_while_the_storage_is_busy() => Ranks.Run(3, TransportKind.Tcp, group =>
+    {
+        var disk = new HostDisk(directory);
+        disk.Writing = _ =>
+        {
+            disk.Writing = null;
+            long before = group.BytesSent;
+            Assert.True(SpinWait.SpinUntil(() => group.BytesSent > before, Ranks.JobTimeout));
+        };
+        var emergency = new EmergencyCheckpoint(new(disk), static position => CheckpointIndex.Empty(position, "local-sgd"), []);
+
+        Assert.Equal(1, SurvivorsSave.Run(group, RecoverWithoutLastOfFour(group), emergency));
+
+        AssertRestores(Draw(group.Rank), Checkpoint.Open(disk).State, group.Rank, 4);
+    });
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public void An_idle_rank_meets_the_others_after_each_stretch_of_a_long_transfer() => Ranks.Run(3, TransportKind.Tcp, static group =>
+    {
+        long[] lengths = group.Rank == 0 ? [TransferPace.StretchBytes / sizeof(float), 5, 7] : [];
+        StateTensor[] held = Array.ConvertAll(lengths, static length =>
+            new StateTensor("model", $"w{length}", ones(length), new(TensorSlice.Whole([length]), StateRule.Averaged, 1, 3)));
+        var copies = RankCopies.Gather(group, held);
+        long start = group.BytesSent;
+        group.Barrier();
+        long barrierBytes = group.BytesSent - start;
+
+        List<StateTensor> dealt = copies.Deal(backups: 0);
+
+        if (group.Rank == 1) Assert.Equal([1 << 24, 5, 7], dealt.Select(static part => part.Value.sum().item<float>()));
+        if (group.Rank == 2) Assert.Equal(2 * barrierBytes, group.BytesSent - start);
+        StateMemory.Release([.. held, .. dealt], kept: []);
+    });
+
     // The first rank has rebuilt the last one's state, so the sum comes to it twice.
     private static TrainingState RecoverWithoutLastOfFour(ProcessGroup group) =>
         SurvivingState.Exchange(group, [.. CreateState(group.Rank, 4), .. group.Rank == 0 ? CreateState(3, 4) : []], 1, backups: 1)!;

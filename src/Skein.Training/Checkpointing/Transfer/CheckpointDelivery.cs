@@ -74,6 +74,7 @@ internal sealed class CheckpointDelivery(ProcessGroup[] groups, int holder, Stra
             Tensor value = ReadOrAllocate(placement, tensor.Type, read);
             foreach (StateMessages.Peer root in routes.ListRoots(holder)) StateMessages.Spread(root.Group, value, root.Rank);
             kept.Add(new PartInMemory(value, placement));
+            pace.Add(placement.Slice.Count * tensor.Type.ElementSize());
         }
     }
 

@@ -25,6 +25,9 @@ internal sealed class RankCopies
     /// <summary>The bundles of all ranks, in the order of the copies.</summary>
     public IReadOnlyList<Bundle> Bundles { get; }
 
+    /// <summary>The copies that this rank had before any were moved.</summary>
+    public IEnumerable<StateTensor> LocalParts => local.Values.SelectMany(static parts => parts);
+
     /// <summary>Tells every rank which copies the others have among their parts. Collective.</summary>
     public static RankCopies Gather(ProcessGroup group, IEnumerable<StateTensor> parts)
     {
@@ -73,39 +76,33 @@ internal sealed class RankCopies
     public List<StateTensor> Deal(int backups)
     {
         ILookup<int, int> owners = Bundles.ToLookup(static bundle => bundle.Label.Copy, static bundle => bundle.Label.Owner);
-        List<CollectiveHandle> sends = [];
-        List<Bundle> kept = [];
-        foreach (Bundle bundle in Bundles)
+        return Move(Bundles.SelectMany(
+            bundle => ChooseKeepers(bundle, owners[bundle.Label.Copy], backups), static (bundle, keeper) => (bundle, keeper)));
+    }
+
+    /// <summary>Sends bundles to the targets that lack them. Returns this rank's tensors, whether held or new. Collective.</summary>
+    public List<StateTensor> Move(IEnumerable<(Bundle Bundle, int Target)> orders)
+    {
+        List<StateTensor> kept = [];
+        List<StateShipment> shipments = [];
+        foreach ((Bundle bundle, int target) in orders)
         {
-            int[] keepers = ChooseKeepers(bundle, owners[bundle.Label.Copy], backups);
-            if (keepers.Contains(group.Rank)) kept.Add(bundle);
-            foreach (int keeper in keepers) sends.AddRange(Send(bundle, keeper));
+            StateTensor[]? parts = local.GetValueOrDefault(bundle.Label);
+            if (target == group.Rank)
+            {
+                parts ??= Allocate(bundle);
+                kept.AddRange(parts);
+            }
+
+            if (!bundle.Holders.Contains(target)) shipments.Add(new(bundle.Sender, target, bundle.Parts, parts));
         }
 
-        List<StateTensor> parts = [];
-        foreach (Bundle bundle in kept) parts.AddRange(Receive(bundle));
-        foreach (CollectiveHandle send in sends) send.Wait();
-        return parts;
+        StateShipment.DeliverAll(group, shipments);
+        return kept;
     }
 
-    /// <summary>Starts to send a bundle, if this rank is its sender and the target lacks it.</summary>
-    public List<CollectiveHandle> Send(Bundle bundle, int target)
-    {
-        if (bundle.Sender != group.Rank || bundle.Holders.Contains(target)) return [];
-        return [.. local[bundle.Label].SelectMany(part => StateMessages.Post(part.Value, new(group, target)))];
-    }
-
-    /// <summary>Returns a bundle's tensors: those that this rank holds, or else new ones from the sender.</summary>
-    public StateTensor[] Receive(Bundle bundle)
-    {
-        if (local.TryGetValue(bundle.Label, out StateTensor[]? held)) return held;
-        return Array.ConvertAll(bundle.Parts, part =>
-        {
-            Tensor value = Allocate(part);
-            StateMessages.Pass(value, new(group, bundle.Sender), null);
-            return part.ShiftCopy(bundle.Label.Copy).With(value) with { Owner = bundle.Label.Owner };
-        });
-    }
+    private static StateTensor[] Allocate(Bundle bundle) =>
+        Array.ConvertAll(bundle.Parts, part => part.ShiftCopy(bundle.Label.Copy).With(Allocate(part)) with { Owner = bundle.Label.Owner });
 
     private static Tensor Allocate(PartDescription part) => StateMemory.Empty([part.Held.Count], part.Held.Type);
 
