@@ -22,6 +22,11 @@ internal static class ReshardCommand
         CheckpointStorage output = CheckpointPlace.Open(parsed.GetRequiredValue(Output), parsed);
         await LibTorchFetch.EnsureLoadedAsync();
         Checkpoint before = place.Open(), after = before.Reshard(output, ranks);
+        if (before.Index.RankState is not null)
+        {
+            Messages.Report($"{after.Name} has only the mean of the ranks' own state: to resume exactly, use {before.Name} on its hosts");
+        }
+
         string[] dropped = [.. NamesOf(before).Except(NamesOf(after))];
         string without = dropped.Length == 0 ? "" : $", without {string.Join(", ", dropped)} (valid only for the old world size)";
         return parsed.Print(

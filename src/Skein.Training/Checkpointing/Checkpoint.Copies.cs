@@ -9,6 +9,7 @@ public sealed partial class Checkpoint
     /// Writes a copy of the checkpoint resharded for another world size, following each tensor's <see cref="SavedTensor.Rule"/>. Resuming
     /// does not need this; it is for tools that read the per-rank files directly.
     /// </summary>
+    /// <remarks>Where each host keeps its ranks' own state, the copy has only the mean of it, even for the same world size.</remarks>
     /// <param name="storage">The destination, which must not have a checkpoint of this step.</param>
     /// <param name="ranks">The new world size, 1 or more.</param>
     /// <exception cref="IOException">It cannot be written, or there is one already.</exception>

@@ -122,7 +122,22 @@ public sealed partial class Checkpoint
 
     /// <summary>Checks the checkpoint for corruption by reading all its data and verifying the checksums.</summary>
     /// <returns>One message for each corrupt file or tensor; empty if the checkpoint is intact.</returns>
-    public IEnumerable<string> Verify()
+    /// <remarks>Where each host keeps its ranks' own state, this includes the copies in this storage.</remarks>
+    public IEnumerable<string> Verify() => VerifyFiles().Concat(HostCopies.ListFolders(storage, Index).SelectMany(VerifyHostCopy));
+
+    private IEnumerable<string> VerifyHostCopy(string folder)
+    {
+        try
+        {
+            return OpenFolder(storage, folder).VerifyFiles();
+        }
+        catch (Exception error) when (error is InvalidDataException or IOException or UnauthorizedAccessException)
+        {
+            return [error.Message];
+        }
+    }
+
+    private IEnumerable<string> VerifyFiles()
     {
         var damaged = new HashSet<string>();
         foreach (string file in Index.Files.Keys)

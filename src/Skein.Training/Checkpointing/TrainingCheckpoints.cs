@@ -120,6 +120,7 @@ public sealed class TrainingCheckpoints : IDisposable
     {
         if (Find() is not { } checkpoint) return null;
         Take(checkpoint.State, [.. LearnedState.Of(strategy, model, optimizer, checkpoint.State), RankGenerator.State(strategy)], model);
+        ReleaseFound();
         isLoopRunning = true;
         return checkpoint.Index.Position;
     }
@@ -256,6 +257,13 @@ public sealed class TrainingCheckpoints : IDisposable
         if (ownResumed is null) return;
         if (isNamed) new RunHistory(options).RollBackTo(step);
         else if (!isSuccessor) new RunHistory(options).ContinueFrom(checkpoint.Index);
+    }
+
+    /// <summary>Frees the tensors that <see cref="Find"/> has received from other hosts. Call it once all state is restored.</summary>
+    internal void ReleaseFound()
+    {
+        StateMemory.Release(found?.State.InMemory ?? [], kept: []);
+        found = null;
     }
 
     /// <summary>Returns the index of a checkpoint at a position, without its files and tensors.</summary>

@@ -179,7 +179,9 @@ internal sealed class TrainerState
         Fit = fit;
         if (Resumed is not null) fit.Restore(Resumed);
         foreach (ITrainerCallback callback in fit.Callbacks) callback.OnFitStart(fit);
-        (Resumed, Extra.Restored) = (null, null);
+        Resumed = null;
+        Extra.Restored = null;
+        Checkpoints.Current?.ReleaseFound();
     }
 
     /// <summary>Returns the largest of the ranks' values. Collective.</summary>

@@ -76,13 +76,55 @@ public sealed class SeparateDiskTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
+    public void Verifying_finds_damage_in_the_hosts_own_copy()
+    {
+        Train([.. Enumerable.Range(0, 12).Select(static host => $"host{host}")], steps: 2, TrainLocally);
+        string disk = Path.Combine(directory, "host0");
+        var checkpoint = Checkpoint.Open(new FolderStorage(disk));
+        Assert.Empty(checkpoint.Verify());
+
+        FlipLastBit(Directory.GetFiles(Directory.GetDirectories(disk, "rank-state-*").Single(), "part-*").Single());
+
+        Assert.Contains("rank-state-00000002", Assert.Single(checkpoint.Verify()), StringComparison.Ordinal);
+    }
+
+    [Theory]
+    [InlineData(false, 1)]
+    [InlineData(true, 2)]
+    public void Old_copies_stay_if_a_host_cannot_list_its_checkpoints(bool fails, int kept) => Ranks.Run(2, TransportKind.Tcp, group =>
+    {
+        var disk = new HostDisk(Path.Combine(directory, $"host{group.Rank}"));
+        if (fails && group.Rank == 1) disk.Listing = static () => throw new IOException("the disk is busy");
+        var copies = new HostCopies(group, disk, Assert.Fail);
+        var placement = new Placement(TensorSlice.Whole([4]), StateRule.Averaged, group.Rank, 2);
+        StateTensor local = new("model", "w", ones(4), placement) { FollowsParameter = true };
+
+        for (int step = 1; step <= 2; step++)
+        {
+            copies.Divide([local], CheckpointIndex.Empty(new() { TotalSteps = step }, "local-sgd"))!.WriteLocal();
+        }
+
+        if (group.Rank == 0) Assert.Equal(kept, disk.Folders().Count);
+    });
+
+    [Fact]
+    public void A_resume_frees_the_state_that_it_has_received()
+    {
+        Train(["a", "b", "c"], steps: 2, TrainLocally);
+        var received = new ReceivedState();
+
+        Train(["a", "b"], steps: 4, TrainLocally, received);
+
+        Assert.NotEmpty(received.Parts);
+        Assert.All(received.Parts, static part => Assert.True(part.Value.IsInvalid));
+    }
+
+    [Fact]
     public void A_damaged_copy_sends_all_hosts_back_to_the_checkpoint_before()
     {
         (string whole, _) = Train(["a", "b", "c"], steps: 4, TrainLocally);
-        string file = Directory.GetFiles(Path.Combine(directory, "a", CheckpointFolder.NameOf(4)), "part-2-*").Single();
-        byte[] content = File.ReadAllBytes(file);
-        content[^1] ^= 1;
-        File.WriteAllBytes(file, content);
+        FlipLastBit(Directory.GetFiles(Path.Combine(directory, "a", CheckpointFolder.NameOf(4)), "part-2-*").Single());
 
         Assert.Equal((whole, 2), Train(["a", "b", "c"], steps: 4, TrainLocally));
         Assert.Contains("falling back", warnings[^1], StringComparison.Ordinal);
@@ -160,11 +202,19 @@ public sealed class SeparateDiskTests : IDisposable
         Assert.Equal([7], Checkpoint.CompletedSteps(options.Storage));
     }
 
+    private static void FlipLastBit(string file)
+    {
+        byte[] content = File.ReadAllBytes(file);
+        content[^1] ^= 1;
+        File.WriteAllBytes(file, content);
+    }
+
     private static LocalSgd TrainLocally(ProcessGroup group) => new(group, LocalSgdOptions.DiLoCo(2));
 
     private static DataParallel Replicate(ProcessGroup group) => new(group);
 
-    private (string Checksum, long? ResumedFrom) Train(string[] disks, int steps, Func<ProcessGroup, Strategy> create)
+    private (string Checksum, long? ResumedFrom) Train(
+        string[] disks, int steps, Func<ProcessGroup, Strategy> create, params ITrainerCallback[] callbacks)
     {
         (string, long?) result = default;
         Ranks.Run(disks.Length, TransportKind.Tcp, Fit, PlaceOnOwnHost);
@@ -182,6 +232,7 @@ public sealed class SeparateDiskTests : IDisposable
                 Strategy = strategy,
                 BatchSize = 24,
                 MaxSteps = steps,
+                Callbacks = [.. callbacks],
                 Checkpoints = new(new HostDisk(Path.Combine(directory, disks[group.Rank])))
                 {
                     EverySteps = 2,
@@ -193,6 +244,16 @@ public sealed class SeparateDiskTests : IDisposable
             trainer.FitAsync(data, epochs: 2).GetAwaiter().GetResult();
             string checksum = ParameterChecksum.Agree(strategy, model);
             if (group.Rank == 0) result = (checksum, trainer.ResumedFromStep);
+        }
+    }
+
+    private sealed class ReceivedState : ITrainerCallback
+    {
+        public StateTensor[] Parts { get; private set; } = [];
+
+        public void OnFitStart(FitContext fit)
+        {
+            if (!fit.Strategy.IsMain) Parts = [.. fit.ExtraState.Restored!.InMemory];
         }
     }
 

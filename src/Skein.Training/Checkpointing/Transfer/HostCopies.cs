@@ -35,6 +35,15 @@ internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, 
         }
     }
 
+    /// <summary>Lists the folders with a checkpoint's completed copies that are on this host.</summary>
+    public static IEnumerable<string> ListFolders(CheckpointStorage storage, CheckpointIndex index)
+    {
+        if (index.RankState is null) return [];
+        return storage.Folders()
+            .Where(folder => folder.StartsWith(PrefixOf(index), StringComparison.Ordinal))
+            .Where(folder => storage.Files(folder).ContainsKey(CheckpointIndex.FileName));
+    }
+
     /// <summary>Replaces the ranks' own state by its reduction. Returns null if that state is small. Collective.</summary>
     /// <param name="parts">All of this rank's parts.</param>
     /// <param name="about">The index without files and tensors.</param>
@@ -83,7 +92,9 @@ internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, 
 
     private static string PrefixOf(long step) => string.Create(CultureInfo.InvariantCulture, $"{Prefix}{step:D8}-");
 
-    private static string FolderOf(CheckpointIndex index, int rank) => $"{PrefixOf(index.Step)}{index.RankState}-{rank}";
+    private static string PrefixOf(CheckpointIndex index) => $"{PrefixOf(index.Step)}{index.RankState}-";
+
+    private static string FolderOf(CheckpointIndex index, int rank) => $"{PrefixOf(index)}{rank}";
 
     private long[]? ListSteps()
     {
