@@ -61,14 +61,14 @@ internal sealed class NodeDeparture(NodeRendezvous nodes, LaunchOptions options)
     }
 
     /// <summary>Returns a node that lives and stays; null if too few workers do.</summary>
-    private async Task<int?> FindSuccessorAsync(CancellationToken cancellationToken)
+    internal async Task<int?> FindSuccessorAsync(CancellationToken cancellationToken)
     {
         long start = options.Clock.GetTimestamp();
         await nodes.Store.AddAsync(LeavingKey(options.NodeRank), 1, cancellationToken).ConfigureAwait(false);
         Reading? first = null;
         for (TimeSpan pause = TimeSpan.Zero; !await IsStoppingAsync(pause, cancellationToken).ConfigureAwait(false);)
         {
-            bool hasWaited = options.Clock.GetElapsedTime(start) >= Spread;
+            TimeSpan elapsed = options.Clock.GetElapsedTime(start);
             Reading now = await ReadAsync(cancellationToken).ConfigureAwait(false);
             first ??= now;
             if (nodes.Failure.IsCompleted || now.Staying.Length < options.Elastic!.Least) return null;
@@ -78,9 +78,12 @@ internal sealed class NodeDeparture(NodeRendezvous nodes, LaunchOptions options)
             bool HasLauncherBeaten(int node) => now.Beats[node] != first.Beats[node];
             int[] living = Array.FindAll(
                 now.Staying, worker => now.Pulses[worker] != first.Pulses[worker] || HasLauncherBeaten(NodeOf(worker)));
-            bool areEnough = hasWaited && living.Length >= options.Elastic.Least;
+            bool areEnough = elapsed >= Spread && living.Length >= options.Elastic.Least;
+            // Workers outlive a frozen launcher, which cannot take the store. A healthy one beats within a little more than the spread.
+            bool awaitsLauncher = nodes.HostsStore && elapsed < 2 * Spread && !living.Select(NodeOf).Any(HasLauncherBeaten);
+            bool mayLeave = areEnough && !awaitsLauncher;
             // A worker that has just joined, or that only waits for the first team, would have to start again from a checkpoint.
-            if (areEnough && await Roster.AnyHoldsStateAsync(nodes.Store, nodes.JobId, living, cancellationToken).ConfigureAwait(false))
+            if (mayLeave && await Roster.AnyHoldsStateAsync(nodes.Store, nodes.JobId, living, cancellationToken).ConfigureAwait(false))
             {
                 return living.Select(NodeOf).FirstOrDefault(HasLauncherBeaten, NodeOf(living[0]));
             }

@@ -191,6 +191,22 @@ public sealed class MembershipScaleTests(ITestOutputHelper output)
         Assert.Equal(leaves, ResultOf(leaving));
     });
 
+    [Fact]
+    public Task The_store_goes_to_a_late_launcher_and_not_to_a_frozen_one() => Task.Run(static () =>
+    {
+        var cluster = new VirtualCluster(3, 2, new ElasticSize(2, 6));
+        cluster.Start();
+        cluster.Nodes[1].Process.Freeze(seconds: 10);
+        cluster.Nodes[2].Process.Freeze(seconds: 2.6);
+        cluster.Time.Run(1);
+
+        var departure = new NodeDeparture(cluster.Nodes[0].Rendezvous!, cluster.Nodes[0].Options);
+        Task<int?> successor = departure.FindSuccessorAsync(CancellationToken.None);
+        cluster.Time.RunUntil(() => successor.IsCompleted, seconds: 5);
+
+        Assert.Equal(2, ResultOf(successor));
+    });
+
     private static T ResultOf<T>(Task<T> task)
     {
         Assert.True(task.IsCompleted);
