@@ -12,6 +12,15 @@ using IDisposable quit = SystemProcesses.Current.Handle(ProcessSignal.Quit, stat
 
 SystemProcesses.Current.UseUtf8Console();
 Console.SetError(new ErrorWriter(Console.Error));
+
+// The console's first write opens descriptors, so it could not report a lack of them later.
+_ = Console.Out;
+if (FileDescriptors.AreTooFewToStart)
+{
+    Console.Error.WriteLine($"skein: {FileDescriptors.Shortage}");
+    return ExitCodes.Failed;
+}
+
 StopSignals.ProcessExitsAfterStop = true;
 RunWriter.DefaultParent = "runs";
 int code = await CommandLine.RunAsync(SkeinCommand.Create(), args);

@@ -65,6 +65,18 @@ public sealed partial class LaunchTests
         Assert.Matches("running out of file descriptors.*ulimit -n", string.Join('\n', job.Errors));
     }
 
+    [Theory]
+    [InlineData(64)]
+    [InlineData(100)]
+    [Trait("Platform", "Linux")]
+    public async Task A_command_without_enough_descriptors_names_them_and_the_remedy(int limit)
+    {
+        await using var command = SkeinProcess.StartProgram(
+            "sh", [], "-c", $"ulimit -n {limit}; exec dotnet \"$@\"", "sh", SkeinProcess.Program, "train", "digits", "--max-steps", "1");
+        Assert.Equal(1, await command.ExitAsync());
+        Assert.Matches("running out of file descriptors.*ulimit -n", string.Join('\n', command.Errors));
+    }
+
     [Fact]
     public async Task Thirty_two_ranks_meet_with_256_descriptors_for_each_process()
     {

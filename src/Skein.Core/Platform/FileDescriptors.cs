@@ -13,6 +13,12 @@ internal static class FileDescriptors
 
     private const int Reserve = 24;
 
+    // The runtime keeps two for each assembly that it has loaded.
+    private const int FewestToStart = 96;
+
+    /// <summary>Whether the limit is too low even to parse a command line and report its errors.</summary>
+    public static bool AreTooFewToStart => SystemSockets.Current.DescriptorLimit < FewestToStart;
+
     /// <summary>The message for a shortage in this process.</summary>
     public static string Shortage =>
         $"process {Environment.ProcessId} on {Environment.MachineName} is running out of file descriptors, of which it may open "
