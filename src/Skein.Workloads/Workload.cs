@@ -117,6 +117,9 @@ public sealed record Workload
     /// <summary>Implements <see cref="TaskData.EstimateMemory"/>, or adds the data to <see cref="EstimateMemory"/>.</summary>
     internal Func<MemoryUse, MemoryNeed?>? EstimateHostMemory { get; init; }
 
+    /// <summary>Whether its models' FLOPs are those of their convolutions and linear layers on <see cref="SampleShape"/>.</summary>
+    internal bool IsConvolutional { get; init; }
+
     /// <summary>The sizes of the data and the model.</summary>
     internal JobSize Size { get; init; } = new(Samples: 0);
 

@@ -20,15 +20,34 @@ internal static class PrecisionSettings
         _ => null,
     };
 
-    /// <summary>Applies <c>--tf32</c> to this process, until the result is disposed.</summary>
-    public static IDisposable? AllowTf32(TrainOptions asked)
+    /// <summary>Returns the type in which a precision multiplies matrices.</summary>
+    public static ScalarType FindProductType(string precision) => precision switch
     {
-        if (!asked.Spec.Tf32 || asked.Device == "cpu" || backends.cuda.matmul.allow_tf32) return null;
+        "bf16" or MixedBFloat16 => ScalarType.BFloat16,
+        MixedFloat16 => ScalarType.Float16,
+        _ => ScalarType.Float32,
+    };
+
+    /// <summary>Returns the precision that uses a GPU's tensor cores, if it has any. An unknown card counts as a recent one.</summary>
+    public static string ChooseFastest(GpuCard? card) => card switch
+    {
+        null or { HasBFloat16: true } => MixedBFloat16,
+        { HasTensorCores: true } => MixedFloat16,
+        _ => "fp32",
+    };
+
+    /// <summary>Applies <c>--tf32</c> to this process, until the result is disposed.</summary>
+    public static IDisposable? AllowTf32(TrainOptions asked) => asked.Spec.Tf32 && asked.Device != "cpu" ? AllowTf32() : null;
+
+    /// <summary>Allows TensorFloat-32 in this process's matrix products, until the result is disposed.</summary>
+    public static IDisposable? AllowTf32()
+    {
+        if (backends.cuda.matmul.allow_tf32) return null;
         backends.cuda.matmul.allow_tf32 = true;
         return new OnDispose(static () => backends.cuda.matmul.allow_tf32 = false);
     }
 
-    /// <summary>Reports a precision that does not suit the device. Call it after <see cref="AllowTf32"/>.</summary>
+    /// <summary>Reports a precision that does not suit the device. Call it after <see cref="AllowTf32(TrainOptions)"/>.</summary>
     public static void RaiseNotices(TrainOptions asked)
     {
         if (asked.Device == "cpu")

@@ -1,28 +1,12 @@
-using Skein.Training;
 using Skein.Workloads;
 using Skein.Workloads.Language;
-using static TorchSharp.torch;
 
 namespace Skein.Jobs;
 
 /// <summary>Adds to a summary what it says of a language model.</summary>
-/// <remarks>
-/// <c>model_flops_utilization</c> divides the model's FLOP/s by the machine's peak. Each token counts as 6N + 12 × layers × width × context
-/// FLOPs, where N is the number of non-embedding parameters (Chowdhery et al. 2022). The peak is measured after training, by running FP32
-/// matrix multiplications on all workers at once for half a second.
-/// </remarks>
 internal static class LanguageUsage
 {
     private const int MostShownSources = 12;
-
-    /// <summary>
-    /// Returns the floating-point operations in a second that all workers together could do; 0 where nobody asks. All ranks call it, at the
-    /// same time.
-    /// </summary>
-    public static double MeasurePeak(Strategy strategy, Workload workload, Device device) => workload.Language is null
-        ? 0
-        // At once on all: workers that share cores then share what these can do.
-        : strategy.Gather([PeakFlops.Measure(device)]).Sum(static rank => rank[0]);
 
     /// <summary>Returns the mean number of tokens in a language model's training sample; null for another kind of model.</summary>
     public static double? CountTokensPerSample(Workload? workload) => workload?.TokensPerSample ?? workload?.Language?.Context;
@@ -46,16 +30,9 @@ internal static class LanguageUsage
     }
 
     /// <summary>Adds the fields of a language model, if the workload is one.</summary>
-    public static TrainSummary Add(TrainSummary summary, Workload workload, double peak)
+    public static TrainSummary Add(TrainSummary summary, Workload workload)
     {
         if (CountTokensPerSample(workload) is not { } tokens) return summary;
-        double tokensPerSecond = summary.SamplesPerSecond * tokens;
-        double? flops = workload.Models.First(model => model.Name == summary.Model).FlopsPerToken;
-        return summary with
-        {
-            Perplexity = Math.Exp(summary.TestLoss),
-            TokensPerSecond = tokensPerSecond,
-            ModelFlopsUtilization = tokensPerSecond * flops / peak,
-        };
+        return summary with { Perplexity = Math.Exp(summary.TestLoss), TokensPerSecond = summary.SamplesPerSecond * tokens };
     }
 }

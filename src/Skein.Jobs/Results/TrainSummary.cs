@@ -113,8 +113,11 @@ public sealed record TrainSummary
     /// <summary>A language model's throughput.</summary>
     public double? TokensPerSecond { get; init; }
 
-    /// <summary>The fraction of the measured peak FLOPS that a language model used.</summary>
+    /// <summary>The fraction of <see cref="PeakFlops"/> that a language model, an image classifier or a segmenter used.</summary>
     public double? ModelFlopsUtilization { get; init; }
+
+    /// <summary>The measured FLOP/s of all workers' matrix products in the run's precision, for those models.</summary>
+    public double? PeakFlops { get; init; }
 
     /// <summary>The training loss by step.</summary>
     public required IReadOnlyList<float> LossHistory { get; init; }
@@ -142,6 +145,12 @@ public sealed record TrainSummary
 
     /// <summary>The peak resident memory of the largest worker.</summary>
     public required long PeakRssBytes { get; init; }
+
+    /// <summary>The memory in use on the fullest GPU after training: LibTorch's reserved peak, CUDA's own, and other programs'.</summary>
+    public long? GpuMemoryBytes { get; init; }
+
+    /// <summary>The memory of the smallest GPU.</summary>
+    public long? GpuCapacityBytes { get; init; }
 
     /// <summary>The SHA-256 of the final parameters.</summary>
     public required string ParameterChecksum { get; init; }

@@ -30,13 +30,15 @@ internal sealed class NetworkFit : WorkerFit
     private readonly StartingScore? start;
     private readonly long parameterCount;
     private readonly long? trainableCount;
+    private readonly double? flopsPerSample;
     private string? accountTable;
     private EvaluationReport? test;
     private EvaluationReport? unseenTest;
 
-    private NetworkFit(Worker worker, JoinedStrategy job, string? run, BalanceMode balance)
+    private NetworkFit(Worker worker, JoinedStrategy job, string? run, BalanceMode balance, double? flopsPerSample)
         : base(worker, job, run)
     {
+        this.flopsPerSample = flopsPerSample;
         (TrainOptions options, JobSpec spec, int rank) = (Options, Options.Spec, worker.RankIn(job));
         (parameterCount, trainableCount) = (options.Task.CountValues(worker.Model), LoraSettings.CountTrainable(worker.Model));
         if (Recording.OwnedDirectory is not null && !worker.IsSuccessor) ReportSize();
@@ -134,10 +136,12 @@ internal sealed class NetworkFit : WorkerFit
     public static Task<NetworkFit> JoinAsync(Worker worker, CancellationToken cancellationToken)
     {
         BalanceMode balance = worker.Fold is null ? WorkerBalance.ChooseMode(worker) : BalanceMode.Off;
-        return JoinAsync(worker, Adapt, (joined, job, run) => new NetworkFit(joined, job, run, balance), cancellationToken);
+        double? flops = null;
+        return JoinAsync(worker, Adapt, (joined, job, run) => new NetworkFit(joined, job, run, balance, flops), cancellationToken);
 
         void Adapt(nn.Module<Tensor, Tensor> model)
         {
+            flops = DeviceUsage.CountFlops(worker.Options, model);
             if (worker.Options.Precision == "bf16") DeferredWeights.Cast(model, ScalarType.BFloat16);
             LoraSettings.Apply(worker.Options.Lora, model);
             WorkerMemory.Apply(worker.Options, model);
@@ -214,9 +218,9 @@ internal sealed class NetworkFit : WorkerFit
         IReadOnlyDictionary<string, double>? bySource = await EvaluateSourcesAsync(cancellationToken);
         // Before the next collective, so that the other ranks are still there.
         IReadOnlyDictionary<string, double>? own = Evaluate(Splits), ownHeldOut = heldOut is null ? null : Evaluate(heldOut);
-        double peak = LanguageUsage.MeasurePeak(Job.Strategy, Options.Workload, Worker.Device);
+        var devices = DeviceUsage.Measure(Options, Job.Strategy, Worker.Device, flopsPerSample);
         accountTable = account is null ? null : AccountTable.Gather(Job.Strategy, account);
-        return summary => LanguageUsage.Add(
+        return summary => devices.AddTo(LanguageUsage.Add(
             (test is null ? summary : summary.WithMetrics(test, own) with { TestLoss = test.Loss, TestAccuracy = test.Accuracy }) with
             {
                 TrainingPlan = FitPlans.CorrectSteps(Worker, Recording.Plan),
@@ -232,7 +236,7 @@ internal sealed class NetworkFit : WorkerFit
                 BitsPerByte = test is null ? null : Splits.ScoredText?.Test.ToBitsPerByte(test.Loss),
                 BitsPerByteBySource = bySource,
             },
-            Options.Workload, peak);
+            Options.Workload));
     }
 
     protected override Task ThrowIfCanceledAsync(CancellationToken cancellationToken) => Trainer.ThrowIfCanceledAsync(cancellationToken);

@@ -25,6 +25,9 @@ public static unsafe class OneDnnMatmul
 
     internal static bool IsNeeded => IsWanted() && IsAmdWithoutAmx();
 
+    /// <summary>The switch, if this process may use it.</summary>
+    internal static Switch? OfProcess => ProcessTuning.IsOn ? Available.Value : null;
+
     /// <summary>
     /// Marks a model whose time goes into products of 10 million multiplications or more. oneDNN takes about 20 µs longer per call, so it
     /// slows down small layers, recurrent layers and <c>scaled_dot_product_attention</c> on fewer than 768 tokens.
@@ -38,7 +41,7 @@ public static unsafe class OneDnnMatmul
     }
 
     /// <summary>Returns the switch if it applies to <paramref name="model"/> in this process.</summary>
-    internal static Switch? For(nn.Module model) => ProcessTuning.IsOn && Preferring.TryGetValue(model, out _) ? Available.Value : null;
+    internal static Switch? For(nn.Module model) => Preferring.TryGetValue(model, out _) ? OfProcess : null;
 
     /// <summary>Returns the switch if this processor gains from it and it keeps float32's precision.</summary>
     internal static Switch? Find()

@@ -9,11 +9,14 @@ namespace Skein.Training;
 [EditorBrowsable(EditorBrowsableState.Never)]
 public static class PeakFlops
 {
-    private const int ProcessorSize = 1024;
-    private const int AcceleratorSize = 8192;
-    private const int Products = 8;
-    private const int Tries = 4;
-    private static readonly TimeSpan Duration = TimeSpan.FromSeconds(0.5), ShortProduct = TimeSpan.FromMilliseconds(5);
+    private const int SmallestSize = 256, ProcessorSize = 1024, LargestSize = 8192;
+
+    // A row of products hides the latency of a GPU's launch and of the wait for it.
+    private const int GpuProducts = 8;
+
+    // The first try of a size loads its kernel and allocates its memory.
+    private const int FewestTries = 2, MostTries = 4;
+    private static readonly TimeSpan TimePerSize = TimeSpan.FromSeconds(0.2), LongProduct = TimeSpan.FromMilliseconds(5);
 
     /// <summary>
     /// Returns the peak FLOP/s of <paramref name="device"/>: the best of a few multiplications of square float32 matrices, using this
@@ -22,36 +25,65 @@ public static class PeakFlops
     public static double Measure(Device device)
     {
         ArgumentNullException.ThrowIfNull(device);
-        using var noGradient = no_grad();
-        if (device.type == DeviceType.CPU) return Best(device, ProcessorSize, products: 1);
-
-        // A fast GPU reaches its peak only on large matrices, on which a slow one would spend minutes. The first product warms it up.
-        int size = ProcessorSize;
-        Time(device, size, products: 1);
-        while (size < AcceleratorSize && Time(device, size, products: 1) < ShortProduct) size *= 2;
-        return Best(device, size, Products);
+        return Measure(device, ScalarType.Float32);
     }
 
-    private static double Best(Device device, int size, int products)
+    /// <summary>Returns the peak for products of a type. On a GPU, float32 follows <c>backends.cuda.matmul.allow_tf32</c>.</summary>
+    internal static double Measure(Device device, ScalarType type)
     {
-        double shortest = double.PositiveInfinity;
-        long start = Stopwatch.GetTimestamp();
-        for (int tried = 0; tried < Tries && Stopwatch.GetElapsedTime(start) < Duration; tried++)
+        if (device.type != DeviceType.CPU) return MeasureFrom(SmallestSize, device, type);
+
+        // Convolutions always use oneDNN, and would exceed a peak of MKL's slower kernels.
+        using OneDnnMatmul.Scope? products = OneDnnMatmul.OfProcess?.TurnOn();
+        double single = MeasureFrom(ProcessorSize, device, ScalarType.Float32);
+        // A processor without 16-bit arithmetic multiplies such matrices fastest by converting them.
+        return type == ScalarType.Float32 ? single : Math.Max(single, MeasureFrom(SmallestSize, device, type));
+    }
+
+    /// <summary>Returns the best FLOP/s of growing matrices, given the time of one product of each size.</summary>
+    /// <remarks>A fast device reaches its peak only on large matrices, on which a slow one would spend minutes.</remarks>
+    internal static double Search(int firstSize, Func<int, TimeSpan> timeProduct)
+    {
+        double peak = 0;
+        for (int size = firstSize; size <= LargestSize; size *= 2)
         {
-            shortest = Math.Min(shortest, Time(device, size, products).TotalSeconds);
+            TimeSpan shortest = TimeSpan.MaxValue;
+            long start = Stopwatch.GetTimestamp();
+            for (int tries = 1; tries <= MostTries; tries++)
+            {
+                TimeSpan time = timeProduct(size);
+                if (time < shortest) shortest = time;
+                if (tries >= FewestTries && Stopwatch.GetElapsedTime(start) > TimePerSize) break;
+            }
+
+            peak = Math.Max(peak, 2.0 * size * size * size / shortest.TotalSeconds);
+            if (shortest >= LongProduct) break;
         }
 
-        return 2.0 * size * size * size * products / shortest;
+        return peak;
     }
 
-    private static TimeSpan Time(Device device, int size, int products)
+    private static double MeasureFrom(int firstSize, Device device, ScalarType type) =>
+        Search(firstSize, size => TimeProduct(size, device, type));
+
+    private static TimeSpan TimeProduct(int size, Device device, ScalarType type)
     {
-        using Tensor left = ones([size, size], float32, device), right = ones_like(left);
+        int products = device.type == DeviceType.CPU ? 1 : GpuProducts;
+        using Tensor matrix = ones([size, size], type, device);
+        // The layout of a linear layer, for which the libraries have their best kernels.
+        using Tensor transposed = matrix.t();
+        WaitFor(matrix);
         long begin = Stopwatch.GetTimestamp();
-        for (int i = 1; i < products; i++) left.mm(right).Dispose();
-        // An accelerator is still working when the call returns: reading a number waits for it.
-        using Tensor product = left.mm(right), first = product[0, 0];
-        _ = first.item<float>();
-        return Stopwatch.GetElapsedTime(begin);
+        for (int i = 1; i < products; i++) matrix.mm(transposed).Dispose();
+        using Tensor product = matrix.mm(transposed);
+        WaitFor(product);
+        return Stopwatch.GetElapsedTime(begin) / products;
+    }
+
+    // An accelerator is still working when a call returns: reading a number waits for it.
+    private static void WaitFor(Tensor matrix)
+    {
+        using Tensor first = matrix[0, 0];
+        first.cpu().Dispose();
     }
 }

@@ -110,6 +110,7 @@ public static class ImageWorkload
             Defaults = defaults with { Epochs = epochs },
             Size = new(images.Training.Count),
             Recipes = ListRecipes,
+            IsConvolutional = true,
             SampleShape = [shape.Channels, shape.Height, shape.Width],
             DescribeModel = model => Describe(preprocessing, target, start?.Architecture ?? model),
             EstimateHostMemory = use => footprint.Estimate(ImageModels.SizeOf(start?.Architecture ?? use.Model, shape, classes), use),

@@ -96,6 +96,7 @@ internal sealed class SegmentationTask : LearningTask
             Size = new(data.Slices),
             Recipes = (_, size) => SegmentationRecipe.List((int)size.Samples, data.Patch, continuesModel),
             Objective = new Objective(SegmentationLoss.Of),
+            IsConvolutional = true,
             SampleShape = [data.Patch.Channels, data.Patch.Height, data.Patch.Width],
             DescribeModel = _ => Describe(spec),
             EstimateHostMemory = use => data.EstimateMemory(use),

@@ -15,7 +15,10 @@ internal sealed record GpuCard(string Name, Version Capability)
     public static GpuCard? Find(int device) => Ask(() => new GpuCard(CudaRuntime.ReadName(device), CudaRuntime.ReadCapability(device)));
 
     /// <summary>Returns the bytes of memory of this rank's device; null if the CUDA runtime cannot be asked.</summary>
-    public static long? FindMemory(int device) => Ask<long?>(() => CudaRuntime.ReadMemory(device).Total);
+    public static long? FindMemory(int device) => FindUsage(device)?.Total;
+
+    /// <summary>Also returns the bytes that all processes together have reserved on it.</summary>
+    public static (long Used, long Total)? FindUsage(int device) => Ask<(long, long)?>(() => CudaRuntime.ReadMemory(device));
 
     public override string ToString() => $"{Name}, compute capability {Capability}";
 
