@@ -2,7 +2,7 @@ using System.CommandLine;
 
 namespace Skein.Cli;
 
-/// <summary>Declares a command with its arguments, its options, and an action that returns the exit code.</summary>
+/// <summary>Declares a command with its arguments, options and subcommands, and an action that returns the exit code.</summary>
 internal static class NewCommand
 {
     public static Command Of(string name, string description, Symbol[] symbols, Func<ParseResult, CancellationToken, Task<int>> run)
@@ -10,6 +10,7 @@ internal static class NewCommand
         var command = new Command(name, description);
         foreach (Argument argument in symbols.OfType<Argument>()) command.Add(argument);
         foreach (Option option in symbols.OfType<Option>()) command.Add(option);
+        foreach (Command subcommand in symbols.OfType<Command>()) command.Add(subcommand);
         command.SetAction(run);
         return command;
     }

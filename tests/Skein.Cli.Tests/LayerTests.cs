@@ -20,7 +20,7 @@ public sealed class LayerTests
     [Fact]
     public void Folders_of_Workloads_use_only_lower_layers() => FolderLayers.Check(
         typeof(Workloads.Workload).Assembly,
-        "Fetching Models Transformers",
+        "Benchmark Fetching Models Transformers",
         // Workload lists the built-in workloads.
         ".+Tasks+Scheduling+Language+Ratings",
         "Recovery",
@@ -89,7 +89,7 @@ public sealed class LayerTests
             "Launching Functions",
             "Federated",
             ".",
-            "Planning Records Replay Tuning");
+            "Benchmark Planning Records Replay Tuning");
         string[] allowed =
         [
             // JobRunner is both the entry point and the host's settings, which the layers below it read.

@@ -23,8 +23,13 @@ internal sealed record BenchOptions
         ["uint8"] = ElementType.UInt8,
     };
 
-    private static readonly Argument<string> CollectiveSyntax =
-        new("COLLECTIVE") { Description = $"Collective to benchmark: {string.Join(", ", Collectives)}" };
+    // Optional, or the parser would demand it of skein bench train too.
+    internal static readonly Argument<string?> CollectiveSyntax = new("COLLECTIVE")
+    {
+        Description = $"Collective to benchmark: {string.Join(", ", Collectives)}",
+        Arity = ArgumentArity.ZeroOrOne,
+    };
+
     private static readonly Option<int> ProcessesSyntax = new("-n", "--processes")
     {
         HelpName = "N",
@@ -73,16 +78,18 @@ internal sealed record BenchOptions
     public required bool Json { get; init; }
 
     public static Command Syntax(Func<BenchOptions, Task<int>> run) => NewCommand.Of(
-        "bench", "Benchmark a collective between local processes",
+        "bench", "Benchmark training, or a collective between local processes",
         [
             CollectiveSyntax, ProcessesSyntax, SizesSyntax, TypeSyntax, TransportSyntax, AlgorithmSyntax, IterationsSyntax, BuffersSyntax,
-            CalibrateSyntax,
+            CalibrateSyntax, BenchTrainCommand.Create(),
         ],
         Read, (options, _) => run(options));
 
     internal static BenchOptions Read(ParseResult parsed)
     {
-        string collective = Usage.OneOf("collective", parsed.GetRequiredValue(CollectiveSyntax), Collectives);
+        string collective = parsed.GetValue(CollectiveSyntax)
+            ?? throw new UsageException($"skein bench needs train, or a collective: {string.Join(", ", Collectives)}");
+        Usage.OneOf("collective", collective, Collectives);
         string typeName = Usage.OneOf("--dtype", parsed.GetRequiredValue(TypeSyntax), Types.Keys);
         string buffers = Usage.OneOf("--buffers", parsed.GetRequiredValue(BuffersSyntax), [Ordinary, Shared]);
         bool calibrate = parsed.GetValue(CalibrateSyntax);

@@ -43,10 +43,11 @@ internal sealed record HelpPage(
             new("Commands", [.. commands.Select(static subcommand => new HelpEntry(subcommand.Name, subcommand.Description ?? "", null))]),
             .. groups.Select(static group => new HelpSection(group.Title, [.. group.Options.Select(Describe)])),
         ];
+        string commandUsage = command.Action is null ? " <command>" : " [<command>]";
         return new HelpPage(
             name,
             command.Description ?? "",
-            $"{string.Join(' ', arguments.Select(UsageOf).Prepend(name))}{(commands.Length > 0 ? " <command>" : "")} [options]",
+            $"{string.Join(' ', arguments.Select(UsageOf).Prepend(name))}{(commands.Length > 0 ? commandUsage : "")} [options]",
             isTrain ? TrainHelp.Examples : [],
             [.. sections.Where(static section => section.Entries.Count > 0)]);
     }

@@ -18,6 +18,8 @@ namespace Skein.Data;
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class DataCache(string folder, long? limit = null)
 {
+    internal const string FolderVariable = "SKEIN_DATA_CACHE";
+
     private const string LimitVariable = "SKEIN_DATA_CACHE_SIZE";
     private const int KeyLength = 40, ScansPerLimit = 32;
 
@@ -30,14 +32,19 @@ public sealed class DataCache(string folder, long? limit = null)
     // The bytes that may be added before the folder is scanned again; a scan for every small entry would take quadratic time.
     private long credit;
 
-    /// <summary>The user's cache, limited by <c>SKEIN_DATA_CACHE_SIZE</c>.</summary>
+    /// <summary>The user's cache, or the folder <c>SKEIN_DATA_CACHE</c>, limited by <c>SKEIN_DATA_CACHE_SIZE</c>.</summary>
     /// <exception cref="ArgumentException">The variable is not a size.</exception>
-    public static DataCache Default => shared ??= new(UserCache.PathOf("rows"), ReadSize(LimitVariable));
+    public static DataCache Default => shared ??= new(DefaultFolder, ReadSize(LimitVariable));
 
     /// <summary>The cache's folder.</summary>
     public string Folder => folder;
 
     internal long? Limit => limit;
+
+    // Eviction deletes files, so the entries never stand directly in a folder that the user has named.
+    private static string DefaultFolder => Environment.GetEnvironmentVariable(FolderVariable) is { Length: > 0 } given
+        ? Path.GetFullPath(Path.Combine(given, "skein-rows"))
+        : UserCache.PathOf("rows");
 
     /// <summary>Returns the size that an environment variable holds, or null if it is not set.</summary>
     /// <exception cref="ArgumentException">The variable is not a size.</exception>

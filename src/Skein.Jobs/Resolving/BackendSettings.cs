@@ -8,7 +8,7 @@ namespace Skein.Jobs;
 /// <summary>Reads <c>--backend</c>, and checks it against the job's other options.</summary>
 internal static class BackendSettings
 {
-    private const string Variable = "SKEIN_BACKEND";
+    public const string Variable = "SKEIN_BACKEND";
 
     public static CollectiveBackend Read(JobSpec spec) =>
         (spec.Backend ?? Environment.GetEnvironmentVariable(Variable)) == "nccl" ? CollectiveBackend.Nccl : CollectiveBackend.Host;

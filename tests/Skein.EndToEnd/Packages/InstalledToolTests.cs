@@ -9,14 +9,18 @@ namespace Skein.EndToEnd.Packages;
 [Trait("Platform", "Linux")]
 public sealed class InstalledToolTests(PackageFeed feed) : IClassFixture<InstalledFeed>
 {
-    private const string Downloading = "LibTorch (first use only)";
+    private const string Downloading = "LibTorch (first use only)", LongCommand = "bench train";
 
     /// <summary>Every command that does work, read from the command tree so that a new one needs a scenario.</summary>
-    public static TheoryData<string> Commands => [.. SkeinCommand.Create().Subcommands.SelectMany(PathsOf)];
+    public static TheoryData<string> Commands => [.. SkeinCommand.Create().Subcommands.SelectMany(PathsOf).Except([LongCommand])];
 
     [Theory]
     [MemberData(nameof(Commands))]
     public Task Every_command_does_its_work(string command) => feed.Scenarios.RunAsync(command);
+
+    [Fact]
+    [Trait("Duration", "Long")]
+    public Task The_training_benchmark_does_its_work() => feed.Scenarios.RunAsync(LongCommand);
 
     [Fact]
     public async Task Concurrent_first_runs_download_LibTorch_once_from_the_users_source()

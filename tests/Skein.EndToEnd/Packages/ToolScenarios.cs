@@ -45,6 +45,7 @@ internal sealed class ToolScenarios
         Add(ShowRunAsync, "report", "dashboard");
         Add(SubmitAsync, "submit slurm", "submit ssh", "jobs list", "jobs status", "jobs logs", "jobs cancel");
         Add(BenchAsync, "bench");
+        Add(BenchTrainingAsync, "bench train");
         Add(PlanAsync, "plan");
         Add(DescribeKubernetesJobAsync, "submit kubernetes");
         Add(SimulateClusterAsync, "simulate allreduce", "simulate train");
@@ -288,6 +289,17 @@ internal sealed class ToolScenarios
 
     private async Task BenchAsync() =>
         Assert.Equal([true], Column<bool>(await JsonAsync("bench", "allreduce -n 2 --sizes 4KiB --iterations 5"), "results", "correct"));
+
+    private async Task BenchTrainingAsync()
+    {
+        JsonElement report = await JsonAsync("bench train", "--workers 2");
+        Assert.Equal(["llama", "image-classifier", "unet"], Column<string>(report, "jobs", "name"));
+        Assert.All(Column<double>(report, "jobs", "data_wait_share"), static share => Assert.InRange(share, 0, 1));
+        foreach (string field in (string[])["samples_per_second", "model_flops_utilization", "peak_memory_bytes"])
+        {
+            Assert.All(Column<double>(report, "jobs", field), static value => Assert.True(value > 0));
+        }
+    }
 
     private async Task PlanAsync()
     {

@@ -1,0 +1,52 @@
+using Skein.Collectives.Rendezvous;
+using Skein.Training;
+using Skein.Training.LibTorch;
+
+namespace Skein.Jobs.Benchmark;
+
+/// <summary>The options with which the owner of a machine would train on it.</summary>
+/// <param name="Workers">The value of <c>--workers</c>.</param>
+/// <param name="Gpus">The number of GPUs that they use.</param>
+/// <param name="Precision">The value of <c>--precision</c>.</param>
+/// <param name="Backend">The value of <c>--backend</c>.</param>
+internal sealed record BenchmarkSetup(int Workers, int Gpus = 0, string Precision = "fp32", string Backend = BenchmarkSetup.Host)
+{
+    public const string Host = "host", Nccl = "nccl";
+
+    public string Device => Gpus == 0 ? "cpu" : "cuda";
+
+    /// <summary>The reason why several workers on GPUs do not use NCCL, or null.</summary>
+    public string? WhyNotNccl { get; private init; }
+
+    /// <summary>The relative difference from the CPU's float32 losses that rounding explains.</summary>
+    public double Tolerance => PrecisionSettings.MixedOf(Precision) is null ? 1e-3 : 5e-3;
+
+    /// <summary>Chooses for GPUs. It creates no CUDA context, which would lock the workers out of a GPU in exclusive mode.</summary>
+    /// <exception cref="InvalidOperationException">There is no GPU.</exception>
+    /// <exception cref="UsageException">There are too few.</exception>
+    public static BenchmarkSetup ForGpus(int workers)
+    {
+        if (CudaProblem.Find() is { } problem)
+        {
+            throw new InvalidOperationException($"--device cuda: {problem.Cause}; {problem.Remedy}, or use --device cpu");
+        }
+
+        int gpus = Math.Min(workers, CudaProblem.CountGpus());
+        if (workers > gpus && gpus > 1)
+        {
+            throw new UsageException($"--workers is {workers}, but this machine has only {gpus} GPUs: use --workers {gpus}");
+        }
+
+        GpuCard? oldest = Enumerable.Range(0, gpus).Select(GpuCard.Find).MinBy(static card => card?.Capability);
+        var setup = new BenchmarkSetup(workers, gpus, PrecisionSettings.ChooseFastest(oldest));
+        if (workers == 1) return setup;
+        return FindObstacleToNccl(gpus) is { } obstacle ? setup with { WhyNotNccl = obstacle } : setup with { Backend = Nccl };
+    }
+
+    private static string? FindObstacleToNccl(int gpus)
+    {
+        if (gpus == 1) return "the workers share one GPU";
+        if (Environment.GetEnvironmentVariable(BackendSettings.Variable) == Host) return $"{BackendSettings.Variable} is {Host}";
+        return LauncherEnvironment.ReadEncryption() ? "SKEIN_ENCRYPTION is on" : NcclBackend.Problem;
+    }
+}
