@@ -12,6 +12,7 @@ internal sealed class JobFederation : IDisposable
 
     private readonly string folder = Directory.CreateTempSubdirectory("skein-federated-job-").FullName;
     private readonly CancellationTokenSource end = new();
+    private readonly List<Task> coordinators = [];
     private IPEndPoint endpoint = new(IPAddress.Loopback, 0);
     private CancellationTokenSource? serving;
 
@@ -36,6 +37,7 @@ internal sealed class JobFederation : IDisposable
         var started = new TaskCompletionSource<IPEndPoint>(TaskCreationOptions.RunContinuationsAsynchronously);
         serving = CancellationTokenSource.CreateLinkedTokenSource(end.Token);
         Task<FederatedResult> run = (Placed(job) with { Started = server => started.SetResult(server.Endpoint) }).RunAsync(serving.Token);
+        coordinators.Add(run);
         await await Task.WhenAny(started.Task, run).WaitAsync(Timeout);
         endpoint = await started.Task;
         return run.WaitAsync(Timeout);
@@ -89,6 +91,8 @@ internal sealed class JobFederation : IDisposable
     public void Dispose()
     {
         end.Cancel();
+        // An interrupted coordinator still writes its status into the folder.
+        if (Task.WaitAny([Task.WhenAll(coordinators)], Timeout) < 0) throw new TimeoutException("a coordinator ignores its cancellation");
         serving?.Dispose();
         end.Dispose();
         Directory.Delete(folder, recursive: true);
