@@ -2,7 +2,7 @@
 //
 // Wherever NCCL's manual allows something inconvenient, this does it:
 // - a call returns ncclInProgress, and reaches its stream only when the communicator is polled;
-// - a send blocks its stream until it is received;
+// - a send blocks its stream until it is received, and only the messages of one group progress together;
 // - a call whose stream has not waited for the caller's operators reads garbage;
 // - an aborted call completes, and leaves garbage that looks like numbers;
 // - sums run in another order than Skein's;
@@ -20,6 +20,7 @@
 #include <ctime>
 #include <functional>
 #include <random>
+#include <thread>
 #include <utility>
 #include <vector>
 
@@ -128,6 +129,23 @@ struct Call {
   ~Call() { gpu.callers--; }
 };
 
+using Kernel = std::function<void()>;
+
+// The calls of this thread since ncclGroupStart.
+thread_local struct Group {
+  bool isOpen;
+  ncclComm_t comm;
+  cudaStream_t stream;
+  std::vector<Kernel> collectives, messages;
+} group;
+
+ncclResult_t LaunchWhenPolled(ncclComm_t comm, cudaStream_t stream, Kernel run) {
+  comm->launch = [=, kernel = new Kernel(run)] {
+    cudaLaunchHostFunc(stream, [](void* data) { (*static_cast<Kernel*>(data))(), delete static_cast<Kernel*>(data); }, kernel);
+  };
+  return ncclInProgress;
+}
+
 size_t SizeOf(ncclDataType_t type) { return type == ncclUint8 ? 1 : type == ncclFloat32 ? 4 : type == ncclFloat64 ? 8 : 2; }
 
 ncclResult_t Enqueue(ncclComm_t comm, cudaStream_t stream, const void* from, size_t inputBytes, void* to, size_t outputBytes,
@@ -137,17 +155,17 @@ ncclResult_t Enqueue(ncclComm_t comm, cudaStream_t stream, const void* from, siz
   char *input = static_cast<char*>(simulatedHostAddress(from)), *output = static_cast<char*>(simulatedHostAddress(to));
   if ((inputBytes > 0 && input == from) || (outputBytes > 0 && output == to)) return ncclInvalidArgument;
   call.gpu.calls++;
-  using Kernel = std::function<void()>;
-  auto* kernel = new Kernel([=, isReady = simulatedFollowsOperators(stream), fault = call.gpu.fault.exchange(None)] {
+  Kernel kernel([=, isReady = simulatedFollowsOperators(stream), fault = call.gpu.fault.exchange(None)] {
     if (fault == Stall || fault == NetworkError) comm->Hang(fault == Stall ? ncclSuccess : ncclRemoteError);
     if (!comm->isAborted) run(isReady ? Bytes(input, input + inputBytes) : Bytes(inputBytes, Garbage), output);
     if (fault == LateError) comm->error = ncclRemoteError;
     if (comm->isAborted || fault == WrongResult || fault == LateError) std::fill_n(output, outputBytes, Garbage);
   });
-  comm->launch = [=] {
-    cudaLaunchHostFunc(stream, [](void* data) { (*static_cast<Kernel*>(data))(), delete static_cast<Kernel*>(data); }, kernel);
-  };
-  return ncclInProgress;
+  if (!group.isOpen) return LaunchWhenPolled(comm, stream, kernel);
+  group.comm = comm;
+  group.stream = stream;
+  (from == nullptr || to == nullptr ? group.messages : group.collectives).push_back(kernel);
+  return ncclSuccess;
 }
 
 template <class T, class Wide = T>
@@ -185,8 +203,21 @@ long standInCalls(int device) { return gpus[device].calls; }
 long standInDestroyed(int device) { return gpus[device].destroyed; }
 }
 
-ncclResult_t ncclGroupStart() { return ncclSuccess; }
-ncclResult_t ncclGroupEnd() { return ncclSuccess; }
+ncclResult_t ncclGroupStart() {
+  group.isOpen = true;
+  return ncclSuccess;
+}
+
+ncclResult_t ncclGroupEnd() {
+  Group ended = std::exchange(group, {});
+  if (ended.comm == nullptr) return ncclSuccess;
+  Call call(ended.comm);
+  return LaunchWhenPolled(ended.comm, ended.stream, [=] {
+    for (const Kernel& collective : ended.collectives) collective();
+    for (std::thread& message : std::vector<std::thread>(ended.messages.begin(), ended.messages.end())) message.join();
+  });
+}
+
 const char* ncclGetErrorString(ncclResult_t result) { return result == ncclInvalidUsage ? "invalid usage" : "injected fault"; }
 
 ncclResult_t ncclGetVersion(int* version) {
@@ -260,6 +291,17 @@ ncclResult_t ncclReduceScatter(const void* from, void* to, size_t count, ncclDat
 ncclResult_t ncclAllGather(const void* from, void* to, size_t count, ncclDataType_t type, ncclComm_t comm, cudaStream_t stream) {
   size_t bytes = count * SizeOf(type);
   return Enqueue(comm, stream, from, bytes, to, bytes * comm->ranks, [=](const Bytes& own, char* all) { comm->Gather(own, all); });
+}
+
+ncclResult_t ncclBroadcast(const void* from, void* to, size_t count, ncclDataType_t type, int root, ncclComm_t comm, cudaStream_t stream) {
+  size_t bytes = count * SizeOf(type);
+  return Enqueue(comm, stream, comm->rank == root ? from : to, bytes, to, bytes, [=](const Bytes& own, char* output) {
+    if (comm->rank != root) return comm->Receive(output, bytes, root);
+    std::copy(own.begin(), own.end(), output);
+    for (int peer = 0; peer < comm->ranks; peer++) {
+      if (peer != root) comm->Send(own, peer);
+    }
+  });
 }
 
 ncclResult_t ncclSend(const void* from, size_t count, ncclDataType_t type, int peer, ncclComm_t comm, cudaStream_t stream) {

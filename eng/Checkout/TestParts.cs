@@ -119,7 +119,8 @@ internal static class TestParts
     {
         Lazy<string[]> devices = new(TestGpus.Prepare);
         string trait = isSmoke ? "Smoke=Gpu" : OnGpu;
-        TestSuite[] suites = [new(EndToEnd, With, trait), new(TrainingTests, With, trait)];
+        List<TestSuite> suites = [new(EndToEnd, With, trait), new(TrainingTests, With, trait)];
+        if (!isSmoke) suites.Add(new(Cli, With, trait));
         return [.. suites.Select(suite => suite with { Variables = devices })];
     }
 }

@@ -128,9 +128,10 @@ public sealed unsafe partial class ProcessGroup
         return RootedCall<T>(CollectiveCode.Scatter, input, output, outputLength, root);
     }
 
-    private CollectiveCall AllToAllCall<T>(
-        void* input, int inputLength, void* output, int outputLength, ReadOnlySpan<int> sendCounts, ReadOnlySpan<int> receiveCounts)
+    private CollectiveCall AllToAllCall<T, TCount>(
+        void* input, long inputLength, void* output, long outputLength, ReadOnlySpan<TCount> sendCounts, ReadOnlySpan<TCount> receiveCounts)
         where T : unmanaged
+        where TCount : IBinaryInteger<TCount>
     {
         CollectiveCall call = NewCall(CollectiveCode.AllToAll, ElementTypes.Of<T>(), input, output);
         call.SendCounts = FillCounts(call.SendCounts, sendCounts, inputLength, "an all-to-all's input");

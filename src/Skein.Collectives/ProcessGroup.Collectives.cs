@@ -176,7 +176,7 @@ public sealed unsafe partial class ProcessGroup
     {
         fixed (T* source = input, target = output)
         {
-            Run(AllToAllCall<T>(source, input.Length, target, output.Length, sendCounts, receiveCounts), file, line);
+            Run(AllToAllCall<T, int>(source, input.Length, target, output.Length, sendCounts, receiveCounts), file, line);
         }
     }
 
@@ -185,7 +185,7 @@ public sealed unsafe partial class ProcessGroup
         ReadOnlyMemory<T> input, Memory<T> output, ReadOnlySpan<int> sendCounts = default, ReadOnlySpan<int> receiveCounts = default,
         [CallerFilePath] string file = "", [CallerLineNumber] int line = 0)
         where T : unmanaged =>
-        Start(AllToAllCall<T>(null, input.Length, null, output.Length, sendCounts, receiveCounts), input, output, file, line);
+        Start(AllToAllCall<T, int>(null, input.Length, null, output.Length, sendCounts, receiveCounts), input, output, file, line);
 
     /// <summary>
     /// Like <see cref="AllToAll{T}"/> with counts, but the receivers know only a limit for each part, so that no exchange of lengths has to
@@ -197,7 +197,7 @@ public sealed unsafe partial class ProcessGroup
     {
         fixed (byte* source = input, target = output)
         {
-            CollectiveCall call = AllToAllCall<byte>(source, input.Length, target, output.Length, sendCounts, limits);
+            CollectiveCall call = AllToAllCall<byte, int>(source, input.Length, target, output.Length, sendCounts, limits);
             ArgumentOutOfRangeException.ThrowIfGreaterThan(sendCounts[Rank], limits[Rank]);
             call.Layout = CollectiveCall.LimitedCounts;
             Run(call, file, line);

@@ -28,6 +28,15 @@ public sealed unsafe partial class ProcessGroup
         return Submit(call, input, output, inBackground, file, line);
     }
 
+    internal CollectiveHandle? AllToAllNative<T>(
+        NativeRange<T> input, NativeRange<T> output, ReadOnlySpan<long> sent, ReadOnlySpan<long> received, bool inBackground, string file,
+        int line)
+        where T : unmanaged
+    {
+        CollectiveCall call = AllToAllCall<T, long>(input.Address, input.Length, output.Address, output.Length, sent, received);
+        return Submit(call, input, output, inBackground, file, line);
+    }
+
     internal CollectiveHandle? SendNative<T>(NativeRange<T> buffer, int peer, int tag, bool inBackground, string file, int line)
         where T : unmanaged
     {

@@ -119,8 +119,9 @@ internal static class JobResolver
             options = options with { NeedsAllRows = hasStrategy && DataDivision.FindObstacle(job) is not null };
             options = options with { ReadResumedChecksum = () => job.Checkpoints.FindResumed(job.RunDirectory)?.Order?.Fingerprint };
             job = Plan(job with { Data = DefaultRefit.Prepare(job, Pinned(options, job)) });
-            // Plans and studies store their values before any worker runs. Without this one, they would pass for an earlier release's.
+            // Plans and studies store their values before any worker runs. Without these, they would pass for an earlier release's.
             ResolvedJob.ChooseRings(job);
+            if (job.Network is not null) ResolvedJob.ChooseStackedMuon(job);
             return job;
         });
     }

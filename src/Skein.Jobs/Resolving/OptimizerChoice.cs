@@ -34,10 +34,12 @@ public static class OptimizerChoice
 
     /// <summary>Makes the optimizer that was asked for.</summary>
     internal static optim.Optimizer Create(TrainOptions asked, OptimizedParameters parameters) =>
-        Create(NameLocal(asked), asked.Plan.LearningRate, asked.Plan.WeightDecay, parameters);
+        Create(NameLocal(asked), asked.Plan.LearningRate, asked.Plan.WeightDecay, parameters, ResolvedJob.ChooseStackedMuon(asked));
 
-    internal static optim.Optimizer Create(string name, double rate, double? decay, OptimizedParameters parameters) =>
-        name == MuonName ? new Muon(parameters, rate, ConfigureMuon(decay)) : CreateElementwise(name, rate, decay, parameters);
+    internal static optim.Optimizer Create(string name, double rate, double? decay, OptimizedParameters parameters, bool stacks = true) =>
+        name == MuonName
+            ? new Muon(parameters, rate, ConfigureMuon(decay) with { StacksOnGpus = stacks })
+            : CreateElementwise(name, rate, decay, parameters);
 
     /// <summary>Makes the optimizer for a timing without a strategy, over a model's trainable parameters or copies of them.</summary>
     internal static optim.Optimizer CreateForTrial(TrainOptions asked, nn.Module model, IReadOnlyList<Parameter> trained)

@@ -76,6 +76,10 @@ internal static class ResolvedJob
     /// <summary>Records the algorithms of <c>--algorithm auto</c>, and returns whether a prepared job has an earlier release's.</summary>
     public static bool ChooseRings(TrainOptions job) => job.Data!.Options.Resolved.Choose("ring-collectives", false, earlier: true);
 
+    /// <summary>Records and returns whether Muon stacks its matrices on GPUs and follows the precision, unlike earlier releases.</summary>
+    public static bool ChooseStackedMuon(TrainOptions job) =>
+        job.Data?.Options.Resolved.Choose("stacked-muon", true, earlier: false) ?? true;
+
     /// <summary>Returns the model's name, or the checksum of a pretrained model, whose path may differ between hosts.</summary>
     public static string? IdentifyModel(TrainOptions job) => Path.IsPathRooted(job.Model) ? job.BaseChecksum : job.Model;
 

@@ -70,6 +70,7 @@ internal sealed class HostBackend(ProcessGroup group) : TensorBackend(group)
             TensorCallKind.AllReduce => Group.AllReduceNative(output, call.Operation, inBackground, file, line),
             TensorCallKind.AllGather => Group.AllGatherNative(input, output, call.Counts, inBackground, file, line),
             TensorCallKind.ReduceScatter => Group.ReduceScatterNative(input, output, call.Operation, inBackground, file, line),
+            TensorCallKind.AllToAll => Group.AllToAllNative(input, output, call.SentCounts, call.Counts, inBackground, file, line),
             TensorCallKind.Send => Group.SendNative(input, call.Peer!.Value, call.Tag, inBackground, file, line),
             _ => Group.RecvNative(output, call.Peer!.Value, call.Tag, inBackground, file, line),
         };

@@ -27,6 +27,21 @@ internal static class Foreach
 
     public static void Scale(Tensor[] tensors, double factor) => Apply("scale", tensors, factor);
 
+    /// <summary>Multiplies by a scalar on the tensors' GPU, without waiting for its value.</summary>
+    public static void Scale(Tensor[] tensors, Tensor factor)
+    {
+        using DisposeScope scope = NewDisposeScope();
+        // With a factor of another type, LibTorch would launch an operator for each tensor.
+        foreach (var alike in tensors.GroupBy(KindOf))
+        {
+            ScriptedOperators.Call("scale_by_tensor", alike.ToArray(), factor.to(alike.Key.Type));
+        }
+    }
+
+    /// <summary>Adds a multiple of each source to its target. One launch needs one type and device, and equal strides in a pair.</summary>
+    public static void AddScaled(Tensor[] targets, Tensor[] sources, double factor) =>
+        ScriptedOperators.Call("add_scaled", targets, sources, factor);
+
     /// <summary>Limits every element's absolute value.</summary>
     public static void Clamp(Tensor[] tensors, double limit) => Apply("clamp", tensors, limit);
 

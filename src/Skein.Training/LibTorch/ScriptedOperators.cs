@@ -17,6 +17,15 @@ internal static class ScriptedOperators
         def scale(tensors: List[Tensor], factor: float):
             torch._foreach_mul_(tensors, factor)
 
+        def scale_by_tensor(tensors: List[Tensor], factor: Tensor):
+            torch._foreach_mul_(tensors, factor)
+
+        def add_scaled(targets: List[Tensor], sources: List[Tensor], factor: float):
+            torch._foreach_add_(targets, sources, alpha=factor)
+
+        def add_products(stack: Tensor, left: Tensor, right: Tensor, beta: float, alpha: float) -> Tensor:
+            return torch.baddbmm(stack, left, right, beta=beta, alpha=alpha)
+
         def clamp(tensors: List[Tensor], limit: float):
             torch._foreach_clamp_min_(tensors, -limit)
             torch._foreach_clamp_max_(tensors, limit)

@@ -27,6 +27,13 @@ internal static class Gradients
         }
     }
 
+    /// <inheritdoc cref="Foreach.Scale(Tensor[], Tensor)"/>
+    public static void Scale(IReadOnlyList<Parameter> parameters, Tensor scale)
+    {
+        using DisposeScope scope = NewDisposeScope();
+        Foreach.Scale(Of(parameters), scale);
+    }
+
     /// <summary>Limits every element's absolute value, like <c>clip_grad_value_</c>.</summary>
     public static void Clamp(IReadOnlyList<Parameter> parameters, double limit)
     {
@@ -81,6 +88,16 @@ internal static class Gradients
         }
 
         return onGpu is null ? sum : sum + SquaredNormOnDevice(onGpu).ReadNumber();
+    }
+
+    /// <summary>Returns the same sum as a float64 scalar on the gradients' GPU, without waiting.</summary>
+    public static Tensor SquaredNormOnDevice(IEnumerable<(Tensor? Gradient, double Weight)> parts, Device gpu)
+    {
+        using DisposeScope scope = NewDisposeScope();
+        (Tensor, double)[] present =
+            [.. parts.Where(static part => part.Gradient?.numel() > 0).Select(static part => (part.Gradient!.alias(), part.Weight))];
+        Tensor sum = present.Length > 0 ? SquaredNormOnDevice(present) : zeros(Array.Empty<long>(), float64, gpu);
+        return sum.MoveToOuterDisposeScope();
     }
 
     /// <summary>Returns the same sum for one or more gradients as a float64 scalar on their GPU, without waiting.</summary>

@@ -4,70 +4,69 @@ using static TorchSharp.torch;
 
 namespace Skein.Training.Optimizers;
 
-/// <summary>One Muon step of a matrix, or of this rank's shard of it. Nothing changes before <see cref="Apply"/>.</summary>
+/// <summary>A matrix, or this rank's shard of it, in one Muon step.</summary>
 /// <param name="parameter">The matrix or shard; it has a gradient.</param>
 /// <param name="state">Its momentum.</param>
 /// <param name="group">The current learning rate and weight decay.</param>
 /// <param name="options">The other settings.</param>
 internal sealed class MatrixUpdate(Parameter parameter, MomentumState state, AdamW.Options group, MuonOptions options)
 {
-    // Smaller momentum is flushed to zero before it becomes subnormal, and slow.
-    private const double SmallestMomentum = 1e-30;
-
     private MatrixShape? shape;
 
     public Parameter Parameter => parameter;
 
+    public Tensor Gradient { get; } = parameter.grad!;
+
+    /// <summary>The moving average of the gradient; null before <see cref="EnsureMomentum"/> in the first step.</summary>
+    public Tensor? Momentum => state.momentum_buffer;
+
     /// <summary>The shape of the whole matrix. It must be set for a shard.</summary>
     public MatrixShape Shape { get => shape ??= MatrixShape.Of(parameter.shape); set => shape = value; }
 
-    /// <summary>The orthogonalized direction on any device, if the ranks have computed it together.</summary>
-    public Tensor? Orthogonalized { get; set; }
+    /// <summary>The orthogonalized direction, once it is computed, in the parameter's shape and on its device.</summary>
+    public Tensor? Orthogonalized { get; private set; }
 
-    private double Momentum => options.Momentum;
+    /// <summary>The factor by which weight decay shrinks the parameter.</summary>
+    public double Decay => group.weight_decay is > 0 and var decay ? 1 - (Rate * decay) : 1;
 
-    /// <summary>Returns the direction to orthogonalize: the next momentum, or with Nesterov's method the one after it.</summary>
-    public Tensor ComputeDirection() => Blend(options.Nesterov ? Momentum * Momentum : Momentum);
+    /// <summary>The multiple of <see cref="Orthogonalized"/> to subtract from the parameter.</summary>
+    public double StepSize => Rate * (options.Scaling == MuonScaling.MatchAdamW
+        ? 0.2 * Math.Sqrt(Shape.Longer)
+        : Math.Sqrt(Math.Max(1, (double)Shape.Rows / Shape.Columns)));
 
-    /// <summary>Returns the orthogonalized direction of a whole matrix.</summary>
-    public Tensor Orthogonalize()
+    private double Rate => group.LearningRate!.Value * options.MatrixRateFactor;
+
+    /// <summary>Returns consecutive views of a flat tensor, in the parameters' shapes.</summary>
+    public static Tensor[] Unflatten(MatrixUpdate[] updates, Tensor flat)
     {
-        using Tensor direction = ComputeDirection();
-        return NewtonSchulz.Orthogonalize(direction, Shape);
+        var views = new Tensor[updates.Length];
+        long offset = 0;
+        for (int i = 0; i < views.Length; i++)
+        {
+            using Tensor part = flat.narrow(0, offset, updates[i].Parameter.numel());
+            views[i] = part.view(updates[i].Parameter.shape);
+            offset += part.numel();
+        }
+
+        return views;
     }
 
-    /// <summary>Updates the momentum and the parameter.</summary>
-    public void Apply()
+    /// <summary>Sets <see cref="Orthogonalized"/> to consecutive views of a flat tensor, in the caller's dispose scope.</summary>
+    public static void SetResults(MatrixUpdate[] updates, Tensor flat)
     {
-        using DisposeScope scope = NewDisposeScope();
-        Tensor update = (Orthogonalized ?? Orthogonalize()).view(parameter.shape).to(parameter.device);
-        state.momentum_buffer ??= zeros_like(parameter, requires_grad: false).DetachFromDisposeScope();
-        state.momentum_buffer.copy_(nn.functional.hardshrink(Blend(Momentum), SmallestMomentum));
-
-        double rate = group.LearningRate!.Value * options.MatrixRateFactor;
-        double scale = options.Scaling == MuonScaling.MatchAdamW
-            ? 0.2 * Math.Sqrt(Shape.Longer)
-            : Math.Sqrt(Math.Max(1, (double)Shape.Rows / Shape.Columns));
-        if (group.weight_decay is > 0 and var decay) parameter.mul_(1 - (rate * decay));
-        parameter.sub_(update.mul_(rate * scale));
+        Tensor[] views = Unflatten(updates, flat);
+        for (int i = 0; i < views.Length; i++) updates[i].Orthogonalized = views[i];
     }
 
-    // Not lerp, which fuses its multiplication and addition on some processors only, so that replicas would round differently.
-    private Tensor Blend(double kept)
-    {
-        using Tensor gradient = parameter.grad!;
-        Tensor blend = gradient.mul(1 - kept);
-        using Tensor? earlier = state.momentum_buffer?.mul(kept);
-        return earlier is null ? blend : blend.add_(earlier);
-    }
+    public Tensor EnsureMomentum() => state.momentum_buffer ??= zeros_like(parameter, requires_grad: false).DetachFromDisposeScope();
 }
 
 /// <summary>Divides Muon's orthogonalization among ranks that apply the same gradient.</summary>
 internal interface IOrthogonalizer
 {
-    /// <summary>
-    /// Sets <see cref="MatrixUpdate.Orthogonalized"/> to a tensor of the caller's dispose scope, except for the matrices that each rank
-    /// orthogonalizes itself. Collective.
-    /// </summary>
-    void Run(IReadOnlyList<MatrixUpdate> updates);
+    /// <summary>This rank's GPU if the matrices go through NCCL, so that <see cref="Run"/> only enqueues work; otherwise null.</summary>
+    Device? NcclDevice => null;
+
+    /// <summary>Calls <see cref="MatrixUpdate.SetResults"/> for all matrices, or for none if this rank is alone. Collective.</summary>
+    void Run(MatrixUpdate[] updates, MuonKernels kernels);
 }

@@ -37,6 +37,9 @@ public sealed record MuonOptions
     /// <summary>AdamW's decay of the gradient's mean square, from 0 to below 1. Default 0.999.</summary>
     public double Beta2 { get; init; } = 0.999;
 
+    /// <summary>False repeats the GPU runs of 0.3.0: one matrix at a time, and large ones in bfloat16 whatever the precision.</summary>
+    internal bool StacksOnGpus { get; init; } = true;
+
     /// <exception cref="ArgumentOutOfRangeException">A setting is out of range.</exception>
     internal void Validate()
     {

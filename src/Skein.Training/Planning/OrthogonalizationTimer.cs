@@ -12,11 +12,11 @@ internal sealed class OrthogonalizationTimer : IOrthogonalizer
     /// <summary>The same for a <see cref="MatrixShape.Cost"/> of 1.</summary>
     public double UnitSeconds { get; private set; }
 
-    public void Run(IReadOnlyList<MatrixUpdate> updates)
+    public void Run(MatrixUpdate[] updates, MuonKernels kernels)
     {
-        if (updates.Count == 0) return;
+        if (updates.Length == 0) return;
         long start = Stopwatch.GetTimestamp();
-        foreach (MatrixUpdate update in updates) update.Orthogonalized = update.Orthogonalize();
+        foreach (MatrixUpdate update in updates) MatrixUpdate.SetResults([update], kernels.Orthogonalize([update]));
         Seconds = Stopwatch.GetElapsedTime(start).TotalSeconds;
         UnitSeconds = Seconds / updates.Sum(static update => (double)update.Shape.Cost);
     }

@@ -79,17 +79,18 @@ internal sealed class UpdateEstimate(
         if (plan.Data == 1) return repeated;
 
         UpdateCost divided = default;
-        foreach (OwnedMatrix[] round in OwnedMatrix.Schedule(shapes, Math.Min(plan.Data, shapes.Length))) divided += EstimateRound(round);
+        MatrixStack[] stacks = MatrixStack.Group(shapes, plan.Data, isBatched: false);
+        foreach (OwnedStack[] round in OwnedStack.Schedule(stacks, Math.Min(plan.Data, shapes.Length))) divided += EstimateRound(round);
         // Replicas time both ways, and keep the faster one.
         return plan.Zero is null && repeated.Computing < divided.Computing + divided.Waiting ? repeated : divided;
     }
 
-    private UpdateCost EstimateRound(OwnedMatrix[] round)
+    private UpdateCost EstimateRound(OwnedStack[] round)
     {
-        ILookup<int, MatrixShape> byOwner = round.ToLookup(static matrix => matrix.Owner, static matrix => matrix.Shape);
-        double mostWork = byOwner.Max(static owned => owned.Sum(static shape => (double)shape.Cost));
+        ILookup<int, MatrixStack> byOwner = round.ToLookup(static owned => owned.Owner, static owned => owned.Stack);
+        double mostWork = byOwner.Max(static owned => owned.Sum(static stack => (double)stack.Cost));
         UpdateCost work = new(Computing: mostWork * profile.OrthogonalizationSeconds);
-        long[] bytes = [.. byOwner.Select(static owned => sizeof(float) * owned.Sum(static shape => shape.Length))];
+        long[] bytes = [.. byOwner.Select(static owned => sizeof(float) * owned.Sum(static stack => stack.Length))];
         if (plan.Zero is null) return work + Call(CollectiveKind.AllGather, plan.Data, bytes.Sum());
 
         // An owner receives the other ranks' pieces, and returns them.

@@ -47,6 +47,9 @@ internal interface IModelLayout
     /// <summary>The squared norm of the gradient over all ranks, each parameter's part times its weight. Collective.</summary>
     double SquaredGradientNorm(Func<Parameter, double> weight);
 
+    /// <summary>The same through NCCL, as a float64 scalar for which the host has not waited; null if the layout cannot do so.</summary>
+    Tensor? EnqueueSquaredGradientNorm(Func<Parameter, double> weight, Device gpu) => null;
+
     /// <summary>
     /// Told that this rank has made a step's backward passes, while others that divide the model with it may be at theirs: gradients that
     /// are complete can be on their way meanwhile.

@@ -25,8 +25,13 @@ public abstract partial class Strategy
         public IEnumerable<(string Name, Tensor Value)> Parameters(nn.Module model) =>
             model.named_parameters().Select(static entry => (entry.name, (Tensor)entry.parameter));
 
-        public double SquaredGradientNorm(Func<Parameter, double> weight) =>
-            Gradients.SquaredNorm(strategy.Trained.Select(parameter => (strategy.OptimizedOf(parameter).grad, weight(parameter))));
+        public double SquaredGradientNorm(Func<Parameter, double> weight) => Gradients.SquaredNorm(WeighGradients(weight));
+
+        public Tensor EnqueueSquaredGradientNorm(Func<Parameter, double> weight, Device gpu) =>
+            Gradients.SquaredNormOnDevice(WeighGradients(weight), gpu);
+
+        private IEnumerable<(Tensor?, double)> WeighGradients(Func<Parameter, double> weight) =>
+            strategy.Trained.Select(parameter => (strategy.OptimizedOf(parameter).grad, weight(parameter)));
 
         private ParameterHolder HolderOf(NamedParameter entry)
         {

@@ -1,5 +1,7 @@
+using Skein.Training.LibTorch;
 using Skein.Training.Optimizers;
 using Skein.Training.Telemetry;
+using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -11,6 +13,9 @@ namespace Skein.Training;
 /// </summary>
 public class TrainingStep
 {
+    // As in clip_grad_norm_, this is added to the norm before dividing by it.
+    private const double NormEpsilon = 1e-6;
+
     private readonly StepBatch? batch;
     private readonly IReadOnlyList<Parameter> updated;
     private readonly float weight;
@@ -231,6 +236,7 @@ public class TrainingStep
 
         if (MaxNorm is not null || MeasuresNorm)
         {
+            if (squaredNorm is null && TryStepMuonWithOneWait(scale)) return;
             squaredNorm ??= Owner.DividesParameters ? Owner.Layout.SquaredGradientNorm(static _ => 1) : Gradients.SquaredNorm(updated);
             GradientNorm = scale * Math.Sqrt(squaredNorm.Value);
             if (MaxNorm is not null && Owner.UpdatesLocally)
@@ -239,19 +245,50 @@ public class TrainingStep
             }
 
             // As in clip_grad_norm_, a NaN norm makes every gradient NaN.
-            if (MaxNorm is { } limit) scale *= Math.Min(1, limit / (GradientNorm.Value + 1e-6));
+            if (MaxNorm is { } limit) scale *= Math.Min(1, limit / (GradientNorm.Value + NormEpsilon));
         }
 
-        // After the norm: if that was read, the collectives have ended, and the host need not wait again.
-        Owner.ConfirmCollectives();
         if (Optimizer is Muon muon)
         {
             Gradients.Scale(updated, scale);
-            muon.StepWith(Orthogonalizer, () => HasChanged = true);
+            StepMuon(muon, BeginChanges);
             return;
         }
 
-        HasChanged = true;
+        BeginChanges();
         FusedOptimizer.Step(Optimizer, updated, scale);
+    }
+
+    /// <summary>
+    /// The host must wait for Muon's exchange through NCCL before the update. Clipping on the GPU lets it read the norm in the same wait.
+    /// </summary>
+    private bool TryStepMuonWithOneWait(double scale)
+    {
+        if (Optimizer is not Muon muon || Orthogonalizer?.NcclDevice is not { } gpu) return false;
+        using DisposeScope scope = NewDisposeScope();
+        Tensor? squaredNorm = Owner.Layout.EnqueueSquaredGradientNorm(static _ => 1, gpu);
+        if (squaredNorm is null) return false;
+        Tensor norm = squaredNorm.sqrt().mul_(scale);
+        if (MaxNorm is { } limit) Gradients.Scale(updated, norm.add(NormEpsilon).reciprocal_().mul_(limit).clamp_max_(1.0).mul_(scale));
+        else Gradients.Scale(updated, scale);
+        StepMuon(muon, () =>
+        {
+            GradientNorm = norm.ReadNumber();
+            BeginChanges();
+        });
+        return true;
+    }
+
+    private void StepMuon(Muon muon, Action beforeUpdate)
+    {
+        bool trainsInBFloat16 = batch?.Precision?.Type == bfloat16 || Owner.Trained.Any(static parameter => parameter.dtype == bfloat16);
+        muon.StepWith(Orthogonalizer, beforeUpdate, trainsInBFloat16);
+    }
+
+    // After the norm: if that was read, the collectives have ended, and the host need not wait again.
+    private void BeginChanges()
+    {
+        Owner.ConfirmCollectives();
+        HasChanged = true;
     }
 }

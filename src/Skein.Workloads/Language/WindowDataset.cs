@@ -48,14 +48,19 @@ internal sealed class WindowDataset(CorpusSplit split) : TokenDataset(split)
 
     public override (Tensor Features, Tensor Labels) Gather(ReadOnlySpan<long> samples, Device device)
     {
-        using var scope = NewDisposeScope();
         int length = Split.Longest;
         var tokens = new long[samples.Length * length];
         for (int row = 0; row < samples.Length; row++) Read(Split, samples[row], tokens.AsSpan(row * length));
-        Tensor windows = tensor(tokens, [samples.Length, length]);
-        Tensor features = windows.narrow(1, 0, length - 1).clone();
-        Tensor labels = windows.narrow(1, 1, length - 1).clone();
-        return scope.MoveToOuter(PinnedMemory.Upload(features, device), PinnedMemory.Upload(labels, device));
+        using Tensor windows = tensor(tokens, [samples.Length, length]);
+        return (Upload(start: 0), Upload(start: 1));
+
+        // In the caller's dispose scope, so that the loss can count the labels in their pinned copy without waiting for a GPU.
+        Tensor Upload(int start)
+        {
+            using Tensor shifted = windows.narrow(1, start, length - 1);
+            using Tensor dense = shifted.clone();
+            return PinnedMemory.Upload(dense, device);
+        }
     }
 
     protected override EpochOrder? ShuffleSmall(long seed, int epoch) => null;

@@ -1,4 +1,5 @@
 using Skein.Training;
+using Skein.Training.Optimizers;
 using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Pretrained;
@@ -25,6 +26,9 @@ internal sealed class WeightMemory(LayerWeights[] layers, MemoryUse use)
 
     private double OptimizerBytes => sizeof(float) * ((use.OptimizerStates * updated) - orthogonalized);
 
+    // About half of a transformer's hidden weights have one shape, and Muon needs four tensors of a stack's size.
+    private double StackBytes => use.IsOnGpu ? 4 * sizeof(float) * Math.Min(orthogonalized / 2 / replicas, MatrixStack.MostElements) : 0;
+
     /// <summary>Returns the peak, given that of the activations.</summary>
     public double EstimatePeak(double activations)
     {
@@ -49,8 +53,8 @@ internal sealed class WeightMemory(LayerWeights[] layers, MemoryUse use)
         // The heap seldom fits a gradient into the blocks that activations have left.
         double fragmentation = use.IsOnGpu ? 0 : Math.Min(Math.Min(activations, gradients), MostFragmentation);
         double lasting = frozenBytes + gradients + masters + buckets + OptimizerBytes + fragmentation;
-        // Replicas gather Muon's updates in host memory.
-        double updates = replicas > 1 && !use.IsOnGpu ? sizeof(float) * orthogonalized : 0;
+        // Replicas gather all of Muon's updates before they apply any.
+        double updates = StackBytes + (replicas > 1 ? sizeof(float) * orthogonalized : 0);
         // The gradients of a single pass grow as its activations are freed.
         if (use.MicroBatches == 1) return lasting + Math.Max(activations, gradients + masters + updates);
         double freshGradient = layers.Max(CountTrainedBytes);
@@ -70,6 +74,7 @@ internal sealed class WeightMemory(LayerWeights[] layers, MemoryUse use)
         bool keepsGradients = use.Zero == 1 || use.Mesh.WorldSize > replicas;
         double gradients = keepsGradients ? trainedBytes : layers.Max(CountTrainedBytes);
         double reducing = GradientReducer.CountBufferBytes(layers.Max(static one => one.Trained + one.Adapters), replicas, use.IsOnGpu);
-        return shards + values + gradients + reducing + activations;
+        double updates = use is { IsOnGpu: true, OffloadsOptimizer: false } ? StackBytes + (sizeof(float) * orthogonalized / replicas) : 0;
+        return shards + values + gradients + reducing + Math.Max(activations, updates);
     }
 }

@@ -48,7 +48,10 @@ internal static class TaskSamples
         ["ForecastTask"] = new(
             static folder => Lines(folder, "sales.csv", ForecastTests.Sales(shops: 3, days: 100)),
             new() { Task = "forecast", Target = "sales", TimeColumn = "day", GroupColumn = "shop", Horizon = 7, KnownColumns = ["promo"] }),
-        ["ImageClassificationTask"] = new(Images, new() { BatchSize = 6 }) { Training = (8, null) },
+        ["ImageClassificationTask"] = new(static folder => Images(folder, 30, "dark", "red"), new() { BatchSize = 6 })
+        {
+            Training = (8, null),
+        },
         ["DetectionTask"] =
             new(static folder => DetectionTests.WriteSquares(folder, 30), new() { Task = "detection", ImageSize = 32, BatchSize = 6 })
             {
@@ -142,15 +145,15 @@ internal static class TaskSamples
 
     private static string Pretrained(string name) => Repository.PathOf($"tests/Skein.Workloads.Tests/Pretrained/fixtures/{name}");
 
-    private static string Images(string folder)
+    public static string Images(string folder, int count, params string[] classes)
     {
         var random = new Random(1);
-        for (int image = 0; image < 30; image++)
+        for (int image = 0; image < count; image++)
         {
             using var bitmap = new SKBitmap(8, 8);
             bitmap.Pixels = [.. Enumerable.Range(0, 64).Select(_ => new SKColor((byte)random.Next(100 + (image % 2 * 150)), 40, 90))];
             using SKData png = bitmap.Encode(SKEncodedImageFormat.Png, 100);
-            string label = Directory.CreateDirectory(Path.Combine(folder, "images", image % 2 == 0 ? "dark" : "red")).FullName;
+            string label = Directory.CreateDirectory(Path.Combine(folder, "images", classes[image % classes.Length])).FullName;
             File.WriteAllBytes(Path.Combine(label, $"{image}.png"), png.ToArray());
         }
 

@@ -190,12 +190,12 @@ public sealed class GpuTests : IDisposable
     [InlineData("{penguins} --target species", "Float")]
     [InlineData("{penguins} --task anomaly --tf32", "Float")]
     [InlineData("{images} --precision bf16-mixed", "BFloat16")]
-    [InlineData("{images} --task detection --image-size 32 --optimizer adamw", null)]
+    [InlineData("{images} --task detection --image-size 32", null, 299)]
     [InlineData("{topics} --target topic --model {bert} --precision bf16", "BFloat16")]
     [InlineData("{texts} --model {llama3}", "Float")]
     [InlineData("{texts} --model {llama3} --lora 2 --precision bf16-mixed --gradient-accumulation 2", "BFloat16")]
     [InlineData("{texts} --model {llama3} --lora 2 --precision bf16 --packing", "BFloat16")]
-    public async Task Step_waits_twice_and_multiplies_in_the_chosen_precision(string job, string? products)
+    public async Task Step_waits_twice_and_multiplies_in_the_chosen_precision(string job, string? products, int mostLaunches = 7)
     {
         SkipUnlessSimulated();
         await using var process = SkeinProcess.Start(
@@ -203,13 +203,35 @@ public sealed class GpuTests : IDisposable
             Expand($"train {job} --batch-size 2 --max-steps 3 --max-gradient-norm 0.001 --device cuda --run-dir {{run}} --json"));
         JsonElement notices = (await TrainingResult.OfAsync(process)).GetProperty("notices");
         string[] step = ThirdStep();
-        Assert.Equal((2, 7), CountsOf(step));
+        (int waits, int launches) = CountsOf(step);
+        Assert.Equal(2, waits);
+        Assert.InRange(launches, 7, mostLaunches);
         Assert.Equal(
             products is null ? [] : [products],
             step.Where(static line => Regex.IsMatch(line, "::(add)?mm ")).Select(static line => line.Split()[^1]).Distinct());
         Assert.Equal(
             !job.Contains("bf16") && !job.Contains("--tf32"),
             notices.EnumerateArray().Any(static notice => notice.GetProperty("code").GetString() == "unused-tensor-cores"));
+    }
+
+    [Theory]
+    [InlineData("--precision fp16-mixed", "baddbmm Float")]
+    [InlineData("--precision bf16-mixed", "baddbmm BFloat16")]
+    [InlineData("--precision bf16", "baddbmm BFloat16")]
+    [InlineData("--resolved stacked-muon=False", "mm BFloat16")]
+    public async Task Muon_orthogonalizes_a_wide_model_in_the_precision_of_its_job(string options, string products)
+    {
+        SkipUnlessSimulated();
+        File.WriteAllText(PathOf("config.json"), """
+            {"model_type": "llama", "hidden_size": 264, "intermediate_size": 264, "num_hidden_layers": 1, "num_attention_heads": 4,
+             "max_position_embeddings": 8, "vocab_size": 300}
+            """);
+        const string Job = "{texts} --task language-model --model {config.json} --context 8 --batch-size 4 --max-steps 3";
+        await using var process = SkeinProcess.Start(
+            [("SIMULATED_GPU_LOG", PathOf("log"))], Expand($"train {Job} {options} --device cuda --run-dir {{run}} --json"));
+        await TrainingResult.OfAsync(process);
+        IEnumerable<string> firstStep = File.ReadLines(PathOf("log")).TakeWhile(static line => !line.Contains("_fused_adam"));
+        Assert.EndsWith($"::{products}", firstStep.Last(static line => line.Contains("mm ")));
     }
 
     [Fact]

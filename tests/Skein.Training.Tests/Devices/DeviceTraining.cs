@@ -15,6 +15,8 @@ internal sealed record DeviceTraining(Func<nn.Module<Tensor, Tensor>> Model, InM
     public const int BatchSize = 16;
     public const int Samples = 3 * BatchSize;
 
+    public Func<OptimizedParameters, optim.Optimizer> Optimizer { get; init; } = static all => optim.SGD(all, 0.05, momentum: 0.9);
+
     public int Epochs { get; init; } = 2;
 
     public int Accumulation { get; init; } = 2;
@@ -44,7 +46,7 @@ internal sealed record DeviceTraining(Func<nn.Module<Tensor, Tensor>> Model, InM
     }
 
     public Trainer CreateTrainer(Strategy strategy, nn.Module<Tensor, Tensor> model) =>
-        new(model, static parameters => optim.SGD(parameters, 0.05, momentum: 0.9), Loss)
+        new(model, Optimizer, Loss)
         {
             Strategy = strategy,
             BatchSize = BatchSize,

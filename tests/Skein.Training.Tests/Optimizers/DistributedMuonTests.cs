@@ -185,8 +185,10 @@ public sealed class DistributedMuonTests
     {
         float[] alone = Train(null, 0);
         var exchanges = new int[2];
+        // The limit splits each round into two all-gathers.
         float[][] ranks = await RankThreads.Run(2, group => Train(
-            new ReplicaOrthogonalizer(group, _ => exchanges[group.Rank]++) { PrefersRepeating = isFaster }, rounding * group.Rank));
+            new ReplicaOrthogonalizer(group, _ => exchanges[group.Rank]++) { PrefersRepeating = isFaster, MostInExchange = 30 },
+            rounding * group.Rank));
         Assert.Equal(ranks[0], ranks[1]);
         Assert.Equal(divides ? 6 : 4, exchanges[0]);
         if (rounding == 0) Assert.Equal(alone, ranks[0]);
@@ -204,15 +206,6 @@ public sealed class DistributedMuonTests
 
             return [.. weights.SelectMany(static weight => weight.data<float>().ToArray())];
         }
-    }
-
-    [Fact]
-    public void Large_matrices_go_to_each_rank_one_at_a_time()
-    {
-        IEnumerable<OwnedMatrix[]> rounds = OwnedMatrix.Schedule([new(8, 8), .. Enumerable.Repeat(new MatrixShape(1024, 4096), 3)], 2);
-        Assert.Equal(
-            ["1:0 2:1", "3:0 0:1"],
-            rounds.Select(static round => string.Join(' ', round.Select(static one => $"{one.Index}:{one.Owner}"))));
     }
 
     [Theory]

@@ -39,7 +39,7 @@ public sealed class MuonTests
         (Tensor left, Tensor values, Tensor right) = linalg.svd(matrix.to(float64), fullMatrices: false);
         values /= values.norm();
         for (int i = 0; i < 5; i++) values = (3.4445 * values) - (4.775 * values.pow(3)) + (2.0315 * values.pow(5));
-        Assert.InRange(MeasureError((left * values).mm(right), NewtonSchulz.Orthogonalize(matrix, new(48, 400))), 0, 2e-4);
+        Assert.InRange(MeasureError((left * values).mm(right), NewtonSchulz.Orthogonalize(matrix, float32)), 0, 2e-4);
     }
 
     [Fact]

@@ -46,10 +46,18 @@ internal static unsafe class Nccl
     /// <summary>Frees communicators and ends their kernels: in one group, since each abort may wait for the others' kernels.</summary>
     public static void CommAbort(IReadOnlyList<nint> communicators)
     {
-        if (communicators.Count > 1) _ = ((delegate* unmanaged<int>)Library["ncclGroupStart"])();
+        if (communicators.Count > 1) _ = GroupStart();
         foreach (nint communicator in communicators) _ = ((delegate* unmanaged<nint, int>)Library["ncclCommAbort"])(communicator);
-        if (communicators.Count > 1) _ = ((delegate* unmanaged<int>)Library["ncclGroupEnd"])();
+        if (communicators.Count > 1) _ = GroupEnd();
     }
+
+    public static int GroupStart() => ((delegate* unmanaged<int>)Library["ncclGroupStart"])();
+
+    public static int GroupEnd() => ((delegate* unmanaged<int>)Library["ncclGroupEnd"])();
+
+    public static int Broadcast(nint input, nint output, nuint count, int type, int root, nint communicator, nint stream) =>
+        ((delegate* unmanaged<nint, nint, nuint, int, int, nint, nint, int>)Library["ncclBroadcast"])(
+            input, output, count, type, root, communicator, stream);
 
     public static int AllReduce(nint input, nint output, nuint count, int type, int operation, nint communicator, nint stream) =>
         ((delegate* unmanaged<nint, nint, nuint, int, int, nint, nint, int>)Library["ncclAllReduce"])(

@@ -94,6 +94,10 @@ internal sealed class NcclBackend : TensorBackend
         return backend;
     }
 
+    /// <summary>Returns the GPU of a group's communicator; null if the group has none.</summary>
+    public static Device? FindDevice(ProcessGroup group) =>
+        Opened.TryGetValue(group, out NcclBackend? backend) ? new Device(DeviceType.CUDA, backend.queue.Device) : null;
+
     /// <summary>
     /// Returns once the NCCL calls so far have succeeded on all ranks of a mesh's groups. Call it before their results change anything that
     /// outlives a failure. A local check would not do, since an aborted rank may have passed garbage on. Collective.
@@ -127,15 +131,21 @@ internal sealed class NcclBackend : TensorBackend
         {
             TimeoutRemedy = IsTesting ? NcclAdvice.ForHungSelfTest : NcclAdvice.ForTimeout,
         };
+        long[]? counts = call.Counts;
+        long[]? sentCounts = call.SentCounts;
         if (call.Peer is null)
         {
-            history = unchecked((history * 1099511628211) + (count << 12) + ((int)kind << 8) + (type << 4) + (int)call.Operation);
+            // The ranks of an all-to-all have no size in common.
+            long size = kind == TensorCallKind.AllToAll ? 0 : counts?.Sum() ?? count;
+            history = unchecked((history * 1099511628211) + (size << 12) + ((int)kind << 8) + (type << 4) + (int)call.Operation);
             lastCollective = transfer;
         }
 
         queue.Enqueue(transfer, stream => kind switch
         {
             TensorCallKind.AllReduce => Nccl.AllReduce(input, output, (nuint)count, type, operation, communicator, stream),
+            TensorCallKind.AllToAll => NcclUnevenCalls.AllToAll(input, sentCounts!, output, counts!, communicator, stream),
+            TensorCallKind.AllGather when counts is not null => NcclUnevenCalls.AllGather(input, output, counts, communicator, stream),
             TensorCallKind.AllGather => Nccl.AllGather(input, output, (nuint)count, type, communicator, stream),
             TensorCallKind.ReduceScatter => Nccl.ReduceScatter(input, output, (nuint)count, type, operation, communicator, stream),
             TensorCallKind.Send => Nccl.Send(input, (nuint)count, type, peer, communicator, stream),

@@ -37,14 +37,34 @@ internal static class NcclSelfTest
             TensorCallKind.AllReduce => TensorCall.AllReduce(whole),
             TensorCallKind.AllGather => TensorCall.AllGather(part, whole),
             TensorCallKind.ReduceScatter => TensorCall.ReduceScatter(whole, part),
+            TensorCallKind.AllToAll => DrawAllToAll(),
             _ => TensorCall.Receive(Draw(Length), (rank + ranks - 1) % ranks, 0),
         };
         if (call.Peer is not null && rank == 0) backend.Run(TensorCall.Send(part, 1, 0));
         backend.Run(call);
         if (call.Peer is not null && rank > 0) backend.Run(TensorCall.Send(part, (rank + 1) % ranks, 0));
-        return [.. call.Output.cpu().to(float64).data<double>()];
+        Tensor result = kind == TensorCallKind.AllGather ? cat([call.Output, GatherUnequalParts()]) : call.Output;
+        return [.. result.cpu().to(float64).data<double>()];
+
+        TensorCall DrawAllToAll()
+        {
+            long[] sent = [.. Enumerable.Range(0, ranks).Select(peer => CountUnequalPart(rank, peer))];
+            long[] received = [.. Enumerable.Range(0, ranks).Select(peer => CountUnequalPart(peer, rank))];
+            return TensorCall.AllToAll(Draw(sent.Sum()), sent, Draw(received.Sum()), received);
+        }
+
+        Tensor GatherUnequalParts()
+        {
+            long[] lengths = [.. Enumerable.Range(0, ranks).Select(static peer => CountUnequalPart(peer, 0))];
+            Tensor all = Draw(lengths.Sum());
+            backend.Run(TensorCall.AllGather(Draw(lengths[rank]), all, lengths));
+            return all;
+        }
 
         // Small whole numbers, whose sum is exact in any order.
-        Tensor Draw(int count) => tensor(random.GetItems<float>([-3, -2, -1, 1, 2, 3], count)).to(type).to(device);
+        Tensor Draw(long count) => tensor(random.GetItems<float>([-3, -2, -1, 1, 2, 3], (int)count)).to(type).to(device);
     }
+
+    // Every third part is empty.
+    private static long CountUnequalPart(int sender, int receiver) => (1 + sender + (2 * receiver)) % 3 * Length;
 }

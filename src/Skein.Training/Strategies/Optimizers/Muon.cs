@@ -122,14 +122,16 @@ public sealed class Muon : OptimizerHelper, optim.IBetas
     /// <summary>Takes a step. Communication comes before the first change, so a lost rank leaves the last step's state intact.</summary>
     /// <param name="orthogonalizer">Divides the work among ranks; null to do it all here.</param>
     /// <param name="beforeUpdate">Called just before the first change.</param>
-    internal void StepWith(IOrthogonalizer? orthogonalizer, Action? beforeUpdate)
+    /// <param name="trainsInBFloat16">Whether the model's passes multiply in bfloat16.</param>
+    internal void StepWith(IOrthogonalizer? orthogonalizer, Action? beforeUpdate, bool trainsInBFloat16 = false)
     {
         using DisposeScope scope = NewDisposeScope();
         using var noGradient = no_grad();
         MatrixUpdate[] updates = [.. _parameter_groups.SelectMany(ListUpdates)];
-        orthogonalizer?.Run(updates);
+        var kernels = new MuonKernels(options, trainsInBFloat16);
+        orthogonalizer?.Run(updates, kernels);
         beforeUpdate?.Invoke();
-        foreach (MatrixUpdate update in updates) update.Apply();
+        kernels.Apply(updates);
         AdamGroups.Clear();
         foreach (ParamGroup group in _parameter_groups) AdamGroups.Add(ExcludeMatrices(group));
         adam.step();

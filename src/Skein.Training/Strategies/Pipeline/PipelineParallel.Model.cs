@@ -116,6 +116,13 @@ public sealed partial class PipelineParallel : IModelLayout
         return squares[0];
     }
 
+    Tensor? IModelLayout.EnqueueSquaredGradientNorm(Func<Parameter, double> weight, Device gpu)
+    {
+        Tensor? squares = Inner.Layout.EnqueueSquaredGradientNorm(one => tied.IsCountedElsewhere(one) ? 0 : weight(one), gpu);
+        if (squares is not null) TensorBackend.Of(Group, gpu).Run(TensorCall.AllReduce(squares));
+        return squares;
+    }
+
     /// <inheritdoc/>
     protected override void BroadcastBuffers() => Inner.SynchronizeBuffers();
 

@@ -1,6 +1,7 @@
 using System.Diagnostics;
 using Skein.Collectives;
 using Skein.Training.Checkpointing;
+using Skein.Training.LibTorch;
 using Skein.Training.Optimizers;
 using TorchSharp;
 using static TorchSharp.torch;
@@ -9,14 +10,17 @@ namespace Skein.Training;
 
 /// <summary>
 /// Orthogonalizes Muon's matrices under ZeRO. The momentum stays sharded: one all-to-all brings the pieces of each direction to the
-/// matrix's owner, and a second returns the pieces of the result. Both go through host memory. Not thread-safe.
+/// matrix's owner, and a second returns the pieces of the result. Not thread-safe.
 /// </summary>
 /// <param name="group">The ranks that share the model.</param>
 /// <param name="units">The model's units.</param>
 /// <param name="addWait">Receives the time spent in collectives.</param>
 internal sealed class ShardOrthogonalizer(ProcessGroup group, IReadOnlyList<ShardedUnit> units, Action<TimeSpan> addWait) : IOrthogonalizer
 {
-    public void Run(IReadOnlyList<MatrixUpdate> updates)
+    // Offloaded shards are on the CPU, and go through host memory with either backend.
+    public Device? NcclDevice => units is [{ Shard.Whole.device_type: DeviceType.CPU }, ..] ? null : NcclBackend.FindDevice(group);
+
+    public void Run(MatrixUpdate[] updates, MuonKernels kernels)
     {
         if (units.Any(static unit => !unit.Shard.IsSplit))
         {
@@ -26,12 +30,15 @@ internal sealed class ShardOrthogonalizer(ProcessGroup group, IReadOnlyList<Shar
         }
 
         ShardedMatrix[] matrices = AgreeOnMatrices(updates);
-        MatrixShape[] shapes = Array.ConvertAll(matrices, static one => MatrixShape.Of(one.Unit.Parameters[one.Index].Parameter.shape));
-        foreach (OwnedMatrix[] round in OwnedMatrix.Schedule(shapes, group.WorldSize)) RunRound(round, matrices);
+        if (matrices.Length == 0) return;
+        foreach (ShardedMatrix matrix in matrices) matrix.Local?.Shape = matrix.Shape;
+        bool isBatched = kernels.IsBatched(matrices[0].Unit.Shard.Whole);
+        MatrixStack[] stacks = MatrixStack.Group(matrices.Select(static matrix => matrix.Shape), group.WorldSize, isBatched);
+        foreach (OwnedStack[] round in OwnedStack.Schedule(stacks, group.WorldSize)) RunRound(round, matrices, kernels);
     }
 
     // A rank's optimizer knows nothing of a matrix that lies wholly in other ranks' shards.
-    private ShardedMatrix[] AgreeOnMatrices(IReadOnlyList<MatrixUpdate> updates)
+    private ShardedMatrix[] AgreeOnMatrices(MatrixUpdate[] updates)
     {
         Dictionary<Tensor, MatrixUpdate> byPiece = updates.ToDictionary(static update => update.Parameter, ModelParameters.Identity);
         Dictionary<string, MatrixUpdate> byName = [];
@@ -51,59 +58,94 @@ internal sealed class ShardOrthogonalizer(ProcessGroup group, IReadOnlyList<Shar
         return [.. all.Where((_, index) => isUpdated[index])];
     }
 
-    private void RunRound(OwnedMatrix[] round, ShardedMatrix[] matrices)
+    private void RunRound(OwnedStack[] round, ShardedMatrix[] matrices, MuonKernels kernels)
     {
-        var sent = new int[group.WorldSize];
-        foreach (OwnedMatrix matrix in round) sent[matrix.Owner] += matrices[matrix.Index].CountOn(group.Rank);
-        Tensor pieces = empty(sent.Sum(), float32, CPU);
-        long offset = 0;
-        foreach (OwnedMatrix matrix in round)
+        OwnedStack[][] exchanges = [.. OwnedStack.SplitIntoExchanges(round, CountLargestPart, OwnedStack.MostInExchange)];
+        TensorCall[] toOwners = Array.ConvertAll(exchanges, exchange => PackDirections(exchange, matrices, kernels));
+        Exchange(toOwners);
+        foreach ((OwnedStack[] exchange, TensorCall call) in exchanges.Zip(toOwners))
         {
-            if (matrices[matrix.Index].Local is not { } update) continue;
-            using Tensor direction = update.ComputeDirection();
-            update.Shape = matrix.Shape;
-            // The second exchange overwrites the direction with the result.
-            update.Orthogonalized = pieces.narrow(0, offset, direction.numel());
-            HostStaging.Download(direction, update.Orthogonalized);
-            offset += direction.numel();
+            long[] offsets = FindOffsets(call.Counts!);
+            foreach ((MatrixStack stack, int owner) in exchange)
+            {
+                if (owner == group.Rank) OrthogonalizeInPlace(stack.Pick(matrices), call.Output, offsets, kernels);
+            }
         }
 
-        OwnedMatrix[] owned = Array.FindAll(round, matrix => matrix.Owner == group.Rank);
-        int[] received = [.. Enumerable.Range(0, group.WorldSize).Select(rank => owned.Sum(one => matrices[one.Index].CountOn(rank)))];
-        using Tensor gathered = empty(received.Sum(), float32, CPU);
-        Exchange(pieces, sent, gathered, received);
-        int[] offsets = [.. received.Select((_, rank) => received.Take(rank).Sum())];
-        foreach (OwnedMatrix matrix in owned) OrthogonalizeInPlace(matrices[matrix.Index], matrix.Shape, gathered, offsets);
-        Exchange(gathered, received, pieces, sent);
+        Exchange(Array.ConvertAll(toOwners, static call => call.Reverse()));
+        foreach (TensorCall call in toOwners) call.Output.Dispose();
+
+        long CountLargestPart(MatrixStack stack) => stack.Pick(matrices).Sum(static matrix => matrix.LargestPiece);
     }
 
-    /// <summary>Replaces the pieces of a matrix that start at each rank's offset, and advances the offsets past them.</summary>
-    private static void OrthogonalizeInPlace(ShardedMatrix matrix, MatrixShape shape, Tensor gathered, int[] offsets)
+    /// <summary>Returns the all-to-all that sends this rank's pieces to their owners. Its reverse replaces them with the results.</summary>
+    private TensorCall PackDirections(OwnedStack[] exchange, ShardedMatrix[] matrices, MuonKernels kernels)
+    {
+        var sent = new long[group.WorldSize];
+        var received = new long[group.WorldSize];
+        foreach ((MatrixStack stack, int owner) in exchange)
+        {
+            foreach (ShardedMatrix matrix in stack.Pick(matrices))
+            {
+                sent[owner] += matrix.CountOn(group.Rank);
+                if (owner != group.Rank) continue;
+                for (int rank = 0; rank < received.Length; rank++) received[rank] += matrix.CountOn(rank);
+            }
+        }
+
+        MatrixUpdate[] local =
+            [.. exchange.SelectMany(static owned => owned.Stack.Indices).Select(index => matrices[index].Local).OfType<MatrixUpdate>()];
+        Device device = matrices[0].Unit.Shard.Whole.device;
+        Tensor pieces = empty(sent.Sum(), float32, device);
+        kernels.WriteDirections(local, pieces);
+        MatrixUpdate.SetResults(local, pieces);
+        return TensorCall.AllToAll(pieces, sent, empty(received.Sum(), float32, device), received);
+    }
+
+    /// <summary>Returns the first element of each rank's part, given their bytes.</summary>
+    private static long[] FindOffsets(long[] bytes)
+    {
+        var offsets = new long[bytes.Length];
+        for (int rank = 1; rank < bytes.Length; rank++) offsets[rank] = offsets[rank - 1] + (bytes[rank - 1] / sizeof(float));
+        return offsets;
+    }
+
+    /// <summary>Replaces the pieces of a stack that start at each rank's offset, and advances the offsets past them.</summary>
+    private static void OrthogonalizeInPlace(ShardedMatrix[] stack, Tensor gathered, long[] offsets, MuonKernels kernels)
     {
         using DisposeScope scope = NewDisposeScope();
-        Tensor[] pieces = [.. offsets.Select((offset, rank) => gathered.narrow(0, offset, matrix.CountOn(rank)))];
-        Tensor direction = HostStaging.ToDevice(cat(pieces), matrix.Unit.Shard.Whole.device);
-        Tensor result = HostStaging.ToHost(NewtonSchulz.Orthogonalize(direction, shape));
-        long start = 0;
-        foreach ((int rank, Tensor piece) in pieces.Index())
+        List<Tensor> pieces = [];
+        foreach (ShardedMatrix matrix in stack)
         {
-            int count = matrix.CountOn(rank);
-            piece.copy_(result.narrow(0, start, count));
-            start += count;
-            offsets[rank] += count;
+            for (int rank = 0; rank < offsets.Length; rank++)
+            {
+                long count = matrix.CountOn(rank);
+                if (count > 0) pieces.Add(gathered.narrow(0, offsets[rank], count));
+                offsets[rank] += count;
+            }
         }
+
+        Tensor result = kernels.Orthogonalize(cat(pieces), stack[0].Shape);
+        long[] lengths = [.. pieces.Select(static piece => piece.numel())];
+        Foreach.Copy([.. pieces], result.split(lengths));
     }
 
-    private void Exchange(Tensor input, int[] sent, Tensor output, int[] received)
+    private void Exchange(TensorCall[] calls)
     {
         long start = Stopwatch.GetTimestamp();
-        group.AllToAll<float>(TensorMemory.Span<float>(input), TensorMemory.Span<float>(output), sent, received);
+        TensorBackend backend = NcclDevice is { } gpu ? TensorBackend.Of(group, gpu, TensorCallKind.AllToAll) : new HostBackend(group);
+        foreach (TensorCall call in calls) backend.Run(call);
         addWait(Stopwatch.GetElapsedTime(start));
     }
 
     /// <summary>A unit's parameter, with the update of this rank's piece if it has one.</summary>
     private readonly record struct ShardedMatrix(ShardedUnit Unit, int Index, MatrixUpdate? Local)
     {
-        public int CountOn(int rank) => checked((int)Unit.CountInShard(Index, rank));
+        public MatrixShape Shape => MatrixShape.Of(Unit.Parameters[Index].Parameter.shape);
+
+        /// <summary>An upper bound of <see cref="CountOn"/>, which is the same on all ranks.</summary>
+        public long LargestPiece => Math.Min(Shape.Length, Unit.Shard.Whole.numel());
+
+        public long CountOn(int rank) => Unit.CountInShard(Index, rank);
     }
 }

@@ -164,11 +164,20 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
 
     double IModelLayout.SquaredGradientNorm(Func<Parameter, double> weight)
     {
-        IEnumerable<(Parameter Parameter, Tensor Gradient)> parts = units.SelectMany(static unit => unit.Shard.GradientParts());
-        Span<double> sum = [Gradients.SquaredNorm(parts.Select(part => ((Tensor?)part.Gradient, weight(part.Parameter))))];
+        Span<double> sum = [Gradients.SquaredNorm(WeighGradients(weight))];
         Group.AllReduce(sum);
         return sum[0];
     }
+
+    Tensor IModelLayout.EnqueueSquaredGradientNorm(Func<Parameter, double> weight, Device gpu)
+    {
+        Tensor sum = Gradients.SquaredNormOnDevice(WeighGradients(weight), gpu);
+        TensorBackend.Of(Group, gpu).Run(TensorCall.AllReduce(sum));
+        return sum;
+    }
+
+    private IEnumerable<(Tensor?, double)> WeighGradients(Func<Parameter, double> weight) =>
+        units.SelectMany(static unit => unit.Shard.GradientParts()).Select(part => ((Tensor?)part.Gradient, weight(part.Parameter)));
 
     IEnumerable<(string Name, Tensor Value)> IModelLayout.Parameters(nn.Module model)
     {

@@ -1,0 +1,34 @@
+namespace Skein.Training.Optimizers;
+
+/// <summary>Matrices of one shape that are orthogonalized together, by their indices among a step's matrices.</summary>
+internal readonly record struct MatrixStack(int[] Indices, MatrixShape Shape)
+{
+    /// <summary>The most elements in a stack of several matrices. It bounds the memory, and its products far outlast a launch.</summary>
+    public const long MostElements = 1 << 26;
+
+    public long Length => Indices.Length * Shape.Length;
+
+    /// <inheritdoc cref="MatrixShape.Cost"/>
+    public long Cost => Indices.Length * Shape.Cost;
+
+    /// <summary>Groups matrices by shape, into enough stacks for all ranks.</summary>
+    /// <param name="shapes">The step's matrices.</param>
+    /// <param name="ranks">The number of ranks that divide the work.</param>
+    /// <param name="isBatched">False to give each matrix a stack of its own.</param>
+    public static MatrixStack[] Group(IEnumerable<MatrixShape> shapes, int ranks, bool isBatched)
+    {
+        if (!isBatched) return [.. shapes.Select(static (shape, index) => new MatrixStack([index], shape))];
+        List<MatrixStack> stacks = [];
+        foreach (IGrouping<MatrixShape, int> alike in shapes.Index().GroupBy(static one => one.Item, static one => one.Index))
+        {
+            int share = (alike.Count() + ranks - 1) / ranks;
+            int height = (int)Math.Clamp(MostElements / alike.Key.Length, 1, share);
+            stacks.AddRange(alike.Chunk(height).Select(indices => new MatrixStack(indices, alike.Key)));
+        }
+
+        return [.. stacks];
+    }
+
+    /// <summary>Returns this stack's items of a list that has one for each of the step's matrices.</summary>
+    public T[] Pick<T>(T[] all) => Array.ConvertAll(Indices, index => all[index]);
+}

@@ -1,0 +1,61 @@
+using Skein.Training.Optimizers;
+
+namespace Skein.Training;
+
+/// <summary>A stack of Muon's matrices, and the rank that orthogonalizes it.</summary>
+internal readonly record struct OwnedStack(MatrixStack Stack, int Owner)
+{
+    /// <summary>The usual limit of <see cref="SplitIntoExchanges"/>: 1 GiB of float32. It bounds the staging buffers.</summary>
+    public const long MostInExchange = 1 << 28;
+
+    // A round ends once every rank has this many elements, so that no rank of a sharded model holds many whole matrices.
+    private const long EnoughForRank = 1 << 20;
+
+    /// <summary>
+    /// Assigns the costliest stacks first, each to the rank with the least work, in rounds during which the ranks compute at the same time.
+    /// The result depends only on the arguments, and each round is sorted by owner.
+    /// </summary>
+    public static IEnumerable<OwnedStack[]> Schedule(IEnumerable<MatrixStack> stacks, int ranks)
+    {
+        Queue<MatrixStack> waiting = new(stacks.OrderByDescending(static stack => stack.Cost));
+        while (waiting.Count > 0)
+        {
+            List<OwnedStack> round = [];
+            var costs = new long[ranks];
+            var lengths = new long[ranks];
+            while (lengths.Min() < EnoughForRank && waiting.TryDequeue(out MatrixStack stack))
+            {
+                int owner = Array.IndexOf(costs, costs.Min());
+                round.Add(new(stack, owner));
+                costs[owner] += stack.Cost;
+                lengths[owner] += stack.Length;
+            }
+
+            yield return [.. round.OrderBy(static owned => owned.Owner)];
+        }
+    }
+
+    /// <summary>Splits a round into the consecutive stacks of one collective each.</summary>
+    /// <param name="round">The round.</param>
+    /// <param name="largestPart">The most elements of a stack that one rank updates.</param>
+    /// <param name="limit">The largest sum of these in a collective. A larger stack goes alone.</param>
+    public static IEnumerable<OwnedStack[]> SplitIntoExchanges(OwnedStack[] round, Func<MatrixStack, long> largestPart, long limit)
+    {
+        int first = 0;
+        long total = 0;
+        for (int i = 0; i < round.Length; i++)
+        {
+            long part = largestPart(round[i].Stack);
+            if (i > first && total + part > limit)
+            {
+                yield return round[first..i];
+                first = i;
+                total = 0;
+            }
+
+            total += part;
+        }
+
+        yield return round[first..];
+    }
+}
