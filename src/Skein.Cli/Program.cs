@@ -1,4 +1,5 @@
 using Skein.Cli;
+using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core.Platform;
 using Skein.Core.Runs;
@@ -23,8 +24,12 @@ if (FileDescriptors.AreTooFewToStart)
 
 StopSignals.ProcessExitsAfterStop = true;
 RunWriter.DefaultParent = "runs";
-int code = await CommandLine.RunAsync(SkeinCommand.Create(), args);
+return args is ["train", ..] ? MainThread.Lend(Run) : Run();
 
-// LibTorch would deregister each of its thousands of operators, which takes a tenth of a second.
-SystemProcesses.Current.SkipNativeDestructors();
-return code;
+int Run()
+{
+    int code = CommandLine.RunAsync(SkeinCommand.Create(), args).Block();
+    // LibTorch would deregister each of its thousands of operators, which takes a tenth of a second.
+    SystemProcesses.Current.SkipNativeDestructors();
+    return code;
+}

@@ -261,11 +261,12 @@ public sealed class ResolvedJobTests : IDisposable
     [Theory]
     [InlineData(null, false)]
     [InlineData("model-for=384cee53", true)]
-    public void A_planned_job_keeps_rings_and_unstacked_muon_only_if_it_repeats_an_earlier_release(string? stored, bool keepsRings)
+    public void A_planned_job_keeps_the_rounding_of_an_earlier_release_only_if_it_repeats_one(string? stored, bool keepsRings)
     {
         JobSpec planned = new JobPlanner(CreateTableJob() with { Resolved = stored }).Spec;
         Assert.Equal(keepsRings, ResolvedJob.ChooseRings(Planned.Resolve(planned)));
         Assert.Equal(!keepsRings, ResolvedJob.ChooseStackedMuon(Planned.Resolve(planned)));
+        Assert.Equal(!keepsRings, ResolvedJob.ChooseFusion(Planned.Resolve(planned)));
     }
 
     // Stored runs would silently lose their values if a digest changed.

@@ -36,9 +36,14 @@ internal static class ProgramWorker
         SystemProcesses.Current.UseUtf8Console();
         // SIGQUIT asks a rank for a dump, and must not end one that has not joined yet.
         using IDisposable quit = SystemProcesses.Current.Handle(ProcessSignal.Quit, static () => { });
+        Environment.Exit(MainThread.Lend(Work));
+    }
+
+    private static int Work()
+    {
         int code = WorkAsync().Block();
         SystemProcesses.Current.SkipNativeDestructors();
-        Environment.Exit(code);
+        return code;
     }
 
     private static async Task<int> WorkAsync()

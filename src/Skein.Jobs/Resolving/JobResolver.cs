@@ -121,7 +121,9 @@ internal static class JobResolver
             job = Plan(job with { Data = DefaultRefit.Prepare(job, Pinned(options, job)) });
             // Plans and studies store their values before any worker runs. Without these, they would pass for an earlier release's.
             ResolvedJob.ChooseRings(job);
-            if (job.Network is not null) ResolvedJob.ChooseStackedMuon(job);
+            if (job.Network is null) return job;
+            ResolvedJob.ChooseStackedMuon(job);
+            ResolvedJob.ChooseFusion(job);
             return job;
         });
     }

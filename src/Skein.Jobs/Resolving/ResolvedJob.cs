@@ -80,6 +80,9 @@ internal static class ResolvedJob
     public static bool ChooseStackedMuon(TrainOptions job) =>
         job.Data?.Options.Resolved.Choose("stacked-muon", true, earlier: false) ?? true;
 
+    /// <summary>Records and returns whether a prepared job's network trains with fused operators.</summary>
+    public static bool ChooseFusion(TrainOptions job) => job.Data!.Options.Resolved.Choose("fused-operators", true, earlier: false);
+
     /// <summary>Returns the model's name, or the checksum of a pretrained model, whose path may differ between hosts.</summary>
     public static string? IdentifyModel(TrainOptions job) => Path.IsPathRooted(job.Model) ? job.BaseChecksum : job.Model;
 

@@ -21,6 +21,12 @@ internal static class MicroBatchChoice
     // To save less than this is not worth the slower steps.
     private const double FewestBytes = 64 << 20;
 
+    // On a CPU, more tokens do not speed up the matrix products, and only take memory.
+    private const int EfficientTokens = 1000, EfficientTokensPerCore = 512;
+
+    // Activations of this size, or of this share of the other memory, are not worth another pass over the weights.
+    private const double SmallActivations = 256 << 20, SmallShare = 0.25;
+
     /// <summary>Returns the job with micro-batches that fit this host. A job on GPUs waits for <see cref="Agree"/>.</summary>
     public static TrainOptions FitToHost(TrainOptions job)
     {
@@ -65,7 +71,10 @@ internal static class MicroBatchChoice
         // From the whole batch, so that the choice still holds when an elastic job shrinks.
         int largest = batch;
         double allowed = least + Math.Max(FewestBytes, UsedShare * (memory - least));
-        while (largest > 1 && EstimatePeak(largest) > allowed) largest = ((largest - 1) / 2) + 1;
+        while (largest > 1 && EstimatePeak(largest) > allowed) largest = Halve(largest);
+        int efficient = CountEfficientSamples(job) ?? batch;
+        double small = least + Math.Max(SmallActivations, SmallShare * least);
+        while (largest > efficient && EstimatePeak(largest) > small) largest = Math.Max(efficient, Halve(largest));
         return largest < batch ? largest : null;
 
         double? EstimatePeak(int microBatch)
@@ -79,6 +88,17 @@ internal static class MicroBatchChoice
     /// <summary>Returns whether micro-batches change a job's result only by rounding.</summary>
     public static bool CanSplit(TrainOptions job) => job is { Plan.Choice.Offered.SplitsExactly: true, Spec.QuantizationAware: false }
         && job.Lora is not { Dropout: > 0 };
+
+    private static int Halve(int samples) => ((samples - 1) / 2) + 1;
+
+    /// <summary>Returns the smallest micro-batch that trains a language model at full speed; null if any split may cost time.</summary>
+    private static int? CountEfficientSamples(TrainOptions job)
+    {
+        // A sharded model communicates for each micro-batch.
+        if (job.Device != "cpu" || job.Strategy.Traits.DividesModel || job.Size.TokensPerSample is not { } length) return null;
+        int cores = Environment.ProcessorCount / WorkerMemory.LocalWorkers(job);
+        return (int)Math.Ceiling(Math.Max(EfficientTokens, EfficientTokensPerCore * cores) / length);
+    }
 
     private static int? ReadRecorded(TrainOptions job) =>
         int.TryParse(job.Resolved.FindStored(Name), CultureInfo.InvariantCulture, out int samples) && samples > 0 ? samples : null;

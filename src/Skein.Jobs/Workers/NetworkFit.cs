@@ -93,6 +93,7 @@ internal sealed class NetworkFit : WorkerFit
             Callbacks = [.. callbacks.OfType<ITrainerCallback>()],
         };
         Trainer.Core.Budget = budget;
+        Trainer.Core.FusesOperators = ResolvedJob.ChooseFusion(options);
         Recording.StopsEarly = Trainer.Validation?.Patience is not null;
         // Reading each loss at once would make the host wait for the GPU.
         if (watching is not null && isOnGpu) Trainer.Core.LossRead = watching.Watch;

@@ -79,6 +79,7 @@ internal sealed class NetworkTrial : IDisposable
         long[] indices = [.. Enumerable.Range(0, samples).Select(index => first + ((long)index * owned / samples))];
         long? grown = null;
         using OneDnnMatmul.Scope? products = OneDnnMatmul.For(model)?.TurnOn();
+        using FusedOperator.Scope fused = FusedOperator.Enable();
         double seconds = StepTimer.Measure(() =>
         {
             using var scope = NewDisposeScope();

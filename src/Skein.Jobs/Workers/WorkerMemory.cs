@@ -18,7 +18,7 @@ internal static class WorkerMemory
     private const string LimitVariable = "SKEIN_TRAIN_MEMORY";
 
     // Keeping freed blocks is faster, but the fragmented heap may grow to three times the estimate.
-    private const double Fragmentation = 3, LargeJob = 2e9;
+    private const double Fragmentation = 3;
 
     // So short a run usually ends before its first default checkpoint.
     private const long MostTrialSteps = 20;
@@ -155,12 +155,13 @@ internal static class WorkerMemory
         return (fitting * own.Least) + ((localWorkers - fitting) * MemoryNeed.Runtime);
     }
 
-    private static int LocalWorkers(TrainOptions job) =>
+    /// <summary>Returns the number of the job's workers on this host.</summary>
+    public static int LocalWorkers(TrainOptions job) =>
         LauncherEnvironment.HasRank() ? LauncherEnvironment.Read().LocalWorldSize : job.WorldSize;
 
     private static bool IsShortOfMemory(TrainOptions job) =>
         job.Task.Traits.HasLargeModels && (job.Spec.ActivationCheckpointing || job.Strategy.Traits.DividesModel
-        || job.Workload.EstimateMemory?.Invoke(UseOf(job)) > Math.Min(LargeJob, MeasureBudget(job) / Fragmentation));
+        || job.Workload.EstimateMemory?.Invoke(UseOf(job)) > MeasureBudget(job) / Fragmentation);
 
     private static (double Limit, double Free) Available()
     {

@@ -33,6 +33,9 @@ internal static class ScriptedOperators
         def norms(tensors: List[Tensor], dtype: int) -> Tensor:
             return torch.stack(torch._foreach_norm(tensors, 2, dtype))
 
+        def rms_norm(values: Tensor, weight: Tensor, epsilon: float) -> Tensor:
+            return torch.rms_norm(values, weight.size(), weight, epsilon)
+
         def sgd(values: List[Tensor], gradients: List[Tensor], buffers: List[Tensor], rate: float, decay: float, momentum: float,
                 nesterov: bool):
             torch._fused_sgd_(values, gradients, buffers, lr=rate, weight_decay=decay, momentum=momentum, dampening=0.0,
@@ -61,6 +64,12 @@ internal static class ScriptedOperators
     public static object Call(string function, params ReadOnlySpan<object> arguments)
     {
         using var noGradient = no_grad();
+        return CallWithGradients(function, arguments);
+    }
+
+    /// <summary>Like <see cref="Call"/>, but autograd records the operators.</summary>
+    public static object CallWithGradients(string function, params ReadOnlySpan<object> arguments)
+    {
         // TorchSharp would convert a double to a Scalar that a finalizer may free during the call.
         object[] held = Array.ConvertAll(arguments.ToArray(), static argument => argument is double number ? number.ToScalar() : argument);
         try

@@ -1,5 +1,6 @@
 using System.Runtime.InteropServices;
 using Skein.Training.Data;
+using Skein.Training.LibTorch;
 using TorchSharp;
 using static TorchSharp.torch;
 
@@ -52,6 +53,7 @@ internal sealed class DatasetPredictor(TrainerState state, InferenceBatches batc
         {
             // Where a forward pass needs other ranks, they would wait for this one.
             if (cancellationToken.IsCancellationRequested && !Strategy.Layout.ForwardIsCollective) break;
+            ScalarSweep.BeginPass();
             using DisposeScope scope = NewDisposeScope();
             Tensor? rows = predict(step.Read(0));
             if (rows is not null && share.Count > 0)

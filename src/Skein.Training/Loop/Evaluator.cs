@@ -1,4 +1,5 @@
 using Skein.Training.Data;
+using Skein.Training.LibTorch;
 using Skein.Training.Recording;
 using Skein.Training.Telemetry;
 using TorchSharp;
@@ -77,6 +78,7 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
 
         void Measure(SharedSamples<TBatch> step, EvaluationTotals sums)
         {
+            ScalarSweep.BeginPass();
             using DisposeScope scope = NewDisposeScope();
             using PassCollectives.Scope pass = collectives.Begin(isDummy: step.Count == 0);
             objective.Measure(Strategy, step.Read(0), step.Count, sums);

@@ -66,6 +66,9 @@ public sealed class OptimizerStep<TBatch>
     /// <summary>Turned on during each step; null to leave matrix products to MKL.</summary>
     internal OneDnnMatmul.Switch? OneDnn { get; init; }
 
+    /// <summary>Whether each step enables <see cref="FusedOperator"/>.</summary>
+    internal bool FusesOperators { get; init; }
+
     /// <summary>The last step's gradient norm before clipping, if it was measured.</summary>
     internal double? GradientNorm { get; private set; }
 
@@ -96,6 +99,7 @@ public sealed class OptimizerStep<TBatch>
             AdjustGradients = AdjustGradients,
         };
         using OneDnnMatmul.Scope? products = OneDnn?.TurnOn();
+        using FusedOperator.Scope? fused = FusesOperators ? FusedOperator.Enable() : null;
         Batch.BeginStep(strategy);
         StepOutcome outcome = strategy.Run(step);
         foreach (BackwardFailure failure in Failures) failure.ThrowIfAny();

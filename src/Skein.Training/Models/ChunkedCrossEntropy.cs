@@ -87,12 +87,12 @@ public static class ChunkedCrossEntropy
             long count = Math.Min(step, rows.shape[0] - first);
             Tensor chunk = values.narrow(0, first, count).detach().requires_grad_(ofRows is not null);
             Tensor logits = HalfLinear.Call(projection, chunk), wanted = labels.narrow(0, first, count).unsqueeze(1);
-            Tensor logarithms = special.log_softmax(logits.detach(), 1, float32), chosen = logarithms.gather(1, wanted);
+            (Tensor chosen, Tensor? probabilities) = Normalize(logits.detach(), wanted, needsProbabilities: ofRows is not null);
             loss.sub_(chosen.sum(float64));
             if (ofRows is null) continue;
 
             // The gradient of the logits is softmax - onehot.
-            Tensor ofLogits = logarithms.exp_().scatter_(1, wanted, chosen.expm1()).to(logits.dtype);
+            Tensor ofLogits = probabilities!.scatter_(1, wanted, chosen.expm1()).to(logits.dtype);
             Tensor?[] gradients = GradientsOf(logits, [chunk, .. trained], ofLogits);
             ofRows.narrow(0, first, count).copy_(gradients[0]!);
             foreach ((int at, Tensor? gradient) in gradients.Skip(1).Index())
@@ -106,6 +106,21 @@ public static class ChunkedCrossEntropy
         // A weight that only the adapter probe has marked as trained gets no gradient.
         var known = new Known(loss.to(float32), [ofRows, .. sums.OfType<Tensor>()]);
         return Function.apply([rows, .. trained.Where((_, at) => sums[at] is not null), known]);
+    }
+
+    /// <summary>Returns the labels' log-probabilities, and all probabilities. It may overwrite the logits.</summary>
+    private static (Tensor Chosen, Tensor? Probabilities) Normalize(Tensor logits, Tensor labels, bool needsProbabilities)
+    {
+        if (FusedOperator.Accepts(logits) && logits.is_contiguous())
+        {
+            Tensor chosenLogits = logits.gather(1, labels);
+            Tensor logSums = SoftmaxKernel.Apply(logits);
+            return (chosenLogits.sub_(logSums), logits);
+        }
+
+        Tensor logarithms = special.log_softmax(logits, 1, float32);
+        Tensor chosen = logarithms.gather(1, labels);
+        return (chosen, needsProbabilities ? logarithms.exp_() : null);
     }
 
     private static Tensor?[] GradientsOf(Tensor output, Tensor[] inputs, Tensor ofOutput)

@@ -84,6 +84,7 @@ public sealed class ModelProfiler
         {
             (string, nn.Module<Tensor, Tensor>)[] layers = IsLayered(model) ? [.. ModuleTree.LayersOf(model)] : [("model", model)];
             using OneDnnMatmul.Scope? products = OneDnnMatmul.For(model)?.TurnOn();
+            using FusedOperator.Scope fused = FusedOperator.Enable();
             using var probe = new TensorProbe(model, layers, plan);
             var profiler = new ModelProfiler(group, model, loss, data, layers, probe) { MeasuresPeaks = measuresPeaks };
             return profiler.Measure(createOptimizer, largest);

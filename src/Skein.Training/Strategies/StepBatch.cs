@@ -1,5 +1,6 @@
 using System.ComponentModel;
 using System.Diagnostics;
+using Skein.Training.LibTorch;
 using Skein.Training.Telemetry;
 using TorchSharp;
 using TorchSharp.Modules;
@@ -187,6 +188,7 @@ public abstract class StepBatch
     /// <summary>Marks a pass over micro-batch <paramref name="index"/> until the result is disposed.</summary>
     internal PassCollectives.Scope BeginPass(int index)
     {
+        ScalarSweep.BeginPass();
         AtWork = index;
         return Collectives.Begin(isDummy: index >= MicroBatches);
     }

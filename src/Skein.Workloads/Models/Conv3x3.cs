@@ -1,3 +1,4 @@
+using Skein.Training;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
@@ -5,15 +6,15 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Models;
 
 /// <summary>
-/// A 3×3 convolution with a padding of 1 and no bias, which has the weights and the results of <c>nn.Conv2d</c> up to rounding.
+/// A 3×3 convolution with a padding of 1, which has the weights and the results of <c>nn.Conv2d</c> up to rounding.
 /// </summary>
 /// <remarks>
 /// On a CPU, oneDNN rearranges the filters in every pass. In a network's last layers, and with a worker's small share of the batch, that
 /// costs nearly as much as the arithmetic. Such a layer trains as one matrix product of the image patches and the filters (im2col).
 /// </remarks>
-internal sealed class Conv3x3(int inputs, int outputs, int step) : Convolution(
+internal sealed class Conv3x3(int inputs, int outputs, int step, bool hasBias = false) : Convolution(
     nameof(Conv2d), inputs, outputs, kernel_size: [Side, Side], stride: [step, step], padding: [1, 1], padding_type: null, dilation: [1, 1],
-    transposed: false, output_padding: [0, 0], groups: 1, bias: false, PaddingModes.Zeros)
+    transposed: false, output_padding: [0, 0], groups: 1, hasBias, PaddingModes.Zeros)
 {
     public const int Side = 3;
 
@@ -26,6 +27,9 @@ internal sealed class Conv3x3(int inputs, int outputs, int step) : Convolution(
     /// <inheritdoc/>
     public override Tensor forward(Tensor input)
     {
+        if (stride[0] == 1 && WinogradConvolution.Suits(input, weight)) return WinogradConvolution.Apply(input, weight, bias);
+        if (bias is not null) return nn.functional.conv2d(input, weight, bias, stride, padding);
+
         // A traced model must keep its convolutions, and is never in training mode.
         bool trainsOnCpu = training && input is { device_type: DeviceType.CPU, dtype: ScalarType.Float32 };
         if (trainsOnCpu && HasFewPatches(input)) return MultiplyPatches(input);

@@ -20,7 +20,7 @@ internal sealed class UNet : Layer
     private const double BackgroundLogit = 3;
 
     private readonly ModuleList<Layer> encoders = [], laterals = [], decoders = [];
-    private readonly Conv2d head;
+    private readonly Convolution head;
 
     /// <summary>Builds the network, with parameters drawn from LibTorch's generator.</summary>
     public UNet(SegmenterSpec spec) : base(nameof(UNet))
@@ -85,9 +85,11 @@ internal sealed class UNet : Layer
         CreateConvolution(inputs, outputs, kernel, Stride), nn.ReLU(), CreateConvolution(outputs, outputs, kernel: 3), nn.ReLU());
 
     // With PyTorch's default initialization, the signal would fade in a network without normalization.
-    private static Conv2d CreateConvolution(int inputs, int outputs, int kernel, int stride = 1)
+    private static Convolution CreateConvolution(int inputs, int outputs, int kernel, int stride = 1)
     {
-        Conv2d layer = nn.Conv2d(inputs, outputs, kernel, stride, padding: (kernel - 1) / 2);
+        Convolution layer = kernel == Conv3x3.Side
+            ? new Conv3x3(inputs, outputs, stride, hasBias: true)
+            : nn.Conv2d(inputs, outputs, kernel, stride, padding: (kernel - 1) / 2);
         nn.init.normal_(layer.weight!, std: 1 / Math.Sqrt(inputs * kernel * kernel));
         nn.init.zeros_(layer.bias!);
         return layer;

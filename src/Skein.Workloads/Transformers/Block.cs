@@ -97,6 +97,11 @@ internal sealed class FeedForward : nn.Module<Tensor, Tensor>
     {
         using var scope = NewDisposeScope();
         Tensor projected = HalfLinear.Call(gate ?? up, input);
+        if (gate is not null && activation == Activation.Silu && FusedSwiGlu.Suits(projected))
+        {
+            return FusedSwiGlu.Apply(projected, HalfLinear.Call(up, input)).MoveToOuterDisposeScope();
+        }
+
         // LibTorch rounds the last elements of a tensor differently, which would make a generated text depend on its place in the batch.
         bool isByRow = RowProducts.IsPreferred && projected.device_type == TorchSharp.DeviceType.CPU && projected.shape[0] > 1;
         Tensor activated = isByRow ? cat(Array.ConvertAll(projected.split(1), Activate), 0) : Activate(projected);

@@ -1,3 +1,4 @@
+using Skein.Training;
 using TorchSharp;
 using static TorchSharp.torch;
 
@@ -29,6 +30,7 @@ internal static class CausalAttention
     /// <summary>Computes softmax(q kᵀ / √d + mask) v. All tensors are [n, heads, t, d].</summary>
     public static Tensor Apply(Tensor queries, Tensor keys, Tensor values)
     {
+        if (FusedAttention.Suits(queries)) return FusedAttention.Apply(queries, keys, values);
         using var scope = NewDisposeScope();
         long[] shape = queries.shape;
         Tensor mask = full(shape[2], shape[2], float.NegativeInfinity, float32).triu(1);

@@ -1,4 +1,5 @@
 using Skein.Training;
+using Skein.Training.LibTorch;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -30,9 +31,14 @@ internal sealed class RmsNorm : nn.Module<Tensor, Tensor>
     {
         using var scope = NewDisposeScope();
         Tensor single = input.to(float32), factor = addsOne ? weight.to(float32) + 1 : weight.to(float32);
-        Tensor normalized = training && FusedRmsNorm.Supports(single, factor)
-            ? FusedRmsNorm.Apply(single, factor, epsilon)
-            : single * single.square().mean([-1], keepdim: true).add(epsilon).rsqrt() * factor;
-        return normalized.to(input.dtype).MoveToOuterDisposeScope();
+        return Normalize(single, factor).to(input.dtype).MoveToOuterDisposeScope();
+    }
+
+    private Tensor Normalize(Tensor values, Tensor factor)
+    {
+        if (training && FusedRmsNorm.Supports(values, factor)) return FusedRmsNorm.Apply(values, factor, epsilon);
+        bool hasGpuKernel = FusedOperator.IsEnabled && values is { device_type: TorchSharp.DeviceType.CUDA, NumberOfElements: > 0 };
+        if (hasGpuKernel) return (Tensor)ScriptedOperators.CallWithGradients("rms_norm", values, factor, epsilon);
+        return values * values.square().mean([-1], keepdim: true).add(epsilon).rsqrt() * factor;
     }
 }

@@ -48,7 +48,7 @@ internal sealed class RotaryPositions(int headWidth, RotaryScheme? scheme = null
 
         Tensor turned = scheme is null
             ? (single.reshape(shape[0], shape[1], shape[2], width / 2, 2).view_as_complex() * table.unsqueeze(-2)).view_as_real().flatten(3)
-            : (single * table.narrow(-2, 0, 1)).add_(single.roll(width / 2, 3) * table.narrow(-2, 1, 1));
+            : RotateHalves(single, table);
         turned = turned.to(heads.dtype);
         return (width < headWidth ? cat([turned, heads.narrow(3, width, headWidth - width)], 3) : turned).MoveToOuterDisposeScope();
     }
@@ -59,6 +59,10 @@ internal sealed class RotaryPositions(int headWidth, RotaryScheme? scheme = null
         rotations?.Dispose();
         longRotations?.Dispose();
     }
+
+    private Tensor RotateHalves(Tensor heads, Tensor table) => FusedRotary.Suits(heads)
+        ? new FusedRotary(table).Apply(heads)
+        : (heads * table.narrow(-2, 0, 1)).add_(heads.roll(width / 2, 3) * table.narrow(-2, 1, 1));
 
     private Tensor For(long positions, Tensor heads)
     {

@@ -196,7 +196,9 @@ public sealed class PlannedRunTests : IDisposable
     [Fact]
     public void Less_memory_gets_smaller_micro_batches_that_fit_it()
     {
-        TrainOptions job = Planned.Resolve(CreateJob("LanguageFineTuningTask") with { BatchSize = 1 << 20 }).WithSamples(1 << 20);
+        // A sharded model is split only to fit.
+        JobSpec sharded = CreateJob("LanguageFineTuningTask") with { BatchSize = 1 << 20, Strategy = "sharded" };
+        TrainOptions job = Planned.Resolve(sharded).WithSamples(1 << 20);
 
         int small = MicroBatchChoice.Choose(job, memory: 2e9)!.Value;
 
@@ -204,6 +206,16 @@ public sealed class PlannedRunTests : IDisposable
         Assert.InRange(job.Data!.EstimateMemory(WorkerMemory.UseOf(split))!.Value.Peak, 0.5e9, 2e9);
         Assert.True(MicroBatchChoice.Choose(job, memory: 8e9) > small);
         Assert.Null(MicroBatchChoice.Choose(job, memory: 1e13));
+    }
+
+    [Fact]
+    public void A_language_model_on_cpus_takes_little_memory_even_if_there_is_plenty()
+    {
+        TrainOptions job = Planned.Resolve(CreateJob("LanguageFineTuningTask") with { BatchSize = 1 << 20 }).WithSamples(1 << 20);
+
+        TrainOptions split = JobResolver.Replan(job with { LargestMicroBatch = MicroBatchChoice.Choose(job, memory: 1e13) });
+
+        Assert.InRange(job.Data!.EstimateMemory(WorkerMemory.UseOf(split))!.Value.Peak, 0.3e9, 2e9);
     }
 
     private JobSpec CreateJob(string task) =>

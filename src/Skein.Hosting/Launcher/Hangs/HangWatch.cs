@@ -129,10 +129,13 @@ internal sealed class HangWatch : IAsyncDisposable
     /// <summary>Returns what the thread that trains is in, or another one with code of the program's own.</summary>
     private static string[] InnermostOf(IReadOnlyList<ManagedThread> threads)
     {
-        ManagedThread? chosen = threads.FirstOrDefault(static thread => thread.Name.StartsWith("skein-train", StringComparison.Ordinal))
+        ManagedThread? chosen = threads.FirstOrDefault(static thread => thread.Frames.Any(IsTraining))
             ?? threads.FirstOrDefault(static thread => thread.Frames.Any(IsOwn)) ?? (threads.Count > 0 ? threads[0] : null);
         return chosen is null ? ["no managed code"] : [.. chosen.Frames.Take(FramesTold)];
     }
+
+    // The thread's name does not tell, because the main thread keeps that of the process.
+    private static bool IsTraining(string frame) => frame.StartsWith("Skein.Training.TrainingThread", StringComparison.Ordinal);
 
     private static bool IsOwn(string frame) => !Array.Exists(Waiting, prefix => frame.StartsWith(prefix, StringComparison.Ordinal));
 }

@@ -181,7 +181,7 @@ internal sealed class PlanBuilder
         int forPipeline = Math.Clamp(batch / layout.DataWorkers, 1, (MicroBatchesPerStage * layout.PipelineStages) ?? 1);
         int filled = layout.CountLargestShare(size.CountFilled(batch));
         int forMemory = ((filled - 1) / (layout.LargestMicroBatch ?? filled)) + 1;
-        if (forMemory > forPipeline) Explain(Name, $"micro-batches of up to {layout.LargestMicroBatch:N0} fit into memory");
+        if (forMemory > forPipeline) Explain(Name, $"micro-batches of up to {layout.LargestMicroBatch:N0} save memory");
         else if (forPipeline > 1) Explain(Name, "to fill the pipeline");
         return Math.Max(forMemory, forPipeline);
     }

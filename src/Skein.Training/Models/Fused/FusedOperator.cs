@@ -1,0 +1,98 @@
+using System.Runtime.InteropServices;
+using Skein.Training.LibTorch;
+using TorchSharp;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>
+/// A differentiable float32 operator for CPUs, which does less work than the LibTorch operators that it replaces in a built-in network.
+/// </summary>
+/// <remarks>
+/// Only the training steps of jobs use these operators. A tracer cannot see inside them, they have no second derivative, and they round
+/// differently from the runs of earlier releases.
+/// </remarks>
+internal abstract class FusedOperator
+{
+    [ThreadStatic]
+    private static bool isEnabled;
+
+    /// <summary>Whether this thread may fuse operators, also with LibTorch's own kernels for GPUs.</summary>
+    public static bool IsEnabled => isEnabled;
+
+    /// <summary>Enables the operators on this thread until the result is disposed.</summary>
+    public static Scope Enable()
+    {
+        var scope = new Scope(isEnabled);
+        isEnabled = true;
+        return scope;
+    }
+
+    /// <summary>Returns whether the operators are enabled, and can take this tensor.</summary>
+    public static bool Accepts(Tensor tensor) =>
+        isEnabled && !Autocast.IsOn && tensor is { dtype: ScalarType.Float32, device_type: DeviceType.CPU, NumberOfElements: > 0 };
+
+    /// <summary>Returns the output, and adds to a list the tensors that the backward pass needs.</summary>
+    protected abstract Tensor Forward(Tensor[] inputs, List<Tensor> saved);
+
+    /// <summary>Returns the gradient of each input. It must not change its arguments, because a pipeline may call it twice.</summary>
+    protected abstract Tensor[] Backward(Tensor gradient, List<Tensor> saved);
+
+    /// <summary>Runs the operator, as a node of the graph if an input needs a gradient.</summary>
+    protected Tensor Run(params Tensor[] inputs)
+    {
+        using DisposeScope scope = NewDisposeScope();
+        bool isRecorded = is_grad_enabled() && Array.Exists(inputs, static input => input.requires_grad);
+        Tensor output = isRecorded ? Function.apply([.. inputs, new Call(this, inputs.Length)]) : Forward(inputs, []);
+        return output.MoveToOuterDisposeScope();
+    }
+
+    /// <summary>The time during which the operators are enabled.</summary>
+    public readonly struct Scope(bool wasEnabled) : IDisposable
+    {
+        public void Dispose() => isEnabled = wasEnabled;
+    }
+
+    private sealed record Call(FusedOperator Operator, int Inputs);
+
+    // Its arguments are the inputs, and then the call.
+    private sealed class Function : autograd.SingleTensorFunction<Function>
+    {
+        // The engine has taken the previous gradients by now; their dispose scope would keep them until the end of the pass.
+        [ThreadStatic]
+        private static Tensor[]? handedOver;
+
+        public override string Name => nameof(FusedOperator);
+
+        public override Tensor forward(autograd.AutogradContext ctx, params object[] vars)
+        {
+            var call = (Call)vars[^1];
+            List<Tensor> saved = [];
+            Tensor output = call.Operator.Forward([.. vars.OfType<Tensor>()], saved);
+            ctx.save_for_backward(saved);
+            ctx.save_data(nameof(Call), call);
+            // Autograd would forbid changing a view in place.
+            return output.detach();
+        }
+
+        public override List<Tensor> backward(autograd.AutogradContext ctx, Tensor grad_output)
+        {
+            foreach (Tensor gradient in handedOver ?? []) gradient.Dispose();
+            using DisposeScope scope = NewDisposeScope();
+            scope.Attach(grad_output);
+            var call = (Call)ctx.get_data(nameof(Call));
+            try
+            {
+                if (is_grad_enabled()) throw new NotSupportedException("second derivatives need --resolved fused-operators=False");
+                handedOver = call.Operator.Backward(grad_output, ctx.get_saved_variables());
+            }
+            catch (Exception error) when (error is ExternalException or NotSupportedException)
+            {
+                handedOver = [.. Enumerable.Repeat(error, call.Inputs).Select(BackwardFailure.Abort)];
+            }
+
+            foreach (Tensor gradient in handedOver) gradient.MoveToOuterDisposeScope();
+            return [.. handedOver, null!];
+        }
+    }
+}

@@ -1,0 +1,87 @@
+using System.Text.Json.Nodes;
+using Skein.Cli.Tests.Faults;
+using Skein.Core;
+
+namespace Skein.Cli.Tests;
+
+/// <summary>Jobs that are large enough for the fused operators, and for tensors that a thread's heap cannot keep.</summary>
+[Trait("Tier", "Full")]
+public sealed class FastCpuStepTests : IDisposable
+{
+    private readonly TemporaryDirectory directory = new("skein-cpu-steps-");
+
+    private string Run => directory.PathOf("run");
+
+    public void Dispose() => directory.Dispose();
+
+    [Theory]
+    [InlineData("ddp", false)]
+    [InlineData("sharded", true)]
+    [InlineData("pipeline", false)]
+    [InlineData("tensor", false)]
+    public Task A_fused_llama_has_the_losses_of_a_composed_one(string strategy, bool recomputes)
+    {
+        JobSpec job = CreateLlamaJob(vocabulary: 300) with { BatchSize = 4, Optimizer = "adamw", ActivationCheckpointing = recomputes };
+        return AssertEqualLossesAsync(job, strategy);
+    }
+
+    [Theory]
+    [InlineData("ddp")]
+    [InlineData("sharded")]
+    public Task A_fused_unet_has_the_losses_of_a_composed_one(string strategy)
+    {
+        string images = SegmentationTests.WriteSquares(directory.FullPath, 30);
+        JobSpec job = new() { Workload = images, Task = "segmentation", ImageSize = 64, BatchSize = 4, MaxSteps = 4, RunDirectory = Run };
+        return AssertEqualLossesAsync(job, strategy);
+    }
+
+    [Fact]
+    [Trait("Platform", "Linux")]
+    public async Task A_warm_step_reuses_a_tensor_above_64_MiB()
+    {
+        // The logits have 20,000 pages.
+        JobSpec job = CreateLlamaJob(vocabulary: 32_000) with { BatchSize = 8, MaxSteps = 8 };
+
+        JobResult result = await NewTaskTests.Runner.RunIsolatedAsync(job, null, TestContext.Current.CancellationToken);
+
+        Assert.True(result.ExitCode == 0, result.Failure);
+        long? fewest = File.ReadLines(Path.Combine(Run, "metrics.jsonl")).Min(static line => (long?)JsonNode.Parse(line)!["page_faults"]);
+        Assert.InRange(fewest!.Value, 0, 5000);
+    }
+
+    private async Task AssertEqualLossesAsync(JobSpec job, string strategy)
+    {
+        TrainSummary composed = await TrainOnTwoRanksAsync(job with { Strategy = strategy, Resolved = "fused-operators=False" });
+        TrainSummary fused = await TrainOnTwoRanksAsync(job with { Strategy = strategy });
+
+        Assert.Equal(composed.LossHistory, fused.LossHistory, static (a, b) => Math.Abs(a - b) < 1e-4 * a);
+        Assert.Equal(composed.TestLoss, fused.TestLoss, 1e-4 * composed.TestLoss);
+        Assert.NotEqual(composed.ParameterChecksum, fused.ParameterChecksum);
+    }
+
+    private async Task<TrainSummary> TrainOnTwoRanksAsync(JobSpec job)
+    {
+        await using var cluster = new ThreadCluster(job, 2);
+        Assert.All(await cluster.RunAsync(), Assert.Null);
+        return TrainSummary.Read(Run)!;
+    }
+
+    private JobSpec CreateLlamaJob(int vocabulary)
+    {
+        string llama = $$"""
+            {"model_type": "llama", "hidden_size": 32, "intermediate_size": 64, "num_hidden_layers": 2, "num_attention_heads": 4,
+             "num_key_value_heads": 2, "max_position_embeddings": 80, "vocab_size": {{vocabulary}}}
+            """;
+        var random = new Random(1);
+        string[] lines = [.. Enumerable.Range(0, 500).Select(_ => random.GetString("abc ", 60))];
+        return new()
+        {
+            Workload = TaskSamples.Lines(directory.FullPath, "text.txt", lines),
+            Task = "language-model",
+            Model = TaskSamples.Lines(directory.FullPath, "config.json", [llama]),
+            Context = 80,
+            MaxSteps = 4,
+            RunDirectory = Run,
+        };
+    }
+}
