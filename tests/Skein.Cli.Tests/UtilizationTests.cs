@@ -51,6 +51,19 @@ public sealed class UtilizationTests
         Assert.Null(run.GpuMemoryBytes);
     }
 
+    // The encoder halves 72 pixels to 36, 18, 9 and 5.
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task A_UNet_with_an_odd_level_is_counted()
+    {
+        using var runs = new BenchmarkRuns(
+            static (spec, _, token) => new JobRunner().RunAsync(spec, token), seed: 0, TestContext.Current.CancellationToken);
+
+        TrainSummary run = await runs.TrainAsync(BenchmarkJob.UNet(side: 72, batch: 3, steps: 1), new(Workers: 1), steps: 1);
+
+        Assert.True(run.ModelFlopsUtilization > 0);
+    }
+
     [Theory]
     [InlineData(800e12, 8192)]
     [InlineData(8e12, 4096)]

@@ -71,7 +71,8 @@ internal sealed class UNet : Layer
             Tensor skip = skips[level];
             Tensor enlarged = nn.functional.interpolate(laterals[level].call(features), scale_factor: [Stride, Stride]);
             // The encoder has rounded an odd side up.
-            if (enlarged.numel() > skip.numel()) enlarged = enlarged.narrow(2, 0, skip.size(2)).narrow(3, 0, skip.size(3));
+            bool isTooLarge = enlarged.size(2) > skip.size(2) || enlarged.size(3) > skip.size(3);
+            if (isTooLarge) enlarged = enlarged.narrow(2, 0, skip.size(2)).narrow(3, 0, skip.size(3));
             features = decoders[level].call(skip + enlarged);
         }
 
