@@ -37,6 +37,7 @@ internal sealed class CompressionChoice
     private readonly CompressionOptions options;
     private readonly List<ParameterPlace> places = [];
     private readonly int length;
+    private readonly long largestParameter;
     private double[] quickest = [];
     private double expected;
     private int steps;
@@ -52,11 +53,9 @@ internal sealed class CompressionChoice
         (this.group, this.options) = (group, options);
         foreach ((string name, var parameter) in model.named_parameters())
         {
-            if (!parameter.requires_grad || options.Rules.Of(name) != CompressionSpec.Auto || length + parameter.numel() > MostValues)
-            {
-                continue;
-            }
-
+            if (!parameter.requires_grad || options.Rules.Of(name) != CompressionSpec.Auto) continue;
+            largestParameter = Math.Max(largestParameter, parameter.numel());
+            if (length + parameter.numel() > MostValues) continue;
             places.Add(ParameterPlace.Of("", length, parameter.shape));
             length += (int)parameter.numel();
         }
@@ -102,7 +101,7 @@ internal sealed class CompressionChoice
     private CompressionSpec Choose()
     {
         long start = options.Clock.GetTimestamp();
-        double[] seconds = [.. Candidates.Select(Measure)];
+        double[] seconds = [.. Candidates.Select(spec => FitsModel(spec) ? Measure(spec) : double.PositiveInfinity)];
         // The slowest rank's count.
         group.AllReduce(seconds.AsSpan(), ReduceOperation.Max);
         int best = 0;
@@ -115,6 +114,9 @@ internal sealed class CompressionChoice
         cost = options.Clock.GetElapsedTime(start, chosen);
         return Candidates[best];
     }
+
+    private bool FitsModel(CompressionSpec spec) =>
+        largestParameter <= VectorLimit.CountMostValues(spec, options.WarmupSteps, group.WorldSize);
 
     /// <summary>Returns the seconds of one average of a made-up gradient, the waiting for the network and the computing together.</summary>
     private double Measure(CompressionSpec spec)
