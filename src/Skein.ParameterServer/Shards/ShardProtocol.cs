@@ -120,6 +120,16 @@ internal sealed class ShardProtocol : IDisposable
     private void Open(ShardRequest request)
     {
         ShardLayout asked = request.Layout!;
+        bool keepsPulledCopies = settings.DelayCompensation > 0 && !consistency.Synchronous;
+        if (keepsPulledCopies && asked.DenseLength > Array.MaxLength)
+        {
+            request.Peer.Refuse(
+                request.Header,
+                $"a server would hold {asked.DenseLength:N0} parameters, but the limit of delay compensation is {Array.MaxLength:N0}: "
+                + "raise --servers, or remove --delay-compensation");
+            return;
+        }
+
         if (model is null)
         {
             try
