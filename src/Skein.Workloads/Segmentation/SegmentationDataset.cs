@@ -94,7 +94,7 @@ internal sealed class SegmentationDataset(
         bool isFocused = EpochSeed is not null && !marked.IsEmpty && random.NextDouble() < FocusedShare;
         if (isFocused && !marked.Contains(slice)) slice = marked[random.Next(marked.Length)];
 
-        byte[] pixels = ArrayPool<byte>.Shared.Rent(whole.Length);
+        byte[] pixels = ArrayPool<byte>.Shared.Rent(whole.Length + SliceView.Lanes);
         byte[] mask = ArrayPool<byte>.Shared.Rent(store.MostMaskBytes);
         ImageShape maskShape = store.Read(image, slice, pixels, mask);
         Vector2 middle = patch == whole ? default : ChooseMiddle(mask.AsSpan(0, maskShape.Length), maskShape, isFocused, ref random);

@@ -1,5 +1,7 @@
 using System.Numerics;
 using System.Runtime.CompilerServices;
+using System.Runtime.InteropServices;
+using System.Runtime.Intrinsics;
 using Skein.Data.Images;
 using Skein.Training;
 
@@ -11,6 +13,9 @@ namespace Skein.Workloads.Segmentation;
 /// <param name="ToSlice">Maps a position in the patch to one in the slice, in pixels.</param>
 internal readonly record struct SliceView(ImageShape Slice, ImageShape Patch, Matrix3x2 ToSlice)
 {
+    /// <summary>The number of channels that are interpolated together.</summary>
+    public const int Lanes = 4;
+
     // The largest changes: a share of the patch's side, radians, and logarithms of factors.
     private const float MostShift = 0.06f, MostTurn = 0.2f, MostZoom = 0.12f, MostStretch = 0.06f;
 
@@ -36,32 +41,22 @@ internal readonly record struct SliceView(ImageShape Slice, ImageShape Patch, Ma
     }
 
     /// <summary>Writes the patch's standardized values [height, width, channels], by bilinear interpolation.</summary>
-    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    /// <remarks>The slice's pixels must be followed by <see cref="Lanes"/> spare bytes.</remarks>
     public void WritePixels(ReadOnlySpan<byte> pixels, ImagePreprocessing input, Span<float> patch)
     {
-        int channels = Slice.Channels;
-        Span<float> means = stackalloc float[channels];
-        Span<float> scales = stackalloc float[channels];
-        for (int channel = 0; channel < channels; channel++)
+        for (int first = 0; first < Slice.Channels; first += Lanes)
         {
-            means[channel] = (float)(byte.MaxValue * input.Mean[channel % input.Mean.Count]);
-            scales[channel] = (float)(1 / (byte.MaxValue * input.Deviation[channel % input.Mean.Count]));
-        }
-
-        for (int at = 0; at < Patch.Height * Patch.Width; at++)
-        {
-            Vector2 position = Locate(at);
-            var row = new LinearTap(position.Y, Slice.Height);
-            var column = new LinearTap(position.X, Slice.Width);
-            ReadOnlySpan<byte> upper = pixels[(row.Before * Slice.Width * channels)..];
-            ReadOnlySpan<byte> lower = pixels[(row.After * Slice.Width * channels)..];
-            for (int channel = 0; channel < channels; channel++)
+            int count = Math.Min(Lanes, Slice.Channels - first);
+            Vector4 means = default;
+            Vector4 scales = default;
+            for (int lane = 0; lane < count; lane++)
             {
-                int left = (column.Before * channels) + channel;
-                int right = (column.After * channels) + channel;
-                float value = row.Blend(column.Blend(upper[left], upper[right]), column.Blend(lower[left], lower[right]));
-                patch[(at * channels) + channel] = (value - means[channel]) * scales[channel];
+                int color = (first + lane) % input.Mean.Count;
+                means[lane] = (float)(byte.MaxValue * input.Mean[color]);
+                scales[lane] = (float)(1 / (byte.MaxValue * input.Deviation[color]));
             }
+
+            WriteChannels(pixels[first..], count, means, scales, patch[first..]);
         }
     }
 
@@ -70,18 +65,59 @@ internal readonly record struct SliceView(ImageShape Slice, ImageShape Patch, Ma
     public void WriteClasses(ReadOnlySpan<byte> mask, ImageShape shape, Span<byte> patch)
     {
         Vector2 scale = SizeOf(shape) / SizeOf(Slice);
-        for (int at = 0; at < Patch.Height * Patch.Width; at++)
+        Vector2 last = SizeOf(shape) - Vector2.One;
+        Matrix3x2 toSlice = ToSlice;
+        for (int y = 0; y < Patch.Height; y++)
         {
-            Vector2 position = Locate(at) * scale;
-            int row = Math.Clamp((int)position.Y, 0, shape.Height - 1);
-            patch[at] = mask[(row * shape.Width) + Math.Clamp((int)position.X, 0, shape.Width - 1)];
+            Span<byte> row = patch.Slice(y * Patch.Width, Patch.Width);
+            for (int x = 0; x < row.Length; x++)
+            {
+                Vector128<int> nearest = Truncate(Vector2.ClampNative(Locate(x, y, toSlice) * scale, Vector2.Zero, last));
+                row[x] = mask[(nearest[1] * shape.Width) + nearest[0]];
+            }
+        }
+    }
+
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    private void WriteChannels(ReadOnlySpan<byte> pixels, int count, Vector4 means, Vector4 scales, Span<float> patch)
+    {
+        int channels = Slice.Channels;
+        int rowLength = Slice.Width * channels;
+        Vector2 last = SizeOf(Slice) - Vector2.One;
+        Matrix3x2 toSlice = ToSlice;
+        for (int y = 0; y < Patch.Height; y++)
+        {
+            for (int x = 0; x < Patch.Width; x++)
+            {
+                Vector2 index = Vector2.ClampNative(Locate(x, y, toSlice) - new Vector2(0.5f), Vector2.Zero, last);
+                Vector2 weights = index - Vector2.Truncate(index);
+                Vector128<int> before = Truncate(index);
+                int at = (before[1] * rowLength) + (before[0] * channels);
+                int right = index.X < last.X ? channels : 0;
+                int below = index.Y < last.Y ? rowLength : 0;
+                Vector4 upper = Blend(Read(pixels, at), Read(pixels, at + right), weights.X);
+                Vector4 lower = Blend(Read(pixels, at + below), Read(pixels, at + below + right), weights.X);
+                Vector4 values = (Blend(upper, lower, weights.Y) - means) * scales;
+                Span<float> pixel = patch.Slice(((y * Patch.Width) + x) * channels, count);
+                for (int lane = 0; lane < pixel.Length; lane++) pixel[lane] = values[lane];
+            }
         }
     }
 
     [MethodImpl(MethodImplOptions.AggressiveInlining)]
-    private Vector2 Locate(int pixel)
+    private static Vector2 Locate(int x, int y, in Matrix3x2 toSlice) => Vector2.Transform(new(x + 0.5f, y + 0.5f), toSlice);
+
+    [MethodImpl(MethodImplOptions.AggressiveInlining)]
+    private static Vector128<int> Truncate(Vector2 position) => Vector128.ConvertToInt32Native(position.AsVector128Unsafe());
+
+    [MethodImpl(MethodImplOptions.AggressiveInlining)]
+    private static Vector4 Read(ReadOnlySpan<byte> pixels, int at)
     {
-        (int y, int x) = Math.DivRem(pixel, Patch.Width);
-        return Vector2.Transform(new(x + 0.5f, y + 0.5f), ToSlice);
+        Vector128<byte> bytes = Vector128.CreateScalar(MemoryMarshal.Read<uint>(pixels.Slice(at, Lanes))).AsByte();
+        return Vector128.ConvertToSingle(Vector128.WidenLower(Vector128.WidenLower(bytes)).AsInt32()).AsVector4();
     }
+
+    // Vector4.Lerp rounds differently, which would change stored runs.
+    [MethodImpl(MethodImplOptions.AggressiveInlining)]
+    private static Vector4 Blend(Vector4 before, Vector4 after, float weight) => before + (weight * (after - before));
 }
