@@ -2,6 +2,7 @@ using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core;
 using Skein.Data;
+using Skein.Training.LibTorch;
 using Skein.Workloads;
 
 namespace Skein.Jobs;
@@ -39,7 +40,12 @@ internal static class WorkerData
     public static async Task<TrainOptions> LoadAsync(TrainOptions job, CancellationToken cancellationToken)
     {
         job.Phases.Enter(JobPhase.Prepare);
-        if (job.Network is { } network) await ExternalFiles.FetchAsync(network, cancellationToken);
+        if (job.Network is { } network)
+        {
+            IntraOpThreads.ReleaseTeamsOfPool();
+            await ExternalFiles.FetchAsync(network, cancellationToken);
+        }
+
         return await Usage.OfDataAsync(async () =>
         {
             await job.Data!.LoadAsync(cancellationToken);

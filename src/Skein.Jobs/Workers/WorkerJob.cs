@@ -5,6 +5,7 @@ using Skein.Core.Runs;
 using Skein.Data;
 using Skein.Training;
 using Skein.Training.Elastic;
+using Skein.Training.LibTorch;
 using Skein.Workloads.Scheduling;
 using Skein.Workloads.Tasks;
 
@@ -66,6 +67,7 @@ internal sealed class WorkerJob : IAsyncDisposable
     private async Task<bool> RunGenerationAsync()
     {
         Worker worker = await PrepareAsync();
+        if (worker.Options.Network is not null) IntraOpThreads.ReleaseTeamsOfPool();
         worker = FitPlacement.Place(worker);
         if (folds.Run(worker) is not { } validated) return false;
         worker = await FormTeamAsync(validated);

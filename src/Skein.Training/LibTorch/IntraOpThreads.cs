@@ -36,6 +36,12 @@ internal static unsafe class IntraOpThreads
     private static readonly delegate* unmanaged<int, void> SetCount =
         (delegate* unmanaged<int, void>)NativeLibTorch.FindExport(new("omp_set_num_threads"));
 
+    // Its handler runs on each thread that enters or leaves an async flow with this value.
+    private static readonly AsyncLocal<bool> ReleasesPoolTeams = new(static change =>
+    {
+        if (!change.CurrentValue && Thread.CurrentThread.IsThreadPoolThread) ReleaseTeam();
+    });
+
     /// <summary>Runs one share of the work on each thread of the calling thread's team, and waits for all.</summary>
     /// <param name="body">The work.</param>
     /// <param name="elements">Its size. Small work stays on the calling thread.</param>
@@ -59,6 +65,9 @@ internal static unsafe class IntraOpThreads
     {
         if (Pause is not null) _ = Pause(SoftPause);
     }
+
+    /// <summary>Makes each thread of the pool end its team when it leaves the calling async method, or a task that this starts.</summary>
+    public static void ReleaseTeamsOfPool() => ReleasesPoolTeams.Value = true;
 
     /// <summary>Sets the size of the calling thread's team until the result is disposed. Other threads are not affected.</summary>
     public static Limit Use(int threads)

@@ -34,6 +34,26 @@ public sealed class IntraOpThreadsTests
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
+    public async Task A_thread_of_the_pool_ends_its_team_after_a_task()
+    {
+        var body = new Recorder();
+        IntraOpThreads.ReleaseTeamsOfPool();
+
+        await Task.Run(RunOnTwoThreads, TestContext.Current.CancellationToken);
+        // The continuation may have run on the task's thread.
+        await Task.Factory.StartNew(AssertEnded, CancellationToken.None, TaskCreationOptions.LongRunning, TaskScheduler.Default);
+
+        void RunOnTwoThreads()
+        {
+            using IntraOpThreads.Limit limit = IntraOpThreads.Use(2);
+            IntraOpThreads.Run(body, elements: 100_000);
+        }
+
+        void AssertEnded() => Assert.True(body.Seen.Single(static entry => entry.Share == (1, 2)).Thread.Join(TimeSpan.FromMinutes(1)));
+    }
+
+    [Fact]
     public void A_limit_applies_until_it_is_disposed()
     {
         int seen;
