@@ -57,15 +57,15 @@ internal static class NewtonSchulz
     private static Tensor Iterate(Tensor wide, int count)
     {
         using DisposeScope scope = NewDisposeScope();
-        Tensor gram = Multiply(wide, wide.transpose(-2, -1));   // [..., shorter, shorter]
+        Tensor gram = MultiplySymmetric(wide, wide.transpose(-2, -1));   // [..., shorter, shorter]
         Tensor factor = EvaluatePolynomial(gram);
         Tensor product = factor.alias();
         for (int i = 1; i < count; i++)
         {
-            Replace(ref gram, Multiply(factor, gram));
-            Replace(ref gram, Multiply(gram, factor));
+            Replace(ref gram, MultiplySymmetric(factor, gram));
+            Replace(ref gram, MultiplySymmetric(gram, factor));
             Replace(ref factor, EvaluatePolynomial(gram));
-            Replace(ref product, Multiply(factor, product));
+            Replace(ref product, MultiplySymmetric(factor, product));
         }
 
         gram.Dispose();
@@ -84,11 +84,22 @@ internal static class NewtonSchulz
     // A + B G + C G²
     private static Tensor EvaluatePolynomial(Tensor gram)
     {
-        Tensor sum = IsStack(gram) ? AddProducts(B, gram, C, gram, gram) : gram.addmm(gram, gram, B, C);
+        Tensor sum = SumPowers(gram);
         using Tensor diagonal = sum.diagonal(0, -2, -1);
         diagonal.add_(A);
         return sum;
     }
+
+    // B G + C G²
+    private static Tensor SumPowers(Tensor gram)
+    {
+        if (IsStack(gram)) return AddProducts(B, gram, C, gram, gram);
+        return SymmetricProduct.Suits(gram) ? SymmetricProduct.Compute(gram, gram).mul_(C).add_(gram, B) : gram.addmm(gram, gram, B, C);
+    }
+
+    // Polynomials of one Gram matrix commute, so their products are symmetric too.
+    private static Tensor MultiplySymmetric(Tensor left, Tensor right) =>
+        SymmetricProduct.Suits(left) ? SymmetricProduct.Compute(left, right) : Multiply(left, right);
 
     // beta · stack + alpha · left · right. TorchSharp's own baddbmm mixes up its operands.
     private static Tensor AddProducts(double beta, Tensor stack, double alpha, Tensor left, Tensor right) =>

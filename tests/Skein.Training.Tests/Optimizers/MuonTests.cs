@@ -31,11 +31,16 @@ public sealed class MuonTests
         }
     }
 
-    [Fact]
-    public void A_wide_matrix_of_low_rank_is_orthogonalized_accurately()
+    [Theory]
+    [InlineData(48, 400, 3)]
+    [InlineData(300, 700, 3)]
+    [InlineData(700, 300, 100)]
+    [InlineData(200, 200, 100)]
+    public void A_matrix_of_low_rank_is_orthogonalized_accurately(long rows, long columns, long rank)
     {
         using DisposeScope scope = NewDisposeScope();
-        Tensor matrix = CreateValues([48, 3], 0).mm(CreateValues([3, 400], 1));
+        using FusedOperator.Scope fused = FusedOperator.Enable();
+        Tensor matrix = CreateValues([rows, rank], 0).mm(CreateValues([rank, columns], 1));
         (Tensor left, Tensor values, Tensor right) = linalg.svd(matrix.to(float64), fullMatrices: false);
         values /= values.norm();
         for (int i = 0; i < 5; i++) values = (3.4445 * values) - (4.775 * values.pow(3)) + (2.0315 * values.pow(5));
