@@ -64,6 +64,7 @@ internal sealed class BenchmarkRuns(IsolatedRun run, long seed, CancellationToke
         Device = setup.Device,
         Workers = setup.Workers,
         Precision = setup.Precision,
+        Resolved = setup.FusesOperators ? null : "fused-operators=False",
         Seed = seed,
         Grace = GraceSeconds,
         RunDirectory = folder.PathOf($"run-{started}"),

@@ -15,6 +15,9 @@ internal sealed record BenchmarkSetup(int Workers, int Gpus = 0, string Precisio
 
     public string Device => Gpus == 0 ? "cpu" : "cuda";
 
+    /// <summary>False for the reference, so that the comparison also checks the fused operators.</summary>
+    public bool FusesOperators { get; init; } = true;
+
     /// <summary>The reason why several workers on GPUs do not use NCCL, or null.</summary>
     public string? WhyNotNccl { get; private init; }
 

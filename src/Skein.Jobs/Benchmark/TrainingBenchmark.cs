@@ -13,7 +13,7 @@ namespace Skein.Jobs.Benchmark;
 /// <param name="hostBytes">The free memory of the host.</param>
 internal sealed class TrainingBenchmark(BenchmarkSetup setup, BenchmarkRuns runs, double hostBytes)
 {
-    private static readonly BenchmarkSetup OneCpuProcess = new(Workers: 1);
+    private static readonly BenchmarkSetup OneCpuProcess = new(Workers: 1) { FusesOperators = false };
 
     /// <summary>Runs the benchmark with a process for each job, so that each has its own peak memory.</summary>
     /// <exception cref="UsageException">An option is invalid.</exception>
