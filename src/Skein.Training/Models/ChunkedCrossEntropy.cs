@@ -111,13 +111,7 @@ public static class ChunkedCrossEntropy
     /// <summary>Returns the labels' log-probabilities, and all probabilities. It may overwrite the logits.</summary>
     private static (Tensor Chosen, Tensor? Probabilities) Normalize(Tensor logits, Tensor labels, bool needsProbabilities)
     {
-        if (FusedOperator.Accepts(logits) && logits.is_contiguous())
-        {
-            Tensor chosenLogits = logits.gather(1, labels);
-            Tensor logSums = SoftmaxKernel.Apply(logits);
-            return (chosenLogits.sub_(logSums), logits);
-        }
-
+        if (FusedOperator.Accepts(logits) && logits.is_contiguous()) return (SoftmaxKernel.Apply(logits, labels), logits);
         Tensor logarithms = special.log_softmax(logits, 1, float32);
         Tensor chosen = logarithms.gather(1, labels);
         return (chosen, needsProbabilities ? logarithms.exp_() : null);

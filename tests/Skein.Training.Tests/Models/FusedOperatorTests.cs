@@ -68,15 +68,16 @@ public class FusedOperatorTests
     {
         using var scope = NewDisposeScope();
         using var generator = new Generator(1);
-        Tensor logits = randn(40, classes, generator: generator) * 30;
+        Tensor logits = (randn(40, classes, generator: generator) * 30) + 1000;
+        Tensor labels = logits.argmax(1, keepdim: true);
         logits[0, 1] = float.NaN;
         logits[1, 2] = float.NegativeInfinity;
         Tensor exact = logits.to(float64);
 
-        Tensor logSums = SoftmaxKernel.Apply(logits);
+        Tensor chosen = SoftmaxKernel.Apply(logits, labels);
 
         Assert.True(exact.softmax(1).allclose(logits.to(float64), rtol: 1e-5, atol: 1e-20, equal_nan: true));
-        Assert.True(exact.logsumexp(1, keepdim: true).allclose(logSums.to(float64), rtol: 1e-6, atol: 1e-6, equal_nan: true));
+        Assert.True(exact.log_softmax(1).gather(1, labels).allclose(chosen.to(float64), rtol: 1e-6, atol: 1e-6, equal_nan: true));
     }
 
     [Fact]

@@ -9,18 +9,23 @@ internal static unsafe class SoftmaxKernel
 {
     private static int Lanes => Vector<float>.Count;
 
-    /// <summary>Replaces contiguous logits [n, classes] by probabilities, and returns each row's log-sum-exp as [n, 1].</summary>
-    public static Tensor Apply(Tensor logits)
+    /// <summary>Replaces contiguous logits [n, classes] by probabilities, and returns the log-probabilities of labels [n, 1].</summary>
+    public static Tensor Apply(Tensor logits, Tensor labels)
     {
-        Tensor logSums = empty(logits.size(0), 1, float32, CPU);
-        FloatRows rows = new(logits), results = new(logSums);
-        rows.ForEach(row => *results[row] = ApplyToRow(rows[row], rows.Width, scale: 1));
-        return logSums;
+        Tensor chosen = logits.gather(1, labels);
+        FloatRows rows = new(logits), results = new(chosen);
+        rows.ForEach(row =>
+        {
+            (float largest, float sum) = ApplyToRow(rows[row], rows.Width, scale: 1);
+            // In this order, large logits cancel before they can round a small loss away.
+            *results[row] = *results[row] - largest - MathF.Log(sum);
+        });
+        return chosen;
     }
 
-    /// <summary>Replaces values by softmax(scale · values), and returns their log-sum-exp.</summary>
+    /// <summary>Replaces values by softmax(scale · values). Returns the largest value, and the denominator relative to it.</summary>
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
-    public static float ApplyToRow(float* values, int count, float scale)
+    public static (float Largest, float Sum) ApplyToRow(float* values, int count, float scale)
     {
         int whole = count - (count % Lanes);
         float largest = FindLargest(values, count);
@@ -42,7 +47,7 @@ internal static unsafe class SoftmaxKernel
         float inverse = 1 / sum;
         for (int i = 0; i < whole; i += Lanes) (Vector.Load(values + i) * inverse).Store(values + i);
         for (int i = whole; i < count; i++) values[i] *= inverse;
-        return (largest * scale) + MathF.Log(sum);
+        return (largest, sum);
     }
 
     /// <summary>Replaces the gradient g of probabilities p by scale · p · (g − Σ p g). The count fills whole vectors.</summary>
