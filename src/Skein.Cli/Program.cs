@@ -24,7 +24,7 @@ if (FileDescriptors.AreTooFewToStart)
 
 StopSignals.ProcessExitsAfterStop = true;
 RunWriter.DefaultParent = "runs";
-return args is ["train", ..] ? MainThread.Lend(Run) : Run();
+return args.Contains("train") ? MainThread.Lend(Run) : Run();
 
 int Run()
 {
