@@ -1,5 +1,6 @@
 using System.Globalization;
 using Skein.Training;
+using Skein.Training.LibTorch;
 using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
@@ -22,7 +23,7 @@ internal static class MicroBatchChoice
     private const double FewestBytes = 64 << 20;
 
     // On a CPU, more tokens do not speed up the matrix products, and only take memory.
-    private const int EfficientTokens = 1000, EfficientTokensPerCore = 512;
+    private const int EfficientTokens = 1000, EfficientTokensPerThread = 512;
 
     // Activations of this size, or of this share of the other memory, are not worth another pass over the weights.
     private const double SmallActivations = 256 << 20, SmallShare = 0.25;
@@ -64,8 +65,8 @@ internal static class MicroBatchChoice
         if (EstimatePeak(1) is not { } least) return null;
 
         // Another split would change the last bits of a run.
-        bool repeatsRun = job.Resumed is not null || job.Spec.Resolved is not null;
         int? recorded = ReadRecorded(job);
+        bool repeatsRun = job.Resumed is not null || job.Resolved.FollowsRun || recorded is not null;
         if (repeatsRun && EstimatePeak(Math.Min(recorded ?? share, share)) <= KeptShare * memory) return recorded;
 
         // From the whole batch, so that the choice still holds when an elastic job shrinks.
@@ -96,8 +97,8 @@ internal static class MicroBatchChoice
     {
         // A sharded model communicates for each micro-batch.
         if (job.Device != "cpu" || job.Strategy.Traits.DividesModel || job.Size.TokensPerSample is not { } length) return null;
-        int cores = Environment.ProcessorCount / WorkerMemory.LocalWorkers(job);
-        return (int)Math.Ceiling(Math.Max(EfficientTokens, EfficientTokensPerCore * cores) / length);
+        int threads = ProcessTuning.CountThreads(WorkerMemory.LocalWorkers(job));
+        return (int)Math.Ceiling(Math.Max(EfficientTokens, (double)EfficientTokensPerThread * threads) / length);
     }
 
     private static int? ReadRecorded(TrainOptions job) =>

@@ -45,6 +45,10 @@ internal static class ProcessTuning
         if (torch.get_num_threads() > share) torch.set_num_threads(share);
     }
 
+    /// <summary>Returns the threads of one of so many workers on this host, without loading LibTorch.</summary>
+    internal static int CountThreads(int localWorkers) =>
+        int.TryParse(Environment.GetEnvironmentVariable(ThreadsVariable), out int given) ? given : CoreShare.Of(localWorkers);
+
     private static int? ShareOfCores(bool isRank)
     {
         try

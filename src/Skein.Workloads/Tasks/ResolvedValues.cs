@@ -22,6 +22,9 @@ internal sealed class ResolvedValues
     /// <summary>Whether the job has the defaults of the releases that stored none.</summary>
     public bool IsOfEarlierRelease => FindStored(DefaultsName) == Released;
 
+    /// <summary>Whether the stored values are those of a whole run or plan, rather than a few that the user has set.</summary>
+    public bool FollowsRun => IsOfEarlierRelease || stored.Keys.Any(static name => name.EndsWith(GroupSuffix, StringComparison.Ordinal));
+
     /// <summary>Splits the text form. A later value replaces an earlier one of the same name.</summary>
     /// <exception cref="ArgumentException">A part is not a pair.</exception>
     public static Dictionary<string, string> Parse(string? text)

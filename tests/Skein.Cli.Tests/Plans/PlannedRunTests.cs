@@ -208,10 +208,13 @@ public sealed class PlannedRunTests : IDisposable
         Assert.Null(MicroBatchChoice.Choose(job, memory: 1e13));
     }
 
-    [Fact]
-    public void A_language_model_on_cpus_takes_little_memory_even_if_there_is_plenty()
+    [Theory]
+    [InlineData(null)]
+    [InlineData("warmup-steps=0")]
+    public void A_language_model_on_cpus_takes_little_memory_even_if_there_is_plenty(string? resolved)
     {
-        TrainOptions job = Planned.Resolve(CreateJob("LanguageFineTuningTask") with { BatchSize = 1 << 20 }).WithSamples(1 << 20);
+        JobSpec spec = CreateJob("LanguageFineTuningTask") with { BatchSize = 1 << 20, Resolved = resolved };
+        TrainOptions job = Planned.Resolve(spec).WithSamples(1 << 20);
 
         TrainOptions split = JobResolver.Replan(job with { LargestMicroBatch = MicroBatchChoice.Choose(job, memory: 1e13) });
 
