@@ -27,7 +27,7 @@ LLAMA_FIELDS = ["hidden_size", "intermediate_size", "num_hidden_layers", "num_at
 # The shapes that --model-size gives with these vocabularies.
 LLAMAS = {"llama-5M": [224, 640, 5, 4, 4096], "llama-20M": [384, 960, 8, 8, 8192], "llama-100M": [768, 2048, 7, 8, 32768]}
 # The default batch size, and the number of steps.
-MODELS = {"llama-5M": (24, 4), "llama-20M": (24, 3), "llama-100M": (24, 2), "resnet18": (48, 3), "unet": (8, 14)}
+MODELS = {"llama-5M": (24, 4), "llama-20M": (24, 3), "llama-100M": (24, 2), "resnet18": (48, 3), "unet": (8, 20)}
 
 
 @dataclass(frozen=True)
@@ -49,7 +49,8 @@ def write_language_job(folder: Path, shape: list[int]) -> Job:
 
 def write_image_job(folder: Path, model: str) -> Job:
     side = 256 if model == "unet" else 224
-    for index in range(200):
+    # The U-Net's images are decoded in its first epoch, which must be a small part of the steps.
+    for index in range(50 if model == "unet" else 200):
         mask = Image.new("L", (side, side))
         ImageDraw.Draw(mask).circle((random.randrange(side), random.randrange(side)), side // 3, fill=255)
         image = Image.merge("RGB", [mask, Image.effect_noise(mask.size, 40), Image.effect_noise(mask.size, 40)])
@@ -87,7 +88,7 @@ def report_run(name: str, run: Measurement) -> float:
     text = f"{name}: {describe(seconds)} s a step, {run.seconds:.0f} s in all"
     if run.summary:
         system_share = statistics.median(step["kernel_seconds"] / step["cpu_seconds"] for step in steps[1:])
-        text += f", {system_share:.1%} in the operating system, {run.summary['peak_memory_bytes'] >> 20} MiB"
+        text += f", {system_share:.1%} in the operating system, {run.summary['peak_rss_bytes'] >> 20} MiB"
     print(text, flush=True)
     return statistics.median(seconds)
 
