@@ -29,6 +29,15 @@ internal readonly record struct MatrixStack(int[] Indices, MatrixShape Shape)
         return [.. stacks];
     }
 
+    /// <summary>Gives small matrices of equal width the rows of the tallest among them, so that they share a stack.</summary>
+    public static MatrixShape[] PadSmallShapes(MatrixShape[] shapes)
+    {
+        ILookup<long, long> rowsByWidth = shapes.Where(IsSmall).ToLookup(static shape => shape.Columns, static shape => shape.Rows);
+        return Array.ConvertAll(shapes, shape => IsSmall(shape) ? shape with { Rows = rowsByWidth[shape.Columns].Max() } : shape);
+
+        static bool IsSmall(MatrixShape shape) => shape.Rows <= NewtonSchulz.LargestCheapSide;
+    }
+
     /// <summary>Returns this stack's items of a list that has one for each of the step's matrices.</summary>
     public T[] Pick<T>(T[] all) => Array.ConvertAll(Indices, index => all[index]);
 }

@@ -36,7 +36,10 @@ internal sealed class MatrixUpdate(Parameter parameter, MomentumState state, Ada
     private double Rate => group.LearningRate!.Value * options.MatrixRateFactor;
 
     /// <summary>Returns consecutive views of a flat tensor, in the parameters' shapes.</summary>
-    public static Tensor[] Unflatten(MatrixUpdate[] updates, Tensor flat)
+    /// <param name="updates">The matrices.</param>
+    /// <param name="flat">Their elements.</param>
+    /// <param name="stride">The distance between the starts of two matrices; null if there is no padding between them.</param>
+    public static Tensor[] Unflatten(MatrixUpdate[] updates, Tensor flat, long? stride = null)
     {
         var views = new Tensor[updates.Length];
         long offset = 0;
@@ -44,16 +47,16 @@ internal sealed class MatrixUpdate(Parameter parameter, MomentumState state, Ada
         {
             using Tensor part = flat.narrow(0, offset, updates[i].Parameter.numel());
             views[i] = part.view(updates[i].Parameter.shape);
-            offset += part.numel();
+            offset += stride ?? part.numel();
         }
 
         return views;
     }
 
     /// <summary>Sets <see cref="Orthogonalized"/> to consecutive views of a flat tensor, in the caller's dispose scope.</summary>
-    public static void SetResults(MatrixUpdate[] updates, Tensor flat)
+    public static void SetResults(MatrixUpdate[] updates, Tensor flat, long? stride = null)
     {
-        Tensor[] views = Unflatten(updates, flat);
+        Tensor[] views = Unflatten(updates, flat, stride);
         for (int i = 0; i < views.Length; i++) updates[i].Orthogonalized = views[i];
     }
 

@@ -21,11 +21,11 @@ internal sealed class MuonKernels(MuonOptions options, bool trainsInBFloat16)
         MatrixStack.Group(updates.Select(static update => update.Shape), ranks, IsBatched(updates[0].Parameter));
 
     /// <summary>Fills a flat tensor with the directions: the next momentum, or with Nesterov's method the one after it.</summary>
-    public void WriteDirections(MatrixUpdate[] updates, Tensor flat)
+    public void WriteDirections(MatrixUpdate[] updates, Tensor flat, long? stride = null)
     {
         using DisposeScope scope = NewDisposeScope();
         double kept = options.Nesterov ? options.Momentum * options.Momentum : options.Momentum;
-        Tensor[] directions = MatrixUpdate.Unflatten(updates, flat);
+        Tensor[] directions = MatrixUpdate.Unflatten(updates, flat, stride);
         Foreach.Copy(directions, Array.ConvertAll(updates, static update => update.Gradient));
         flat.mul_(1 - kept);
         Tensor[] withMomentum = [.. directions.Where((_, index) => updates[index].Momentum is not null)];
@@ -33,13 +33,7 @@ internal sealed class MuonKernels(MuonOptions options, bool trainsInBFloat16)
     }
 
     /// <summary>Returns the orthogonalized directions of a stack of whole matrices, as a flat tensor.</summary>
-    public Tensor Orthogonalize(MatrixUpdate[] stack)
-    {
-        MatrixUpdate first = stack[0];
-        using Tensor directions = empty(stack.Length * first.Shape.Length, first.Parameter.dtype, first.Parameter.device);
-        WriteDirections(stack, directions);
-        return Orthogonalize(directions, first.Shape);
-    }
+    public Tensor Orthogonalize(MatrixUpdate[] stack) => OrthogonalizePadded(stack, stack[0].Shape);
 
     /// <summary>Orthogonalizes the flat directions of a stack into a new flat tensor.</summary>
     public Tensor Orthogonalize(Tensor directions, MatrixShape shape)
@@ -64,6 +58,16 @@ internal sealed class MuonKernels(MuonOptions options, bool trainsInBFloat16)
         }
     }
 
+    // Rows of zeros stay zero, and change no other row's result.
+    private Tensor OrthogonalizePadded(MatrixUpdate[] stack, MatrixShape padded)
+    {
+        Tensor first = stack[0].Parameter;
+        using Tensor directions = empty(stack.Length * padded.Length, first.dtype, first.device);
+        if (Array.Exists(stack, update => update.Shape != padded)) directions.zero_();
+        WriteDirections(stack, directions, padded.Length);
+        return Orthogonalize(directions, padded);
+    }
+
     // Most CPUs have no fast bfloat16 products, and float16 has too small a range.
     private ScalarType ChooseType(Tensor directions, MatrixShape shape)
     {
@@ -82,11 +86,13 @@ internal sealed class MuonKernels(MuonOptions options, bool trainsInBFloat16)
             return;
         }
 
-        foreach (MatrixStack stack in Stack(batch, ranks: 1))
+        // A rank that works alone launches every stack itself, and sends no padding anywhere.
+        MatrixShape[] shapes = MatrixStack.PadSmallShapes(Array.ConvertAll(batch, static update => update.Shape));
+        foreach (MatrixStack stack in MatrixStack.Group(shapes, ranks: 1, IsBatched(batch[0].Parameter)))
         {
             using DisposeScope scope = NewDisposeScope();
             MatrixUpdate[] stacked = stack.Pick(batch);
-            MatrixUpdate.SetResults(stacked, Orthogonalize(stacked));
+            MatrixUpdate.SetResults(stacked, OrthogonalizePadded(stacked, stack.Shape), stack.Shape.Length);
             SubtractResults(stacked);
         }
     }

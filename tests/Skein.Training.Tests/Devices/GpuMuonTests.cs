@@ -163,6 +163,30 @@ public sealed class GpuMuonTests : IDisposable
         }
     }
 
+    [Fact]
+    public void Small_matrices_of_equal_width_share_a_stack_and_keep_their_results()
+    {
+        using DisposeScope scope = NewDisposeScope();
+        var gpu = new SimulatedGpu(0);
+        long launches = 0;
+        Tensor expected = Step(CPU);
+        Assert.True(expected.allclose(Step(gpu.Device), rtol: 1e-4, atol: 1e-6));
+        // The iterations of three stacks alone would take 45.
+        Assert.InRange(launches, 15, 44);
+
+        Tensor Step(Device device)
+        {
+            Parameter[] weights = Array.ConvertAll([6, 40, 3], rows => new Parameter(zeros(rows, 24, device: device)));
+            foreach (Parameter weight in weights) weight.grad = MuonTests.CreateValues(weight.shape, 1).to(device);
+            using var optimizer = new Muon(weights, [], Rate);
+            optimizer.step();
+            long before = gpu.Launches;
+            optimizer.step();
+            launches = gpu.Launches - before;
+            return cat(weights).detach().cpu();
+        }
+    }
+
     // Each block has a tall and a wide matrix.
     private static Sequential CreateModel(int depth) => nn.Sequential(Enumerable.Range(0, depth)
         .SelectMany(static _ => (nn.Module<Tensor, Tensor>[])[nn.Linear(20, 40), nn.Tanh(), nn.Linear(40, 20)])
