@@ -130,14 +130,19 @@ public sealed class EdgeClient : IDisposable
     {
         Use(null);
         data.Words = JobSchema.Find(run)?.FindWords();
+        bool holdsOut = run.EdgeHoldsOut && options.TestData is null;
+        data.HoldOut = holdsOut && JobSchema.Find(run) is { } schema ? new(schema, () => device.Client!.Value) : null;
         await CheckFilesAsync(run, cancellationToken).ConfigureAwait(false);
         TrainingPackage package = await DownloadPackageAsync(data, cancellationToken).ConfigureAwait(false);
         SampleEncoder current = await CreateEncoderAsync(package, data, cancellationToken).ConfigureAwait(false);
         using var samples = new LocalSamples(data, current, connection.StateDirectory, package.Width);
-        using var trainer = new OnnxTrainer(package, samples, options, model => DeviceFiles.Write(ModelPath, file => file.Write(model)));
+        using var trainer = new OnnxTrainer(package, samples, options, SaveModel);
+        device.CompactScorer = trainer.ScoreAsync;
         await Task.Run(() => samples.Load(options.TestData, cancellationToken), cancellationToken).ConfigureAwait(false);
         return await device.RunAsync(trainer, cancellationToken).ConfigureAwait(false);
     }
+
+    private void SaveModel(byte[] model) => DeviceFiles.Write(ModelPath, file => file.Write(ModelThreshold.Apply(model, device.Settings)));
 
     private void Store(Dictionary<string, string?>[] added)
     {

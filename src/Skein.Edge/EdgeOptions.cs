@@ -8,7 +8,8 @@ public sealed record EdgeOptions
 
     /// <summary>
     /// A CSV file of held-out rows, on which the device evaluates each global model. It reports the loss and accuracy, except under secure
-    /// aggregation or differential privacy. Default null.
+    /// aggregation or differential privacy. They also give the fleet's pooled score. Default null: if the coordinator has a schema, a fifth
+    /// of the training rows is held out for that score.
     /// </summary>
     public string? TestData { get; init; }
 

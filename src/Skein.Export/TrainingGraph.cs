@@ -61,7 +61,11 @@ public static class TrainingGraph
         ModelProto preprocessing = Preprocessing(format, description.Input!.Shape);
         Tensor features = format.Synthesize(ExampleRows).Features();
         CapturedModel network = ModelCapture.Run(model, [features], new() { DynamicAxes = format.DynamicAxes });
-        var exported = new ModelGraph(description, format, network.Outputs[0].Shape);
+
+        // A device stores the federation's threshold in the description's target.
+        bool isTunable = description is { Labels.Count: 2, Preprocessing: not null };
+        if (isTunable) description = description.WithTarget(description.ReadTarget());
+        var exported = new ModelGraph(description, format, network.Outputs[0].Shape) { HasOpenThreshold = isTunable };
         Target target = exported.Target ?? throw new NotSupportedException("the model must return one logit for each class, or one number");
         Tensor labels = target.IsClassification ? arange(ExampleRows).remainder(target.Width) : linspace(-1, 1, ExampleRows);
         var graphs = LossGraphs.Derive(model, loss, features, labels);

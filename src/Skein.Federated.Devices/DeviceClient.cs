@@ -67,6 +67,9 @@ public sealed class DeviceClient : IDisposable
     /// <summary>Answers the coordinator's queries about held-out rows; null if the device takes no part in them.</summary>
     internal IHeldOutScorer? Scorer { get; init; }
 
+    /// <summary>Answers the queries of a private run's or an edge fleet's score; null if the device takes no part in them.</summary>
+    internal CompactScorer? CompactScorer { get; set; }
+
     /// <summary>The calibration that came with the final model; empty for none.</summary>
     internal double[] Settings { get; private set; } = [];
 
@@ -170,6 +173,7 @@ public sealed class DeviceClient : IDisposable
         await coordinator.EnrolAsync(cancellationToken).ConfigureAwait(false);
         // A traffic limit that fits a round need not fit the sums.
         IHeldOutScorer? scorer = options.MaxBytesPerDay is null ? Scorer : null;
+        coordinator.ScoresCompactly = CompactScorer is not null;
         personal = await coordinator
             .JoinAsync(trainer.Signature, trainer.HasOwnData, cancellationToken, trainer.Optimizers, scores: scorer is not null)
             .ConfigureAwait(false);
@@ -181,9 +185,7 @@ public sealed class DeviceClient : IDisposable
     private async Task<int> RunRoundsAsync(ILocalTrainer trainer, IHeldOutScorer? scorer, CancellationToken cancellationToken)
     {
         await PersonalState.AttachAsync(trainer, personal, coordinator, state, options.Logger, cancellationToken).ConfigureAwait(false);
-        scoring = scorer is null
-            ? null
-            : new(coordinator, state, policy, options, scorer, trainer.Length, CountSharedStatistics(trainer), personal);
+        scoring = new(coordinator, state, policy, options, scorer, CompactScorer, trainer.Length, CountSharedStatistics(trainer), personal);
 
         // An earlier process may have left an update.
         int accepted = await DeliverAsync(cancellationToken).ConfigureAwait(false) ? 1 : 0;
@@ -220,8 +222,8 @@ public sealed class DeviceClient : IDisposable
                         .ConfigureAwait(false);
                 }
 
-                trainer.Finish(last);
                 Settings = [.. finished.Settings];
+                trainer.Finish(last);
                 Evaluation? evaluation =
                     isPrivate ? null : await EvaluateAsync(trainer, Scored ?? last, cancellationToken).ConfigureAwait(false);
                 if (Scored is not null) trainer.Finish(last);
@@ -391,6 +393,7 @@ public sealed class DeviceClient : IDisposable
             steps?.ExpectedBatch > 0 ? steps.ExpectedBatch : task.BatchSize)
         {
             HasNoise = HasNoise(task),
+            IsRefit = task.IsRefit,
         };
     }
 

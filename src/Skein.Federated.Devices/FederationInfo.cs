@@ -20,6 +20,12 @@ public sealed record FederationInfo(string? Description, IReadOnlyList<string> C
     /// <summary>Whether the run scores a model instead of training one.</summary>
     internal bool OnlyScores { get; private init; }
 
+    /// <summary>Whether a private site without test data holds rows out for a <see cref="CompactQuery"/>.</summary>
+    internal bool SiteHoldsOut { get; private init; }
+
+    /// <summary>Whether an edge device without test data does.</summary>
+    internal bool EdgeHoldsOut { get; private init; }
+
     /// <summary>
     /// Asks the coordinator, with the device's credentials or the enrolment token. An enrolled device records the call in its
     /// <c>sent.jsonl</c>, and no other file is changed. A coordinator of an older release gives an empty result.
@@ -48,5 +54,7 @@ public sealed record FederationInfo(string? Description, IReadOnlyList<string> C
         Run = reply.Run,
         WasFinished = reply.WasFinished,
         OnlyScores = reply.OnlyScores,
+        SiteHoldsOut = reply.SiteHoldsOut,
+        EdgeHoldsOut = reply.EdgeHoldsOut,
     };
 }

@@ -68,6 +68,9 @@ public sealed record LocalRound(
     /// <summary>Whether the round has any kind of differential privacy.</summary>
     internal bool HasNoise { get; init; }
 
+    /// <summary>Whether the score is complete, so that held-out rows train too.</summary>
+    internal bool IsRefit { get; init; }
+
     /// <summary>Returns the generator that shuffles a client's samples in a round, on a device and in a simulation alike.</summary>
     public static SplitMix64 OrderOf(long seed, int round, int client) => new(seed, ((long)round << 32) + client);
 }

@@ -31,6 +31,15 @@ public sealed partial class FederatedServer
         return (MemoryMarshal.Cast<byte, long>(total)[..^1].ToArray(), sites);
     }
 
+    /// <summary>Returns the bytes of a training's column statistics and held-out sums.</summary>
+    internal async Task<QueryTraffic> CountQueryTrafficAsync(CancellationToken cancellationToken)
+    {
+        QueryTraffic heldOut = host.Watch.Current.Scoring?.Traffic ?? default;
+        if (model.Plan is null) return heldOut;
+        IStatisticsGrain statistics = host.Grains.GetGrain<IStatisticsGrain>(options.Run);
+        return heldOut.Add(await AskAsync(statistics.CountTrafficAsync, cancellationToken).ConfigureAwait(false));
+    }
+
     /// <summary>Returns all enrolled devices.</summary>
     internal Task<List<DeviceStatus>> ListDevicesAsync(CancellationToken cancellationToken) =>
         AskAsync(host.Grains.ListAsync, cancellationToken);

@@ -236,8 +236,17 @@ public sealed record FederatedServerOptions
     /// <summary>Receives warnings and errors, such as refused updates and database outages. Default: none.</summary>
     public ILogger Logger { get; init; } = NullLogger.Instance;
 
-    /// <summary>Has devices choose the best round and score it, from exact sums; null for neither. Called once the model exists.</summary>
+    /// <summary>Has devices choose the best round and score it; null for neither. Called once the model exists.</summary>
     internal Func<Grains.ScoringPlan>? CreateScoring { get; init; }
+
+    /// <summary>Whether the run may be scored by a <see cref="Devices.CompactQuery"/>.</summary>
+    internal bool HasCompactScore { get; init; }
+
+    /// <summary>Whether devices without test data hold rows out for it, each by its own hash.</summary>
+    internal bool HoldsOut { get; init; }
+
+    /// <summary>The noise of one query that would cost all that <see cref="CreatePrivacy"/> has charged for scores; or null.</summary>
+    internal StatisticsNoise? ScoreNoise { get; init; }
 
     /// <summary>Creates the coordinator's side of the column statistics, with this run's protection.</summary>
     internal StatisticsSurvey CreateSurvey(StatisticsPlan plan) => new(plan, CreatePrivacy?.Invoke().NoiseOfStatistics(SecureAggregation));

@@ -33,10 +33,10 @@ public sealed class FederatedEdgeTests : IDisposable
     {
         Task<FederatedResult> server = await StartAsync(Schema, clients: 3);
         string[] files = [Write("east", 0), Write("north", 20), Write("south", 40)];
-        using var edge = new EdgeClient(federation.Device("edge", files[0]).Options, new() { Data = files[0] });
 
         // Beside test data, such small devices train on all of their rows.
         string test = Write("west", 60);
+        using var edge = new EdgeClient(federation.Device("edge", files[0]).Options, new() { Data = files[0], TestData = test });
         IEnumerable<DeviceJob> others = files[1..].Select((file, at) => federation.Device($"d{at}", file) with { TestData = test });
         Task[] devices = [edge.RunAsync(), .. others.Select(static device => device.RunAsync())];
         await foreach (Task device in Task.WhenEach([.. devices, server])) await device;

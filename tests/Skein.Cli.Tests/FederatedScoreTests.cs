@@ -72,7 +72,7 @@ public sealed class FederatedScoreTests : IDisposable
     }
 
     [Fact]
-    public async Task A_private_run_pools_no_score_but_a_site_can_still_compare()
+    public async Task A_private_run_of_few_sites_pools_no_score_but_a_site_can_still_compare()
     {
         CoordinatorJob job = JobOf("three") with
         {

@@ -13,5 +13,6 @@ internal static class FederatedCommand
         FederatedQuality.Command(),
         CoordinatorBenchmark.Command(),
         CoordinatorChaos.Command(),
+        FleetBenchmark.Command(),
     };
 }

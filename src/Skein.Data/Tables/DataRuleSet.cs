@@ -150,6 +150,7 @@ internal sealed record DataRuleSet(int Version)
     // Federations
     public bool SplitsSitesLikeTraining => Since(3);
     public bool PoolsHistograms => Since(3);
+    public bool PoolsCompactScores => Since(7);
     public bool TrainsFederatedImagesLikePooled => Since(5);
     public bool GrowsSmallFederatedTrees => Since(5);
     public bool CountsGroupsOfCategories => Since(4);

@@ -18,6 +18,12 @@ internal sealed class LocalData(string? file, RecordLog records, ILogger logger)
     /// <summary>The words such as NA that the current run's schema lists as values; or null.</summary>
     public TableReading? Words { get; set; }
 
+    /// <summary>Chooses the rows that the current run only scores; null if it trains on all.</summary>
+    public RowHoldOut? HoldOut { get; set; }
+
+    /// <inheritdoc cref="RowHoldOut.Find"/>
+    public bool[] FindHeldOut(Rows rows) => HoldOut?.Find(rows) ?? new bool[rows.Count];
+
     /// <summary>Reads the file. A batch is valid until the next is requested.</summary>
     public IEnumerable<Rows> ReadFile(int batchSize) => file is null ? [] : Rows.ReadCsv(file, batchSize, Notify, Words);
 
@@ -62,11 +68,11 @@ internal sealed class LocalData(string? file, RecordLog records, ILogger logger)
         }
     }
 
-    /// <summary>Returns the rows that exist now for the column statistics. A column is read when the coordinator asks for it.</summary>
+    /// <summary>Returns the present training rows for the column statistics. A column is read when the coordinator asks for it.</summary>
     /// <param name="schema">The columns that it may ask for.</param>
     public LocalColumns ToColumns(JobSchema schema)
     {
-        int count = Math.Max(1, Read(static rows => rows.Count, StatisticsBatch).Sum());
+        int count = Math.Max(1, Read(rows => FindHeldOut(rows).Count(static isHeldOut => !isHeldOut), StatisticsBatch).Sum());
         return new LocalColumns(
             count, name => ValuesOf(name, new NumberReader(name).Read, double.NaN),
             name => ValuesOf(name, rows => RawInputs.Texts(rows, name), ""));
@@ -75,7 +81,12 @@ internal sealed class LocalData(string? file, RecordLog records, ILogger logger)
         IEnumerable<T> ValuesOf<T>(string name, Func<Rows, T[]> read, T missing)
         {
             schema.CheckColumn(name);
-            return Read(read, StatisticsBatch).SelectMany(static values => values).Concat(Enumerable.Repeat(missing, count)).Take(count);
+            IEnumerable<T> training =
+                from batch in Read(rows => read(rows).Zip(FindHeldOut(rows)), StatisticsBatch)
+                from row in batch
+                where !row.Second
+                select row.First;
+            return training.Concat(Enumerable.Repeat(missing, count)).Take(count);
         }
     }
 

@@ -12,26 +12,67 @@ internal sealed class LocalSamples(LocalData data, SampleEncoder encoder, string
 
     public SampleCache? Test { get; private set; }
 
+    /// <summary>The rows that <see cref="LocalData.HoldOut"/> keeps from training; null for none.</summary>
+    public SampleCache? HeldOut { get; private set; }
+
     /// <summary>Preprocesses all rows.</summary>
     /// <exception cref="InvalidDataException">A row of a file does not fit the model.</exception>
     /// <exception cref="FederatedException">There is no usable training row.</exception>
     public void Load(string? testFile, CancellationToken cancellationToken)
     {
-        Fill(Train, data.ReadFile(encoder.BatchSize).Select(encoder.Encode), cancellationToken);
+        Divide(data.ReadFile(encoder.BatchSize).Select(Encode), cancellationToken);
         Refresh();
-        if (Train.Count == 0) throw new FederatedException("none of this device's records fits the model; the warnings say why");
+        if (Train.Count == 0 && HeldOut is null)
+        {
+            throw new FederatedException("none of this device's records fits the model; the warnings say why");
+        }
+
         if (testFile is null) return;
         Test = new SampleCache(Path.Combine(folder, "test.cache"), width);
         Fill(Test, Rows.ReadCsv(testFile, encoder.BatchSize, words: data.Words).Select(encoder.Encode), cancellationToken);
     }
 
     /// <summary>Preprocesses the records that were added since the last call.</summary>
-    public void Refresh() => Fill(Train, data.ReadRecords(cursor, encoder.Encode, encoder.BatchSize), CancellationToken.None);
+    public void Refresh() => Divide(data.ReadRecords(cursor, Encode, encoder.BatchSize), CancellationToken.None);
+
+    /// <summary>Moves the held-out rows to the training rows, once they have given the score.</summary>
+    public void BeginRefit()
+    {
+        data.HoldOut = null;
+        using SampleCache? moved = HeldOut;
+        HeldOut = null;
+        float[] features = new float[width], label = new float[1];
+        for (int row = 0; row < moved?.Count; row++)
+        {
+            moved.Gather([row], features, label);
+            Train.Add(features, label);
+        }
+    }
 
     public void Dispose()
     {
         Train.Dispose();
         Test?.Dispose();
+        HeldOut?.Dispose();
+    }
+
+    private (float[] Features, float[] Labels, bool[] AreHeldOut) Encode(Rows rows)
+    {
+        (float[] features, float[] labels) = encoder.Encode(rows);
+        return (features, labels, data.FindHeldOut(rows));
+    }
+
+    private void Divide(IEnumerable<(float[], float[], bool[])> batches, CancellationToken cancellationToken)
+    {
+        foreach ((float[] features, float[] labels, bool[] areHeldOut) in batches)
+        {
+            cancellationToken.ThrowIfCancellationRequested();
+            for (int row = 0; row < labels.Length; row++)
+            {
+                SampleCache side = areHeldOut[row] ? HeldOut ??= new(Path.Combine(folder, "held-out.cache"), width) : Train;
+                side.Add(features.AsSpan(row * width, width), labels.AsSpan(row, 1));
+            }
+        }
     }
 
     private static void Fill(

@@ -51,6 +51,10 @@ internal sealed class OnnxTrainer : ILocalTrainer, IDisposable
     public Task<LocalEvaluation?> EvaluateAsync(float[] parameters, CancellationToken cancellationToken) =>
         Task.Run(() => Evaluate(parameters, cancellationToken), cancellationToken);
 
+    /// <inheritdoc cref="CompactScorer"/>
+    public Task<long[]> ScoreAsync(float[] parameters, CompactQuery query, CancellationToken cancellationToken) =>
+        Task.Run(() => Score(parameters, query, cancellationToken), cancellationToken);
+
     public void Finish(float[] parameters) => saveModel(package.ModelWith(parameters));
 
     public void Dispose()
@@ -68,7 +72,11 @@ internal sealed class OnnxTrainer : ILocalTrainer, IDisposable
 
         // The device may be offline when the run ends, so it keeps the latest trained model.
         if (round.Round > 1) Finish(round.Parameters);
+        if (round.IsRefit) samples.BeginRefit();
         samples.Refresh();
+
+        // All of a device's few rows may be held out.
+        if (samples.Train.Count == 0) return (new ClientUpdate(round.Client, 1, 1, round.Plan.LearningRate, new float[Length]), 0);
         training ??= new LossGraph(package, TrainingPackage.Gradient, capacity, threads);
         LocalTraining plan = round.Plan;
         int[] order = [.. Enumerable.Range(0, samples.Train.Count)];
@@ -93,6 +101,23 @@ internal sealed class OnnxTrainer : ILocalTrainer, IDisposable
 
         TensorPrimitives.Subtract(parameters, round.Parameters, parameters);
         return (new ClientUpdate(round.Client, order.Length, steps, plan.LearningRate, parameters), losses / order.Length / plan.Epochs);
+    }
+
+    private long[] Score(float[] parameters, CompactQuery query, CancellationToken cancellationToken)
+    {
+        samples.Refresh();
+        SampleCache? rows = query.IsCalibration ? samples.Train : samples.Test ?? samples.HeldOut;
+        if (rows is null) return query.Sum([]);
+        evaluation ??= new LossGraph(package, TrainingPackage.Evaluation, capacity, threads);
+        List<ScoredRow> scored = [];
+        evaluation.Run(parameters, rows, [.. Enumerable.Range(0, rows.Count)], Add, cancellationToken);
+        return query.Sum(scored);
+
+        void Add(ReadOnlySpan<float> outputs, ReadOnlySpan<float> labels)
+        {
+            int width = outputs.Length / labels.Length;
+            for (int row = 0; row < labels.Length; row++) scored.Add(query.Score(outputs.Slice(row * width, width), labels[row]));
+        }
     }
 
     private LocalEvaluation? Evaluate(float[] parameters, CancellationToken cancellationToken)

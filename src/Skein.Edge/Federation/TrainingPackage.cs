@@ -110,11 +110,11 @@ public sealed partial class TrainingPackage
         Dictionary<string, Range> places = [];
         int start = 0;
         foreach ((string name, int length) in Manifest.Parameters) places[name] = start..(start += length);
-        for (var field = new ProtoFields(Find(model, Graph)); field.MoveNext();)
+        for (var field = new ProtoFields(ProtoFields.Find(model, Graph)); field.MoveNext();)
         {
             if (field.Number != Initializer) continue;
-            if (!places.TryGetValue(Encoding.UTF8.GetString(Find(field.Bytes, TensorName)), out Range place)) continue;
-            ReadOnlySpan<byte> values = MemoryMarshal.AsBytes(parameters[place]), zeros = Find(field.Bytes, RawData);
+            if (!places.TryGetValue(Encoding.UTF8.GetString(ProtoFields.Find(field.Bytes, TensorName)), out Range place)) continue;
+            ReadOnlySpan<byte> values = MemoryMarshal.AsBytes(parameters[place]), zeros = ProtoFields.Find(field.Bytes, RawData);
             if (zeros.Length != values.Length || !model.AsSpan().Overlaps(zeros, out int offset))
             {
                 throw new InvalidDataException($"{Name} is damaged: its model does not match its manifest");
@@ -124,16 +124,6 @@ public sealed partial class TrainingPackage
         }
 
         return model;
-
-        static ReadOnlySpan<byte> Find(ReadOnlySpan<byte> message, int number)
-        {
-            for (var field = new ProtoFields(message); field.MoveNext();)
-            {
-                if (field.Number == number) return field.Bytes;
-            }
-
-            return [];
-        }
     }
 
     [JsonSourceGenerationOptions(

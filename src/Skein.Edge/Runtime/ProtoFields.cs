@@ -16,6 +16,17 @@ internal ref struct ProtoFields(ReadOnlySpan<byte> message)
     /// <summary>The current field's content; empty if it is an integer.</summary>
     public ReadOnlySpan<byte> Bytes { get; private set; }
 
+    /// <summary>Returns the content of a message's first field with this number; empty if there is none.</summary>
+    public static ReadOnlySpan<byte> Find(ReadOnlySpan<byte> message, int number)
+    {
+        for (var field = new ProtoFields(message); field.MoveNext();)
+        {
+            if (field.Number == number) return field.Bytes;
+        }
+
+        return [];
+    }
+
     /// <summary>Reads the integer at the start of <paramref name="bytes"/>, and advances past it.</summary>
     /// <exception cref="FormatException">The bytes end within the integer.</exception>
     public static ulong ReadVarint(scoped ref ReadOnlySpan<byte> bytes)

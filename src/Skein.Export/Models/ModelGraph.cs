@@ -4,6 +4,7 @@ using Onnx;
 using Skein.Data.Images;
 using Skein.Data.Prediction;
 using Skein.Edge;
+using Skein.Edge.Federation;
 using Skein.Export.Graphs;
 using Skein.Workloads;
 
@@ -41,6 +42,9 @@ internal sealed class ModelGraph
 
     /// <summary>What the model predicts; null if the file returns the network's output unchanged.</summary>
     public Target? Target { get; }
+
+    /// <summary>Whether a model of two classes decides by <see cref="ModelThreshold.Initializer"/>, which a device replaces.</summary>
+    public bool HasOpenThreshold { get; init; }
 
     public bool IsLanguageModel => description.Task == ModelTasks.LanguageModel;
 
@@ -101,8 +105,17 @@ internal sealed class ModelGraph
         return graph.Build(metadata);
     }
 
-    private static Value Decide(Target target, Value probabilities) => target.Threshold is { } threshold
-        ? (probabilities.Gather(target.PositiveClass, 1) >= threshold)
-            .Where(probabilities.Graph.Scalar(target.PositiveClass), probabilities.Graph.Scalar(1 - target.PositiveClass))
-        : probabilities.With("ArgMax", ("axis", 1), ("keepdims", false));
+    private Value Decide(Target target, Value probabilities)
+    {
+        if (target.Threshold is null && !HasOpenThreshold) return probabilities.With("ArgMax", ("axis", 1), ("keepdims", false));
+
+        // Without a threshold, a tie goes to the first class.
+        float threshold = target.Threshold ?? (target.PositiveClass == 0 ? 0.5f : MathF.BitIncrement(0.5f));
+        GraphBuilder graph = probabilities.Graph;
+        Value positive = probabilities.Gather(target.PositiveClass, 1);
+        Value limit = HasOpenThreshold
+            ? graph.Constant(OnnxFormat.ToProto<float>(DataType.Float, [threshold]), ModelThreshold.Initializer)
+            : graph.Scalar(threshold, DataType.Float);
+        return (positive >= limit).Where(graph.Scalar(target.PositiveClass), graph.Scalar(1 - target.PositiveClass));
+    }
 }

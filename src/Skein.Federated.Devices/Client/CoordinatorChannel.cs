@@ -130,6 +130,13 @@ internal sealed class CoordinatorChannel : IDisposable
             }
         }
 
+        // gRPC keeps the status of a plain HTTP reply only in this text.
+        if (error.Status.Detail.Contains("HTTP status code: 413", StringComparison.Ordinal))
+        {
+            return $"a proxy in front of {options.Server} refused a request as too large (HTTP 413): raise its limit, which is "
+                + "client_max_body_size in nginx. 1 MB is enough if the coordinator is up to date and each device reaches only one server";
+        }
+
         // Proxies use the same status for rate limits, which do pass.
         if (error.StatusCode == StatusCode.ResourceExhausted && error.Status.Detail.Contains("message size", StringComparison.Ordinal))
         {

@@ -12,7 +12,7 @@ using static Skein.Federated.Devices.Protocol.JoinRequest.Types;
 namespace Skein.Federated.Devices;
 
 /// <summary>A device's calls to its coordinator.</summary>
-internal sealed class CoordinatorConnection : IDisposable
+internal sealed partial class CoordinatorConnection : IDisposable
 {
     /// <summary>Headers that <c>federation.proto</c> explains.</summary>
     public const string RevisionHeader = "skein-revision", RunHeader = "skein-run";
@@ -22,8 +22,6 @@ internal sealed class CoordinatorConnection : IDisposable
 
     /// <summary>The header with <see cref="FederatedClientOptions.HasGroups"/>.</summary>
     public const string GroupsHeader = "skein-groups";
-
-    private const int PartBytes = 64 << 10;
 
     private static readonly TimeSpan WithdrawalTimeout = TimeSpan.FromSeconds(5);
 
@@ -51,6 +49,9 @@ internal sealed class CoordinatorConnection : IDisposable
 
     /// <summary>The <see cref="FederationInfo.Run"/> of all calls, which a later run refuses; null before the device knows it.</summary>
     public int? Run { get; set; }
+
+    /// <summary>Whether the device offers to answer a <see cref="CompactQuery"/> when it joins.</summary>
+    public bool ScoresCompactly { get; set; }
 
     /// <inheritdoc cref="FederationInfo.FetchAsync"/>
     public async Task<DescribeReply> DescribeAsync(ModelSignature? model, IEnumerable<string> columns, CancellationToken cancellationToken)
@@ -96,12 +97,14 @@ internal sealed class CoordinatorConnection : IDisposable
     {
         var request = new JoinRequest { Model = model.Digest, HasOwnData = hasOwnData, Optimizers = (Optimizers)optimizers };
         (request.Scores, request.FewestInSum, request.AdoptsLoss) = (scores, options.Policy.MinimumSumClients ?? 0, true);
+        request.ScoresCompactly = ScoresCompactly;
         request.Regularizes = optimizers != OptimizerSupport.SgdOnly;
         if (options.Name is { } name) request.Name = name;
         try
         {
             JoinReply reply = await AskAsync(calls.JoinAsync, request, cancellationToken).ConfigureAwait(false);
             if (reply.Expected is { } expected) throw Differs(model, expected);
+            TakesPieces = reply.TakesPieces;
             return reply.Personal;
         }
         catch (FederatedException error) when (error.InnerException is RpcException { StatusCode: StatusCode.Unimplemented })
@@ -174,25 +177,14 @@ internal sealed class CoordinatorConnection : IDisposable
     /// <param name="cancellationToken">Stops waiting.</param>
     public async Task<QueryReply> NextQueryAsync(int left, CancellationToken cancellationToken)
     {
-        var request = new NextQueryRequest { LeftRound = left };
+        var request = new NextQueryRequest { LeftRound = left, KnowsFleets = true };
         while (true)
         {
             QueryReply reply = await AskAsync(calls.NextQueryAsync, request, cancellationToken).ConfigureAwait(false);
+            TakesPieces = reply.TakesPieces;
             if (reply.HasPreprocessing || reply.Task is not null) return reply;
         }
     }
-
-    /// <summary>Delivers the answer to a query, and returns false if the query is closed.</summary>
-    public Task<bool> AnswerAsync(int round, byte[] answer, CancellationToken cancellationToken) => channel.AskAsync(
-        async limit =>
-        {
-            using AsyncClientStreamingCall<AnswerPart, UpdateReply> call = calls.Answer(Headers, cancellationToken: limit);
-            await WriteAsync(
-                call, answer.Chunk(PartBytes).Select(part => new AnswerPart { Round = round, Content = ByteString.CopyFrom(part) }), limit)
-                .ConfigureAwait(false);
-            return (await call.ResponseAsync.ConfigureAwait(false)).Outcome == UpdateReply.Types.Outcome.Accepted;
-        },
-        cancellationToken);
 
     /// <summary>Waits for something to do.</summary>
     /// <param name="left">A round that goes on without this device; 0 for none.</param>
@@ -289,23 +281,6 @@ internal sealed class CoordinatorConnection : IDisposable
             : CompressedVector.Decode(compression, whole, length, statistics);
     }
 
-    /// <summary>Delivers an update: it is on the coordinator's disk then, or its round is over.</summary>
-    /// <returns>False in the latter case.</returns>
-    public async Task<bool> DeliverAsync(Update update, FileStream change, CancellationToken cancellationToken)
-    {
-        long start = change.Position;
-        UpdateReply reply = await channel.AskAsync(
-            async limit =>
-            {
-                UpdateReply announced = await calls.AnnounceAsync(update, Headers, Deadline, limit).ResponseAsync.ConfigureAwait(false);
-                if (announced.Outcome != UpdateReply.Types.Outcome.Incomplete) return announced;
-                change.Position = start + announced.Offset;
-                return await UploadAsync(update, announced.Offset, change, limit).ConfigureAwait(false);
-            },
-            cancellationToken).ConfigureAwait(false);
-        return reply.Outcome == UpdateReply.Types.Outcome.Accepted;
-    }
-
     /// <summary>Brings a message of a secure sum.</summary>
     /// <returns>What the next one takes; null when the sum goes on without this device.</returns>
     public async Task<IReadOnlyList<SumPart>?> ExchangeAsync(SumMessage message, CancellationToken cancellationToken)
@@ -358,52 +333,6 @@ internal sealed class CoordinatorConnection : IDisposable
     private Task<TReply> AskAsync<TRequest, TReply>(
         Func<TRequest, CallOptions, AsyncUnaryCall<TReply>> call, TRequest request, CancellationToken cancellationToken) =>
         channel.AskAsync(limit => call(request, new(Headers, Deadline, limit)).ResponseAsync, cancellationToken);
-
-    private async Task<UpdateReply> UploadAsync(Update update, long offset, FileStream change, CancellationToken cancellationToken)
-    {
-        using AsyncClientStreamingCall<UploadPart, UpdateReply> call = calls.Upload(Headers, cancellationToken: cancellationToken);
-        await WriteAsync(call, Parts(), cancellationToken).ConfigureAwait(false);
-        return await call.ResponseAsync.ConfigureAwait(false);
-
-        IEnumerable<UploadPart> Parts()
-        {
-            var part = new UploadPart { Update = update, Offset = offset };
-            var buffer = new byte[PartBytes];
-            do
-            {
-                part.Content = ByteString.CopyFrom(buffer, 0, change.ReadAtLeast(buffer, PartBytes, throwOnEndOfStream: false));
-                yield return part;
-                part = new UploadPart();
-            }
-            while (change.Position < change.Length);
-        }
-    }
-
-    private async Task WriteAsync<T>(
-        AsyncClientStreamingCall<T, UpdateReply> call, IEnumerable<T> parts, CancellationToken cancellationToken)
-    {
-        foreach (T part in parts)
-        {
-            if (!await TryAsync(() => call.RequestStream.WriteAsync(part, cancellationToken)).ConfigureAwait(false)) return;
-            channel.NoteProgress();
-        }
-
-        await TryAsync(call.RequestStream.CompleteAsync).ConfigureAwait(false);
-
-        static async Task<bool> TryAsync(Func<Task> write)
-        {
-            try
-            {
-                await write().ConfigureAwait(false);
-                return true;
-            }
-            catch (Exception error) when (error is InvalidOperationException or IOException or HttpRequestException)
-            {
-                // The coordinator replied before the last part, or the connection closed. The call's response gives the reason.
-                return false;
-            }
-        }
-    }
 
     private FederatedException Differs(ModelSignature model, ModelTensors expected) => new(
         $"this device's model differs from that of the coordinator at {options.Server}: {model.DifferenceFrom(expected)}; "

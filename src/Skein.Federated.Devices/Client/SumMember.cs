@@ -4,6 +4,7 @@ using Google.Protobuf;
 using Microsoft.Extensions.Logging;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Privacy.SecureAggregation;
+using Skein.Federated.Statistics;
 
 namespace Skein.Federated.Devices;
 
@@ -50,7 +51,7 @@ internal sealed class SumMember
     {
         if (round.Protection.Sum is null)
         {
-            byte[] answer = MemoryMarshal.AsBytes(compute(1).AsSpan()).ToArray();
+            byte[] answer = AnswerFormat.Encode(compute(1), maySkipZeros: coordinator.TakesPieces);
             await coordinator.AnswerAsync(round.Round, answer, cancellationToken).ConfigureAwait(false);
             return;
         }

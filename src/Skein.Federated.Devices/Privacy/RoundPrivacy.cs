@@ -53,6 +53,13 @@ public sealed record RoundPrivacy(
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public double? StatisticsNoiseMultiplier { get; init; }
 
+    /// <summary>
+    /// The noise multiplier of one Gaussian release that costs as much as all sums for the run's thresholds and scores.
+    /// <see cref="Epsilon"/> includes it in advance. Null except in the first round of a run that has such sums.
+    /// </summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public double? ScoreNoiseMultiplier { get; init; }
+
     /// <summary>True if every client has sampled and clipped whole groups of rows, such as patients, in all rounds so far.</summary>
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
     public bool IsByGroup { get; init; }
@@ -83,6 +90,7 @@ public sealed record RoundPrivacy(
     public PrivacyAccountant SpendOn(PrivacyAccountant accountant)
     {
         if (StatisticsNoiseMultiplier is { } noise) StatisticsNoise.SpendOn(accountant, noise);
+        if (ScoreNoiseMultiplier is { } score) accountant.Spend(new SampledGaussian(1, score), 1);
         accountant.Spend(new SampledGaussian(SamplingRate, NoiseMultiplier), AccountedSteps(Scope, Steps));
         return accountant;
     }

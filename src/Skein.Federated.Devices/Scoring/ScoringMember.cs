@@ -1,13 +1,14 @@
 using System.Runtime.InteropServices;
 using Google.Protobuf;
+using Microsoft.Extensions.Logging;
 using Skein.Federated.Devices.Protocol;
 
 namespace Skein.Federated.Devices;
 
 /// <summary>Answers a coordinator's queries about held-out rows. It owns none of its arguments.</summary>
 internal sealed class ScoringMember(
-    CoordinatorConnection coordinator, DeviceState state, PolicyGuard policy, FederatedClientOptions options, IHeldOutScorer scorer,
-    int length, int statisticsLength, PersonalTerms? personal = null)
+    CoordinatorConnection coordinator, DeviceState state, PolicyGuard policy, FederatedClientOptions options, IHeldOutScorer? scorer,
+    CompactScorer? compactScorer, int length, int statisticsLength, PersonalTerms? personal = null)
 {
     /// <summary>The number of the first query: far from those of the column statistics, which count down from -1.</summary>
     public const int FirstQuery = -1_000_000;
@@ -22,7 +23,33 @@ internal sealed class ScoringMember(
     public float[]? Find(string hash) => latest.Hash == hash ? latest.Parameters : null;
 
     /// <exception cref="FederatedException">The device's policy refuses exact sums, or the query does not fit its model.</exception>
-    public async Task AnswerAsync(ScoringTask task, CancellationToken cancellationToken)
+    public Task AnswerAsync(ScoringTask task, CancellationToken cancellationToken) =>
+        task.HasCompactQuery ? AnswerCompactlyAsync(task, cancellationToken) : AnswerExactlyAsync(task, cancellationToken);
+
+    private async Task AnswerCompactlyAsync(ScoringTask task, CancellationToken cancellationToken)
+    {
+        if (compactScorer is null) return;
+        var query = CompactQuery.Parse(task.CompactQuery.Span);
+        TrainingTask round = NoisyAnswer.AsRound(task.Round, task.ToByteArray(), query.Length, query.Noise, task.Sum);
+        try
+        {
+            policy.Approve(round);
+        }
+        catch (FederatedException refusal)
+        {
+            // A device whose budget covered the training must still get the model.
+            options.Logger.LogWarning("the score leaves this device out, because {Reason}", refusal.Message);
+            return;
+        }
+
+        if (await DownloadAsync(task.Best, cancellationToken).ConfigureAwait(false) is not { } parameters) return;
+        long[] exact = await compactScorer(parameters, query, cancellationToken).ConfigureAwait(false);
+        await SumMember.AnswerAsync(coordinator, round, state.Identity, options, Protect, cancellationToken).ConfigureAwait(false);
+
+        long[] Protect(int members) => NoisyAnswer.Protect(exact, round, query.Noise, members, state);
+    }
+
+    private async Task AnswerExactlyAsync(ScoringTask task, CancellationToken cancellationToken)
     {
         var round = new TrainingTask
         {
@@ -47,6 +74,7 @@ internal sealed class ScoringMember(
     /// <returns>The answer; null if the query is over, and its model gone.</returns>
     private async Task<long[]?> ComputeAsync(ScoringTask task, CancellationToken cancellationToken)
     {
+        if (scorer is null) return null;
         if (task.Stage == ScoringStage.Normalization)
         {
             if (statisticsLength == 0) throw new FederatedException("the coordinator asks for running statistics, but the run shares none");

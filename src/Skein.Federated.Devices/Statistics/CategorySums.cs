@@ -1,6 +1,7 @@
 using System.Buffers.Binary;
 using System.Security.Cryptography;
 using System.Text;
+using System.Text.Json.Serialization;
 using System.Text.Unicode;
 
 namespace Skein.Federated.Statistics;
@@ -17,6 +18,13 @@ internal abstract record CategorySum(string Column, IReadOnlyList<string> Known,
 
     /// <summary>The number of digits in a hash. Two of a thousand categories share all 40 bits once in two million vocabularies.</summary>
     public const int Digits = 4;
+
+    /// <summary>The size of a fleet's digits after the first. Its few categories need only 34 bits, and a quarter of the counts.</summary>
+    private const int ShortDigitBits = 8;
+
+    /// <summary>Whether the digits are those of <see cref="SurveyAudience.Fleet"/>.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
+    public bool HasShortDigits { get; init; }
 
     internal override long Length => (long)Prefixes.Length * BlockLength;
 
@@ -39,8 +47,11 @@ internal abstract record CategorySum(string Column, IReadOnlyList<string> Known,
     }
 
     /// <summary>Returns the first digits of a category's hash.</summary>
-    protected static long PrefixOf(ReadOnlySpan<byte> spelling, int depth) =>
-        depth == 0 ? 0 : (long)(BinaryPrimitives.ReadUInt64BigEndian(SHA256.HashData(spelling)) >> (64 - (depth * DigitBits)));
+    protected long PrefixOf(ReadOnlySpan<byte> spelling, int depth) =>
+        depth == 0 ? 0 : (long)(BinaryPrimitives.ReadUInt64BigEndian(SHA256.HashData(spelling)) >> (64 - CountBits(depth)));
+
+    /// <summary>Returns the size of a prefix of so many digits.</summary>
+    protected int CountBits(int depth) => HasShortDigits && depth > 0 ? DigitBits + ((depth - 1) * ShortDigitBits) : depth * DigitBits;
 
     protected abstract void Add(Span<long> block, byte[] spelling, int rows, double? unit);
 }
@@ -49,7 +60,7 @@ internal abstract record CategorySum(string Column, IReadOnlyList<string> Known,
 internal sealed record HashCounts(string Column, IReadOnlyList<string> Known, int Depth, long[] Prefixes)
     : CategorySum(Column, Known, Depth, Prefixes)
 {
-    internal override int BlockLength => 1 << DigitBits;
+    internal override int BlockLength => 1 << (CountBits(Depth + 1) - CountBits(Depth));
 
     public override bool IsValid(bool hasNoise) => Depth < Digits && base.IsValid(hasNoise);
 
@@ -59,7 +70,7 @@ internal sealed record HashCounts(string Column, IReadOnlyList<string> Known, in
         List<(long, long)> frequent = [];
         for (int i = 0; i < sum.Length; i++)
         {
-            if (sum[i] >= threshold) frequent.Add(((Prefixes[i / BlockLength] << DigitBits) + (i % BlockLength), sum[i]));
+            if (sum[i] >= threshold) frequent.Add(((Prefixes[i / BlockLength] * BlockLength) + (i % BlockLength), sum[i]));
         }
 
         return frequent;

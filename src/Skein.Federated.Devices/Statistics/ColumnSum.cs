@@ -10,6 +10,8 @@ namespace Skein.Federated.Statistics;
 [JsonDerivedType(typeof(BoundedMoments), "bounded-moments")]
 [JsonDerivedType(typeof(HashCounts), "hash-counts")]
 [JsonDerivedType(typeof(SpellingVotes), "spelling")]
+[JsonDerivedType(typeof(PackedSpelling), "packed-spelling")]
+[JsonDerivedType(typeof(BucketCounts), "bucket-counts")]
 internal abstract record ColumnSum
 {
     /// <summary>The length of the vector.</summary>

@@ -10,10 +10,14 @@ namespace Skein.Federated.Statistics;
 /// </remarks>
 /// <param name="column">The column.</param>
 /// <param name="minimumCount">The values that a bucket needs to be divided beyond an eighth of a power of two.</param>
-internal sealed class HistogramSearch(string column, int minimumCount)
+/// <param name="isShort">Whether it usually ends after four steps, with the sums of <see cref="SurveyAudience.Fleet"/>.</param>
+internal sealed class HistogramSearch(string column, int minimumCount, bool isShort)
 {
     // Quantiles need narrow buckets where many values are, and the limits of extreme values need them at both ends.
-    private const int Parts = 16, Quantiles = 32, EndBuckets = 3;
+    private const int Quantiles = 32, EndBuckets = 3;
+
+    // A short search ends with buckets of 2^-11 of their value, unless a standard deviation spans too few of them.
+    private const int FineWidth = 1 << 12, BucketsPerDeviation = 64;
     private const long CoarseWidth = 1 << 20, InfinityBits = 0x7F80_0000, MostValues = 1L << 40;
 
     private readonly List<Bucket> settled = [];
@@ -21,14 +25,15 @@ internal sealed class HistogramSearch(string column, int minimumCount)
 
     public string Column => column;
 
-    /// <summary>The number of <see cref="Sums"/>; 0 once the histogram is complete.</summary>
-    public int Length => open.Length * (Parts + 1);
+    /// <summary>The total length of the <see cref="Sums"/>; 0 once the histogram is complete.</summary>
+    public int Length => open.Length * Stride;
 
-    /// <summary>The counts of the next step, which the same devices must answer.</summary>
-    public IEnumerable<ColumnSum> Sums =>
-        from bucket in open
-        from part in Enumerable.Range(0, Parts + 1)
-        select new ValueCount(column) { Below = ValueOf(bucket.Start + (bucket.Width / Parts * part)) };
+    /// <summary>The counts of the next step, which the same devices should answer.</summary>
+    public IEnumerable<ColumnSum> Sums => isShort
+        ? [new BucketCounts(column, Array.ConvertAll(open, static bucket => (int)bucket.Start), Parts, (int)(open[0].Width / Parts))]
+        : from bucket in open
+          from part in Enumerable.Range(0, Stride)
+          select new ValueCount(column) { Below = ValueOf(bucket.Start + (bucket.Width / Parts * part)) };
 
     public HistogramBucket[] Result =>
     [
@@ -37,19 +42,23 @@ internal sealed class HistogramSearch(string column, int minimumCount)
            select new HistogramBucket(ValueOf(bucket.Start), ValueOf(bucket.Start + bucket.Width - 1), bucket.Count),
     ];
 
-    /// <summary>Completes a step with the totals of its <see cref="Sums"/>.</summary>
-    public void Apply(ReadOnlySpan<long> below)
+    private int Parts => isShort && open is [{ Width: > CoarseWidth }, ..] ? 64 : 16;
+
+    private int Stride => isShort ? Parts : Parts + 1;
+
+    /// <summary>Completes a step with the totals of its <see cref="Sums"/>, and the column's standard deviation.</summary>
+    public void Apply(ReadOnlySpan<long> totals, double deviation)
     {
         long width = open[0].Width / Parts;
         foreach (Bucket parent in open)
         {
             for (int part = 0; part < Parts; part++)
             {
-                long count = Math.Min(below[part + 1] - below[part], MostValues);
-                if (count > 0) settled.Add(new(parent.Start + (width * part), width, count));
+                long count = Math.Min(isShort ? totals[part] : totals[part + 1] - totals[part], MostValues);
+                if (count > 0) settled.Add(Round(new(parent.Start + (width * part), width, count), deviation));
             }
 
-            below = below[(Parts + 1)..];
+            totals = totals[Stride..];
         }
 
         long total = settled.Sum(static bucket => bucket.Count);
@@ -61,9 +70,17 @@ internal sealed class HistogramSearch(string column, int minimumCount)
         foreach (Bucket bucket in open) settled.Remove(bucket);
     }
 
-    // A key is the bits of a value's magnitude, with the value's sign.
-    private static float ValueOf(long key) =>
+    /// <summary>Returns the value of a key, which is the bits of the value's magnitude, with its sign.</summary>
+    public static float ValueOf(long key) =>
         Math.Sign(key) * BitConverter.Int32BitsToSingle((int)Math.Min(Math.Abs(key), InfinityBits - 1));
+
+    // A narrow bucket counts as its first value, which is exact for small integers. A range would give a constant a tiny spread.
+    private Bucket Round(Bucket bucket, double deviation)
+    {
+        if (!isShort || bucket.Width > FineWidth) return bucket;
+        double span = ValueOf(bucket.Start + bucket.Width) - ValueOf(bucket.Start);
+        return span * BucketsPerDeviation <= deviation ? bucket with { Width = 1 } : bucket;
+    }
 
     private readonly record struct Bucket(long Start, long Width, long Count);
 }

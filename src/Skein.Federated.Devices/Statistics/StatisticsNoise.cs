@@ -33,6 +33,8 @@ public sealed record StatisticsNoise(PrivacyScope Scope, double Multiplier, bool
     /// <summary>True if the coordinator is trusted to add the noise, as it is for the updates of the same run.</summary>
     internal bool IsCentral => Scope == PrivacyScope.Clients && !IsSecure;
 
+    internal bool IsValid => Enum.IsDefined(Scope) && Multiplier is >= SampledGaussian.LeastNoise and <= LargestMultiplier;
+
     /// <summary>Adds the cost of a survey to an accountant, and returns the accountant.</summary>
     public static PrivacyAccountant SpendOn(PrivacyAccountant accountant, double multiplier)
     {
@@ -58,6 +60,14 @@ public sealed record StatisticsNoise(PrivacyScope Scope, double Multiplier, bool
     public void AddOnCoordinator(Span<long> sum)
     {
         if (IsCentral) Add(sum, 1);
+    }
+
+    /// <summary>Adds one sample to the exact sum of simulated devices, distributed as all their noise and the coordinator's.</summary>
+    internal void AddSimulated(Span<long> sum, int devices, RandomBytes? random)
+    {
+        var drawn = new float[sum.Length];
+        new GaussianNoise(random).AddTo(drawn, Scale * DeviationOfSum(devices));
+        for (int i = 0; i < sum.Length; i++) sum[i] += (long)Math.Round(drawn[i]);
     }
 
     private static void Add(Span<long> numbers, double share)

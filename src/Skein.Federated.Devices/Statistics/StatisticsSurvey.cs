@@ -22,6 +22,12 @@ public sealed class StatisticsSurvey
     // Limit an answer to 32 MiB where more queries cost no privacy.
     private const int UsualLength = 1 << 22, PrefixesPerSum = 1000;
 
+    // The same for an answer that fits into one request of 1 MB.
+    private const int RequestLength = 120_000, PrefixesPerRequest = 32;
+
+    // More rows, or their words, may have too many categories for short hashes or for a query of each 32.
+    private const int FewRows = 100_000;
+
     // Limits a query to a few megabytes.
     private const int MostBounds = 50_000;
 
@@ -79,6 +85,15 @@ public sealed class StatisticsSurvey
         vocabularies.ToDictionary(static one => one.Key, static one => (IReadOnlyList<string>)[.. one.Value]))
     { HasEarlierDevices = hasEarlierDevices };
 
+    /// <summary>The devices that answer. Set it before the first <see cref="Apply"/>.</summary>
+    internal SurveyAudience Audience { get; set; }
+
+    private bool HasFewCategories => rows <= FewRows && !plan.Categories.Any(static column => column.HasTokens);
+
+    private bool IsShort => Audience == SurveyAudience.Fleet && HasFewCategories;
+
+    private bool FitsRequests => Audience == SurveyAudience.EarlierDevices && HasFewCategories;
+
     /// <summary>Runs all queries on clients in this process. Adds one noise sample, distributed as the sum of the clients' noise.</summary>
     /// <param name="clients">Each client's values.</param>
     /// <param name="random">The source of the noise; null for the system's cryptographic generator.</param>
@@ -89,13 +104,7 @@ public sealed class StatisticsSurvey
         {
             var sum = new long[query.Length];
             foreach (LocalColumns client in clients) query.AddTo(sum, client);
-            if (noise is not null)
-            {
-                var drawn = new float[sum.Length];
-                new GaussianNoise(random).AddTo(drawn, noise.Scale * noise.DeviationOfSum(clients.Count));
-                for (int i = 0; i < sum.Length; i++) sum[i] += (long)Math.Round(drawn[i]);
-            }
-
+            noise?.AddSimulated(sum, clients.Count, random);
             Apply(sum, clients.Count);
         }
 
@@ -112,7 +121,7 @@ public sealed class StatisticsSurvey
         double deviation = noise?.Scale * noise?.DeviationOfSum(devices) ?? 0;
         // A device's mean over its rows is no count, so only the noise sets a threshold for it.
         double least = noise is null or { Scope: PrivacyScope.Samples } ? plan.MinimumCount * Math.Floor(query.Unit) : 0;
-        foreach (ColumnSum part in query.Sums.SkipLast(asked.Sum(static search => search.Length)))
+        foreach (ColumnSum part in query.Sums.SkipLast(asked.Sum(static search => search.Sums.Count())))
         {
             Read(part, sum[..(int)part.Length], deviation, Math.Max(least, BucketSignal * deviation));
             sum = sum[(int)part.Length..];
@@ -121,7 +130,7 @@ public sealed class StatisticsSurvey
         foreach (HistogramSearch search in asked)
         {
             int length = search.Length;
-            search.Apply(sum[..length]);
+            search.Apply(sum[..length], numbers[search.Column].Deviation);
             sum = sum[length..];
             if (search.Length > 0) searches.Enqueue(search);
             else numbers[search.Column] = numbers[search.Column] with { Histogram = search.Result };
@@ -144,7 +153,7 @@ public sealed class StatisticsSurvey
                 // The mean of one or two values would give them away.
                 if (sum[0] < plan.MinimumCount) break;
                 pending.Enqueue(new ExactMoments(column));
-                if (!hasEarlierDevices && plan.Histograms.Contains(column)) searches.Enqueue(new(column, plan.MinimumCount));
+                if (!hasEarlierDevices && plan.Histograms.Contains(column)) searches.Enqueue(new(column, plan.MinimumCount, IsShort));
                 break;
             case ValueCount { Below: not null }:
                 hasEarlierDevices = sum[0] != 0;
@@ -160,6 +169,9 @@ public sealed class StatisticsSurvey
                 break;
             case HashCounts counts:
                 frequent[counts.Column] = [.. frequent.GetValueOrDefault(counts.Column, []), .. counts.Read(sum, threshold)];
+                break;
+            case PackedSpelling spellings:
+                vocabularies[spellings.Column].UnionWith(spellings.Read(sum));
                 break;
             case SpellingVotes votes:
                 vocabularies[votes.Column].UnionWith(votes.Read(sum, DigitSignal * deviation));
@@ -181,12 +193,15 @@ public sealed class StatisticsSurvey
         IEnumerable<long> prefixes = found!.OrderByDescending(static one => one.Count).Select(static one => one.Prefix)
             .Take(plan.MaximumCategories + (isLast ? 0 : SparePrefixes));
         // Under noise a column has one sum, since each sum of a query takes an equal part of the signal.
-        foreach (long[] some in prefixes.Chunk(PrefixesPerSum).Take(noise is null ? int.MaxValue : 1))
+        foreach (long[] some in prefixes.Chunk(FitsRequests ? PrefixesPerRequest : PrefixesPerSum).Take(noise is null ? int.MaxValue : 1))
         {
-            pending.Enqueue(
-                isLast
-                    ? new SpellingVotes(level.Column, level.Known, depth, some)
-                    : new HashCounts(level.Column, level.Known, depth, some));
+            CategorySum next = (isLast, IsShort) switch
+            {
+                (false, _) => new HashCounts(level.Column, level.Known, depth, some),
+                (true, false) => new SpellingVotes(level.Column, level.Known, depth, some),
+                (true, true) => new PackedSpelling(level.Column, level.Known, depth, some),
+            };
+            pending.Enqueue(next with { HasShortDigits = IsShort });
         }
     }
 
@@ -194,12 +209,15 @@ public sealed class StatisticsSurvey
     {
         List<ColumnSum> sums = [];
         int limit = noise is null ? UsualLength : StatisticsQuery.LargestLength;
+        if (FitsRequests) limit = RequestLength;
         for (long length = 0; pending.TryPeek(out ColumnSum? next) && (length += next.Length) <= limit;) sums.Add(pending.Dequeue());
         // The privacy budget covers two queries, so what does not fit into them is dropped.
         if (noise is not null) pending.Clear();
         asked.Clear();
-        while (sums.Count < MostBounds && searches.TryDequeue(out HistogramSearch? search))
+        long room = FitsRequests ? limit - sums.Sum(static sum => sum.Length) : UsualLength;
+        while (sums.Count < MostBounds && searches.TryPeek(out HistogramSearch? search) && (search.Length <= room || sums is []))
         {
+            room -= searches.Dequeue().Length;
             asked.Add(search);
             sums.AddRange(search.Sums);
         }

@@ -74,7 +74,7 @@ internal sealed class CoordinatorHost : IAsyncDisposable
         builder.Services.AddRouting();
         // Vectors travel in small parts, but a message of a secure sum may have an entry for each member, and trees come whole.
         builder.Services.AddGrpc(grpc => grpc.MaxReceiveMessageSize = (options.SecureAggregation || options.GrowsTrees ? 32 : 1) << 20);
-        builder.Services.AddSingleton<SiteGroups>();
+        builder.Services.AddSingleton<SiteGroups>().AddSingleton<SharedVectors>().AddSingleton<AnswerReceiver>();
         builder.Services.AddSingleton<Preparation>().AddSingleton<DeviceSessions>().AddSingleton<PackageSource>().AddSingleton<RunGuard>()
             .AddSingleton(new FinalDelivery(options.RoundTime, static () => Stopwatch.GetElapsedTime(0)));
         builder.Services.AddSingleton(store).AddSingleton(model).AddSingleton(options).AddSingleton<TrainingMemory>()

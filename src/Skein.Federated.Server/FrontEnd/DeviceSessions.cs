@@ -83,9 +83,10 @@ internal sealed class DeviceSessions(
         }
 
         await grains.GetGrain<IDeviceGrain>(client)
-            .BeginSessionAsync(session, request.HasName ? request.Name : null, request.Scores, request.FewestInSum).ConfigureAwait(false);
+            .BeginSessionAsync(session, request.HasName ? request.Name : null, request.Scores, request.FewestInSum, request.ScoresCompactly)
+            .ConfigureAwait(false);
         delivery.Join(client, ConnectionOf(context));
-        return new JoinReply { Personal = model.Value.Personal };
+        return new JoinReply { Personal = model.Value.Personal, TakesPieces = true };
     }
 
     /// <summary>Returns the refusal of a device that can only train networks.</summary>

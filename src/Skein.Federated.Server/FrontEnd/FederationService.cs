@@ -5,7 +5,6 @@ using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Privacy;
 using Skein.Federated.Server.Grains;
 using Skein.Federated.Server.Sites;
-using Skein.Federated.Server.Storage;
 
 namespace Skein.Federated.Server.FrontEnd;
 
@@ -14,9 +13,9 @@ namespace Skein.Federated.Server.FrontEnd;
 /// of them.
 /// </summary>
 internal sealed class FederationService(
-    IGrainFactory grains, TrainingWatch watch, CoordinatorStore store, UpdateReceiver reception, Aggregation aggregation,
+    IGrainFactory grains, TrainingWatch watch, SharedVectors vectors, UpdateReceiver reception, Aggregation aggregation,
     DeviceSessions sessions, FinalDelivery delivery, PackageSource package, Preparation preparation, ModelSlot model,
-    RunGuard runs, FederatedServerOptions options)
+    AnswerReceiver answers, RunGuard runs, FederatedServerOptions options)
     : Federation.FederationBase
 {
     // Devices ask again before anything on the way takes the connection for dead.
@@ -47,13 +46,13 @@ internal sealed class FederationService(
         int client = await sessions.AuthenticateAsync(context).ConfigureAwait(false);
         if (options.GrowsTrees) await Sites.ExpectAsync(client).ConfigureAwait(false);
         if (options.OnlyScores) delivery.Join(client, DeviceSessions.ConnectionOf(context));
-        QueryReply reply = await preparation.NextQueryAsync(client, request.LeftRound, context.CancellationToken).ConfigureAwait(false);
+        QueryReply reply = await preparation.NextQueryAsync(client, request, context.CancellationToken).ConfigureAwait(false);
         if (options.OnlyScores && reply.HasPreprocessing) delivery.Release(client);
         return reply;
     }
 
     public override async Task<UpdateReply> Answer(IAsyncStreamReader<AnswerPart> requestStream, ServerCallContext context) =>
-        await preparation
+        await answers
             .ReceiveAsync(await sessions.AuthenticateAsync(context).ConfigureAwait(false), requestStream, context.CancellationToken)
             .ConfigureAwait(false);
 
@@ -127,7 +126,8 @@ internal sealed class FederationService(
 
                 if (view.Scoring is { Open: { } query } scoring && query.Round.Number != request.LeftQuery
                     && Array.BinarySearch(query.Round.Clients, client) >= 0
-                    && await grains.GetGrain<IDeviceGrain>(client).DescribeAsync().ConfigureAwait(false) is { Scores: true })
+                    && await grains.GetGrain<IDeviceGrain>(client).DescribeAsync().ConfigureAwait(false) is { } device
+                    && device.Answers(isCompact: query.Compact is not null))
                 {
                     return new TaskReply { Scoring = TaskOf(scoring, query) };
                 }
@@ -182,17 +182,21 @@ internal sealed class FederationService(
     {
         int client = await sessions.IdentifyAsync(context).ConfigureAwait(false);
         if (!UpdateReceiver.IsHash(request.Hash)) throw UpdateReceiver.Refusal("a vector's hash must have 64 hexadecimal digits");
-        byte[] content = model.Value.FindHead(request.Hash)
-            ?? await store.ReadAsync(CoordinatorStore.VectorName(request.Hash)).ConfigureAwait(false)
-            ?? throw new RpcException(new Status(StatusCode.NotFound, "the requested vector belongs to a round that has ended"));
-        var progress = new TransferProgress(Training, new Transfer(client, request.Hash, IsUpload: false));
-        for (long start = Math.Max(0, request.Offset); start < content.Length; start += RoundDeadline.PartBytes)
+        Task sending = model.Value.FindHead(request.Hash) is { } head ? SendAsync(head) : vectors.LendAsync(request.Hash, SendAsync);
+        await sending.ConfigureAwait(false);
+
+        async Task SendAsync(byte[]? content)
         {
-            int length = (int)Math.Min(RoundDeadline.PartBytes, content.Length - start);
-            var part = new Part { Content = UnsafeByteOperations.UnsafeWrap(content.AsMemory((int)start, length)) };
-            await responseStream.WriteAsync(part, context.CancellationToken).ConfigureAwait(false);
-            await progress.ReportAsync(start + length).ConfigureAwait(false);
-            if (watch.Current is { IsFinished: true } view && view.Model == request.Hash) delivery.Advance(client, start + length);
+            if (content is null) throw new RpcException(new(StatusCode.NotFound, "the requested vector belongs to a round that has ended"));
+            var progress = new TransferProgress(Training, new Transfer(client, request.Hash, IsUpload: false));
+            for (long start = Math.Max(0, request.Offset); start < content.Length; start += RoundDeadline.PartBytes)
+            {
+                int length = (int)Math.Min(RoundDeadline.PartBytes, content.Length - start);
+                var part = new Part { Content = UnsafeByteOperations.UnsafeWrap(content.AsMemory((int)start, length)) };
+                await responseStream.WriteAsync(part, context.CancellationToken).ConfigureAwait(false);
+                await progress.ReportAsync(start + length).ConfigureAwait(false);
+                if (watch.Current is { IsFinished: true } view && view.Model == request.Hash) delivery.Advance(client, start + length);
+            }
         }
     }
 
@@ -263,6 +267,7 @@ internal sealed class FederationService(
             Sum = SumExchange.Describe(query.Round, options),
         };
         if (scoring.Statistics is { } measured) task.Statistics = measured;
+        if (query.Compact is { } compact) task.CompactQuery = ByteString.CopyFrom(compact.ToJson());
         return task;
     }
 

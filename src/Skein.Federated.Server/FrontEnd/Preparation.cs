@@ -30,6 +30,8 @@ internal sealed class Preparation(IGrainFactory grains, CoordinatorStore store, 
             WasFinished = wasFinished,
             OnlyScores = options.OnlyScores,
             CountsGroups = options.CountsGroups,
+            SiteHoldsOut = options is { HoldsOut: true, ScoreNoise: not null },
+            EdgeHoldsOut = options is { HoldsOut: true, HasGroupColumn: false },
         };
         if (options.Description is { } description) reply.Description = description;
         if (request.HasModel && model.Plan is null && request.Model != model.Value.Signature.Digest)
@@ -49,7 +51,7 @@ internal sealed class Preparation(IGrainFactory grains, CoordinatorStore store, 
     }
 
     /// <summary>Waits briefly for a query that the client has not answered, or for the end of the statistics.</summary>
-    public async Task<QueryReply> NextQueryAsync(int client, int left, CancellationToken cancellationToken)
+    public async Task<QueryReply> NextQueryAsync(int client, NextQueryRequest request, CancellationToken cancellationToken)
     {
         IStatisticsGrain statistics = Statistics;
         var visit = Guid.NewGuid();
@@ -57,9 +59,10 @@ internal sealed class Preparation(IGrainFactory grains, CoordinatorStore store, 
         {
             if (!model.Filled.IsCompleted)
             {
-                if (await statistics.NextAsync(client, left, visit).WaitAsync(cancellationToken).ConfigureAwait(false) is { } task)
+                Task<byte[]?> next = statistics.NextAsync(client, request.LeftRound, visit, request.KnowsFleets);
+                if (await next.WaitAsync(cancellationToken).ConfigureAwait(false) is { } task)
                 {
-                    return new QueryReply { Task = StatisticsTask.Parser.ParseFrom(task) };
+                    return new QueryReply { Task = StatisticsTask.Parser.ParseFrom(task), TakesPieces = true };
                 }
 
                 if (await statistics.ResultAsync(TimeSpan.Zero).ConfigureAwait(false) is not null)
@@ -78,34 +81,5 @@ internal sealed class Preparation(IGrainFactory grains, CoordinatorStore store, 
         await grains.GetGrain<IDeviceGrain>(client).NoteEncodingAsync(encodesRows: true).ConfigureAwait(false);
         bool isCounted = options.OnlyScores && (await statistics.ListAnsweredAsync().ConfigureAwait(false)).Contains(client);
         return new QueryReply { Preprocessing = model.Preprocessing, IsCounted = isCounted };
-    }
-
-    /// <summary>Stores a client's answer, and then lets it count.</summary>
-    public async Task<UpdateReply> ReceiveAsync(int client, IAsyncStreamReader<AnswerPart> parts, CancellationToken cancellationToken)
-    {
-        if (!await parts.MoveNext(cancellationToken).ConfigureAwait(false)) throw UpdateReceiver.Refusal("the answer is empty");
-        int round = parts.Current.Round;
-        var late = new UpdateReply { Outcome = UpdateReply.Types.Outcome.Late };
-        IRoundsGrain rounds = model.CurrentGrain(grains);
-        if (await rounds.ExpectedBytesAsync(client, round).ConfigureAwait(false) is not { } expected) return late;
-        using var answer = new MemoryStream();
-        do
-        {
-            if (parts.Current.Content.Length > expected - answer.Length) throw UpdateReceiver.Refusal(
-                $"the answer exceeds {expected} bytes");
-            parts.Current.Content.WriteTo(answer);
-        }
-        while (await parts.MoveNext(cancellationToken).ConfigureAwait(false));
-        if (answer.Length < expected) throw UpdateReceiver.Refusal($"the answer has {answer.Length} bytes, but the query needs {expected}");
-
-        string name = RoundsGrain.AnswerName(client, round);
-        await store.WriteAsync(name, answer.GetBuffer().AsMemory(0, expected)).ConfigureAwait(false);
-        if (await rounds.AnswerAsync(client, round).ConfigureAwait(false))
-        {
-            return new() { Outcome = UpdateReply.Types.Outcome.Accepted };
-        }
-
-        await store.DeleteAsync(name).ConfigureAwait(false);
-        return late;
     }
 }

@@ -106,13 +106,15 @@ internal sealed class UpdateReceiver(
         UpdateReply reply = await AnnounceAsync(client, update).ConfigureAwait(false);
         if (reply.Outcome != UpdateReply.Types.Outcome.Incomplete) return reply;
         using Stream file = uploads.Open(client, update);
+        if (parts.Current.Offset == 0) file.SetLength(0);
         if (file.Length != parts.Current.Offset)
         {
             throw new RpcException(new Status(
                 StatusCode.Aborted, $"the upload resumes at offset {file.Length}, not at {parts.Current.Offset}"));
         }
 
-        var progress = new TransferProgress(Training, new Transfer(client, update.Model, IsUpload: true));
+        var transfer = new Transfer(client, update.Model, IsUpload: true);
+        var progress = new TransferProgress(Training, transfer);
         do
         {
             ReadOnlyMemory<byte> content = parts.Current.Content.Memory;
@@ -121,8 +123,11 @@ internal sealed class UpdateReceiver(
             await progress.ReportAsync(file.Length).ConfigureAwait(false);
         }
         while (await parts.MoveNext(cancellationToken).ConfigureAwait(false));
-        if (file.Length < update.Bytes) return new UpdateReply { Offset = file.Length };
-        return await AcceptAsync(client, update, file).ConfigureAwait(false);
+        if (file.Length == update.Bytes) return await AcceptAsync(client, update, file).ConfigureAwait(false);
+
+        // A piece may take too little time for a periodic report.
+        await Training.ProgressAsync(transfer, file.Length).ConfigureAwait(false);
+        return new UpdateReply { Offset = file.Length };
     }
 
     /// <summary>Checks what has come, and brings it to the disk before anybody counts on it.</summary>

@@ -21,7 +21,8 @@ internal interface IDeviceGrain : IGrainWithIntegerKey
     /// <param name="name">The device's new name; null to keep it.</param>
     /// <param name="scores">See <see cref="DeviceRecord.Scores"/>.</param>
     /// <param name="fewestInSum">See <see cref="DeviceRecord.FewestInSum"/>.</param>
-    Task BeginSessionAsync(string session, string? name, bool scores = false, int fewestInSum = 0);
+    /// <param name="scoresCompactly">See <see cref="DeviceRecord.ScoresCompactly"/>.</param>
+    Task BeginSessionAsync(string session, string? name, bool scores = false, int fewestInSum = 0, bool scoresCompactly = false);
 
     /// <summary>Notes that the device has this training's preprocessing: as text, or else in a training package.</summary>
     Task NoteEncodingAsync(bool encodesRows);
@@ -116,6 +117,9 @@ internal sealed record DeviceRecord
     /// <summary>Whether that process answers queries about its held-out rows.</summary>
     public bool Scores { get; init; }
 
+    /// <summary>Whether it answers a <see cref="Devices.CompactQuery"/>.</summary>
+    public bool ScoresCompactly { get; init; }
+
     /// <summary>The fewest members of a secure sum that its policy accepts.</summary>
     public int FewestInSum { get; init; }
 
@@ -133,6 +137,9 @@ internal sealed record DeviceRecord
 
     /// <summary>Returns the update that the device delivered or began in that round; null if there is none.</summary>
     public DeviceUpdate? UpdateOf(int round) => Update is { } update && (update.Round == round || update.Begun == round) ? update : null;
+
+    /// <summary>Returns whether a running process of the device answers a compact query, or else one for a task's own sums.</summary>
+    public bool Answers(bool isCompact) => !IsRevoked && Session is not null && (isCompact ? ScoresCompactly : Scores);
 
     /// <summary>Converts this record to what operators see.</summary>
     public DeviceStatus ToStatus(int client) =>
@@ -202,12 +209,13 @@ internal sealed class DeviceGrain([PersistentState("devices")] IPersistentState<
         : session is not null && stored.State.Session is { } current && current != session ? Credentials.Superseded
         : Credentials.Valid);
 
-    public Task BeginSessionAsync(string session, string? name, bool scores, int fewestInSum) => stored.ReplaceAsync(
+    public Task BeginSessionAsync(string session, string? name, bool scores, int fewestInSum, bool scoresCompactly) => stored.ReplaceAsync(
         stored.State with
         {
             Session = session,
             Name = name ?? stored.State.Name,
             Scores = scores,
+            ScoresCompactly = scoresCompactly,
             FewestInSum = fewestInSum,
             HasEarlierSession = false,
         });

@@ -39,10 +39,13 @@ internal interface IStatisticsGrain : IRoundsGrain
 
     /// <summary>Checks a client in, and waits briefly for a query that it has not answered or left.</summary>
     /// <returns>A serialized <c>StatisticsTask</c>; null if there is none.</returns>
-    Task<byte[]?> NextAsync(int client, int left, Guid visit);
+    Task<byte[]?> NextAsync(int client, int left, Guid visit, bool knowsFleets);
 
     /// <summary>Returns <see cref="StatisticsState.Answered"/>.</summary>
     Task<int[]> ListAnsweredAsync();
+
+    /// <summary>Returns <see cref="StatisticsState.Traffic"/>.</summary>
+    Task<QueryTraffic> CountTrafficAsync();
 }
 
 /// <summary>The stored progress of the column statistics. The sums themselves are separate values in the store.</summary>
@@ -56,6 +59,12 @@ internal sealed record StatisticsState
 
     /// <summary>The number of devices that the next query waits for; null before the first.</summary>
     public int? Expected { get; init; }
+
+    /// <summary>The kind of devices that the first query found.</summary>
+    public SurveyAudience Audience { get; init; }
+
+    /// <summary>The bytes of all queries that have ended.</summary>
+    public QueryTraffic Traffic { get; init; }
 
     /// <summary>In a run that only scores, the sites that its sum includes.</summary>
     public int[] Answered { get; init; } = [];

@@ -1,8 +1,7 @@
-using System.Numerics.Tensors;
-using System.Runtime.InteropServices;
 using Microsoft.Extensions.Logging;
 using Skein.Federated.Privacy;
 using Skein.Federated.Server.Storage;
+using Skein.Federated.Statistics;
 
 namespace Skein.Federated.Server.Grains;
 
@@ -14,8 +13,14 @@ internal abstract partial class RoundsGrain
     /// <summary>The open query, and the number of integers that it asks for.</summary>
     protected abstract (OpenRound Round, int Length)? Query { get; }
 
+    /// <summary>The answers of the query that was collected last, and the messages of its secure sum.</summary>
+    protected QueryTraffic Collected { get; private set; }
+
     /// <summary>Returns the name under which a client's answer is stored.</summary>
     public static string AnswerName(int client, int round) => $"statistics/answer{round}-{client}";
+
+    /// <summary>Returns the name under which a piece of a long answer is stored.</summary>
+    public static string PieceName(int client, int round, int piece) => $"{AnswerName(client, round)}-{piece}";
 
     public Task<int?> ExpectedBytesAsync(int client, int round) =>
         Task.FromResult(Awaits(client, round) ? sizeof(long) * (Query?.Length + 1) : null);
@@ -33,7 +38,15 @@ internal abstract partial class RoundsGrain
 
     protected static async Task ForgetQueryAsync(OpenRound round, CoordinatorStore store)
     {
-        foreach (int client in round.Clients) await store.DeleteAsync(AnswerName(client, round.Number));
+        foreach (int client in round.Clients)
+        {
+            await store.DeleteAsync(AnswerName(client, round.Number));
+            for (int piece = 0; await store.ReadAsync(PieceName(client, round.Number, piece)) is not null; piece++)
+            {
+                await store.DeleteAsync(PieceName(client, round.Number, piece));
+            }
+        }
+
         if (round.Sum is not null) await SumExchange.ForgetAsync(round.Number, store);
     }
 
@@ -78,6 +91,7 @@ internal abstract partial class RoundsGrain
     protected async Task<long[]?> CollectAsync(CoordinatorStore store, FederatedServerOptions options, bool sumsSigns = false)
     {
         (OpenRound round, int length) = Query!.Value;
+        Collected = default;
         if (round.Sum is not null)
         {
             try
@@ -94,6 +108,7 @@ internal abstract partial class RoundsGrain
                 logger.LogWarning("a secure sum over the devices' rows has failed: {Reason}", error.Message);
             }
 
+            if (sum is not null) Collected = new(sum.BytesUp, sum.BytesDown);
             (long[]? unmasked, sum) = (sum?.Total, null);
             return unmasked;
         }
@@ -104,10 +119,24 @@ internal abstract partial class RoundsGrain
         foreach (int client in answered.ToArray())
         {
             if (await store.ReadAsync(AnswerName(client, round.Number)) is not { } content) return null;
-            long[] answer = MemoryMarshal.Cast<byte, long>(content).ToArray();
-            TensorPrimitives.Add<long>(total, sumsSigns ? Array.ConvertAll(answer, static one => (long)Math.Sign(one)) : answer, total);
+            Collected = Collected.Add(new(content.Length, 0));
+            if (sumsSigns) AddSigns(total, content);
+            else AnswerFormat.AddTo(total, content);
         }
 
         return total;
     }
+
+    private static void AddSigns(long[] total, byte[] content)
+    {
+        var answer = new long[total.Length];
+        AnswerFormat.AddTo(answer, content);
+        foreach ((int index, long value) in answer.Index()) total[index] += Math.Sign(value);
+    }
+}
+
+/// <summary>The bytes that devices have sent and received for queries.</summary>
+internal readonly record struct QueryTraffic(long Up, long Down)
+{
+    public QueryTraffic Add(QueryTraffic other) => new(Up + other.Up, Down + other.Down);
 }

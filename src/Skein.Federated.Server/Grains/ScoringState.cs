@@ -41,6 +41,15 @@ internal sealed record ScoringState(string Model)
     /// <summary>The devices in the sum of the last query.</summary>
     public int[] Answered { get; init; } = [];
 
+    /// <summary>The current or last query of a compact score; null if the task's own sums give the score, or nothing does.</summary>
+    public CompactQuery? Compact { get; init; }
+
+    /// <summary>The share of the scores' privacy budget that queries have taken, from 0 to 1.</summary>
+    public double SpentShare { get; init; }
+
+    /// <summary>The bytes of all queries that have ended.</summary>
+    public QueryTraffic Traffic { get; init; }
+
     /// <summary>Returns the name under which the sum of a final stage is stored. It is empty if the query has failed.</summary>
     public static string SumName(ScoringStage stage) => $"statistics/held-out-{(int)stage}";
 
@@ -70,6 +79,14 @@ internal sealed record ScoringState(string Model)
 
     private ScoringState AfterCalibration(long[]? total, ScoringPlan plan)
     {
+        if (Compact is { IsCalibration: true } query)
+        {
+            (double[] settings, CompactQuery score) = plan.Compact!.Calibrate(query, total ?? new long[query.Length], Answered.Length);
+            return this with { Settings = settings, Compact = score };
+        }
+
+        // A model that the privacy budget leaves unscored keeps the latest threshold.
+        if (SpentShare > 0) return this;
         if (total is null) return this with { Settings = WithTrainingRows ? Settings : [], WithTrainingRows = false };
         bool repeats = !WithTrainingRows && plan.NeedsTrainingRows(total);
         return this with { Settings = plan.Calibrate(total), WithTrainingRows = repeats, Done = repeats ? ScoringStage.Comparison : Done };
@@ -77,7 +94,7 @@ internal sealed record ScoringState(string Model)
 }
 
 /// <summary>A query that waits for answers of <paramref name="Length"/> integers.</summary>
-internal sealed record ScoringQuery(ScoringStage Stage, OpenRound Round, int Length);
+internal sealed record ScoringQuery(ScoringStage Stage, OpenRound Round, int Length, CompactQuery? Compact = null);
 
 /// <summary>The task's side of the final queries. A stage of length 0 is skipped.</summary>
 /// <param name="CalibrationLength">The number of integers in the sum over validation rows.</param>
@@ -90,6 +107,9 @@ internal sealed record ScoringPlan(int CalibrationLength, Func<long[], double[]>
 
     /// <summary>Returns whether the sum over validation rows is too small to calibrate by.</summary>
     public Func<long[], bool> NeedsTrainingRows { get; init; } = static _ => false;
+
+    /// <summary>The queries of a private run or an edge fleet; null if the run has none.</summary>
+    public ICompactPlan? Compact { get; init; }
 
     public int LengthOf(ScoringStage stage) => stage switch
     {

@@ -21,8 +21,11 @@ internal sealed class StatisticsGrain(
     FederatedServerOptions options, IHostApplicationLifetime host)
     : RoundsGrain(options.RoundTime, options.Logger, host.ApplicationStopping), IStatisticsGrain
 {
+    private const int SmallestFleet = 16;
+
     // Null in a run that only scores.
     private readonly StatisticsSurvey? survey = options.OnlyScores ? null : options.CreateSurvey(model.Plan!);
+    private readonly HashSet<int> earlierDevices = [];
     private StatisticsState state = new();
 
     protected override OpenRound? Open => state.Open;
@@ -56,8 +59,10 @@ internal sealed class StatisticsGrain(
         return survey?.Result ?? new(null, new Dictionary<string, NumberStatistics>(), new Dictionary<string, IReadOnlyList<string>>());
     }
 
-    public async Task<byte[]?> NextAsync(int client, int left, Guid visit)
+    public async Task<byte[]?> NextAsync(int client, int left, Guid visit, bool knowsFleets)
     {
+        if (knowsFleets) earlierDevices.Remove(client);
+        else earlierDevices.Add(client);
         if (TaskFor(client, left) is { } task) return task;
         attendance.CheckIn(client, 2 * LongestWait, visit);
         arrival.Set();
@@ -75,6 +80,8 @@ internal sealed class StatisticsGrain(
     }
 
     public Task<int[]> ListAnsweredAsync() => Task.FromResult(state.Answered);
+
+    public Task<QueryTraffic> CountTrafficAsync() => Task.FromResult(state.Traffic);
 
     private byte[] DescribeQuery() => survey?.Query!.ToJson() ?? [];
 
@@ -103,6 +110,7 @@ internal sealed class StatisticsGrain(
         if (total is null) options.Logger.LogWarning("too few devices answered a query for {Subject}; it will be repeated", subject);
         int expected = total is null ? state.Expected ?? round.Clients.Length : answered.Count;
         StatisticsState next = state with { Open = null, Completed = state.Completed + (total is null ? 0 : 1), Expected = expected };
+        next = next with { Traffic = state.Traffic.Add(Collected).Add(new(0, DescribeQuery().LongLength * answered.Count)) };
         await ReplaceAsync(survey is null && total is not null ? next with { Answered = [.. answered.Order()] } : next);
         if (total is not null) Apply(total);
         attendance.Close(round.Clients.Except(answered));
@@ -110,7 +118,7 @@ internal sealed class StatisticsGrain(
         await ForgetQueryAsync(round, store);
     }
 
-    /// <summary>Waits for the expected number of devices, and after a while only for the minimum. All of them take part.</summary>
+    /// <summary>Waits for the expected number of devices, and after a while only for the minimum. A sample of them takes part.</summary>
     private async Task<OpenRound> OpenAsync()
     {
         int least = FewestInSum(options);
@@ -119,20 +127,50 @@ internal sealed class StatisticsGrain(
         while (true)
         {
             int awaited = await CountAwaitedAsync();
-            clients = attendance.Available([]);
+            clients = ListAvailable();
             if (clients.Length >= least && attendance.IsComplete(clients.Length, state.Expected, awaited)) break;
             await arrival.WaitAsync(Pause, end.Token);
         }
+
+        SurveyAudience audience = state.Completed == 0 ? ChooseAudience(clients, least) : state.Audience;
+        if (survey is not null) clients = Sample(clients, audience, survey);
 
         // A site's record tells held-out sums from column statistics by the query's number.
         int first = survey is null ? ScoringMember.FirstQuery : -1;
         OpenRound round = await PlanQueryAsync(first - state.Attempts, clients, least, CoordinatorStore.HashOf(DescribeQuery()), options);
         deadline.Begin([]);
-        await ReplaceAsync(state with { Attempts = state.Attempts + 1, Open = round });
+        await ReplaceAsync(state with { Attempts = state.Attempts + 1, Open = round, Audience = audience });
         attendance.Open(clients, clients);
         deadline.Expect(clients, isResumed: false);
         change.Set();
         return round;
+    }
+
+    // Those who have just answered are about to check in, and other devices of a fleet must not take their places.
+    private int[] ListAvailable() => state is { Audience: SurveyAudience.Fleet, Completed: > 0 }
+        ? [.. attendance.Available(attendance.Waiting > answered.Count ? answered : []).Except(earlierDevices)]
+        : attendance.Available([]);
+
+    private SurveyAudience ChooseAudience(int[] clients, int least)
+    {
+        int earlier = clients.Count(earlierDevices.Contains);
+        int current = clients.Length - earlier;
+        if (current >= Math.Max(SmallestFleet, least) && current > earlier && survey is { Query.Noise: null }) return SurveyAudience.Fleet;
+        return earlier > 0 ? SurveyAudience.EarlierDevices : SurveyAudience.Sites;
+    }
+
+    private int[] Sample(int[] clients, SurveyAudience audience, StatisticsSurvey asking)
+    {
+        int[] capable = audience == SurveyAudience.Fleet ? [.. clients.Except(earlierDevices)] : clients;
+        int[] sample = QuerySample.Draw(capable, options, prefersAll: asking.Query!.Noise is not null);
+        if (state.Attempts == 0 && sample.Length < clients.Length)
+        {
+            options.Logger.LogWarning(
+                "the column statistics come from {Sample} of {Devices} devices: list rare categories in the schema", sample.Length,
+                clients.Length);
+        }
+
+        return sample;
     }
 
     /// <summary>Returns the number of devices that the first query waits for. Edge devices cannot score.</summary>
@@ -147,6 +185,7 @@ internal sealed class StatisticsGrain(
     private void Apply(ReadOnlySpan<byte> total)
     {
         ReadOnlySpan<long> numbers = MemoryMarshal.Cast<byte, long>(total);
+        survey?.Audience = state.Audience;
         survey?.Apply(numbers[..^1], (int)Math.Clamp(numbers[^1], 1, int.MaxValue));
     }
 

@@ -1,4 +1,5 @@
 using System.Runtime.InteropServices;
+using Skein.Federated.Devices;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Server.Storage;
 
@@ -21,17 +22,23 @@ internal sealed partial class TrainingGrain
     private async Task QueryHeldOutAsync(ScoringStage stage)
     {
         ScoringPlan plan = options.CreateScoring?.Invoke() ?? new(0, static _ => [], 0);
-        if (Query is null) await OpenQueryAsync(stage, plan.LengthOf(stage));
+        if (Query is null) await OpenStageAsync(stage, plan);
         ScoringState before = state.Scoring!;
         // A robust strategy expects hostile devices, so each gets one vote.
         bool votes = stage == ScoringStage.Comparison && options.CreateStrategy() is RobustStrategy;
         long[]? total = Query is null ? null : (await CollectAsync(store, options, votes))?[..^1];
+        if (total is not null) before.Open!.Compact?.Noise?.AddOnCoordinator(total);
         if (stage != ScoringStage.Comparison)
         {
             await store.WriteAsync(ScoringState.SumName(stage), MemoryMarshal.AsBytes(total.AsSpan()).ToArray());
         }
 
-        ScoringState after = before.After(stage, total, state, plan) with { Answered = total is null ? [] : [.. answered.Order()] };
+        ScoringState ended = before with
+        {
+            Answered = total is null ? [] : [.. answered.Order()],
+            Traffic = before.Open is null ? before.Traffic : before.Traffic.Add(Collected),
+        };
+        ScoringState after = ended.After(stage, total, state, plan);
         if (total is null && before.WithTrainingRows) after = after with { Answered = before.Answered };
         bool beginsRefit = stage == ScoringStage.Score && options.Refits;
         await ReplaceAsync(beginsRefit ? await PlanRefitAsync(after) : state with { Scoring = after });
@@ -51,6 +58,14 @@ internal sealed partial class TrainingGrain
         return state with { Model = first, Memory = null, Scoring = scored with { RefitEnd = last } };
     }
 
+    private async Task OpenStageAsync(ScoringStage stage, ScoringPlan plan)
+    {
+        bool isCalibration = stage == ScoringStage.Calibration;
+        if (isCalibration && !state.Scoring!.WithTrainingRows && plan.Compact is not null) await PlanCompactScoreAsync(plan.Compact);
+        if (stage == ScoringStage.Comparison || state.Scoring!.Compact is not { } query) await OpenQueryAsync(stage, plan.LengthOf(stage));
+        else if (query.IsCalibration == isCalibration) await OpenCompactQueryAsync(stage, query);
+    }
+
     /// <summary>Opens a query, unless it is not needed or too few devices could answer it.</summary>
     private async Task OpenQueryAsync(ScoringStage stage, int length)
     {
@@ -67,15 +82,26 @@ internal sealed partial class TrainingGrain
             _ => scoring.Answered,
         };
         DeviceRecord?[] devices = await GrainFactory.DescribeAsync(asked);
-        int[] clients = [.. asked.Where((_, place) => devices[place] is { Scores: true, IsRevoked: false, Session: not null })];
-        // A secure sum of fewer devices than a round's would hide less, and a device's policy might refuse it.
-        int least = options.SecureAggregation ? Math.Max(FewestInSum(options), devices.Max(static one => one?.FewestInSum) ?? 0) : 1;
+        int[] clients = [.. asked.Where((_, place) => devices[place]?.Answers(isCompact: false) == true)];
+        int least = CountFewest(devices);
         // Two sums over the same validation rows would differ by those of a site that is in only one.
         if (scoring.WithTrainingRows && options.SecureAggregation) least = Math.Max(least, asked.Length);
+        await AskAsync(stage, clients, least, length, compact: null);
+    }
+
+    // A secure sum of fewer devices than a round's would hide less, and a device's policy might refuse it.
+    private int CountFewest(DeviceRecord?[] devices) =>
+        options.SecureAggregation ? Math.Max(FewestInSum(options), devices.Max(static one => one?.FewestInSum) ?? 0) : 1;
+
+    /// <summary>Stores a query with its privacy cost, and then shows it to the clients, unless they are too few.</summary>
+    private async Task AskAsync(ScoringStage stage, int[] clients, int least, int length, CompactQuery? compact)
+    {
         if (clients.Length < least) return;
+        ScoringState scoring = state.Scoring!;
+        double spent = scoring.SpentShare + (compact?.Noise is { } noise ? new ScoreBudget(options.ScoreNoise!).ShareOf(noise) : 0);
         OpenRound round = await PlanQueryAsync(scoring.NextNumber(), clients, options.SecureAggregation ? least : 0, state.Model, options);
         deadline.Begin(state.Working);
-        await ReplaceAsync(state with { Scoring = scoring with { Open = new(stage, round, length) } });
+        await ReplaceAsync(state with { Scoring = scoring with { Open = new(stage, round, length, compact), SpentShare = spent } });
         deadline.Expect(clients, isResumed: attendance.Waiting == 0);
         change.Set();
     }

@@ -50,6 +50,7 @@ internal sealed record TrainingOrigin(string Text)
         // Later settings extend a line only when they are used, so that the texts of older runs still match.
         string optimizer = options.Local.Optimizer == LocalTraining.Sgd ? "" : $" for {options.Local.Optimizer}";
         string statistics = privacy?.StatisticsNoiseMultiplier is { } multiplier ? Invariant($", and statistics noise {multiplier}") : "";
+        if (options.ScoreNoise is { } score) statistics += Invariant($", and score noise {score.Multiplier} (from --statistics-noise)");
         string augment = options.Augment is { } kind and not "none" ? $", and --augment {kind}" : "";
         double? population = privacy is SamplePrivacy ? options.SamplesPerClient
             : clients is null ? null

@@ -112,6 +112,9 @@ public sealed class FederatedClient : IDisposable
     /// <summary>Implements <see cref="IHeldOutScorer.CountAsync"/> for <see cref="Model"/>; null if the device answers no query.</summary>
     internal Func<HeldOutQuery, long[]>? CountHeldOut { get; init; }
 
+    /// <summary>Implements <see cref="CompactScorer"/> for <see cref="Model"/>; null if the device answers no such query.</summary>
+    internal Func<CompactQuery, long[]>? CountCompactly { get; init; }
+
     /// <summary>Receives the warning that no round has trained a personal model, in place of the logger.</summary>
     internal Action<string>? ReportMissingPersonalModel { get; init; }
 
@@ -192,6 +195,11 @@ public sealed class FederatedClient : IDisposable
         };
         using var running = new DeviceClient(options) { Scorer = CountHeldOut is null ? null : trainer };
         device = running;
+        if (CountCompactly is { } count)
+        {
+            running.CompactScorer = (parameters, query, stopping) => trainer.CountWithAsync(parameters, () => count(query), stopping);
+        }
+
         int accepted = await running.RunAsync(trainer, cancellationToken).ConfigureAwait(false);
         await LoadPersonalModelAsync(trainer, cancellationToken).ConfigureAwait(false);
         return accepted;

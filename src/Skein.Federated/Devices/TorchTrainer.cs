@@ -96,11 +96,15 @@ internal sealed class TorchTrainer(
         },
         cancellationToken);
 
-    public Task<long[]> CountAsync(float[] parameters, HeldOutQuery query, CancellationToken cancellationToken) => RunAsync(
+    public Task<long[]> CountAsync(float[] parameters, HeldOutQuery query, CancellationToken cancellationToken) =>
+        CountWithAsync(parameters, () => CountHeldOut!(query), cancellationToken);
+
+    /// <summary>Gives the model these parameters, and computes sums on its thread.</summary>
+    public Task<long[]> CountWithAsync(float[] parameters, Func<long[]> count, CancellationToken cancellationToken) => RunAsync(
         model =>
         {
             model.Write(AppendPersonalHead(parameters));
-            return CountHeldOut!(query);
+            return count();
         },
         cancellationToken);
 

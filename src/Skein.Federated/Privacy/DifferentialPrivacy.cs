@@ -76,6 +76,17 @@ public abstract class DifferentialPrivacy
     /// <summary>The privacy parameters and cumulative ε of the last round; null before the first round.</summary>
     public RoundPrivacy? Round { get; private set; }
 
+    /// <summary>The noise of <see cref="RoundPrivacy.ScoreNoiseMultiplier"/>, or null. Setting it charges the budget.</summary>
+    internal StatisticsNoise? ScoreNoise
+    {
+        get;
+        init
+        {
+            if (value is not null) accountant.Spend(new SampledGaussian(1, value.Multiplier), 1);
+            field = value;
+        }
+    }
+
     private protected RandomSource Source { get; }
 
     /// <summary>The source of the noise in this process; null for the system's cryptographic generator.</summary>
@@ -113,8 +124,10 @@ public abstract class DifferentialPrivacy
         }
 
         spent.SpendOn(accountant);
-        // The accountant has had the statistics from the start. The first round records them for an audit.
-        Round = Round is null ? spent with { StatisticsNoiseMultiplier = StatisticsNoiseMultiplier } : spent;
+        // The accountant has had the statistics and the score from the start. The first round records them for an audit.
+        Round = Round is null
+            ? spent with { StatisticsNoiseMultiplier = StatisticsNoiseMultiplier, ScoreNoiseMultiplier = ScoreNoise?.Multiplier }
+            : spent;
         round = (int)Source.NextWord();
     }
 
@@ -123,8 +136,10 @@ public abstract class DifferentialPrivacy
     {
         foreach (RoundPrivacy spent in rounds)
         {
-            bool isCharged = spent.StatisticsNoiseMultiplier == StatisticsNoiseMultiplier;
-            (isCharged ? spent with { StatisticsNoiseMultiplier = null } : spent).SpendOn(accountant);
+            RoundPrivacy unpaid = spent;
+            if (spent.StatisticsNoiseMultiplier == StatisticsNoiseMultiplier) unpaid = unpaid with { StatisticsNoiseMultiplier = null };
+            if (spent.ScoreNoiseMultiplier == ScoreNoise?.Multiplier) unpaid = unpaid with { ScoreNoiseMultiplier = null };
+            unpaid.SpendOn(accountant);
             Round = spent;
         }
     }

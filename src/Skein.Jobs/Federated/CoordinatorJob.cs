@@ -247,6 +247,7 @@ public sealed record CoordinatorJob : FederatedJob
 
         LocalTraining local = Resolve(task);
         var shape = new RunShape(Rounds, Fraction, strategy.Configure(local), task.Plan is not null);
+        if (ChooseCompactTarget(task, strategy) is { } target) shape = shape with { ScoreSums = target.Width == 2 ? 2 : 1 };
         var options = new FederatedServerOptions
         {
             Rounds = task.Learner?.MostRounds(stopsEarly: true) ?? Rounds,
@@ -288,6 +289,9 @@ public sealed record CoordinatorJob : FederatedJob
             Certificate = Certificate,
             CertificateKey = CertificateKey,
         };
+        options = options with { ScoreNoise = Usage.Of(() => options.CreatePrivacy?.Invoke().ScoreNoise) };
+        bool isScored = Privacy.Scope is null ? shape.ScoreSums > 0 : options.ScoreNoise is not null;
+        options = options with { HasCompactScore = isScored, HoldsOut = isScored && TimeColumn is null };
         Usage.Refusing(static error => error is FederatedException or ArgumentException, () => FederatedServer.Validate(options));
         return (task, options);
     }

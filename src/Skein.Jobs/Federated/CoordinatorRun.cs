@@ -20,6 +20,8 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task, Ini
 
     private SiteScoring Scoring => field ??= task.CreateScoring(agreed)!;
 
+    private CompactScoring Compact => field ??= CompactScoring.Create(task, agreed!)!;
+
     public async Task<FederatedServer> StartAsync(FederatedServerOptions options, CancellationToken cancellationToken)
     {
         if (initial is not null) task.StartFrom(initial);
@@ -38,8 +40,13 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task, Ini
                     // Personal models cannot return to an earlier round.
                     ChoosesRound = task.ChoosesRound && options.CreateStrategy().Personalization is null,
                     NeedsTrainingRows = Scoring.NeedsTrainingRows,
+                    Compact = options.HasCompactScore ? Compact : null,
                 },
             };
+        }
+        else if (options.HasCompactScore)
+        {
+            options = options with { CreateScoring = () => new(0, static _ => [], 0) { Compact = Compact } };
         }
 
         data = await task.LoadPublicAsync(cancellationToken);
@@ -108,10 +115,14 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task, Ini
             TestLoss = evaluations[(best ?? rounds.Count) - 1]?.Loss ?? double.NaN,
             TestAccuracy = evaluations[(best ?? rounds.Count) - 1]?.Accuracy,
         };
+        QueryTraffic queries = await server.CountQueryTrafficAsync(cancellationToken);
+        summary = summary with { BytesUp = summary.BytesUp + queries.Up, BytesDown = summary.BytesDown + queries.Down };
         if (task.PoolsScore)
         {
             summary = summary with { DecisionThreshold = description.ReadTarget().Threshold };
-            if (privacy is null) summary = AddScore(summary, heldOut, rounds);
+            if (heldOut is not null) summary = AddScore(summary, heldOut);
+            if (privacy is null) ReportScore(summary, heldOut, rounds);
+            else if (heldOut is not null) RoundNotices.NoisyScore(summary, description.ReadTarget());
             else RoundNotices.Private(hasPublicTestData: false);
         }
 
@@ -181,26 +192,27 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task, Ini
             : calibration.Apply(description, isPrivate ? [] : reported, Scoring.MinimumGroups);
     }
 
-    private TrainSummary AddScore(TrainSummary summary, HeldOutSums? heldOut, List<RoundRecord> rounds)
+    private TrainSummary AddScore(TrainSummary summary, HeldOutSums heldOut) => heldOut.State.Compact is { } query
+        ? Compact.AddTo(summary, heldOut.State.Settings, query, heldOut.Score, heldOut.State.Answered.Length)
+        : Scoring.AddTo(summary, heldOut.State.Settings, heldOut.Score);
+
+    private void ReportScore(TrainSummary summary, HeldOutSums? heldOut, List<RoundRecord> rounds)
     {
-        if (heldOut is not null) Scoring.ReportFewGroups(heldOut.Calibration);
-        if (heldOut is not null) summary = Scoring.AddTo(summary, heldOut.State.Settings, heldOut.Score);
+        if (heldOut is { State.Compact: null }) Scoring.ReportFewGroups(heldOut.Calibration);
         int[] absent = [.. rounds.SelectMany(static record => record.Round.Members).Except(heldOut?.State.Answered ?? []).Order()];
         if (summary.TestMetrics is null)
         {
             NoticeLog.Raise(NoticeCode.ScoreCaveat, "the result has no test metrics, because "
                 + (heldOut is null ? "an earlier version of Skein began this federation"
                     : Scoring.ScoreLength == 0 ? $"there are more than {PooledScoring.MostClasses:N0} classes"
-                    : "too few devices sent sums over held-out rows (edge devices and earlier versions of Skein send none)"));
+                    : "too few devices sent sums over held-out rows (earlier versions of Skein send none)"));
         }
         else if (absent.Length > 0)
         {
             NoticeLog.Raise(NoticeCode.ScoreCaveat,
                 $"the test metrics leave out {(absent.Length > 10 ? $"{absent.Length} clients" : $"client {string.Join(", ", absent)}")}: "
-                + "absent devices, edge devices and earlier versions of Skein send no sums, and the last two get no tuned threshold");
+                + "absent devices, earlier versions of Skein and a minority of edge devices send no sums");
         }
-
-        return summary;
     }
 
     private byte[] RefusePackage(string? preprocessing) =>

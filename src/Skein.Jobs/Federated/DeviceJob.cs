@@ -87,6 +87,9 @@ public sealed record DeviceJob
     /// <inheritdoc cref="FederationInfo.WasFinished"/>
     internal bool WasFinished { get; private init; }
 
+    /// <inheritdoc cref="FederationInfo.SiteHoldsOut"/>
+    internal bool HoldsOut { get; init; }
+
     /// <summary>Trains whenever selected until the coordinator's last round has ended, and writes the run directory.</summary>
     /// <exception cref="UsageException">A setting or the data is invalid. No file but <c>sent.jsonl</c> has changed.</exception>
     /// <exception cref="FederatedException">The coordinator or the device's policy refuses, or the coordinator is unreachable.</exception>
@@ -132,6 +135,7 @@ public sealed record DeviceJob
         NoticeLog.Begin();
         FederationInfo? info = Workload is null ? await FederationInfo.FetchAsync(Options, cancellationToken: cancellationToken) : null;
         DeviceJob job = this with { Options = Options with { Run = info?.Run }, WasFinished = info is { WasFinished: true } };
+        job = job with { HoldsOut = info is { SiteHoldsOut: true } };
         FederatedTask published = FederatedTask.Parse(info?.Description, Model) ?? new WorkloadTask(Workload, Model);
         FederatedTask task = published.ForDevice(job);
         task.CountsGroups = info is { CountsGroups: true };

@@ -1,4 +1,5 @@
 using System.ComponentModel;
+using Skein.Data.Prediction;
 using Skein.Data.Schemas;
 using Skein.Federated;
 using Skein.Federated.Privacy;
@@ -298,6 +299,14 @@ public abstract record FederatedJob
             ? throw new UsageException(
                 $"--strategy {Strategy} cannot be used with --optimizer {Optimizer}, because {reason}: use sgd, or another strategy")
             : strategy;
+    }
+
+    /// <summary>Returns the target if the run may have a <see cref="CompactScoring"/>, and records that choice; otherwise null.</summary>
+    private protected Target? ChooseCompactTarget(FederatedTask task, FederatedStrategy strategy)
+    {
+        if (OnlyScores || strategy.Personalization is not null || !CompactScoring.Suits(task)) return null;
+        bool usual = ((SchemaFederation)task).Rules.PoolsCompactScores;
+        return Usage.Of(() => OpenFederation().Choose("compact-score", usual, earlier: false)) ? Schema!.ToTarget() : null;
     }
 
     private static CompressionSpec? CodecOf(string option, string? text, params string[] known)

@@ -13,6 +13,9 @@ public sealed record PrivacySettings
 {
     // The part of a budget that column statistics get, and their noise relative to a given noise multiplier.
     private const int StatisticsShare = 10, StatisticsFactor = 5;
+
+    // With fewer devices for each standard deviation of the noise, a score would only waste budget and rows.
+    private const int FewestPerDeviation = 20;
     private const double DefaultDelta = 1e-5, DefaultClip = 1;
 
     /// <summary>The unit that differential privacy protects; null for no differential privacy.</summary>
@@ -48,6 +51,7 @@ public sealed record PrivacySettings
     /// <summary>
     /// The noise multiplier of a table's column statistics. Default null: five times <see cref="NoiseMultiplier"/> if that is set, and
     /// otherwise enough noise that the statistics spend 10% of <see cref="TargetEpsilon"/>, in Rényi differential privacy.
+    /// The sums for a threshold and for a pooled score each cost as much as the statistics.
     /// </summary>
     public double? StatisticsNoiseMultiplier { get; init; }
 
@@ -128,15 +132,16 @@ public sealed record PrivacySettings
     internal DifferentialPrivacy? CreateForSimulation(RunShape run, int clients, double samples)
     {
         if (Scope is null) return null;
-        (double noise, double? statistics) = NoiseFor(run, samples);
+        RunNoise noise = NoiseFor(run, samples, clients);
         RandomBytes? random = NoiseSeed is { } seed ? new Random((int)(seed % int.MaxValue)).NextBytes : null;
-        if (Clip is { } norm) return Create(noise, statistics, norm, population: null, random);
-        AdaptiveNorm.NoiseForUpdates(noise, run.Fraction * clients);
-        return new ClientPrivacy(noise, Delta, random)
+        if (Clip is { } norm) return Create(noise, norm, population: null, random);
+        AdaptiveNorm.NoiseForUpdates(noise.Training, run.Fraction * clients);
+        return new ClientPrivacy(noise.Training, Delta, random)
         {
             AdaptiveClip = new AdaptiveNorm(random: random),
             Budget = Budget,
-            StatisticsNoiseMultiplier = statistics,
+            StatisticsNoiseMultiplier = noise.Statistics,
+            ScoreNoise = noise.Score,
         };
     }
 
@@ -154,8 +159,8 @@ public sealed record PrivacySettings
             throw new UsageException("--privacy samples needs a sample count per device: pass --device-samples");
         }
 
-        (double noise, double? statistics) = NoiseFor(run, DeviceSamples ?? 0);
-        return () => Create(noise, statistics, norm, devices, random: null);
+        RunNoise noise = NoiseFor(run, DeviceSamples ?? 0, devices);
+        return () => Create(noise, norm, devices, random: null);
     }
 
     private static double? ParseClip(string? text) => text switch
@@ -166,23 +171,55 @@ public sealed record PrivacySettings
         _ => throw new UsageException($"--clip is '{text}': pass a number or adaptive"),
     };
 
-    private DifferentialPrivacy Create(double noise, double? statistics, double norm, int? population, RandomBytes? random) =>
+    private DifferentialPrivacy Create(RunNoise noise, double norm, int? population, RandomBytes? random) =>
         Scope == PrivacyScope.Samples
-            ? new SamplePrivacy(noise, Delta, random) { Clip = norm, Budget = Budget, StatisticsNoiseMultiplier = statistics }
-            : new ClientPrivacy(noise, Delta, random)
+            ? new SamplePrivacy(noise.Training, Delta, random)
+            {
+                Clip = norm,
+                Budget = Budget,
+                StatisticsNoiseMultiplier = noise.Statistics,
+                ScoreNoise = noise.Score,
+            }
+            : new ClientPrivacy(noise.Training, Delta, random)
             {
                 Clip = norm,
                 Budget = Budget,
                 IsLocal = Scope == PrivacyScope.Updates,
                 Population = population,
-                StatisticsNoiseMultiplier = statistics,
+                StatisticsNoiseMultiplier = noise.Statistics,
+                ScoreNoise = noise.Score,
             };
 
-    private (double Training, double? Statistics) NoiseFor(RunShape run, double samples)
+    private double ChooseStatisticsNoise() => StatisticsNoiseMultiplier ?? StatisticsFactor * NoiseMultiplier
+        ?? PrivacyAccountant.NoiseFor(static () => new RenyiAccountant(), 1, StatisticsShare * StatisticsNoise.Queries, Delta, Budget);
+
+    /// <summary>Returns the noise of one release that costs as much as all sums of the score; null if the run cannot afford any.</summary>
+    private StatisticsNoise? ChooseScoreNoise(RunShape run, double? statistics, int? devices)
     {
-        double? statistics = !run.HasStatistics ? null : StatisticsNoiseMultiplier ?? StatisticsFactor * NoiseMultiplier
-            ?? PrivacyAccountant.NoiseFor(static () => new RenyiAccountant(), 1, StatisticsShare * StatisticsNoise.Queries, Delta, Budget);
-        if (NoiseMultiplier is { } given) return (given, statistics);
+        if (run.ScoreSums == 0) return null;
+        double multiplier = (statistics ?? ChooseStatisticsNoise()) / Math.Sqrt(run.ScoreSums * StatisticsNoise.Queries);
+        var noise = new StatisticsNoise(Scope!.Value, Math.Max(SampledGaussian.LeastNoise, multiplier), SecureAggregation);
+        bool drowns = Scope != PrivacyScope.Samples && devices < FewestPerDeviation * noise.DeviationOfSum(devices ?? 1);
+
+        // A given noise multiplier may leave too little of a given budget. The rounds must get at least as much as the score.
+        RenyiAccountant spent = CreateAccountant(statistics, noise);
+        bool isTooDear = spent.CostWith(new SampledGaussian(1, noise.Multiplier), 1, Delta).Epsilon > Budget;
+        return drowns || isTooDear ? null : noise;
+    }
+
+    private static RenyiAccountant CreateAccountant(double? statistics, StatisticsNoise? score)
+    {
+        var accountant = new RenyiAccountant();
+        if (statistics is { } multiplier) StatisticsNoise.SpendOn(accountant, multiplier);
+        if (score is not null) accountant.Spend(new SampledGaussian(1, score.Multiplier), 1);
+        return accountant;
+    }
+
+    private RunNoise NoiseFor(RunShape run, double samples, int? devices)
+    {
+        double? statistics = run.HasStatistics ? ChooseStatisticsNoise() : null;
+        StatisticsNoise? score = ChooseScoreNoise(run, statistics, devices);
+        if (NoiseMultiplier is { } given) return new(given, statistics, score);
         (double rate, int steps) = Scope switch
         {
             PrivacyScope.Clients => (run.Fraction, 1),
@@ -191,11 +228,11 @@ public sealed record PrivacySettings
         };
         // Two clipped updates can be 2 × clip apart.
         double sensitivity = Scope == PrivacyScope.Updates ? 2 : 1;
-        return (sensitivity * PrivacyAccountant.NoiseFor(NewAccountant, rate, (long)run.Rounds * steps, Delta, Budget), statistics);
-
-        PrivacyAccountant NewAccountant() =>
-            statistics is { } spent ? StatisticsNoise.SpendOn(new RenyiAccountant(), spent) : new RenyiAccountant();
+        double least = PrivacyAccountant.NoiseFor(() => CreateAccountant(statistics, score), rate, (long)run.Rounds * steps, Delta, Budget);
+        return new(sensitivity * least, statistics, score);
     }
+
+    private sealed record RunNoise(double Training, double? Statistics, StatisticsNoise? Score);
 }
 
 /// <summary>The settings that determine the privacy cost of a run.</summary>
@@ -203,4 +240,5 @@ public sealed record PrivacySettings
 /// <param name="Fraction">The fraction of the clients that each round selects.</param>
 /// <param name="Local">The local training, as the strategy has configured it.</param>
 /// <param name="HasStatistics">Whether column statistics precede the rounds.</param>
-internal sealed record RunShape(int Rounds, double Fraction, LocalTraining Local, bool HasStatistics = false);
+/// <param name="ScoreSums">The number of noisy sums for a threshold and a score.</param>
+internal sealed record RunShape(int Rounds, double Fraction, LocalTraining Local, bool HasStatistics = false, int ScoreSums = 0);

@@ -142,6 +142,8 @@ public sealed record SimulationJob : FederatedJob
         FederatedStrategy strategy = StrategyFor(clients);
         double samples = Privacy.DeviceSamples ?? data.UnitsPerClient;
         var shape = new RunShape(Rounds, Fraction, strategy.Configure(local), task.Plan is not null);
+        bool tunesThreshold = Privacy.Scope is not null && Threshold is null && ChooseCompactTarget(task, strategy) is { Width: 2 };
+        if (tunesThreshold) shape = shape with { ScoreSums = 1 };
         DifferentialPrivacy? privacy = Usage.Of(() => Privacy.CreateForSimulation(shape, clients, samples));
         data.Prepare(privacy, Privacy.SecureAggregation);
         if (SchemaNote is not null) NoticeLog.Raise(SchemaNote);

@@ -146,7 +146,7 @@ internal sealed class SimulationRun(
         }
         else if (task.PoolsScore)
         {
-            if (simulation.Privacy is not null) RoundNotices.Private(hasPublicTestData: true);
+            if (simulation.Privacy is { ScoreNoise: null }) RoundNotices.Private(hasPublicTestData: true);
             bool hasOtherLoss = task.ValidationLoss is not null;
             bool lossRanksRounds = task.ChoosesRound && !simulation.Strategy.HasPersonalHead;
             if (lossRanksRounds) RoundNotices.Saved(saved, evaluations, job.Rounds, hasOtherLoss);

@@ -143,7 +143,7 @@ public sealed partial record JobSpec
     /// <summary>The noise multiplier of a table's column statistics.</summary>
     [JobOption(
         HelpGroup.Privacy, "--statistics-noise", "Z",
-        "Noise multiplier of a table's column statistics [default: 5 times --noise-multiplier, or a tenth of the budget]")]
+        "Noise multiplier of column statistics, threshold and score [default: 5 times --noise-multiplier, or a tenth of the budget each]")]
     public double? StatisticsNoise { get; init; }
 
     /// <summary>

@@ -92,12 +92,16 @@ internal sealed record DeviceData(
         SiteHistory history = Usage.OfData(() => SiteHistory.Read(job.Options.StateDirectory));
         int run = job.Options.Run ?? 0;
         var split = SiteSplit.Read(job, task, files, history.FindRules(run));
+        SiteSplit? hashed = HashedTestRows.Divide(job, task, split);
+        split = hashed ?? split;
 
         // A restart must find the same split, so only the first process of a training looks for changed rows.
         if (run != history.Run) history = history.FollowUpdates(split.Train.Samples);
         if (task.HasInitialModel) split = history.KeepFittedRowsInTraining(run, split);
         bool isScored = !job.WasFinished || job.Compare;
-        if (isScored && history.Contradicts(run, split))
+
+        // Hashed rows keep their sides when others are added.
+        if (isScored && hashed is null && history.Contradicts(run, split))
         {
             throw new UsageException(
                 $"the rows of {files.Train} or their split have changed since this site joined the training, so fitted rows would be "

@@ -14,7 +14,7 @@ internal sealed class OwnSimulationData(SchemaFederation task, SiteSplit sides, 
     private readonly SchemaFederation task = task;
     private readonly Selection train = sides.Train;
     private readonly SiteSplit sides = sides;
-    private bool isPrivate;
+    private DifferentialPrivacy? privacy;
 
     protected override bool HasTestData => sides.Test!.Samples != train.Samples;
 
@@ -67,7 +67,8 @@ internal sealed class OwnSimulationData(SchemaFederation task, SiteSplit sides, 
         if (Groups.Train is { } groups) ClientGroups.CheckOverlap(Clients, groups, task.Privacy);
         PooledStatistics? statistics = task.Plan is not { } plan ? null : Usage.Of(() => SimulatedStatistics.Compute(
             plan, [.. Clients.Select(ColumnsOf)], privacy, secureAggregation));
-        (Agreed, isPrivate) = (Usage.Of(() => task.Agree(statistics)), privacy is not null);
+        this.privacy = privacy;
+        Agreed = Usage.Of(() => task.Agree(statistics));
         Agreed = train.Samples.Adapt(Agreed);
         task.Adopt(Agreed, sides.OwnTarget);
         Samples = new(train.Encode(Agreed), sides.Test!.Encode(Agreed));
@@ -115,16 +116,22 @@ internal sealed class OwnSimulationData(SchemaFederation task, SiteSplit sides, 
             ? Rows
             : Rows with { Validation = Samples.Test, Groups = Groups with { Validation = Groups.Test } };
         SiteScoring scoring = task.CreateScoring(Agreed);
-        if (!isPrivate || task.Calibration is not null)
+        if (privacy is null || task.Calibration is not null)
         {
             long[] calibration = scoring.SumCalibration(model, rows);
             scoring.ReportFewGroups(calibration);
             Agreed = scoring.DescribeFrom(calibration);
         }
+        else if (privacy.ScoreNoise is not null)
+        {
+            double[] settings = new CompactScoring(task, Agreed!).Simulate(model, rows, Clients, privacy);
+            if (settings is []) RoundNotices.DrownedThreshold();
+            Agreed = scoring.Describe(settings);
+        }
 
         TaskScore score = task.Score(Agreed!, model, rows with { SeenTests = sides.SeenTests });
         summary = summary.With(score);
-        return isPrivate ? summary with { BaselineMetrics = null } : summary;
+        return privacy is not null ? summary with { BaselineMetrics = null } : summary;
     }
 
     // A client keeps its training rows. A held-out row goes to the client that it names, or else to each in turn, with its group.

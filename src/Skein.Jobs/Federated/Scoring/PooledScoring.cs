@@ -29,9 +29,8 @@ internal sealed record SiteRows(InMemoryDataset Train, InMemoryDataset? Validati
 
 /// <summary>The sums of a classifier or a regression model, or the calibration of an anomaly detector.</summary>
 /// <remarks>
-/// AUC and average precision come from histograms of 1,024 bins, or down to 128 with many classes. The sums take about 0.6 MB per site for
-/// two classes, and a network's <c>bytes_up</c> and <c>bytes_down</c> do not count them. With <c>fedbuff</c>, the score waits up to
-/// <c>--round-time</c> for sites that are still training after the last round.
+/// AUC and average precision come from histograms of 1,024 bins, or down to 128 with many classes. Masked sums take about 0.6 MB per site
+/// for two classes. With <c>fedbuff</c>, the score waits up to <c>--round-time</c> for sites that are still training after the last round.
 /// </remarks>
 internal sealed class PooledScoring : SiteScoring
 {

@@ -1,3 +1,5 @@
+using Skein.Data.Prediction;
+using Skein.Federated.Devices;
 using Skein.Training;
 
 namespace Skein.Jobs;
@@ -7,10 +9,32 @@ internal static class RoundNotices
 {
     private const double WorseLoss = 1.1, LeastGap = 0.01, LeastAccuracyGap = 0.03;
 
-    /// <summary>Says what differential privacy rules out.</summary>
+    /// <summary>Says what differential privacy rules out in a run without noisy sums.</summary>
     public static void Private(bool hasPublicTestData) => NoticeLog.Raise(NoticeCode.WithheldScore,
-        "epsilon would not cover sums over the sites' held-out rows, so the last round is saved, no threshold is tuned, and the result has "
+        "epsilon would not cover exact sums over the sites' held-out rows, and noisy ones do not suit this run's task, size or budget, so "
+        + "the last round is saved, no threshold is tuned, and the result has "
         + (hasPublicTestData ? "no baseline" : "no test metrics: each site can measure the model with --compare"));
+
+    /// <summary>Says that a noisy histogram has not shown both classes.</summary>
+    public static void DrownedThreshold() => NoticeLog.Raise(NoticeCode.WithheldScore,
+        "no threshold is tuned, because the noise drowns one of the classes: add sites, allow a larger epsilon, or pass --threshold");
+
+    /// <summary>Says how to read a private coordinator's score, or why it has none.</summary>
+    public static void NoisyScore(TrainSummary summary, Target target)
+    {
+        if (target is { Width: 2, Threshold: null, Shares: [] }) DrownedThreshold();
+        if (summary.TestMetrics is null)
+        {
+            NoticeLog.Raise(NoticeCode.WithheldScore,
+                "the result has no test metrics, because the noise drowns the held-out rows, too few sites answered, or the score's "
+                + "budget was spent: add up-to-date sites, or allow a larger epsilon in a --new-run");
+        }
+        else if (!target.IsClassification)
+        {
+            NoticeLog.Raise(NoticeCode.WithheldScore,
+                $"the noisy test metrics count any error above {CompactQuery.LargestNoisyError * target.Spread:G4} as that much");
+        }
+    }
 
     /// <summary>Says that the shared model of <c>fedper</c> is incomplete, and which models the score describes.</summary>
     public static void UntrainedHead(bool scoresPersonalModels) => NoticeLog.Raise(NoticeCode.PersonalModels,

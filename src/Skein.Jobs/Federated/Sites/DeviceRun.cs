@@ -23,6 +23,7 @@ internal sealed class DeviceRun(DeviceJob job, FederatedTask task, DeviceData da
     {
         // Whatever the coordinator asks later, a run that it has announced as private gets no exact sums.
         SiteScoring? scoring = task.Privacy is null ? task.CreateScoring(data.Description) : null;
+        var compact = CompactScoring.Create(task, data.Description);
         using var client = new FederatedClient(data.Model, task.Loss, data.Train, job.Options, data.Samples)
         {
             TestData = data.Test,
@@ -35,6 +36,7 @@ internal sealed class DeviceRun(DeviceJob job, FederatedTask task, DeviceData da
             ValidationLoss = task.ValidationLoss,
             RefitData = data.All,
             CountHeldOut = scoring is null ? null : Count,
+            CountCompactly = compact is null ? null : query => compact.Count(data.Model, data.Rows, query),
             ReportMissingPersonalModel = static warning => NoticeLog.Raise(NoticeCode.PersonalModels, warning),
         };
         int rounds = await client.RunAsync(cancellationToken);
@@ -61,7 +63,7 @@ internal sealed class DeviceRun(DeviceJob job, FederatedTask task, DeviceData da
                 return task.Calibration!.Apply(data.Description, [task.Calibration.Count(model, rows, null)], null);
             }
 
-            if (scoring is null) return data.Description;
+            if (scoring is null) return compact?.Describe(client.Settings) ?? data.Description;
             // The pooled calibration has seen a personal head, but never a second model.
             bool isPooled = model == client.Model || client.HasPersonalHead;
             return isPooled ? scoring.Describe(client.Settings) : scoring.DescribeFrom(scoring.SumCalibration(model, data.Rows));

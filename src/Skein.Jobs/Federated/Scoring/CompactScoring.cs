@@ -1,0 +1,140 @@
+using System.Numerics.Tensors;
+using Skein.Data.Prediction;
+using Skein.Federated;
+using Skein.Federated.Devices;
+using Skein.Federated.Privacy;
+using Skein.Training.Data;
+using Skein.Workloads;
+using static TorchSharp.torch;
+using Tensor = TorchSharp.torch.Tensor;
+
+namespace Skein.Jobs;
+
+/// <summary>The threshold and the score of a private run or an edge fleet, from the sums of a <see cref="CompactQuery"/>.</summary>
+/// <remarks>
+/// A device of a dozen rows cannot spare validation rows, so a histogram of the training rows chooses the threshold. It also places the
+/// bins of the held-out rows, which have no part in any choice.
+/// </remarks>
+internal sealed class CompactScoring(SchemaFederation task, ModelDescription agreed) : ICompactPlan
+{
+    // Each bin has noise of its own. Fewer than six would lower an AUC by more than about 0.02.
+    private const int ExactBins = 256, NoisyBins = 64, FewestScoreBins = 6, DeviationsPerScoreBin = 5;
+
+    // The edges reach log-odds of 16, and are almost even up to 4.
+    private const double EvenLogOdds = 4, Reach = 4;
+
+    private readonly PooledScoring pooled = new(task, agreed);
+    private readonly Target target = agreed.ReadTarget();
+
+    /// <summary>Returns whether the task's network gives one class or one number for each sample.</summary>
+    public static bool Suits(FederatedTask task) => task is SchemaFederation { OwnScore: null, Calibration: null, Learner: null } own
+        && own.Schema.ToTarget().Width <= CompactQuery.MostBins;
+
+    /// <summary>Returns null for a task that it does not suit.</summary>
+    public static CompactScoring? Create(FederatedTask task, ModelDescription agreed) =>
+        Suits(task) ? new((SchemaFederation)task, agreed) : null;
+
+    /// <summary>Returns the log-odds from which the positive class is predicted.</summary>
+    public static float FindDecisionEdge(Target target) =>
+        target.Threshold is { } threshold ? Math.Clamp(MathF.Log(threshold / (1 - threshold)), -100, 100) : 0;
+
+    public CompactQuery Begin(bool hasNoise)
+    {
+        int classes = target.Labels.Count;
+        float[] edges = classes == 2 ? SpreadEdges(hasNoise ? NoisyBins : ExactBins) : [];
+        return new(classes, target.PositiveClass, target.Standardize(target.Baseline), edges, IsCalibration: classes == 2, Noise: null);
+    }
+
+    public (double[] Settings, CompactQuery Score) Calibrate(CompactQuery query, long[] total, int devices)
+    {
+        var sums = CompactTotal.Of(query, total, devices);
+        double[] negatives = Estimate(areHits: false), positives = Estimate(areHits: true);
+        double share = positives.Sum() / (positives.Sum() + negatives.Sum());
+        bool hasBothClasses = share is > 0 and < 1;
+        Target tuned = hasBothClasses ? target with { Shares = query.Positive == 1 ? [1 - share, share] : [share, 1 - share] } : target;
+        if (hasBothClasses && target.Threshold is null) tuned = sums.Evaluate(tuned, negatives, positives).TuneThreshold();
+
+        IEnumerable<float> edges = query.Noise is null ? query.Edges : MergeBins(sums, negatives, positives);
+        CompactQuery score = query with { IsCalibration = false, Edges = [.. edges.Union([FindDecisionEdge(tuned)]).Order()] };
+        return (hasBothClasses ? [tuned.Threshold ?? double.NaN, .. tuned.Shares] : [], score);
+
+        double[] Estimate(bool areHits) => NoisyCounts.RemoveNegatives(NoisyCounts.KeepSignal(sums.ListCounts(areHits), sums.Deviation));
+    }
+
+    /// <inheritdoc cref="SiteScoring.Describe"/>
+    public ModelDescription Describe(double[] settings) => pooled.Describe(settings);
+
+    /// <summary>Adds the score that follows from the total of so many devices, unless it has no rows or drowns in noise.</summary>
+    public TrainSummary AddTo(TrainSummary summary, double[] settings, CompactQuery query, long[] total, int devices)
+    {
+        Target calibrated = Describe(settings).ReadTarget();
+        if (total is [] || CompactTotal.Of(query, total, devices).Score(calibrated) is not { } score) return summary;
+        return summary.With(score) with { DecisionThreshold = calibrated.Threshold, TestRows = query.Noise is null ? score.Rows : null };
+    }
+
+    /// <summary>Returns a site's answer without noise.</summary>
+    /// <exception cref="FederatedException">The query lacks the privacy that the run has announced.</exception>
+    public long[] Count(nn.Module<Tensor, Tensor> model, SiteRows rows, CompactQuery query)
+    {
+        if (query.Noise?.Scope != task.Privacy)
+        {
+            throw new FederatedException("the coordinator asks for a score with another kind of privacy than it has announced");
+        }
+
+        if (query.IsCalibration) return query.Sum(Predict(model, rows.Train, query), rows.Groups.Train);
+
+        // Test rows without the group column may be one patient's, so they count as one group.
+        ScoredRow[] scored = Predict(model, rows.Test, query);
+        return query.Sum(scored, rows.Groups.Test ?? (rows.Groups.Train is null ? null : new int[scored.Length]));
+    }
+
+    /// <summary>Returns the settings that a private simulation's clients would find, at the cost of all of its score's budget.</summary>
+    public double[] Simulate(
+        nn.Module<Tensor, Tensor> model, SiteRows rows, IReadOnlyList<IReadOnlyList<int>> clients, DifferentialPrivacy privacy)
+    {
+        CompactQuery query = Begin(hasNoise: true) with { Noise = privacy.ScoreNoise };
+        ScoredRow[] scored = Predict(model, rows.Train, query);
+        var total = new long[query.Length];
+        foreach (IReadOnlyList<int> client in clients)
+        {
+            int[]? groups = rows.Groups.Train is { } all ? [.. client.Select(row => all[row])] : null;
+            TensorPrimitives.Add<long>(total, query.Sum(client.Select(row => scored[row]), groups), total);
+        }
+
+        query.Noise!.AddSimulated(total, clients.Count, privacy.Generator);
+        return Calibrate(query, total, clients.Count).Settings;
+    }
+
+    private static float[] SpreadEdges(int bins) =>
+        [.. Enumerable.Range(1, bins - 1).Select(edge => (float)(EvenLogOdds * Math.Sinh(((2.0 * edge / bins) - 1) * Math.Asinh(Reach))))];
+
+    /// <summary>Returns quantiles of an even mixture of both classes: as many as the rarer one can fill well above the noise.</summary>
+    private static IEnumerable<float> MergeBins(CompactTotal sums, double[] negatives, double[] positives)
+    {
+        double[][] classes = Array.FindAll([negatives, positives], static counts => counts.Sum() > 0);
+        if (classes is []) return SpreadEdges(FewestScoreBins);
+        double filled = Math.Min(negatives.Sum(), positives.Sum()) / (DeviationsPerScoreBin * sums.Deviation);
+        int bins = (int)Math.Clamp(filled, FewestScoreBins, NoisyBins);
+        return Enumerable.Range(1, bins - 1)
+            .Select(bin => sums.Query.Edges.Index().MinBy(edge => Math.Abs((ShareBelow(edge.Index) * bins) - bin)).Item);
+
+        double ShareBelow(int edge) => classes.Average(counts => counts.Take(edge + 1).Sum() / counts.Sum());
+    }
+
+    private ScoredRow[] Predict(nn.Module<Tensor, Tensor> model, InMemoryDataset? rows, CompactQuery query)
+    {
+        if (rows is not { Count: > 0 }) return [];
+        model.eval();
+        var scored = new ScoredRow[rows.Count];
+        var logits = new float[target.Width];
+        pooled.Predict(model, rows, (row, prediction, truth) => scored[row] = Score(prediction, truth));
+        return scored;
+
+        ScoredRow Score(ReadOnlySpan<float> prediction, double truth)
+        {
+            if (!target.IsClassification) return query.Score([target.Standardize(prediction[0])], target.Standardize(truth));
+            TensorPrimitives.Log(prediction, logits);
+            return query.Score(logits, (float)truth);
+        }
+    }
+}
