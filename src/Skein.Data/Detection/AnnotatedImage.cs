@@ -41,9 +41,14 @@ internal sealed record AnnotatedImage(ImageEntry Entry, (int Height, int Width) 
     /// <summary>Describes the annotations, for ranks to compare.</summary>
     public static string Describe(AnnotatedImage[] images)
     {
-        uint checksum = images.SelectMany(static image => image.Boxes)
-            .SelectMany(static box => $"{box.Label} {box.Left} {box.Top} {box.Right} {box.Bottom}")
-            .Aggregate(0u, static (sum, letter) => BitOperations.Crc32C(sum, letter));
+        uint checksum = 0;
+        foreach (Box box in images.SelectMany(static image => image.Boxes))
+        {
+            ReadOnlySpan<float> edges = [box.Left, box.Top, box.Right, box.Bottom];
+            foreach (char letter in box.Label) checksum = BitOperations.Crc32C(checksum, letter);
+            foreach (float edge in edges) checksum = BitOperations.Crc32C(checksum, BitConverter.SingleToUInt32Bits(edge));
+        }
+
         return $"{images.Length:N0} images with the boxes' checksum {checksum:x8}";
     }
 

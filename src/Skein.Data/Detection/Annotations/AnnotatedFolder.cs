@@ -97,12 +97,14 @@ internal sealed partial class AnnotatedFolder
         return entry;
     }
 
-    /// <exception cref="InvalidDataException">The file has more than <paramref name="limit"/> bytes.</exception>
-    public byte[] Read(string name, int limit = BoundedFile.DefaultLimit) => remote?.Describe(name) switch
+    public Stream Open(string name) => remote?.Describe(name).Open() ?? BoundedFile.Open(PathOf(name));
+
+    /// <exception cref="InvalidDataException">The file is too large to be read whole.</exception>
+    public byte[] Read(string name) => remote?.Describe(name) switch
     {
-        null => BoundedFile.ReadAllBytes(PathOf(name), limit),
-        var file when file.Length > limit =>
-            throw new InvalidDataException($"{file.Name} has {file.Length} bytes, and the limit is {limit}"),
+        null => BoundedFile.ReadAllBytes(PathOf(name)),
+        { Length: > BoundedFile.DefaultLimit } file =>
+            throw new InvalidDataException($"{file.Name} has {file.Length} bytes, and the limit is {BoundedFile.DefaultLimit}"),
         var file => ReadAll(file),
     };
 

@@ -148,7 +148,7 @@ internal static class AnnotatedImages
     private static Box[]? ReadBoxes(AnnotatedFolder folder, MeasuredAnnotation measured, BoxOrientation orientation)
     {
         (Annotation annotation, ImageEntry entry, (int Height, int Width) size, int exif) = measured;
-        if (annotation.Boxes!.Count == 0) return [];
+        if (!annotation.Boxes!.Any()) return [];
         string path = folder.PathOf(annotation.File);
         (double height, double width) = annotation.Size ?? size;
         bool isTurned = orientation.FollowsSizes ? measured.StatesExactStoredSize : measured.StatesStoredSize;
@@ -169,7 +169,7 @@ internal static class AnnotatedImages
         if (isStored && measured.IsSideways) (height, width) = (width, height);
         return
         [
-            .. annotation.Boxes.Select(box => CheckBox(folder, annotation, box, height, width)).OfType<Box>()
+            .. annotation.Boxes!.Select(box => CheckBox(folder, annotation, box, height, width)).OfType<Box>()
                 .Select(box => isStored ? BoxOrientation.Rotate(box, exif) : box),
         ];
     }

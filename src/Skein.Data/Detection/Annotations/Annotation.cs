@@ -6,7 +6,7 @@ namespace Skein.Data.Detection;
 /// <param name="File">The annotation file's name in its <see cref="AnnotatedFolder"/>.</param>
 /// <param name="Image">The image's name in the folder.</param>
 /// <param name="Boxes">The objects; null if the file could not be read and was skipped.</param>
-internal sealed record Annotation(string File, string Image, IReadOnlyList<WrittenBox>? Boxes)
+internal sealed record Annotation(string File, string Image, IEnumerable<WrittenBox>? Boxes)
 {
     /// <summary>The image's size according to the file; null if it states none.</summary>
     public (double Height, double Width)? Size { get; init; }

@@ -38,7 +38,7 @@ internal sealed class BoxOrientation(IReadOnlyList<MeasuredAnnotation> all, Anno
     /// <summary>Returns whether an annotation is valid when its stated size alone decides its orientation.</summary>
     public static bool AgreesWithSize(MeasuredAnnotation one)
     {
-        if (!one.IsSideways || one.Annotation.IsRelative || one.Annotation.Boxes!.Count == 0) return true;
+        if (!one.IsSideways || one.Annotation.IsRelative || !one.Annotation.Boxes!.Any()) return true;
         (double height, double width) = one.Annotation.Size ?? one.Size;
         return one.StatesStoredSize == one.StatesExactStoredSize && Fits(one, height, width);
     }
