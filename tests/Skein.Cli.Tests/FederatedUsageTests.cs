@@ -43,7 +43,7 @@ public sealed class FederatedUsageTests
     [InlineData(
         "--privacy samples needs a sample count per device: pass --device-samples",
         "--noise-multiplier 1 --privacy samples")]
-    [InlineData("--device-samples requires --privacy samples", "--device-samples 50")]
+    [InlineData("--device-samples requires --privacy samples…", "--device-samples 50")]
     [InlineData("--clip adaptive works only in skein federated simulate: …", "--noise-multiplier 1 --clip adaptive")]
     [InlineData("--strategy median cannot be used with --secure-aggregation …", "--strategy median --secure-aggregation")]
     [InlineData("…s3://BUCKET/PREFIX…", "--updates s3://")]

@@ -27,8 +27,8 @@ public sealed class NoticeCodeTests
     {
         string[] expected =
         [
-            "assumed-threshold", "at-chance", "budget-spent", "counted-rows", "exact-sample-count", "finished-federation", "large-delta",
-            "large-noise", "outside-guarantee", "personal-models", "seeded-noise", "slow-secure-sum", "understated-epsilon",
+            "assumed-threshold", "at-chance", "budget-spent", "counted-rows", "exact-sample-count", "finds-nothing", "finished-federation",
+            "large-delta", "large-noise", "outside-guarantee", "personal-models", "seeded-noise", "slow-secure-sum", "understated-epsilon",
             "unfinished-run", "unused-option", "withheld-score",
         ];
         IEnumerable<Notice> known = Enum.GetValues<NoticeCode>().Select(static code => new Notice(code, ""));

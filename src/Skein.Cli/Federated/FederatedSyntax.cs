@@ -11,8 +11,9 @@ internal static class FederatedSyntax
         $"Workload to train: {string.Join(", ", Workload.All.Select(static workload => workload.Name))}, or one from --workloads "
         + "[default: digits; for a client, the coordinator's]");
 
-    private static readonly Option<string?> Algorithm =
-        NewOption.Text("--strategy", "S", $"Aggregation algorithm: {FederatedJob.StrategyNames} [default: fedavg; fedavgm to segment]");
+    private static readonly Option<string?> Algorithm = NewOption.Text(
+        "--strategy", "S",
+        $"Aggregation algorithm: {FederatedJob.StrategyNames} [default: fedavg; fedavgm to segment; fedadam for a table on a fleet]");
 
     /// <summary>Returns the flags of every option that simulations or coordinators accept. They count rounds, not epochs.</summary>
     public static IEnumerable<Option> Flags(Strategies accepting)

@@ -76,6 +76,8 @@ internal enum NoticeCode
     [Warning] WorseThanInitial,
     [Warning] DivergingLoss,
     [Warning(IsPublishable = true)] AtChance,
+    [Warning(IsPublishable = true)] FindsNothing,
+    [Warning] SmallDevices,
     [Warning] Overconfident,
     [Warning] WorkloadWarning,
     [Warning(IsPublishable = true)] AssumedThreshold,

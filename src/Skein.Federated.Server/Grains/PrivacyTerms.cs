@@ -41,10 +41,19 @@ internal static class PrivacyTerms
         };
     }
 
-    /// <summary>Warns whenever the number of connected devices grows beyond the fixed population by which sums are divided.</summary>
+    /// <summary>Warns whenever the connected devices outgrow the population by which sums are divided, or fall below half.</summary>
     public static void WarnOfPopulation(ClientPrivacy? privacy, int present, TrainingState state, ILogger logger)
     {
-        if (privacy?.Population is not { } population || present <= Math.Max(population, state.Expected ?? 0)) return;
+        if (privacy?.Population is not { } population) return;
+        if (2 * present < population && 2 * (state.Expected ?? population) >= population)
+        {
+            logger.LogWarning(
+                "only {Present} of {Population} devices (--clients) are connected, so a round has less signal for the same noise. Only "
+                + "fedadam, fedyogi and fedadagrad keep the size of their steps: use one, or set --clients to the number usually online",
+                present, population);
+        }
+
+        if (present <= Math.Max(population, state.Expected ?? 0)) return;
         logger.LogWarning(
             "{Present} devices are connected, but sums are divided by a population of {Population} (--clients): each round moves the model "
             + "{Factor:0.##} times as far as the mean update", present, population, (double)present / population);

@@ -20,7 +20,7 @@ internal static class OutcomeChecks
         foreach (JsonElement notice in notices.EnumerateArray().Where(static notice => notice.ValueKind == JsonValueKind.Object))
         {
             string? code = notice.Text("code");
-            if (code is not (LossChecks.DivergingLoss or "at-chance" or "overconfident")) continue;
+            if (code is not (LossChecks.DivergingLoss or "at-chance" or "finds-nothing" or "overconfident")) continue;
             string[]? parts = notice.Text("text")?.Split($"; {LikelyCause}", 2);
             if (parts is [var evidence, var cause]) return new Finding(code, evidence, LikelyCause + cause);
         }

@@ -34,11 +34,11 @@ internal static class AlgorithmChoice
         ", ", All.Select(static one => one.Number is null ? one.Name : $"{one.Name}[:{one.Number}={one.Usual}]"));
 
     /// <summary>Resolves the default of an algorithm's number; returns null if it has none, or is unknown.</summary>
-    public static double? ChooseParameter(string text, ResolvedGroup resolved, int headLayers)
+    public static double? ChooseParameter(string text, ResolvedGroup resolved, double? ofRecipe, int headLayers)
     {
         Algorithm? chosen = Array.Find(All, one => one.Name == text.Split(':')[0]);
         if (chosen?.Number is null) return null;
-        return resolved.Choose(chosen.Name, chosen.Number == Layers ? headLayers : chosen.Usual);
+        return resolved.Choose(chosen.Name, chosen.Number == Layers ? headLayers : ofRecipe ?? chosen.Usual);
     }
 
     /// <summary>Makes the algorithm for that many clients, with any result of <see cref="ChooseParameter"/>.</summary>

@@ -13,6 +13,12 @@ internal sealed record Comparison(IReadOnlyList<double> Local, IReadOnlyList<dou
         SimulationJob job, FederatedTask task, SimulationData data, LocalTraining local, CancellationToken cancellationToken)
     {
         IReadOnlyList<IReadOnlyList<int>> clients = data.Clients;
+        // A sized recipe's steps are meant for a server's optimizer or for clipping, and the baselines have neither.
+        if (job.Sized is not null)
+        {
+            local = task.LocalDefaults(task.DefaultOptimizer) with { Optimizer = task.DefaultOptimizer, Epochs = local.Epochs };
+        }
+
         // Without a pull towards the global model, Ditto's personal models train alone.
         using FederatedSimulation alone = Simulate(clients, new Ditto(weight: 0));
         using FederatedSimulation together = Simulate([[.. Enumerable.Range(0, data.Samples.Train.Count)]], new FedAvg());

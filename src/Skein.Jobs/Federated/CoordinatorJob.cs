@@ -86,6 +86,8 @@ public sealed record CoordinatorJob : FederatedJob
     /// <summary>Called when devices can connect, with the server whose address and folder they need. Default null.</summary>
     public Action<FederatedServer>? Started { get; init; }
 
+    internal override FederationSize DeclaredSize => new(Clients ?? CountImpliedClients(), Privacy.DeviceSamples);
+
     /// <summary>Whether the specification has the resolved values of the training in <see cref="State"/>.</summary>
     private bool FollowsState { get; init; }
 
@@ -132,6 +134,13 @@ public sealed record CoordinatorJob : FederatedJob
         var coordination = new ScoreCoordination(job, request);
         return await RunClaim.RunAsync(
             RunDirectory, task.Name, isPrivate: false, claim => coordination.RunAsync(options, claim, cancellationToken));
+    }
+
+    // The least size at which a round gets its updates. Only a large one says anything about the federation.
+    private int? CountImpliedClients()
+    {
+        int least = (int)(MinimumClients / Fraction);
+        return least > FederationSize.MostSites ? least : null;
     }
 
     private CoordinatorJob WithDefaultsOf(EarlierDefaultsException training)
@@ -198,6 +207,7 @@ public sealed record CoordinatorJob : FederatedJob
         ReportEarlierTraining(server);
         ReportUnused(task, options.Local);
         Announce(server);
+        run.ShowPlan(task);
         foreach (Notice warning in PrivacyWarnings.OfServer(Privacy, options.CreatePrivacy?.Invoke(), Rounds, Fraction, options.Clients))
         {
             NoticeLog.Raise(warning);

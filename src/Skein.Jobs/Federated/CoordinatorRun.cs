@@ -77,6 +77,7 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task, Ini
             // The workload's test data say nothing about a task that the devices bring.
             RoundRecord record = server.DevicesHaveOwnData ? measured with { Evaluation = null } : measured;
             rounds.Add(record);
+            FederatedPlan.WarnOfSmallDevices(job, task, record.Round, options.Local);
             run.Results.AddRound(record.Round, record.Evaluation, clock.FindEnd(rounds.Count), record.ClientsBefore, after: null);
             Messages.Inform(
                 $"round {record.Round.Round}/{server.LastRound}  {record.Round.Arrived} of {record.Round.Selected} clients"

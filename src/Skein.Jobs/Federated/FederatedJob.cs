@@ -47,10 +47,16 @@ public abstract record FederatedJob
     /// </summary>
     public LoraOptions? Lora { get; init; }
 
-    /// <summary>The algorithm, such as <c>fedprox:0.1</c>. Default: <c>fedavg</c>, but <c>fedavgm</c> for boxes or masks.</summary>
+    /// <summary>
+    /// The algorithm, such as <c>fedprox:0.1</c>. Default: <c>fedavg</c>, but <c>fedavgm</c> for boxes or masks, and <c>fedadam</c> for a
+    /// table on small devices or with noise on updates. The summary's <see cref="TrainingPlan"/> has the defaults that a run took.
+    /// </summary>
     public string Strategy { get => givenStrategy ?? Defaults.Strategy; init => givenStrategy = value; }
 
-    /// <summary>The number of rounds. 0 trains nothing, and scores the model of <c>InitFrom</c> at all sites. Default 20.</summary>
+    /// <summary>
+    /// The number of rounds. 0 trains nothing, and scores the model of <c>InitFrom</c> at all sites. Default 20, but 100 for a table on
+    /// small devices or with a budget of client-level privacy.
+    /// </summary>
     public int Rounds { get => Spec.Rounds ?? Defaults.Rounds; init => Spec = Spec with { Rounds = value }; }
 
     /// <summary>The fraction of the clients that each round samples, in (0, 1]. Default 1.</summary>
@@ -153,6 +159,22 @@ public abstract record FederatedJob
 
     internal CompressionSpec? ModelCodec => CodecOf("--model-compression", ModelCompression, "fp16", "bf16", "int8", "qsgd");
 
+    /// <summary>The algorithm that the user has chosen, or null.</summary>
+    internal string? GivenStrategy => givenStrategy;
+
+    internal string StrategyWithParameter => Defaults.Parameter is { } number && !Strategy.Contains(':', StringComparison.Ordinal)
+        ? FormattableString.Invariant($"{Strategy}:{number}")
+        : Strategy;
+
+    /// <summary>The sizes that the options state.</summary>
+    internal abstract FederationSize DeclaredSize { get; }
+
+    /// <summary>The declared sizes, which a simulation completes from its data.</summary>
+    internal FederationSize Size { get => field ?? DeclaredSize; private protected init; }
+
+    /// <summary>The recipe that <see cref="Follow"/> has chosen; null for the classic one.</summary>
+    internal SizedRecipe? Sized { get; private init; }
+
     private FederationDefaults Defaults { get; init; } = FederationDefaults.Usual;
 
     /// <summary>Runs the job to its end, and writes the run directory.</summary>
@@ -187,34 +209,36 @@ public abstract record FederatedJob
         ResolvedJob.Check(job.Spec);
         var values = new ResolvedValues();
         values.Follow(string.Join(',', ResolvedJob.FindValuesOfRules(job.Spec.DataRules), job.Spec.Resolved));
+        FederatedTask task = job.CreateTask();
         T following = job with
         {
             Resolved = values,
             Lora = job.Lora is null ? null : LoraSettings.WithDefaults(job.Lora, values),
             Privacy = job.Privacy.WithDefaults(job.Spec, values),
         };
+        following = following with { Sized = SizedRecipe.Choose(following, task, values) };
         if (job.Model is null)
         {
-            string usual = job.CreateTask().Model;
-            string model = following.OpenFederation().Choose(ResolvedJob.ModelName, usual);
-            if (model != usual) following = following with { Model = model };
+            string model = following.OpenFederation().Choose(ResolvedJob.ModelName, following.Sized?.Model ?? task.Model);
+            if (model != task.Model) following = following with { Model = model };
         }
 
         if (following.GrowsTrees) return following;
-        string? preferred = job.CreateTask().PreferredStrategy;
+        var usual = FederationDefaults.FindUsual(following, task);
         // A detector ends with one layer for boxes and one for classes.
         int headLayers = job.Schema is { HasBoxes: true } ? 2 : 1;
-        var defaults = FederationDefaults.Choose(following.OpenFederation(), job.givenStrategy, preferred, headLayers);
+        var defaults = FederationDefaults.Choose(following.OpenFederation(), job.givenStrategy, usual, headLayers);
         return following with { Defaults = defaults };
     });
 
-    /// <summary>Opens the values that depend only on the kind of data.</summary>
+    /// <summary>Opens the values that depend only on the kind of data and of recipe.</summary>
     private protected ResolvedGroup OpenFederation() => Resolved.Open("federation", Schema switch
     {
         null => Workload?.Name ?? WorkloadChoice.Default,
         { HasBoxes: true } => "boxes",
         { Masks: not null } => "masks",
         { Image: not null } => "images",
+        _ when Sized is not null => $"sized table {Privacy.Scope} {Sized.Model}",
         { HasTarget: true } => "table",
         _ => "anomaly",
     });
@@ -241,6 +265,12 @@ public abstract record FederatedJob
         FederatedTask task = Schema is null ? new WorkloadTask(Workload, Model)
             : Workload is null ? SchemaFederation.Of(this)
             : throw new UsageException("--schema describes your own data, so it cannot be used with --workload");
+        bool usesSamples = Privacy.Scope == PrivacyScope.Samples || task.SmallModel is not null;
+        if (Privacy.DeviceSamples is not null && !usesSamples)
+        {
+            throw new UsageException("--device-samples requires --privacy samples, or a network on your own table");
+        }
+
         return task.With(Lora is null ? null : task.Configure(Lora with { Seed = Seed }));
 
         void Require(bool isMet, string need, params string[] options)
@@ -253,14 +283,7 @@ public abstract record FederatedJob
     private protected LocalTraining Resolve(FederatedTask task)
     {
         _ = (UpdateCodec, ModelCodec);
-        Hyperparameters settings = Usage.Of(() => ClientRecipe.Choose(this, task));
-        return Usage.Of(() => new LocalTraining(
-            LocalEpochs ?? settings.Epochs, BatchSize ?? settings.BatchSize, LearningRate ?? settings.LearningRate)
-        {
-            Optimizer = settings.Optimizer,
-            WeightDecay = Spec.WeightDecay ?? settings.WeightDecay,
-            MaxGradientNorm = Spec.MaxGradientNorm ?? settings.MaxGradientNorm,
-        });
+        return Usage.Of(() => FederatedPlan.ToLocalTraining(FederatedPlan.Build(this, task)));
     }
 
     /// <summary>Names the members of the user's workload that federated training does not use.</summary>

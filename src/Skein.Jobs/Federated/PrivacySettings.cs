@@ -44,7 +44,7 @@ public sealed record PrivacySettings
 
     /// <summary>
     /// A public estimate of the samples per client, or of its groups if it has any, for <see cref="PrivacyScope.Samples"/>. A coordinator
-    /// requires it.
+    /// requires it. Without differential privacy, it chooses the recipe of a table.
     /// </summary>
     public int? DeviceSamples { get; init; }
 
@@ -117,7 +117,6 @@ public sealed record PrivacySettings
             { Clip: null, Scope: { } scope } when SecureAggregation || scope != PrivacyScope.Clients =>
                 "--clip adaptive works only with --privacy clients and without --secure-aggregation: pass a number",
             { DeviceSamples: < 1 } => $"--device-samples is {DeviceSamples}: it must be at least 1",
-            { DeviceSamples: not null, Scope: not PrivacyScope.Samples } => "--device-samples requires --privacy samples",
             _ when (SecureAggregation || Scope is PrivacyScope.Clients or PrivacyScope.Updates)
                 && strategy.NeedsSingleUpdates is { } reason =>
                 $"--strategy {name} cannot be used with --secure-aggregation or with noise on updates, because {reason}: use fedavg, for "

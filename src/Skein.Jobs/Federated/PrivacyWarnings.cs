@@ -46,7 +46,8 @@ internal static class PrivacyWarnings
     public static IEnumerable<Notice> OfServer(
         PrivacySettings protection, DifferentialPrivacy? privacy, int rounds, double fraction, int clients)
     {
-        IEnumerable<Notice> common = Of(protection, privacy, rounds, fraction, clients, protection.DeviceSamples);
+        int? samples = protection.Scope == PrivacyScope.Samples ? protection.DeviceSamples : null;
+        IEnumerable<Notice> common = Of(protection, privacy, rounds, fraction, clients, samples);
         return privacy is ClientPrivacy { IsLocal: false, Population: null }
             ? common.Prepend(new(NoticeCode.OutsideGuarantee,
                 "without --clients, sums are divided by the number of connected devices, so the models reveal that number: pass the size "

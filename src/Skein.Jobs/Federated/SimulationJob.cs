@@ -87,6 +87,8 @@ public sealed record SimulationJob : FederatedJob
     /// <summary>A note on a drafted schema, which is raised once nothing has refused the job; or null.</summary>
     internal Notice? SchemaNote { get; init; }
 
+    internal override FederationSize DeclaredSize => new(Clients, Privacy.DeviceSamples);
+
     /// <summary>Checks the settings as <see cref="RunAsync"/> does, without loading data or LibTorch.</summary>
     /// <exception cref="UsageException">A setting is invalid.</exception>
     public void Validate() =>
@@ -99,7 +101,7 @@ public sealed record SimulationJob : FederatedJob
     private async Task<FederatedResult> TrainOrScoreAsync(CancellationToken cancellationToken)
     {
         if (!HasRunner) NoticeLog.Begin();
-        return OnlyScores ? await ScoreAsync(cancellationToken) : await WithDefaults().TrainAsync(cancellationToken);
+        return OnlyScores ? await ScoreAsync(cancellationToken) : await TrainAsync(cancellationToken);
     }
 
     private SimulationJob WithDefaults()
@@ -117,10 +119,22 @@ public sealed record SimulationJob : FederatedJob
 
     private async Task<FederatedResult> TrainAsync(CancellationToken cancellationToken)
     {
-        (FederatedTask task, ClientSplit split, LocalTraining local) = Resolve();
+        SimulationJob declared = WithDefaults();
+        (FederatedTask task, ClientSplit split, _) = declared.Resolve();
         await InstallLibTorch();
-        return await RunClaim.RunAsync(
-            RunDirectory, task.Name, Privacy.Scope is not null, claim => SimulateAsync(task, split, local, claim, cancellationToken));
+        return await RunClaim.RunAsync(RunDirectory, task.Name, Privacy.Scope is not null, async claim =>
+        {
+            using SimulationData data = await task.LoadAsync(declared, split, cancellationToken);
+            SimulationJob sized = (this with { Size = Measure(data) }).WithDefaults();
+            return await sized.SimulateAsync(task, data, sized.Resolve().Local, claim, cancellationToken);
+        });
+    }
+
+    // Under differential privacy, the rows must decide nothing.
+    private FederationSize Measure(SimulationData data)
+    {
+        double? samples = Privacy.Scope is null ? data.Clients.Average(static own => own.Count) : null;
+        return new(data.Clients.Count, Privacy.DeviceSamples ?? samples);
     }
 
     private async Task<FederatedResult> ScoreAsync(CancellationToken cancellationToken)
@@ -135,9 +149,8 @@ public sealed record SimulationJob : FederatedJob
     }
 
     private async Task<FederatedResult> SimulateAsync(
-        FederatedTask task, ClientSplit split, LocalTraining local, RunClaim claim, CancellationToken cancellationToken)
+        FederatedTask task, SimulationData data, LocalTraining local, RunClaim claim, CancellationToken cancellationToken)
     {
-        using SimulationData data = await task.LoadAsync(this, split, cancellationToken);
         int clients = data.Clients.Count;
         FederatedStrategy strategy = StrategyFor(clients);
         double samples = Privacy.DeviceSamples ?? data.UnitsPerClient;
@@ -154,6 +167,8 @@ public sealed record SimulationJob : FederatedJob
         var configuration = SimulateConfiguration.Of(this, task, simulation.Local, data);
         using var run = FederatedRun.BeginSimulation(this, claim, configuration);
         ReportUnused(task, local);
+        run.ShowPlan(task);
+        FederatedPlan.WarnOfSmallDevices(this, task, Size);
         return await new SimulationRun(this, task, data, simulation, run).RunAsync(refit, cancellationToken);
 
         FederatedSimulation Simulate(InMemoryDataset rows, IReadOnlyList<IReadOnlyList<int>> divided) => new(

@@ -69,7 +69,7 @@ public sealed record TrainSummary
     /// <summary>The samples per step across all workers.</summary>
     public required int GlobalBatchSize { get; init; }
 
-    /// <summary>How the network was trained; null for another kind of model, and for a federation.</summary>
+    /// <summary>How the network was trained; null for another kind of model.</summary>
     public TrainingPlan? TrainingPlan { get; init; }
 
     /// <summary>The reason why training ended before its planned steps; null if it did not, or was paused.</summary>

@@ -15,8 +15,8 @@ public sealed partial record JobSpec
 
     /// <summary>The number of rounds. <see cref="Epochs"/> means the same. 0 only scores the model of <see cref="InitFrom"/>.</summary>
     [JobOption(
-        HelpGroup.Federated, "--rounds", "R", "Maximum number of rounds; 0 only scores the model of --init-from [default: 20]",
-        AtLeast = 0)]
+        HelpGroup.Federated, "--rounds", "R",
+        "Maximum number of rounds; 0 only scores the model of --init-from [default: 20; 100 for a table on a fleet]", AtLeast = 0)]
     public int? Rounds { get; init; }
 
     /// <summary>The epochs that a client trains in a round, 1 or more.</summary>
@@ -137,7 +137,8 @@ public sealed partial record JobSpec
     /// <summary>A public estimate of the samples per client, 1 or more.</summary>
     [JobOption(
         HelpGroup.Privacy, "--device-samples", "N",
-        "Public estimate of the number of samples per client, or of groups with --group-column, for --privacy samples", AtLeast = 1)]
+        "Public estimate of the number of samples per client, or of groups with --group-column, for --privacy samples and to "
+        + "choose the recipe of a table", AtLeast = 1)]
     public int? DeviceSamples { get; init; }
 
     /// <summary>The noise multiplier of a table's column statistics.</summary>

@@ -33,6 +33,9 @@ internal sealed record FederatedRecipe(
     /// <summary>Replaces <see cref="Defaults"/> under differential privacy, where every step costs; null if they are the same.</summary>
     public Hyperparameters? PrivateDefaults { get; init; }
 
+    /// <summary>The linear model that suits much noise; null if the recipe follows neither the clients' sizes nor the noise.</summary>
+    public string? SmallModel { get; init; }
+
     /// <summary>The default of <c>--trees</c>, if the sites must be told; otherwise null.</summary>
     public int? DefaultTrees { get; init; }
 

@@ -15,6 +15,7 @@ internal sealed class FederatedRun : IDisposable
     private readonly FederatedJob job;
     private readonly RunDirectory directory;
     private readonly JsonObject configuration;
+    private TrainingPlan? plan;
 
     private FederatedRun(FederatedJob job, RunDirectory directory, JsonObject configuration, JobSpec? shown)
     {
@@ -51,6 +52,14 @@ internal sealed class FederatedRun : IDisposable
         return run;
     }
 
+    /// <summary>Prints a network's plan, and keeps it for the summary.</summary>
+    public void ShowPlan(FederatedTask task)
+    {
+        if (task.Learner is not null) return;
+        plan = FederatedPlan.BuildShown(job, task);
+        foreach (string line in PlanText.Describe(plan)) Messages.Inform(line);
+    }
+
     /// <summary>Starts the clock of the rounds. If the training resumes, it continues from the previous attempt's metrics.</summary>
     public RoundClock StartClock(bool resumes) => new(resumes ? EarlierRoundEnds : []);
 
@@ -60,6 +69,7 @@ internal sealed class FederatedRun : IDisposable
         TrainSummary summary = outcome.Summary with
         {
             Task = outcome.Description.Task,
+            TrainingPlan = plan,
             // It names the saved model in the ledger.
             BestRound = outcome.Summary.Refitted ? null : outcome.Summary.BestRound,
             Validation = DescribeHeldOutRows(outcome),

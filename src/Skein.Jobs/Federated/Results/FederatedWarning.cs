@@ -2,7 +2,7 @@ using static Skein.Jobs.OutcomeEvidence;
 
 namespace Skein.Jobs;
 
-/// <summary>Warns of a federation that has diverged or ended at chance. It uses only published figures and public test data.</summary>
+/// <summary>Warns of a federation that has diverged or learned nothing. It uses only published figures and public test data.</summary>
 internal static class FederatedWarning
 {
     // A regression has exploded if its squared error is twice that of the mean.
@@ -35,9 +35,15 @@ internal static class FederatedWarning
         }
 
         // The shared part of personal models need not predict anything.
-        if (outcome.HasPersonalModels || evidence.DescribeChance() is not { } chance) return null;
+        if (outcome.HasPersonalModels) return null;
         bool isUnstable = !evidence.FitsTrainingData && (evidence.Curve.HasSpiked || HasExploded(run));
-        return isUnstable || !IsCutShort(job, run, evidence.Curve) ? Warn(NoticeCode.AtChance, chance, Blame(job, isUnstable)) : null;
+        if (evidence.DescribeChance() is { } chance && (isUnstable || !IsCutShort(job, run, evidence.Curve)))
+        {
+            return Warn(NoticeCode.AtChance, chance, Blame(job, isUnstable));
+        }
+
+        // Few rounds explain such a model, but the sites that receive it must still know.
+        return evidence.WarnOfNothingFound(IsShort(job) ? "too few rounds: train for longer" : Blame(job, isUnstable));
     }
 
     private static bool HasExploded(TrainSummary run)
@@ -47,10 +53,11 @@ internal static class FederatedWarning
         return run.TestLoss > limit || run.LossHistory.Any(loss => loss > limit) || run.TestMetrics?.GetValueOrDefault("r2") < ExplodedR2;
     }
 
+    private static bool IsShort(FederatedJob job) => (job.Spec.Trees ?? job.Spec.Rounds) < FederationDefaults.Usual.Rounds;
+
     private static bool IsCutShort(FederatedJob job, TrainSummary run, LossCurve curve)
     {
-        bool isShort = (job.Spec.Trees ?? job.Spec.Rounds) < FederationDefaults.Usual.Rounds;
-        if (!isShort) return false;
+        if (!IsShort(job)) return false;
         return run.Steps < (long)FewestSteps * run.ClientsPerRound || curve.IsStillFalling;
     }
 
@@ -61,7 +68,8 @@ internal static class FederatedWarning
         if (BlameTreeOptions(job.Spec) is { } options) causes.Add(options);
         if (job.Privacy.Scope is not null) causes.Add("the noise of differential privacy: add clients or data, or allow a larger epsilon");
         if (job.Compression is { } compression) causes.Add($"--compression {compression}: remove it");
-        if (job.Strategy != FederatedJob.DefaultStrategy) causes.Add($"--strategy {job.Strategy}: try {FederatedJob.DefaultStrategy}");
+        bool hasOtherStrategy = job.Sized is null && job.Strategy != FederatedJob.DefaultStrategy;
+        if (hasOtherStrategy) causes.Add($"--strategy {job.Strategy}: try {FederatedJob.DefaultStrategy}");
         if (causes.Count > 0) return string.Join("; or else ", causes);
         return isUnstable ? "the learning rate: lower --learning-rate" : $"{UselessInputs}; or else too few rounds";
     }

@@ -49,6 +49,9 @@ internal abstract class FederatedTask
     /// <summary>The default algorithm; null for the usual one.</summary>
     public virtual string? PreferredStrategy => null;
 
+    /// <inheritdoc cref="FederatedRecipe.SmallModel"/>
+    public virtual string? SmallModel => null;
+
     /// <summary>Maps outputs and labels to the mean loss over the batch.</summary>
     public abstract Func<Tensor, Tensor, Tensor> Loss { get; }
 

@@ -65,6 +65,8 @@ internal sealed class SchemaFederation : FederatedTask
 
     public override string? PreferredStrategy => Privacy is null ? recipe.Strategy : null;
 
+    public override string? SmallModel => recipe.SmallModel;
+
     /// <summary>The loss, which is final after <see cref="Adopt"/>.</summary>
     public override Func<Tensor, Tensor, Tensor> Loss => loss ?? recipe.Loss;
 

@@ -13,7 +13,7 @@ internal sealed class PlanBuilder
     private const int MicroBatchesPerStage = 4;
 
     // A lower rate forgets less of the initial model.
-    private const int ContinuingDivisor = 3;
+    public const int ContinuingDivisor = 3;
 
     private readonly OrderedDictionary<string, string> sources = [];
     private readonly RecipeChoice choice;
@@ -204,7 +204,7 @@ internal sealed class PlanBuilder
         return given ?? ofRecipe;
     }
 
-    private static string NameSource(bool isGiven, bool isUsual)
+    public static string NameSource(bool isGiven, bool isUsual)
     {
         if (isGiven) return Option;
         return isUsual ? Default : Stored;

@@ -6,7 +6,8 @@ internal static class PlanText
     /// <summary>Returns a line with the values, and a second one with the reasons if Skein has adjusted any.</summary>
     public static IEnumerable<string> Describe(TrainingPlan plan)
     {
-        yield return $"  {"plan",-11} {plan.Optimizer} at {DescribeRate(plan)}; {DescribeBatch(plan)}; {DescribeLength(plan)}";
+        string rounds = plan.Rounds is { } count ? $" per round; {Plural.Count(count, "round")} of {plan.Strategy}" : "";
+        yield return $"  {"plan",-11} {plan.Optimizer} at {DescribeRate(plan)}; {DescribeBatch(plan)}; {DescribeLength(plan)}{rounds}";
         string[] reasons =
         [
             .. from source in plan.Sources

@@ -7,14 +7,14 @@ namespace Skein.Jobs;
 /// <param name="Offered">The model's recipes for the data.</param>
 /// <param name="Usual">The one of them that suits the job.</param>
 /// <param name="Recipe">That recipe with the values of any run that the job resumes or repeats.</param>
-/// <param name="Stored">Reads and records those values.</param>
-internal sealed record RecipeChoice(ModelRecipes Offered, Recipe Usual, Recipe Recipe, StoredRecipe Stored)
+/// <param name="Stored">Reads and records those values; null for a federation, which stores its own.</param>
+internal sealed record RecipeChoice(ModelRecipes Offered, Recipe Usual, Recipe Recipe, StoredRecipe? Stored)
 {
     /// <summary>Whether the recipe is <see cref="ModelRecipes.Muon"/>.</summary>
     public bool IsMuon { get; private init; }
 
-    /// <summary>The option or strategy that has cost the job Muon's recipe, or null.</summary>
-    public string? WhyClassic { get; private init; }
+    /// <summary>The option or strategy that has cost the job its preferred recipe, or null.</summary>
+    public string? WhyClassic { get; init; }
 
     /// <summary>The batch size of the run's first attempt, if Muon's length or the start of a decay follows from it; or null.</summary>
     public int? FirstBatch { get; private init; }
@@ -51,7 +51,7 @@ internal sealed record RecipeChoice(ModelRecipes Offered, Recipe Usual, Recipe R
     public RecipeChoice AddPatience(TrainingData? splits)
     {
         if (splits?.Validation is not { } validation) return this;
-        int? patience = Stored.ResolvePatience(IsMuon ? Usual.Patience : validation.Patience);
+        int? patience = Stored!.ResolvePatience(IsMuon ? Usual.Patience : validation.Patience);
         return this with { Recipe = Recipe with { Patience = patience } };
     }
 

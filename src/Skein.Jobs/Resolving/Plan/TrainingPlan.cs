@@ -1,10 +1,11 @@
 using System.Collections.Frozen;
+using System.Text.Json.Serialization;
 
 namespace Skein.Jobs;
 
 /// <summary>
 /// How a network trains: its recipe, with the job's options and adjusted to its workers. It is <c>training_plan</c> in the JSON of
-/// <c>skein train</c> and <c>skein plan</c>. Immutable.
+/// <c>skein train</c> and <c>skein plan</c>. In a federation, the steps and epochs are one client's in one round. Immutable.
 /// </summary>
 public sealed record TrainingPlan
 {
@@ -43,6 +44,14 @@ public sealed record TrainingPlan
 
     /// <summary>The norm to which gradients are clipped; null for no clipping.</summary>
     public double? MaxGradientNorm { get; init; }
+
+    /// <summary>The most rounds of a federation; otherwise null.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public int? Rounds { get; init; }
+
+    /// <summary>A federation's algorithm with any parameter, such as <c>fedadam:0.003</c>; otherwise null.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public string? Strategy { get; init; }
 
     /// <summary>
     /// The source of each value, by its name in JSON: <c>option</c>, <c>default</c>, <c>stored</c> for a value that a resumed or repeated

@@ -1,3 +1,5 @@
+using Skein.Data.Detection;
+using Skein.Data.Segmentation;
 using Skein.Hosting.Observability;
 using Skein.Workloads;
 
@@ -20,6 +22,9 @@ internal sealed class OutcomeEvidence(TrainSummary run, Guessing? guessing)
     // A model is at chance if it avoids less than these shares of the errors of guessing, of its loss, or of its squared error.
     private const double LeastAccuracyGain = 0.15, LeastLossGain = 0.15, LeastTokenLossGain = 0.03, LeastR2 = 0.002;
     private const double LeastAuc = 0.55;
+
+    // A model finds nothing if its F1, Dice or mean average precision is below this.
+    private const double LeastFound = 0.01;
 
     // If one class is more frequent, a good model may have the accuracy of guessing too.
     private const double EvenShare = 0.6;
@@ -52,6 +57,20 @@ internal sealed class OutcomeEvidence(TrainSummary run, Guessing? guessing)
     /// <summary>Describes a model at chance; otherwise null.</summary>
     public string? DescribeChance() =>
         HasEnoughLabels && CompareWithChance() is { } figures ? $"the model is hardly better than guessing ({figures})" : null;
+
+    /// <summary>Warns of a model that misses nearly all positive rows, masks or objects; otherwise null.</summary>
+    /// <param name="cause">The likely cause, unless the model ranks well and only its threshold is wrong.</param>
+    public Notice? WarnOfNothingFound(string cause)
+    {
+        if (run.TestMetrics is not { } metrics) return null;
+        // Without an AUC, the test rows have nothing to find.
+        bool judgesClasses = metrics.TryGetValue("auc", out double auc) && HasEnoughLabels;
+        string[] names = judgesClasses ? ["f1"] : [MaskOverlap.DiceName, AveragePrecision.Map50];
+        if (Array.Find(names, name => metrics.GetValueOrDefault(name, double.NaN) < LeastFound) is not { } metric) return null;
+        bool hasThreshold = run.TestCharts is not { Labels.Count: > 2 };
+        if (auc >= LeastAuc && hasThreshold) cause = $"the decision threshold, since the auc is {auc:0.000}: pass a lower --threshold";
+        return Warn(NoticeCode.FindsNothing, $"the model finds next to nothing in the test data ({metric} {metrics[metric]:0.000})", cause);
+    }
 
     /// <summary>Describes a test loss far above that of guessing; otherwise null.</summary>
     public string? DescribeOverconfidence() => HasEnoughLabels && Verdict.HasLossFarAboveGuessing(run)

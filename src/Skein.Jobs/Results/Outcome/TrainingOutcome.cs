@@ -20,6 +20,8 @@ internal sealed class TrainingOutcome(TrainOptions job, TrainSummary run, Guessi
 
     private double UsualRate => OptimizerChoice.LearningRateOf(job.Plan.Optimizer, job.Plan.Choice!.Recipe.Settings);
 
+    private bool IsLearnerCutShort => job.Spec is { MaxSteps: < FewestSteps } or { Trees: < FewestSteps } or { PauseAt: not null };
+
     /// <summary>Returns the summary with the loss of guessing and with any warning. Only rank 0 calls it.</summary>
     /// <param name="job">The job.</param>
     /// <param name="run">The summary, which names the local run directory.</param>
@@ -31,6 +33,7 @@ internal sealed class TrainingOutcome(TrainOptions job, TrainSummary run, Guessi
         if (HasLogLoss(job.Task.Name)) run = run with { GuessingLoss = guessing?.Loss };
         var outcome = new TrainingOutcome(job, run, guessing);
         Notice? warning = job.Network is null ? outcome.JudgeLearner() : outcome.JudgeNetwork();
+        warning ??= outcome.JudgeFindings();
         return warning is null ? run : run.With([warning]);
     }
 
@@ -54,8 +57,7 @@ internal sealed class TrainingOutcome(TrainOptions job, TrainSummary run, Guessi
         if (options is not null && DescribeOvershoot() is { } rise) return Warn(NoticeCode.DivergingLoss, rise, options);
         if (evidence.DescribeChance() is not { } chance) return null;
         string cause = options is null ? UselessInputs : $"{options}; or else {UselessInputs}";
-        bool isCutShort = job.Spec is { MaxSteps: < FewestSteps } or { Trees: < FewestSteps } or { PauseAt: not null };
-        return isCutShort ? null : Warn(NoticeCode.AtChance, chance, cause);
+        return IsLearnerCutShort ? null : Warn(NoticeCode.AtChance, chance, cause);
     }
 
     // The first loss of trees is measured after their first round, which may have diverged already.
@@ -75,6 +77,12 @@ internal sealed class TrainingOutcome(TrainOptions job, TrainSummary run, Guessi
         if (evidence.DescribeOverconfidence() is not { } loss || run.Steps < FewestSteps) return null;
         if (evidence.FitsTrainingData) return Warn(NoticeCode.Overconfident, loss, BlameOverfitting());
         return IsCutShort() ? null : Warn(NoticeCode.Overconfident, loss, BlameStandstill());
+    }
+
+    private Notice? JudgeFindings()
+    {
+        bool isTrial = job.Network is null ? IsLearnerCutShort : run.Steps < FewestSteps;
+        return isTrial ? null : evidence.WarnOfNothingFound($"too little training; or else {UselessInputs}");
     }
 
     private bool IsCutShort()

@@ -1,0 +1,45 @@
+using Skein.Federated.Privacy;
+using Skein.Workloads;
+using Skein.Workloads.Tasks;
+
+namespace Skein.Jobs;
+
+/// <summary>A recipe that replaces a table's classic one for small devices or for noise. <see cref="TableRecipes"/> has them.</summary>
+/// <param name="Model">The model that it suits.</param>
+/// <param name="Local">A client's training in one round.</param>
+/// <param name="Defaults">The rounds and the server's optimizer.</param>
+/// <param name="Reason">The explanation in the plan.</param>
+internal sealed record SizedRecipe(string Model, Hyperparameters Local, FederationDefaults Defaults, string Reason)
+{
+    private const string StoredName = "sized-recipe";
+
+    /// <summary>Returns a job's recipe, or null for the classic one. A stored run keeps its choice, whatever the sizes are now.</summary>
+    public static SizedRecipe? Choose(FederatedJob job, FederatedTask task, ResolvedValues values)
+    {
+        if (task.SmallModel is null) return null;
+        string? option = FindClassicOption(job);
+        ResolvedGroup resolved = values.Open("sizing", $"{job.Privacy.Scope}", option, job.Model);
+        string model = job.Model ?? resolved.Choose("sized-model", TableRecipes.ChooseModel(job, task));
+        bool isSmall = model == task.SmallModel;
+        bool suits = job.Privacy.Scope switch
+        {
+            null => job.Size.IsFleet,
+            PrivacyScope.Samples => isSmall && job.Size.Samples is not null,
+            _ => true,
+        };
+        bool predatesChoice = values.FollowsRun && values.FindStored(StoredName) is null;
+        bool isChosen = resolved.Choose(StoredName, suits && option is null && !predatesChoice);
+        return isChosen ? TableRecipes.Create(job, model, isSmall) : null;
+    }
+
+    /// <summary>Returns an option whose value was meant for the classic recipe, and so selects it; null if there is none.</summary>
+    public static string? FindClassicOption(FederatedJob job)
+    {
+        bool takesLocalSteps = job.Privacy.Scope == PrivacyScope.Samples;
+        string strategy = takesLocalSteps ? FederatedJob.DefaultStrategy : TableRecipes.ServerOptimizer;
+        if (job.GivenStrategy is { } given && given.Split(':')[0] != strategy) return "--strategy";
+        if (job.Lora is not null) return "--lora";
+        string[] ofSteps = takesLocalSteps ? [] : ["--local-epochs", "--batch-size"];
+        return Array.Find(["--optimizer", "--learning-rate", .. ofSteps], job.Spec.Has);
+    }
+}

@@ -1,0 +1,91 @@
+using Skein.Federated;
+using Skein.Federated.Privacy;
+using Skein.Workloads;
+
+namespace Skein.Jobs;
+
+/// <summary>The <see cref="SizedRecipe"/>s, as pure functions of a job's options and sizes. Every device can run their plain SGD.</summary>
+internal static class TableRecipes
+{
+    public const string ServerOptimizer = "fedadam";
+
+    // Stands for all rows of a client.
+    private const int FullBatch = 1 << 16;
+
+    private const int GradientRounds = 100;
+    private const double NetworkServerRate = 0.003, LinearServerRate = 0.08;
+
+    // Below this signal-to-noise ratio, the noise on a network's many weights costs more than a linear model's bias.
+    private const double NetworkSignal = 4096;
+
+    // The norm at which a client's gradient is clipped, if --clip is 1.
+    private const double GradientNorm = 0.25;
+
+    private const int PrivateStepsPerEpoch = 16;
+    private const double PrivateDistance = 4;
+
+    // Higher rates oscillate, sooner for a squared error.
+    private const double MostClassifierRate = 0.5, MostRegressionRate = 0.2;
+
+    /// <summary>Returns the default model. It is needed to read the data, so only declared sizes count.</summary>
+    public static string ChooseModel(FederatedJob job, FederatedTask task) =>
+        job.Privacy.Scope is not null && EstimateSignal(job, job.DeclaredSize) < NetworkSignal ? task.SmallModel! : task.Model;
+
+    public static SizedRecipe Create(FederatedJob job, string model, bool isLinear) =>
+        job.Privacy.Scope == PrivacyScope.Samples ? CreateForPrivateSamples(job, model) : CreateForGradients(job, model, isLinear);
+
+    /// <summary>
+    /// Each client sends one gradient, and the server keeps Adam's state (Reddi et al. 2021, "Adaptive federated optimization"). Adam
+    /// divides by the size of the noisy mean, so its steps shrink neither with the clipping norm nor with the share of absent devices.
+    /// </summary>
+    private static SizedRecipe CreateForGradients(FederatedJob job, string model, bool isLinear)
+    {
+        bool isPrivate = job.Privacy.Scope is not null;
+        double rate = isLinear ? LinearServerRate : NetworkServerRate;
+        if (isPrivate) rate *= Math.Min(1, Math.Cbrt(EstimateSignal(job, job.Size) / NetworkSignal));
+        // The noise of the steps adds up with the square root of their number.
+        rate *= Math.Sqrt((double)GradientRounds / Math.Max(GradientRounds, CountRounds(job)));
+
+        var local = new Hyperparameters(Epochs: 1, FullBatch, LocalTraining.Sgd, isPrivate ? 1 / GradientNorm : 1);
+        var defaults = new FederationDefaults(ChooseRounds(job.Privacy), ServerOptimizer, AdjustRate(job, rate));
+        return new(model, local, defaults, isPrivate ? "the private recipe" : "the recipe for small devices");
+    }
+
+    /// <summary>DP-SGD with large batches. The less noise there is, the further its steps may lead in all.</summary>
+    private static SizedRecipe CreateForPrivateSamples(FederatedJob job, string model)
+    {
+        (_, double steps) = PlanNoisySteps(job, job.Size);
+        double rate = PrivateDistance * Math.Sqrt(EstimateSignal(job, job.Size)) / steps / (job.Privacy.Clip ?? 1);
+        double most = job.Schema!.ToTarget().IsClassification ? MostClassifierRate : MostRegressionRate;
+        rate = AdjustRate(job, double.MinNumber(rate, most));
+        var local = new Hyperparameters(Epochs: 1, ChoosePrivateBatch(job.Size), LocalTraining.Sgd, rate);
+        return new(model, local, FederationDefaults.Usual, "the private recipe");
+    }
+
+    // At a given noise multiplier, more rounds would spend more than the user expects. Local noise would outgrow the range of an update.
+    private static int ChooseRounds(PrivacySettings privacy) =>
+        privacy is { Scope: null or PrivacyScope.Clients, NoiseMultiplier: null } ? GradientRounds : FederationDefaults.Usual.Rounds;
+
+    private static int CountRounds(FederatedJob job) => job.Spec.Rounds ?? ChooseRounds(job.Privacy);
+
+    private static int ChoosePrivateBatch(FederationSize size) => (int)Math.Max(1, Math.Ceiling((size.Samples ?? 1) / PrivateStepsPerEpoch));
+
+    private static double EstimateSignal(FederatedJob job, FederationSize size)
+    {
+        (double samplingRate, double steps) = PlanNoisySteps(job, size);
+        return size.EstimateSignal(job.Privacy, job.Fraction, samplingRate, steps);
+    }
+
+    private static (double SamplingRate, double Steps) PlanNoisySteps(FederatedJob job, FederationSize size)
+    {
+        double rounds = CountRounds(job);
+        if (job.Privacy.Scope != PrivacyScope.Samples) return (job.Privacy.Scope == PrivacyScope.Clients ? job.Fraction : 1, rounds);
+        var local = new LocalTraining(job.LocalEpochs ?? 1, job.BatchSize ?? ChoosePrivateBatch(size), LearningRate: 1);
+        (double samplingRate, int steps) = SamplePrivacy.Plan(local, size.Samples ?? 1);
+        return (samplingRate, rounds * steps);
+    }
+
+    // Rounded, so that every platform stores the same value.
+    private static double AdjustRate(FederatedJob job, double rate) =>
+        Math.Max(1e-6, Math.Round(job.Spec.InitFrom is null ? rate : rate / PlanBuilder.ContinuingDivisor, 6));
+}
