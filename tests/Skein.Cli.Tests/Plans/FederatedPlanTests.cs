@@ -52,7 +52,7 @@ public sealed class FederatedPlanTests : IDisposable
         TrainSummary run = (await (CreateFleet(devices: 20) with { Rounds = 1, LearningRate = 0.01 }).RunAsync()).Summary;
 
         Assert.Equal(("adam", 0.01, "fedavg"), (run.TrainingPlan!.Optimizer, run.TrainingPlan.LearningRate, run.TrainingPlan.Strategy));
-        Assert.Contains("without --learning-rate", Assert.Single(run.Notices, static notice => notice.Code == "small-devices").Text);
+        Assert.Contains("without LearningRate", Assert.Single(run.Notices, static notice => notice.Code == "small-devices").Text);
     }
 
     [Fact]
@@ -123,7 +123,7 @@ public sealed class FederatedPlanTests : IDisposable
 
         TrainSummary run = (await job.RunAsync()).Summary;
 
-        MessageAssert.Names("f1 0.000…--threshold", Assert.Single(run.Notices, static notice => notice.Code == "finds-nothing").Text);
+        MessageAssert.Names("f1 0.000…Threshold", Assert.Single(run.Notices, static notice => notice.Code == "finds-nothing").Text);
         Assert.All(["dice", "map_50"], metric => Assert.Equal((true, false), (Warns(metric, 0), Warns(metric, 0.2))));
 
         bool Warns(string metric, double value)

@@ -13,10 +13,13 @@ internal static class TableRecipes
     private const int FullBatch = 1 << 16;
 
     private const int GradientRounds = 100;
-    private const double NetworkServerRate = 0.003, LinearServerRate = 0.08;
+    private const double NetworkServerRate = 0.01, LinearServerRate = 0.06;
 
-    // Below this signal-to-noise ratio, the noise on a network's many weights costs more than a linear model's bias.
-    private const double NetworkSignal = 4096;
+    // Below this signal-to-noise ratio, a network gains too little for hundreds of times the traffic of a linear model.
+    private const double NetworkSignal = 2500;
+
+    // The best rate falls only slowly with the signal, since Adam already divides by the noise.
+    private const double SignalExponent = 1 / 6.0;
 
     // The norm at which a client's gradient is clipped, if --clip is 1.
     private const double GradientNorm = 0.25;
@@ -42,13 +45,14 @@ internal static class TableRecipes
     {
         bool isPrivate = job.Privacy.Scope is not null;
         double rate = isLinear ? LinearServerRate : NetworkServerRate;
-        if (isPrivate) rate *= Math.Min(1, Math.Cbrt(EstimateSignal(job, job.Size) / NetworkSignal));
+        if (isPrivate) rate *= Math.Min(1, Math.Pow(EstimateSignal(job, job.Size) / NetworkSignal, SignalExponent));
         // The noise of the steps adds up with the square root of their number.
         rate *= Math.Sqrt((double)GradientRounds / Math.Max(GradientRounds, CountRounds(job)));
 
         var local = new Hyperparameters(Epochs: 1, FullBatch, LocalTraining.Sgd, isPrivate ? 1 / GradientNorm : 1);
         var defaults = new FederationDefaults(ChooseRounds(job.Privacy), ServerOptimizer, AdjustRate(job, rate));
-        return new(model, local, defaults, isPrivate ? "the private recipe" : "the recipe for small devices");
+        string assumption = job.Size.Samples is null ? " (assumed without --device-samples)" : "";
+        return new(model, local, defaults, isPrivate ? "the private recipe" : $"the recipe for small devices{assumption}");
     }
 
     /// <summary>DP-SGD with large batches. The less noise there is, the further its steps may lead in all.</summary>
