@@ -57,6 +57,7 @@
     - href: federate/simulate.md
     - href: federate/coordinate.md
     - href: federate/join.md
+    - href: federate/standing.md
     - href: federate/personal.md
     - href: federate/segmentation.md
     - href: federate/privacy.md

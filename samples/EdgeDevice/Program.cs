@@ -25,7 +25,21 @@ try
 {
     using var device = new EdgeClient(connection, options);
     // A real device calls device.Add(record) whenever it has a new labelled record, online or not.
-    int rounds = await device.RunAsync();
+    int rounds = 0;
+    while (true)
+    {
+        // A phone's background task makes these two calls, and ends. A device that stays awake can call device.RunAsync() instead.
+        device.ExpireRecords(TimeSpan.FromDays(30));
+        EdgeRound round = await device.RunRoundAsync(wait: TimeSpan.FromMinutes(10));
+
+        if (round.HasContributed) rounds++;
+        if (device.Published is { } model) Console.WriteLine($"serving model {model.Number}, from round {model.Round}");
+        if (round.IsFinished) break;
+
+        // It wakes a little early, to be connected when the round starts.
+        TimeSpan pause = round.NextRound ?? TimeSpan.FromSeconds(round.HasContributed ? 0 : 5);
+        await Task.Delay(0.9 * pause);
+    }
 
     using var predictor = EdgePredictor.Open(device.ModelPath, options.Threads);
     Console.WriteLine($"client {device.Client} took part in {rounds} rounds; the model is {device.ModelPath}");

@@ -1,5 +1,4 @@
 using Microsoft.Extensions.Logging;
-using Skein.Collectives.Files;
 using Skein.Edge.Federation;
 using Skein.Edge.Inputs;
 using Skein.Federated;
@@ -15,14 +14,13 @@ namespace Skein.Edge;
 /// Added records, an undelivered update and the latest model are kept in the state directory, and survive a power cut at any moment.
 /// <c>Add</c> is thread-safe, and works offline and while <see cref="RunAsync"/> runs.
 /// </remarks>
-public sealed class EdgeClient : IDisposable
+public sealed partial class EdgeClient : IDisposable
 {
-    private const int LargestPackage = 1 << 30;
-
     private readonly FederatedClientOptions connection;
     private readonly EdgeOptions options;
     private readonly DeviceClient device;
     private readonly RecordLog records;
+    private readonly DeviceModel served;
     private readonly Lock encoding = new();
     private SampleEncoder? encoder;
 
@@ -37,10 +35,12 @@ public sealed class EdgeClient : IDisposable
         ArgumentNullException.ThrowIfNull(connection);
         (this.connection, this.options) = (connection, options ??= new());
         foreach (string path in new[] { options.Data, options.TestData }.OfType<string>()) _ = Rows.ReadCsv(path, batchSize: 1).Any();
-        device = new DeviceClient(connection);
+        served = new DeviceModel(connection.StateDirectory, LargestDownload);
+        device = new DeviceClient(connection with { Subscriber = served });
         try
         {
-            records = new RecordLog(PathOf("records.jsonl"));
+            served.Load();
+            records = new RecordLog(PathOf("records.jsonl"), connection.TimeProvider);
         }
         catch
         {
@@ -50,16 +50,18 @@ public sealed class EdgeClient : IDisposable
     }
 
     /// <summary>
-    /// The file with the latest global model that the device has received, for <see cref="EdgePredictor"/>. It exists from the second
-    /// round on, and is the final model once <see cref="RunAsync"/> has returned.
+    /// The file with the latest published model that the device has received, for <see cref="EdgePredictor"/>. It is replaced atomically.
+    /// Until the device has one, a training that publishes only at its end saves each round's model there, from the second round on.
     /// </summary>
-    public string ModelPath => PathOf("model.onnx");
+    public string ModelPath => served.ModelPath;
 
     /// <inheritdoc cref="DeviceClient.Client"/>
     public int? Client => device.Client;
 
     /// <inheritdoc cref="DeviceClient.Epsilon"/>
     public double? Epsilon => device.Epsilon;
+
+    private long LargestDownload => Math.Min(DeviceModel.LargestPackage, options.MemoryLimit ?? long.MaxValue);
 
     /// <summary>Stores training records, which later rounds use. They are on the disk when the call returns.</summary>
     /// <param name="rows">Each has the target and the other columns, with values as for <see cref="EdgePredictor"/>.</param>
@@ -112,6 +114,7 @@ public sealed class EdgeClient : IDisposable
     /// </exception>
     public async Task<int> RunAsync(CancellationToken cancellationToken = default)
     {
+        using var call = new ExclusiveCall(this);
         var data = new LocalData(options.Data, records, connection.Logger);
         await WaitForDataAsync(data, cancellationToken).ConfigureAwait(false);
         return await device.FollowRunsAsync(run => TrainAsync(run, data, cancellationToken), cancellationToken).ConfigureAwait(false);
@@ -129,6 +132,7 @@ public sealed class EdgeClient : IDisposable
     private async Task<int> TrainAsync(FederationInfo run, LocalData data, CancellationToken cancellationToken)
     {
         Use(null);
+        served.Run = run.Run;
         data.Words = JobSchema.Find(run)?.FindWords();
         bool holdsOut = run.EdgeHoldsOut && options.TestData is null;
         data.HoldOut = holdsOut && JobSchema.Find(run) is { } schema ? new(schema, () => device.Client!.Value) : null;
@@ -136,13 +140,11 @@ public sealed class EdgeClient : IDisposable
         TrainingPackage package = await DownloadPackageAsync(data, cancellationToken).ConfigureAwait(false);
         SampleEncoder current = await CreateEncoderAsync(package, data, cancellationToken).ConfigureAwait(false);
         using var samples = new LocalSamples(data, current, connection.StateDirectory, package.Width);
-        using var trainer = new OnnxTrainer(package, samples, options, SaveModel);
+        using var trainer = new OnnxTrainer(package, samples, options, served);
         device.CompactScorer = trainer.ScoreAsync;
         await Task.Run(() => samples.Load(options.TestData, cancellationToken), cancellationToken).ConfigureAwait(false);
         return await device.RunAsync(trainer, cancellationToken).ConfigureAwait(false);
     }
-
-    private void SaveModel(byte[] model) => DeviceFiles.Write(ModelPath, file => file.Write(ModelThreshold.Apply(model, device.Settings)));
 
     private void Store(Dictionary<string, string?>[] added)
     {
@@ -166,9 +168,11 @@ public sealed class EdgeClient : IDisposable
         }
     }
 
+    private bool HasRows(LocalData data) => records.HasRecord.IsCompleted || data.ReadFile(batchSize: 1).Any();
+
     private async Task WaitForDataAsync(LocalData data, CancellationToken cancellationToken)
     {
-        if (records.HasRecord.IsCompleted || data.ReadFile(batchSize: 1).Any()) return;
+        if (HasRows(data)) return;
         connection.Logger.LogWarning("this device has no training data yet, and waits for its first record");
         try
         {
@@ -193,13 +197,11 @@ public sealed class EdgeClient : IDisposable
 
     private async Task<TrainingPackage> DownloadPackageAsync(LocalData data, CancellationToken cancellationToken)
     {
-        string path = PathOf("package.zip");
-        long largest = Math.Min(LargestPackage, options.MemoryLimit ?? LargestPackage);
-        byte[] known = File.Exists(path) ? BoundedFile.ReadAllBytes(path, LargestPackage) : [];
-        byte[] content = await device.DownloadPackageAsync(known, largest, () => data.ToColumns(device.Schema), cancellationToken)
+        byte[] known = served.ReadPackage();
+        byte[] content = await device.DownloadPackageAsync(known, LargestDownload, () => data.ToColumns(device.Schema), cancellationToken)
             .ConfigureAwait(false);
-        var package = new TrainingPackage(content, largest);
-        if (content != known) DeviceFiles.Write(path, file => file.Write(content));
+        var package = new TrainingPackage(content, LargestDownload);
+        if (content != known) DeviceFiles.Write(served.PackagePath, file => file.Write(content));
         return package;
     }
 

@@ -14,7 +14,7 @@ namespace Skein.Federated.Devices;
 /// <see cref="ILocalTrainer"/> train, then protects, compresses, stores and delivers the update. Not thread-safe.
 /// </summary>
 [EditorBrowsable(EditorBrowsableState.Never)]
-public sealed class DeviceClient : IDisposable
+public sealed partial class DeviceClient : IDisposable
 {
     private readonly FederatedClientOptions options;
     private readonly DeviceState state;
@@ -163,7 +163,7 @@ public sealed class DeviceClient : IDisposable
         }
         catch (Exception error) when (error is not (OperationCanceledException or FederatedException { IsNewRun: true }))
         {
-            await coordinator.WithdrawAsync().ConfigureAwait(false);
+            await coordinator.WithdrawAsync(new()).ConfigureAwait(false);
             throw;
         }
     }
@@ -189,12 +189,12 @@ public sealed class DeviceClient : IDisposable
 
         // An earlier process may have left an update.
         int accepted = await DeliverAsync(cancellationToken).ConfigureAwait(false) ? 1 : 0;
-        int missedRound = 0, leftQuery = 0;
+        var request = new NextTaskRequest();
         // No evaluation is reported until a task shows that the run is not private.
         bool isPrivate = true;
         while (true)
         {
-            TaskReply task = await coordinator.NextTaskAsync(missedRound, cancellationToken, leftQuery).ConfigureAwait(false);
+            if (await AwaitTaskAsync(request, cancellationToken).ConfigureAwait(false) is not { } task) return accepted;
             if (await coordinator.PauseForAsync(BytesOf(task.Training, trainer), cancellationToken).ConfigureAwait(false))
             {
                 await coordinator.JoinAsync(trainer.Signature, trainer.HasOwnData, cancellationToken, trainer.Optimizers)
@@ -207,7 +207,7 @@ public sealed class DeviceClient : IDisposable
                 Task answer = scoring?.AnswerAsync(query, cancellationToken) ?? Task.CompletedTask;
                 await coordinator.AttendAsync(answer).ConfigureAwait(false);
                 await answer.ConfigureAwait(false);
-                leftQuery = query.Round;
+                request.LeftQuery = query.Round;
                 continue;
             }
 
@@ -245,7 +245,7 @@ public sealed class DeviceClient : IDisposable
             Task<bool> work = TakePartAsync(task.Training, trainer, training.Token, cancellationToken);
             await coordinator.AttendAsync(work, training).ConfigureAwait(false);
             if (await work.ConfigureAwait(false)) accepted++;
-            else missedRound = task.Training.Round;
+            else request.LeftRound = task.Training.Round;
         }
     }
 
@@ -311,6 +311,7 @@ public sealed class DeviceClient : IDisposable
         {
             bool accepted = await coordinator.DeliverAsync(update, change, cancellationToken).ConfigureAwait(false);
             if (!accepted) options.Logger.LogWarning("round {Round} ended before this client's update arrived", update.Round);
+            else coordinator.Visit?.HasContributed = true;
             state.Forget();
             return accepted;
         }

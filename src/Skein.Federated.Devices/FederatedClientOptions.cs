@@ -10,7 +10,7 @@ public sealed record FederatedClientOptions
     /// <summary>The coordinator, as <c>https://host:7443</c>.</summary>
     public required Uri Server { get; init; }
 
-    /// <summary>The path of the coordinator's enrolment token. It is needed only until the device has enrolled.</summary>
+    /// <summary>The path of the coordinator's enrolment token, or of a ticket. It is needed only until the device has enrolled.</summary>
     public required string TokenFile { get; init; }
 
     /// <summary>
@@ -94,6 +94,9 @@ public sealed record FederatedClientOptions
 
     /// <summary>The bytes of a reply that may arrive in one round trip. Null: 64 KB, so a coordinator sees a download's pace.</summary>
     internal int? ReceiveWindow { get; init; }
+
+    /// <summary>Receives the published models; null to follow none.</summary>
+    internal Devices.ModelSubscriber? Subscriber { get; init; }
 
     /// <summary>Records each message before it is sent; null for a new record in <see cref="StateDirectory"/>.</summary>
     internal Devices.SentRecord? Sent { get; init; }

@@ -12,6 +12,9 @@ internal static class CoordinatorLimits
     // A round's roster takes up to 200 bytes per client in one message, between silos (100 MB) and to devices (64 MB).
     private const int MostClientsPerRound = 250_000;
 
+    // Leaves room for the folder's other files in one package, and in one value of PostgreSQL.
+    private const long LargestPublished = 900_000_000;
+
     /// <exception cref="ArgumentException">A number is out of range.</exception>
     /// <exception cref="FederatedException">The state's URL is invalid.</exception>
     public static void Check(FederatedServerOptions options)
@@ -31,6 +34,15 @@ internal static class CoordinatorLimits
         if (StateUrl.Parse(options.State) is not { } url) return;
         if (url.IsRedis) RedisStore.SettingsOf(url, options.RedisPassword);
         else PostgresStore.SettingsOf(url);
+    }
+
+    /// <exception cref="FederatedException">The model's folder would be too large to publish.</exception>
+    public static void CheckPublished(long values, FederatedServerOptions options)
+    {
+        long bytes = sizeof(float) * values;
+        if (options.PublishEvery is null || bytes <= LargestPublished) return;
+        throw new FederatedException(
+            $"this model has {bytes} bytes, and a published one at most {LargestPublished}: remove --publish-every");
     }
 
     /// <exception cref="FederatedException">One update of a model with that many trainable parameters is too large.</exception>

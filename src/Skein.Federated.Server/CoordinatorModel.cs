@@ -19,6 +19,7 @@ internal sealed class CoordinatorModel : IDisposable
     {
         Global = new GlobalModel(module, loss);
         CoordinatorLimits.CheckModel(module.parameters().Where(static one => one.requires_grad).Sum(static one => one.numel()), options);
+        CoordinatorLimits.CheckPublished(module.parameters().Sum(static one => one.numel()), options);
         // Before the check of the data, whose evaluation mode would make every normalization layer look frozen.
         (Signature, Initial, Preprocessing) = (ModuleSignature.Of(module), Global.Read(), preprocessing);
         if (options.CreatePrivacy?.Invoke() is not null && Signature.PrivacyConflict is { } conflict)

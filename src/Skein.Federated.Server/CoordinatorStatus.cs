@@ -7,7 +7,11 @@ namespace Skein.Federated.Server;
 /// <param name="Target">The number of clients selected for that round.</param>
 /// <param name="Arrived">The number of those that have delivered.</param>
 /// <param name="Present">The number of clients waiting for the next round.</param>
-public sealed record CoordinatorStatus(int Rounds, int Last, int? Open, int Target, int Arrived, int Present);
+public sealed record CoordinatorStatus(int Rounds, int Last, int? Open, int Target, int Arrived, int Present)
+{
+    /// <summary>The latest published model; null if there is none, or the rounds have not begun.</summary>
+    public PublishedModel? Published { get; init; }
+}
 
 /// <summary>The coordinator's record of an enrolled device.</summary>
 /// <param name="Client">Its number.</param>

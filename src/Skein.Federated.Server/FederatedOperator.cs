@@ -4,6 +4,7 @@ using System.Net.Http.Json;
 using System.Security.Cryptography.X509Certificates;
 using System.Text.Json;
 using Skein.Federated.Server.FrontEnd;
+using Skein.Federated.Server.Grains;
 using Skein.Federated.Server.Storage;
 
 namespace Skein.Federated.Server;
@@ -70,7 +71,8 @@ public sealed class FederatedOperator : IDisposable
         await AskAsync<List<DeviceStatus>>(HttpMethod.Get, "/devices", cancellationToken).ConfigureAwait(false);
 
     /// <summary>
-    /// Revokes a device and rotates the enrolment token. Enrolled devices are unaffected, and rounds stop waiting for the revoked one.
+    /// Revokes a device, for which rounds stop waiting. It also rotates the enrolment token, unless the device enrolled with a ticket, or
+    /// the server has <see cref="FederatedServerOptions.PublishEvery"/> or <see cref="FederatedServerOptions.RoundInterval"/>.
     /// </summary>
     /// <exception cref="FederatedException">There is no such device, or no coordinator runs on that state.</exception>
     public async Task RevokeAsync(int device, CancellationToken cancellationToken = default)
@@ -78,6 +80,22 @@ public sealed class FederatedOperator : IDisposable
         if (await AskAsync<bool>(HttpMethod.Delete, $"/devices/{device}", cancellationToken).ConfigureAwait(false)) return;
         throw new FederatedException($"device {device} is not enrolled: list the devices with skein federated devices");
     }
+
+    /// <summary>Returns secret tickets, each of which enrols one device in place of the enrolment token. They do not expire.</summary>
+    /// <param name="count">From 1 to 100,000.</param>
+    /// <param name="cancellationToken">Stops waiting for the coordinator.</param>
+    /// <exception cref="FederatedException">No coordinator runs on that state.</exception>
+    public async Task<IReadOnlyList<string>> IssueTicketsAsync(int count, CancellationToken cancellationToken = default)
+    {
+        ArgumentOutOfRangeException.ThrowIfLessThan(count, 1);
+        ArgumentOutOfRangeException.ThrowIfGreaterThan(count, EnrolmentTickets.MostPerRequest);
+        return await AskAsync<string[]>(HttpMethod.Post, $"/tickets/{count}", cancellationToken).ConfigureAwait(false);
+    }
+
+    /// <summary>Replaces <c>enrolment.token</c>. Enrolled devices and tickets are unaffected.</summary>
+    /// <exception cref="FederatedException">No coordinator runs on that state.</exception>
+    public Task RotateTokenAsync(CancellationToken cancellationToken = default) =>
+        AskAsync<bool>(HttpMethod.Post, "/token", cancellationToken);
 
     /// <summary>Ends the connection.</summary>
     public void Dispose() => client.Dispose();

@@ -2,12 +2,10 @@ using System.Collections.ObjectModel;
 using System.Diagnostics;
 using System.Net;
 using System.Runtime.CompilerServices;
-using System.Runtime.InteropServices;
 using System.Security.Cryptography;
 using System.Security.Cryptography.X509Certificates;
 using System.Text;
 using Microsoft.Extensions.Logging;
-using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Privacy;
 using Skein.Federated.Server.FrontEnd;
 using Skein.Federated.Server.Grains;
@@ -25,6 +23,7 @@ namespace Skein.Federated.Server;
 /// </summary>
 public sealed partial class FederatedServer : IAsyncDisposable
 {
+    private const int RoundsPerPage = 100;
     private const string TokenFile = "enrolment.token";
     private static readonly TimeSpan Glance = TimeSpan.FromMilliseconds(20);
     private static readonly TimeSpan Pause = TimeSpan.FromSeconds(1);
@@ -157,6 +156,7 @@ public sealed partial class FederatedServer : IAsyncDisposable
         int seen = 0;
         for (TrainingView view = host.Watch.Current; !view.IsFinished || seen < view.Rounds; view = host.Watch.Current)
         {
+            await ReportPublishingAsync(view, cancellationToken).ConfigureAwait(false);
             if (seen >= view.Rounds)
             {
                 await UnlessFailedAsync(host.Watch.NextAsync(view, Timeout.InfiniteTimeSpan, cancellationToken)).ConfigureAwait(false);
@@ -165,15 +165,17 @@ public sealed partial class FederatedServer : IAsyncDisposable
 
             DevicesHaveOwnData = DevicesHaveOwnData
                 || await AskAsync(host.Grains.GetGrain<IPopulationGrain>(0).HasOwnDataAsync, cancellationToken).ConfigureAwait(false);
-            foreach (RoundRecord round in await AskAsync(() => training.RoundsAsync(seen), cancellationToken).ConfigureAwait(false))
+            RoundRecord[] page = await AskAsync(() => training.RoundsAsync(seen, RoundsPerPage), cancellationToken).ConfigureAwait(false);
+            foreach (RoundRecord round in page)
             {
                 seen++;
-                if (WasFinished) members.UnionWith(round.Round.Members);
+                if (WasFinished && options.PublishEvery is null) members.UnionWith(round.Round.Members);
                 await WriteDownAsync(ledger, round, cancellationToken).ConfigureAwait(false);
                 yield return round;
             }
         }
 
+        await ReportPublishingAsync(host.Watch.Current, cancellationToken).ConfigureAwait(false);
         float[] final = await AskAsync(() => store.ReadVectorAsync(host.Watch.Current.Model), cancellationToken).ConfigureAwait(false);
         model.Value.Global.Write(model.Value.AppendHead(final));
         await DeliverFinalModelAsync([.. members], cancellationToken).ConfigureAwait(false);
@@ -229,12 +231,8 @@ public sealed partial class FederatedServer : IAsyncDisposable
     /// <summary>Returns the held-out sums after <see cref="RoundsAsync"/>; null if the run asks for none.</summary>
     internal async Task<HeldOutSums?> ReadHeldOutAsync(CancellationToken cancellationToken)
     {
-        return host.Watch.Current.Scoring is not { } state ? null : new(
-            state, await ReadAsync(ScoringStage.Calibration).ConfigureAwait(false),
-            await ReadAsync(ScoringStage.Score).ConfigureAwait(false));
-
-        async Task<long[]> ReadAsync(ScoringStage stage) => MemoryMarshal.Cast<byte, long>(
-            await AskAsync(() => store.ReadAsync(ScoringState.SumName(stage)), cancellationToken).ConfigureAwait(false)).ToArray();
+        if (host.Watch.Current.Scoring is not { } state) return null;
+        return await AskAsync(() => HeldOutSums.ReadAsync(state, store), cancellationToken).ConfigureAwait(false);
     }
 
     /// <summary>Writes the enrolment token to where the operator finds it.</summary>
@@ -392,7 +390,7 @@ public sealed partial class FederatedServer : IAsyncDisposable
         DeviceRecord?[] devices = await AskAsync(() => host.Grains.DescribeAsync(members), cancellationToken).ConfigureAwait(false);
         FinalDelivery delivery = host.Delivery;
         delivery.Begin([.. members.Where((_, index) => devices[index] is { Session: not null, IsRevoked: false })]);
-        if (WasFinished && options.HasSchema)
+        if (WasFinished && options is { HasSchema: true, PublishEvery: null })
         {
             List<DeviceStatus> enrolled = await AskAsync(host.Grains.ListAsync, cancellationToken).ConfigureAwait(false);
             delivery.Invite(enrolled.Where(static site => !site.IsRevoked).Select(static site => site.Client));
@@ -407,7 +405,7 @@ public sealed partial class FederatedServer : IAsyncDisposable
             options.Logger.LogWarning("training is complete; waiting for {Clients} to fetch the final model", List(delivery.Pending));
         }
 
-        if (delivery.Pending is not [_, ..] pending) return;
+        if (delivery.Pending is not [_, ..] pending || options.PublishEvery is not null) return;
         options.Logger.LogWarning("{Clients} did not fetch the final model: restart this server to offer it again", List(pending));
 
         static string List(int[] clients) => clients.Length > 10 ? $"{clients.Length} clients" : $"client {string.Join(", ", clients)}";

@@ -99,6 +99,24 @@ public sealed record FederatedServerOptions
     public TimeSpan RoundTime { get; init; } = TimeSpan.FromMinutes(10);
 
     /// <summary>
+    /// The shortest time from the start of one round to that of the next, up to 30 days. Such rounds start with the devices that are
+    /// connected, and wait only briefly for one that disconnects. Default null: a round starts when the previous one's devices are back.
+    /// </summary>
+    public TimeSpan? RoundInterval { get; init; }
+
+    /// <summary>
+    /// The number of rounds, 1 or more, after which the best model is scored and published, unless it is worse than the published one.
+    /// Such a training does not stop early. Default null: only the final model is published.
+    /// </summary>
+    public int? PublishEvery { get; init; }
+
+    /// <summary>Whether to publish a model even if it scores worse than the published one. Default false.</summary>
+    public bool AlwaysPublish { get; init; }
+
+    /// <summary>Scores and packs the models to publish; null to score them on <see cref="TestData"/>, for edge devices only.</summary>
+    internal Publishing.PublishingPlan? Publishing { get; init; }
+
+    /// <summary>
     /// A public text that devices can read before they enrol, as <see cref="FederationInfo.Description"/>, such as a table's schema.
     /// Default null.
     /// </summary>

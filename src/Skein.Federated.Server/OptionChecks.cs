@@ -17,6 +17,9 @@ internal static class OptionChecks
                 $"OverSelection must be finite and at least 1, but is {options.OverSelection}",
             { Local: not { Epochs: >= 1, BatchSize: >= 1, LearningRate: > 0 and < double.PositiveInfinity } } =>
                 $"all settings of {options.Local} must be positive",
+            { PublishEvery: < 1 } => $"PublishEvery must be at least 1, but is {options.PublishEvery}",
+            { RoundInterval.TotalDays: <= 0 or > 30 } =>
+                $"RoundInterval must be above 0 and at most 30 days, but is {options.RoundInterval}",
             _ when options.RoundTime <= TimeSpan.Zero => $"RoundTime must be positive, but is {options.RoundTime}",
             _ => null,
         };
@@ -36,6 +39,12 @@ internal static class OptionChecks
                 $"{name} works only with plain SGD on the clients, because {assumption}",
             _ when needsAll && strategy.NeedsSingleUpdates is { } need =>
                 $"{name} cannot be used with secure aggregation or client-level privacy: {need}",
+            { PublishEvery: not null } when strategy.Personalization is not null =>
+                $"the sites of {name} keep personal models, so it has none to publish: remove --publish-every, or use another strategy",
+            { PublishEvery: not null, Refits: true } => "--refit trains models without a score: remove it, or --publish-every",
+            { PublishEvery: not null } or { RoundInterval: not null } or { AlwaysPublish: true }
+                when options.GrowsTrees || options.OnlyScores =>
+                "--publish-every, --always-publish and --round-interval need a network's rounds: remove them for trees and --rounds 0",
             { OverSelection: > 1 } when needsAll => "over-selection cannot be used with secure aggregation or client-level privacy",
             { SecureAggregation: true, Compression: not null } =>
                 "compression of updates cannot be used with secure aggregation, which masks every value",

@@ -17,7 +17,7 @@ internal static class ClientCommand
         "--server", "URL", "Coordinator address, as https://HOST:PORT");
 
     private static readonly Option<string> TokenFile = NewOption.Required<string>(
-        "--token-file", "FILE", "Path to the coordinator's enrolment.token; needed only until the device has enrolled");
+        "--token-file", "FILE", "Path to the coordinator's enrolment.token, or to a ticket; needed only until the device has enrolled");
 
     private static readonly Option<string?> Certificate = NewOption.Text(
         "--server-certificate", "FILE",
@@ -52,11 +52,14 @@ internal static class ClientCommand
     private static readonly Option<string?> Name = NewOption.Text(
         "--name", "NAME", "Name of this device in the coordinator's log, device list and results [default: the machine's name]");
 
+    private static readonly Option<bool> Fetch = NewOption.Flag(
+        "--fetch", "Only save the coordinator's latest published model in --run-dir, without reading data or training");
+
     public static Command Create() => NewCommand.Of(
         "client", "Join a federated run as a device and train until the last round",
         [
             Server, TokenFile, Certificate, Authority, FederatedSyntax.WorkloadName, TrainSyntax.Model, Data, TestData, Part, Kind, Members,
-            AcceptedSites, State, Name, Compare, Schema, .. JobFlags.Named("--group-column", "--time-column", "--ignore"),
+            AcceptedSites, State, Name, Compare, Fetch, Schema, .. JobFlags.Named("--group-column", "--time-column", "--ignore"),
             .. PrivacyPolicySyntax.Options, .. TableFlags.All,
         ],
         RunAsync);
@@ -126,7 +129,14 @@ internal static class ClientCommand
     private static async Task<int> RunAsync(ParseResult parsed)
     {
         using var interruption = new Interruption();
-        DeviceResult result = await Usage.Of(() => Read(parsed)).RunAsync(interruption.Token);
+        DeviceJob job = Usage.Of(() => Read(parsed));
+        if (parsed.GetValue(Fetch))
+        {
+            PublishedModel model = await job.FetchModelAsync(interruption.Token);
+            return parsed.PrintWithNotices(model, $"published model {model.Number}, from round {model.Round}, is in {job.RunDirectory}");
+        }
+
+        DeviceResult result = await job.RunAsync(interruption.Token);
         if (result.ModelDirectory.Length == 0) return parsed.Print(result, DescribeScore(result));
         string personal = result.PersonalChecksum is { } checksum ? $" and this site's personal model is {checksum[..12]}," : "";
         return parsed.Print(result,

@@ -2,6 +2,7 @@ using System.CommandLine;
 using System.Net;
 using Skein.Cli.Checkpoints;
 using Skein.Cli.LibTorch;
+using Skein.Core.Units;
 using Skein.Export;
 using Skein.Federated.Server;
 using Skein.Hosting.Observability;
@@ -23,6 +24,15 @@ internal static class ServerCommand
         "--clients", "N", "Number of clients to wait for before the first round [default: as many as a round needs]");
     private static readonly Option<double> RoundTime = NewOption.WithDefault(
         "--round-time", "SECONDS", "How long a round waits for updates; the timer restarts whenever part of an update arrives", 600.0);
+    private static readonly Option<string?> RoundInterval = NewOption.Text(
+        "--round-interval", "DURATION", "Start a round at most this often, such as every 10m, with the devices that are connected then");
+    private static readonly Option<int?> PublishEvery = NewOption.Number<int?>(
+        "--publish-every", "N", "Score and publish the best model every N rounds, unless it is worse than the published one");
+    private static readonly Option<bool> AlwaysPublish = NewOption.Flag(
+        "--always-publish", "Publish a model even if it scores worse than the published one");
+    private static readonly Option<string?> ServeFor = NewOption.Text(
+        "--serve-for", "DURATION",
+        "With --publish-every, how long to offer the model after the last round [default: until all devices have it, at most 168h]");
     private static readonly Option<bool> ChangeBudget = NewOption.Flag(
         "--change-budget", "Replace the privacy budget stored in --state with this --target-epsilon, or remove it if there is none");
     private static readonly Option<string?> Updates = NewOption.Text(
@@ -49,6 +59,7 @@ internal static class ServerCommand
         [
             .. FederatedSyntax.Flags(Strategies.Coordinator), MinimumClients, Clients, RoundTime, ChangeBudget, State, Updates,
             CheckpointPlace.Endpoint, Listen, Certificate, CertificateKey, NewRun, LogScales, SiloPort, SiloAddress,
+            RoundInterval, PublishEvery, AlwaysPublish, ServeFor,
         ],
         Read, static (asked, _) => RunAsync(asked.Job, asked.Telemetry, asked.Json));
 
@@ -62,6 +73,10 @@ internal static class ServerCommand
             Clients = parsed.GetValue(Clients),
             ChangesBudget = parsed.GetValue(ChangeBudget),
             RoundTime = TimeSpan.FromSeconds(Usage.Within(RoundTime.Name, parsed.GetValue(RoundTime), 0, 1e7)),
+            RoundInterval = ReadDuration(parsed, RoundInterval, allowsZero: false, mostHours: 720),
+            PublishEvery = parsed.GetValue(PublishEvery),
+            AlwaysPublish = parsed.GetValue(AlwaysPublish),
+            ServeFor = ReadDuration(parsed, ServeFor, allowsZero: true, mostHours: 100_000),
             State = parsed.GetRequiredValue(State),
             Updates = parsed.GetValue(Updates) is { } place ? CheckpointPlace.Open(place, parsed) : null,
             SiloPort = parsed.GetValue(SiloPort),
@@ -92,6 +107,15 @@ internal static class ServerCommand
         {
             return ExitCodes.Saved;
         }
+    }
+
+    private static TimeSpan? ReadDuration(ParseResult parsed, Option<string?> option, bool allowsZero, int mostHours)
+    {
+        if (parsed.GetValue(option) is not { } text) return null;
+        double seconds = Quantity.ParseTimeLimit(text) ?? double.NaN;
+        bool isLongEnough = allowsZero ? seconds >= 0 : seconds > 0;
+        if (isLongEnough && seconds <= 3600.0 * mostHours) return TimeSpan.FromSeconds(seconds);
+        throw new UsageException($"{option.Name} is '{text}': pass a duration such as 90s or 10m, up to {mostHours}h");
     }
 
     private static IPAddress ParseSiloAddress(string text) => IPAddress.TryParse(text, out IPAddress? address)

@@ -88,6 +88,8 @@ internal enum NoticeCode
     [Warning] WithheldColumn,
     [Warning] SiteDifference,
     [Warning(IsPublishable = true)] FinishedFederation,
+    [Warning(IsPublishable = true)] FailedRounds,
+    [Warning(IsPublishable = true)] WithheldModel,
     [Warning] SuspectIdentifiers,
     [Warning] AssumedOrientation,
     [Warning] MirroredClasses,

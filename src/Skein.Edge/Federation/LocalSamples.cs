@@ -49,6 +49,12 @@ internal sealed class LocalSamples(LocalData data, SampleEncoder encoder, string
         }
     }
 
+    /// <summary>Deletes the scratch files that a killed process has left.</summary>
+    public static void DeleteLeftovers(string folder)
+    {
+        foreach (string name in (string[])["train.cache", "test.cache", "held-out.cache"]) File.Delete(Path.Combine(folder, name));
+    }
+
     public void Dispose()
     {
         Train.Dispose();

@@ -17,14 +17,14 @@ internal sealed class OnnxTrainer : ILocalTrainer, IDisposable
 
     private readonly TrainingPackage package;
     private readonly LocalSamples samples;
-    private readonly Action<byte[]> saveModel;
+    private readonly DeviceModel served;
     private readonly int capacity, threads;
     private LossGraph? training, evaluation;
 
     /// <exception cref="FederatedException">The model needs more memory than the limit.</exception>
-    public OnnxTrainer(TrainingPackage package, LocalSamples samples, EdgeOptions options, Action<byte[]> saveModel)
+    public OnnxTrainer(TrainingPackage package, LocalSamples samples, EdgeOptions options, DeviceModel served)
     {
-        (this.package, this.samples, this.saveModel, threads) = (package, samples, saveModel, options.Threads);
+        (this.package, this.samples, this.served, threads) = (package, samples, served, options.Threads);
         long model = (long)Vectors * sizeof(float) * Length, sample = Math.Max(1, package.Manifest.BytesPerSample);
         if (model + sample > options.MemoryLimit)
         {
@@ -55,7 +55,7 @@ internal sealed class OnnxTrainer : ILocalTrainer, IDisposable
     public Task<long[]> ScoreAsync(float[] parameters, CompactQuery query, CancellationToken cancellationToken) =>
         Task.Run(() => Score(parameters, query, cancellationToken), cancellationToken);
 
-    public void Finish(float[] parameters) => saveModel(package.ModelWith(parameters));
+    public void Finish(float[] parameters) => served.SaveFinal(() => package.ModelWith(parameters));
 
     public void Dispose()
     {
@@ -70,8 +70,7 @@ internal sealed class OnnxTrainer : ILocalTrainer, IDisposable
             throw new FederatedException("Skein.Edge does not support sample-level privacy: use a LibTorch client, or --privacy clients");
         }
 
-        // The device may be offline when the run ends, so it keeps the latest trained model.
-        if (round.Round > 1) Finish(round.Parameters);
+        if (round.Round > 1) served.SaveProvisional(() => package.ModelWith(round.Parameters));
         if (round.IsRefit) samples.BeginRefit();
         samples.Refresh();
 

@@ -1,3 +1,4 @@
+using System.Globalization;
 using System.Text.Json;
 using System.Text.Json.Serialization;
 using Skein.Collectives.Files;
@@ -6,23 +7,27 @@ using Skein.Federated.Devices;
 namespace Skein.Edge.Federation;
 
 /// <summary>
-/// The records that a program has added, as JSON Lines that are only appended to. Each line is an object of strings and nulls. Thread-safe.
+/// The records that a program has added, as JSON Lines. Each line is an object of strings and nulls, with its time. Thread-safe.
 /// </summary>
 internal sealed partial class RecordLog : IDisposable
 {
     /// <summary>The size limit of one record in bytes.</summary>
     public const int LargestRecord = BoundedFile.DefaultLimit;
 
+    private const string AddedField = "$added";
+
     private readonly Lock access = new();
-    private readonly FileStream file;
-    private readonly TaskCompletionSource firstRecord = new(TaskCreationOptions.RunContinuationsAsynchronously);
+    private readonly TimeProvider clock;
+    private FileStream file;
+    private TaskCompletionSource firstRecord = new(TaskCreationOptions.RunContinuationsAsynchronously);
     private long end;
 
     /// <summary>Opens or creates the file, and removes the unfinished line that a power cut may have left at its end.</summary>
-    public RecordLog(string path)
+    public RecordLog(string path, TimeProvider? clock = null)
     {
+        this.clock = clock ?? TimeProvider.System;
         if (!File.Exists(path)) DeviceFiles.Write(path, static _ => { }, ownerOnly: true);
-        file = new FileStream(path, FileMode.Open, FileAccess.ReadWrite, FileShare.Read, bufferSize: 0);
+        file = Open(path);
         var block = new byte[4096];
         for (end = file.Length; end > 0;)
         {
@@ -47,12 +52,13 @@ internal sealed partial class RecordLog : IDisposable
     /// <exception cref="IOException">The file cannot be written; none is added.</exception>
     public void Append(IEnumerable<Dictionary<string, string?>> records)
     {
+        string now = clock.GetUtcNow().ToString("O", CultureInfo.InvariantCulture);
         using var lines = new MemoryStream();
         foreach (Dictionary<string, string?> record in records)
         {
             long start = lines.Length;
-            JsonSerializer.Serialize(lines, record, RecordJson.Default.DictionaryStringString);
-            lines.WriteByte((byte)'\n');
+            if (record.ContainsKey(AddedField)) throw new ArgumentException($"the column name {AddedField} is reserved: rename it");
+            WriteLine(lines, new(record) { [AddedField] = now });
             if (lines.Length - start > LargestRecord) throw new ArgumentException($"a record exceeds the limit of {LargestRecord} bytes");
         }
 
@@ -71,14 +77,43 @@ internal sealed partial class RecordLog : IDisposable
             }
 
             end += lines.Length;
+            firstRecord.TrySetResult();
         }
+    }
 
-        firstRecord.TrySetResult();
+    /// <summary>Deletes the records of at least this age, and any damaged lines. No enumeration may be under way.</summary>
+    /// <returns>The number of deleted lines.</returns>
+    public int Expire(TimeSpan age)
+    {
+        lock (access)
+        {
+            // Earlier releases stored no times. Their records are no younger than the first one with a time, or than the last write.
+            IEnumerable<DateTimeOffset?> times = ReadLines(0).Select(static line => FindTime(line.Record));
+            DateTimeOffset undated = times.FirstOrDefault(static time => time is not null) ?? File.GetLastWriteTimeUtc(Path);
+            DateTimeOffset now = clock.GetUtcNow();
+            int expired = ReadLines(0).Count(line => !IsKept(line.Record));
+            if (expired > 0) Rewrite(ReadLines(0).Select(static line => line.Record).Where(IsKept)!);
+            return expired;
+
+            bool IsKept(Dictionary<string, string?>? record) =>
+                record is not null && age > TimeSpan.Zero && now - (FindTime(record) ?? undated) < age;
+        }
     }
 
     /// <summary>Enumerates the records from a byte offset up to the present end. A damaged line gives null.</summary>
     /// <returns>Each record, and the offset of the next.</returns>
     public IEnumerable<(Dictionary<string, string?>? Record, long Next)> ReadFrom(long offset)
+    {
+        foreach ((Dictionary<string, string?>? record, long next) in ReadLines(offset))
+        {
+            record?.Remove(AddedField);
+            yield return (record, next);
+        }
+    }
+
+    public void Dispose() => file.Dispose();
+
+    private IEnumerable<(Dictionary<string, string?>? Record, long Next)> ReadLines(long offset)
     {
         long limit;
         lock (access) limit = end;
@@ -99,7 +134,39 @@ internal sealed partial class RecordLog : IDisposable
         }
     }
 
-    public void Dispose() => file.Dispose();
+    private void Rewrite(IEnumerable<Dictionary<string, string?>> kept)
+    {
+        string path = Path;
+        try
+        {
+            DeviceFiles.Write(path, Copy, ownerOnly: true);
+        }
+        finally
+        {
+            file.Dispose();
+            file = Open(path);
+            end = file.Length;
+            if (end == 0) firstRecord = new(TaskCreationOptions.RunContinuationsAsynchronously);
+        }
+
+        void Copy(FileStream target)
+        {
+            foreach (Dictionary<string, string?> record in kept) WriteLine(target, record);
+            // Windows cannot replace an open file.
+            file.Dispose();
+        }
+    }
+
+    private static FileStream Open(string path) => new(path, FileMode.Open, FileAccess.ReadWrite, FileShare.Read, bufferSize: 0);
+
+    private static void WriteLine(Stream target, Dictionary<string, string?> record)
+    {
+        JsonSerializer.Serialize(target, record, RecordJson.Default.DictionaryStringString);
+        target.WriteByte((byte)'\n');
+    }
+
+    private static DateTimeOffset? FindTime(Dictionary<string, string?>? record) =>
+        DateTimeOffset.TryParse(record?.GetValueOrDefault(AddedField), CultureInfo.InvariantCulture, out DateTimeOffset time) ? time : null;
 
     private static Dictionary<string, string?>? Parse(ReadOnlySpan<byte> line)
     {

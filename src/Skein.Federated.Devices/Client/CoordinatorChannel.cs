@@ -63,6 +63,9 @@ internal sealed class CoordinatorChannel : IDisposable
     /// <summary>The daily traffic limit, or null.</summary>
     public TrafficBudget? Budget { get; }
 
+    /// <summary>The current visit, which limits every wait; null while the device stays.</summary>
+    public Visit? Visit { get; set; }
+
     public void Dispose()
     {
         Grpc.Dispose();
@@ -83,6 +86,7 @@ internal sealed class CoordinatorChannel : IDisposable
         {
             if (Budget?.Allows(TrafficBudget.OverheadBytes) == false)
             {
+                if (Visit is not null) throw new VisitOverException();
                 await Budget.WaitAsync(TrafficBudget.OverheadBytes, cancellationToken).ConfigureAwait(false);
                 sinceAnswer.Restart();
             }
@@ -96,7 +100,7 @@ internal sealed class CoordinatorChannel : IDisposable
             cancellationToken.ThrowIfCancellationRequested();
             bool isNewRun = RunRefusals.Find(error) is not null;
             if (Refusal(error) is { } refusal) throw new FederatedException(refusal, error) { IsNewRun = isNewRun };
-            if (sinceAnswer.Elapsed > options.Patience)
+            if (sinceAnswer.Elapsed > options.Patience || sinceAnswer.Elapsed > Visit?.Wait)
             {
                 throw new FederatedException(
                     $"the coordinator at {options.Server} has not answered for {sinceAnswer.Elapsed.TotalSeconds:0} s: {ReasonOf(error)}",

@@ -53,6 +53,9 @@ internal sealed partial class CoordinatorConnection : IDisposable
     /// <summary>Whether the device offers to answer a <see cref="CompactQuery"/> when it joins.</summary>
     public bool ScoresCompactly { get; set; }
 
+    /// <inheritdoc cref="CoordinatorChannel.Visit"/>
+    public Visit? Visit { get => channel.Visit; set => channel.Visit = value; }
+
     /// <inheritdoc cref="FederationInfo.FetchAsync"/>
     public async Task<DescribeReply> DescribeAsync(ModelSignature? model, IEnumerable<string> columns, CancellationToken cancellationToken)
     {
@@ -116,10 +119,9 @@ internal sealed partial class CoordinatorConnection : IDisposable
     }
 
     /// <summary>Tells the coordinator, if it answers promptly, not to wait for this device.</summary>
-    public async Task WithdrawAsync(bool isPause = false)
+    public async Task WithdrawAsync(Withdrawal reason)
     {
-        using var call = calls.WithdrawAsync(
-            new Withdrawal { IsPause = isPause }, Headers, TimeProvider.System.GetUtcNow().UtcDateTime + WithdrawalTimeout);
+        using var call = calls.WithdrawAsync(reason, Headers, TimeProvider.System.GetUtcNow().UtcDateTime + WithdrawalTimeout);
         await ((Task)call.ResponseAsync).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
     }
 
@@ -131,7 +133,8 @@ internal sealed partial class CoordinatorConnection : IDisposable
         // The reserve lets the device announce its next pause.
         bytes += (bytes / 64) + (2 * TrafficBudget.OverheadBytes);
         if (channel.Budget is not { } budget || budget.Allows(bytes)) return false;
-        await WithdrawAsync(isPause: true).ConfigureAwait(false);
+        if (Visit is not null) throw new VisitOverException();
+        await WithdrawAsync(new() { IsPause = true }).ConfigureAwait(false);
         await budget.WaitAsync(bytes, cancellationToken).ConfigureAwait(false);
         return true;
     }
@@ -140,18 +143,22 @@ internal sealed partial class CoordinatorConnection : IDisposable
     /// <param name="known">The package that the device has, or an empty array. It is returned if it is still current.</param>
     /// <param name="largest">The size limit in bytes.</param>
     /// <param name="cancellationToken">Stops the download.</param>
-    /// <returns>The package; null if the column statistics must be completed first.</returns>
+    /// <param name="published">The number of a published model, to download one of its files instead; 0 for none.</param>
+    /// <param name="file">That file.</param>
+    /// <returns>The content; null if the column statistics must be completed first, or the published file is missing.</returns>
     /// <exception cref="FederatedException">The coordinator has no package, or it is too large or damaged.</exception>
-    public async Task<byte[]?> DownloadPackageAsync(byte[] known, long largest, CancellationToken cancellationToken)
+    public async Task<byte[]?> DownloadPackageAsync(
+        byte[] known, long largest, CancellationToken cancellationToken, int published = 0, PublishedFile file = default)
     {
         (byte[] content, string hash, int received) = (known, HashOf(known), known.Length);
         bool exists = await channel.AskAsync(
             async limit =>
             {
-                using var call = calls.DownloadPackage(new() { Hash = hash, Offset = received }, Headers, cancellationToken: limit);
+                var request = new PackageRequest { Hash = hash, Offset = received, Published = published, File = file };
+                using var call = calls.DownloadPackage(request, Headers, cancellationToken: limit);
                 await foreach (PackagePart part in call.ResponseStream.ReadAllAsync(limit).ConfigureAwait(false))
                 {
-                    if (part.NeedsStatistics) return false;
+                    if (part.NeedsStatistics || part.IsMissing) return false;
                     if (part.Hash.Length > 0 && part.Hash != hash) (content, hash, received) = (Allocate(part.Bytes), part.Hash, 0);
                     if (part.Content.Length > content.Length - received) break;
                     part.Content.Span.CopyTo(content.AsSpan(received));
@@ -178,25 +185,38 @@ internal sealed partial class CoordinatorConnection : IDisposable
     public async Task<QueryReply> NextQueryAsync(int left, CancellationToken cancellationToken)
     {
         var request = new NextQueryRequest { LeftRound = left, KnowsFleets = true };
-        while (true)
+        using var limit = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken);
+        if (Visit is { } visit) limit.CancelAfter(visit.Wait);
+        try
         {
-            QueryReply reply = await AskAsync(calls.NextQueryAsync, request, cancellationToken).ConfigureAwait(false);
-            TakesPieces = reply.TakesPieces;
-            if (reply.HasPreprocessing || reply.Task is not null) return reply;
+            while (true)
+            {
+                QueryReply reply = await AskAsync(calls.NextQueryAsync, request, limit.Token).ConfigureAwait(false);
+                TakesPieces = reply.TakesPieces;
+                if (reply.HasPreprocessing || reply.Task is not null) return reply;
+            }
+        }
+        catch (OperationCanceledException) when (limit.IsCancellationRequested && !cancellationToken.IsCancellationRequested)
+        {
+            throw new VisitOverException();
         }
     }
 
-    /// <summary>Waits for something to do.</summary>
-    /// <param name="left">A round that goes on without this device; 0 for none.</param>
-    /// <param name="cancellationToken">Gives up.</param>
-    /// <param name="leftQuery">The query about held-out rows that it has answered or left; 0 for none.</param>
-    public async Task<TaskReply> NextTaskAsync(int left, CancellationToken cancellationToken, int leftQuery = 0)
+    /// <summary>Waits a while for something to do.</summary>
+    public Task<TaskReply> NextTaskAsync(NextTaskRequest request, CancellationToken cancellationToken) =>
+        AskAsync(calls.NextTaskAsync, request, cancellationToken);
+
+    /// <summary>Returns the latest publication. It is empty if there is none, as with a coordinator of an earlier release.</summary>
+    public async Task<PublishedOffer> DescribePublishedAsync(int known, CancellationToken cancellationToken)
     {
-        var request = new NextTaskRequest { LeftRound = left, LeftQuery = leftQuery };
-        while (true)
+        try
         {
-            TaskReply reply = await AskAsync(calls.NextTaskAsync, request, cancellationToken).ConfigureAwait(false);
-            if (reply.ContentCase != TaskReply.ContentOneofCase.Nothing) return reply;
+            var request = new PublishedRequest { Known = known };
+            return await AskAsync(calls.DescribePublishedAsync, request, cancellationToken).ConfigureAwait(false);
+        }
+        catch (FederatedException error) when (error.InnerException is RpcException { StatusCode: StatusCode.Unimplemented })
+        {
+            return new();
         }
     }
 

@@ -145,12 +145,10 @@ internal sealed partial class PolicyGuard
                 + $"{Delta}, above its maximum of {maximum}{HintFor(release)}");
         }
 
-        Save(account with
-        {
-            Spent = account.Spent is [.. var earlier, var last] && last with { Steps = release.Steps } == release
-                ? [.. earlier, last with { Steps = last.Steps + release.Steps }]
-                : [.. account.Spent, release],
-        });
+        // The noise varies with the size of a secure sum, so an entry for each change would grow with the rounds.
+        ILookup<bool, Release> isAlike = account.Spent.ToLookup(earlier => earlier with { Steps = release.Steps } == release);
+        long steps = release.Steps + isAlike[true].Sum(static earlier => earlier.Steps);
+        Save(account with { Spent = [.. isAlike[false], release with { Steps = steps }] });
         accountant.Spend(release.ToMechanism(), release.Steps);
         Measure();
     }

@@ -127,20 +127,23 @@ internal sealed class DeviceSessions(
     /// <summary>Returns the client that made a call, without requiring a session unless one is given.</summary>
     public async Task<int> AuthenticateAsync(ServerCallContext context, string? session = null)
     {
+        int client = await CheckCredentialsAsync(context, session).ConfigureAwait(false);
+        await runs.CheckCallAsync(client, context).ConfigureAwait(false);
+        CheckRevision(context);
+        await NameEarlierSiteAsync(client, context).ConfigureAwait(false);
+        await NameSiteWithOwnRangeAsync(client, context).ConfigureAwait(false);
+        await groups.CheckAsync(client, context).ConfigureAwait(false);
+        return client;
+    }
+
+    /// <summary>Returns the enrolled client that made a call, whether or not it suits this training.</summary>
+    public async Task<int> CheckCredentialsAsync(ServerCallContext context, string? session = null)
+    {
         string[] words = context.RequestHeaders.GetValue("authorization")?.Split(' ', '.') ?? [];
         if (words is ["Bearer", var number, var secret] && int.TryParse(number, out int client) && client >= 0)
         {
             Credentials credentials = await grains.GetGrain<IDeviceGrain>(client).AuthenticateAsync(secret, session).ConfigureAwait(false);
-            if (credentials == Credentials.Valid)
-            {
-                await runs.CheckCallAsync(client, context).ConfigureAwait(false);
-                CheckRevision(context);
-                await NameEarlierSiteAsync(client, context).ConfigureAwait(false);
-                await NameSiteWithOwnRangeAsync(client, context).ConfigureAwait(false);
-                await groups.CheckAsync(client, context).ConfigureAwait(false);
-                return client;
-            }
-
+            if (credentials == Credentials.Valid) return client;
             if (credentials == Credentials.Superseded)
             {
                 await WarnAsync(client, "is a duplicate: two processes use the same identity, and the earlier one was refused")
@@ -154,7 +157,7 @@ internal sealed class DeviceSessions(
 
         throw new RpcException(new Status(
             StatusCode.Unauthenticated,
-            "the device is not known here, or was revoked: enrol it again with the coordinator's enrolment.token and an empty folder"));
+            "the device is not known here, or was revoked: ask the coordinator's operator for a token, and enrol with an empty folder"));
     }
 
     /// <exception cref="RpcException">The caller's release would ignore an option of this run.</exception>

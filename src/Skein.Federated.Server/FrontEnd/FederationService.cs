@@ -1,9 +1,9 @@
-using System.Diagnostics;
 using Google.Protobuf;
 using Grpc.Core;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Privacy;
 using Skein.Federated.Server.Grains;
+using Skein.Federated.Server.Publishing;
 using Skein.Federated.Server.Sites;
 
 namespace Skein.Federated.Server.FrontEnd;
@@ -12,16 +12,12 @@ namespace Skein.Federated.Server.FrontEnd;
 /// The calls that devices can make. Nothing that they say is believed: who they are, lengths and hashes are checked before anything is made
 /// of them.
 /// </summary>
-internal sealed class FederationService(
+internal sealed partial class FederationService(
     IGrainFactory grains, TrainingWatch watch, SharedVectors vectors, UpdateReceiver reception, Aggregation aggregation,
     DeviceSessions sessions, FinalDelivery delivery, PackageSource package, Preparation preparation, ModelSlot model,
-    AnswerReceiver answers, RunGuard runs, FederatedServerOptions options)
+    AnswerReceiver answers, RunGuard runs, PublishedSource published, FederatedServerOptions options)
     : Federation.FederationBase
 {
-    // Devices ask again before anything on the way takes the connection for dead.
-    private static readonly TimeSpan LongestWait = TimeSpan.FromSeconds(20);
-    private static readonly TimeSpan TimeToReturn = TimeSpan.FromSeconds(10);
-
     private ITrainingGrain Training => grains.GetGrain<ITrainingGrain>(options.Run);
 
     private ISitesGrain Sites => grains.GetGrain<ISitesGrain>(0);
@@ -93,69 +89,31 @@ internal sealed class FederationService(
         string reason = request.IsPause
             ? "pauses until its daily traffic limit resets"
             : "has stopped with an error; the device's own log has the reason";
-        await sessions.WarnAsync(client, reason).ConfigureAwait(false);
+        if (!request.EndsVisit) await sessions.WarnAsync(client, reason).ConfigureAwait(false);
         await sessions.EndAsync(client).ConfigureAwait(false);
         return new Nothing();
+    }
+
+    public override async Task<PublishedOffer> DescribePublished(PublishedRequest request, ServerCallContext context)
+    {
+        int client = await sessions.CheckCredentialsAsync(context).ConfigureAwait(false);
+        return await published.OfferAsync(client, request.Known).ConfigureAwait(false);
     }
 
     public override async Task DownloadPackage(
         PackageRequest request, IServerStreamWriter<PackagePart> responseStream, ServerCallContext context)
     {
+        if (request.Published > 0)
+        {
+            await sessions.CheckCredentialsAsync(context).ConfigureAwait(false);
+            await published.SendAsync(request, responseStream, context.CancellationToken).ConfigureAwait(false);
+            return;
+        }
+
         int client = await sessions.AuthenticateAsync(context, session: null).ConfigureAwait(false);
         await grains.GetGrain<IDeviceGrain>(client).NoteEncodingAsync(encodesRows: options.OnlyScores).ConfigureAwait(false);
         if (options.OnlyScores) delivery.Join(client, DeviceSessions.ConnectionOf(context));
         await package.SendAsync(request, responseStream, context.CancellationToken).ConfigureAwait(false);
-    }
-
-    public override async Task<TaskReply> NextTask(NextTaskRequest request, ServerCallContext context)
-    {
-        int client = await sessions.IdentifyAsync(context).ConfigureAwait(false);
-        var visit = Guid.NewGuid();
-        bool isWaiting = false;
-        var clock = Stopwatch.StartNew();
-        try
-        {
-            for (TrainingView view = watch.Current; ;)
-            {
-                if (view.IsFinished)
-                {
-                    var finished = new Finished { Model = view.Model, Settings = { view.Scoring?.Settings ?? [] } };
-                    if (view.Scoring is { RefitEnd: not null }) finished.ScoredModel = view.Scoring.Model;
-                    return new TaskReply { Finished = finished };
-                }
-
-                if (view.Scoring is { Open: { } query } scoring && query.Round.Number != request.LeftQuery
-                    && Array.BinarySearch(query.Round.Clients, client) >= 0
-                    && await grains.GetGrain<IDeviceGrain>(client).DescribeAsync().ConfigureAwait(false) is { } device
-                    && device.Answers(isCompact: query.Compact is not null))
-                {
-                    return new TaskReply { Scoring = TaskOf(scoring, query) };
-                }
-
-                if (view.Open is { } round && round.Number != request.LeftRound
-                    && Array.BinarySearch(round.Clients, client) is >= 0 and var place
-                    && await grains.GetGrain<IDeviceGrain>(client).UpdateOfAsync(round.Number).ConfigureAwait(false) is null)
-                {
-                    TrainingTask training = TaskOf(round, place);
-                    training.IsRefit = view.Scoring is { RefitEnd: not null };
-                    return new TaskReply { Training = training };
-                }
-
-                if (!isWaiting) await Training.CheckInAsync(client, LongestWait + TimeToReturn, visit).ConfigureAwait(false);
-                isWaiting = true;
-                TimeSpan left = LongestWait - clock.Elapsed;
-                if (left <= TimeSpan.Zero) return new TaskReply { Nothing = new Nothing() };
-                view = await watch.NextAsync(view, left, context.CancellationToken).ConfigureAwait(false);
-                if (!watch.Ending.IsCancellationRequested) continue;
-                throw new RpcException(new Status(StatusCode.Unavailable, "the coordinator is shutting down"));
-            }
-        }
-        catch (OperationCanceledException) when (context.CancellationToken.IsCancellationRequested)
-        {
-            delivery.Forget(client);
-            if (isWaiting) await Training.LeaveAsync(client, visit).ConfigureAwait(false);
-            throw;
-        }
     }
 
     public override async Task Attend(AttendRequest request, IServerStreamWriter<Nothing> responseStream, ServerCallContext context)
@@ -213,6 +171,7 @@ internal sealed class FederationService(
         if (UpdateReceiver.ToReport(request.Evaluation) is { } evaluation) await Training.JudgeAsync(client, evaluation)
             .ConfigureAwait(false);
         await sessions.EndAsync(client).ConfigureAwait(false);
+        published.Release(client);
         return new Nothing();
     }
 

@@ -9,6 +9,7 @@ using Microsoft.AspNetCore.Routing;
 using Microsoft.Extensions.DependencyInjection;
 using Microsoft.Extensions.Logging;
 using Skein.Federated.Server.Grains;
+using Skein.Federated.Server.Publishing;
 using Skein.Federated.Server.Sites;
 using Skein.Federated.Server.Storage;
 
@@ -32,6 +33,10 @@ internal sealed class OperatorPages(CoordinatorStore store, ModelSlot model, Fed
             : model.CurrentGrain(grains).DescribeAsync()));
         routes.MapGet("/devices", Page(_ => grains.ListAsync()));
         routes.MapDelete("/devices/{client:int}", Page(context => RevokeAsync(grains, context)));
+        routes.MapPost("/token", Page(_ => RotateTokenAsync(grains)));
+        routes.MapPost(
+            $"/tickets/{{count:range(1,{EnrolmentTickets.MostPerRequest})}}",
+            Page(context => grains.GetGrain<IPopulationGrain>(0).IssueTicketsAsync(ReadNumber(context, "count"))));
     }
 
     /// <summary>Writes where the pages are, and their key.</summary>
@@ -57,17 +62,35 @@ internal sealed class OperatorPages(CoordinatorStore store, ModelSlot model, Fed
 
     private async Task<bool> RevokeAsync(IGrainFactory grains, HttpContext context)
     {
-        int client = int.Parse((string)context.GetRouteValue("client")!, CultureInfo.InvariantCulture);
-        IPopulationGrain population = grains.GetGrain<IPopulationGrain>(0);
-        if (!await population.RevokeAsync(client).ConfigureAwait(false)) return false;
+        int client = ReadNumber(context, "client");
+        IDeviceGrain grain = grains.GetGrain<IDeviceGrain>(client);
+        if (await grain.DescribeAsync().ConfigureAwait(false) is not { } device) return false;
+        await grain.RevokeAsync().ConfigureAwait(false);
+
+        // The token of a standing federation may be part of an app, whose other installations still need it.
+        bool rotates = !device.HasTicket && options is { PublishEvery: null, RoundInterval: null };
+        if (rotates) await RotateTokenAsync(grains).ConfigureAwait(false);
+        context.RequestServices.GetRequiredService<PublishedSource>().Release(client);
         context.RequestServices.GetRequiredService<FinalDelivery>().Release(client);
         await model.CurrentGrain(grains).RemoveAsync(client, isRevoked: true).ConfigureAwait(false);
         if (options.GrowsTrees) await grains.GetGrain<ISitesGrain>(0).RemoveAsync(client).ConfigureAwait(false);
-        await FederatedServer.WriteTokenAsync(store, population).ConfigureAwait(false);
-        options.Logger.LogWarning(
-            "{Client} is revoked, and there is a new enrolment token", await grains.LabelAsync(client).ConfigureAwait(false));
+        string token = device.HasTicket ? "its ticket is void"
+            : rotates ? "there is a new enrolment token"
+            : "the token stays valid for new installations, also on that device: to prevent that, use --tickets and --rotate-token";
+        options.Logger.LogWarning("{Client} is revoked, and {Token}", await grains.LabelAsync(client).ConfigureAwait(false), token);
         return true;
     }
+
+    private async Task<bool> RotateTokenAsync(IGrainFactory grains)
+    {
+        IPopulationGrain population = grains.GetGrain<IPopulationGrain>(0);
+        await population.RotateTokenAsync().ConfigureAwait(false);
+        await FederatedServer.WriteTokenAsync(store, population).ConfigureAwait(false);
+        return true;
+    }
+
+    private static int ReadNumber(HttpContext context, string name) =>
+        int.Parse((string)context.GetRouteValue(name)!, CultureInfo.InvariantCulture);
 }
 
 /// <summary>The address at which a coordinator's operator reaches it, and the key for it.</summary>

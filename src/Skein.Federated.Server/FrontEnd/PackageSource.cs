@@ -5,6 +5,8 @@ using Microsoft.Extensions.Logging;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Privacy;
 using Skein.Federated.Server.Grains;
+using Skein.Federated.Server.Publishing;
+using Skein.Federated.Server.Storage;
 
 namespace Skein.Federated.Server.FrontEnd;
 
@@ -12,9 +14,10 @@ namespace Skein.Federated.Server.FrontEnd;
 /// Serves the training package, which is created once, when the first device without LibTorch asks; or the model of a run that only
 /// scores. Thread-safe.
 /// </summary>
-internal sealed class PackageSource(ModelSlot model, FederatedServerOptions options)
+internal sealed class PackageSource(CoordinatorStore store, ModelSlot model, FederatedServerOptions options)
 {
-    private readonly Lazy<Task<Package>> package = new(() => Task.Run(() => Create(options, model.Preprocessing)));
+    private readonly Lazy<Task<Package>> package =
+        new(() => Task.Run(() => KeepAsync(Create(options, model.Preprocessing), store, options)));
 
     /// <summary>Sends the package from the requested offset, or only its hash if the device has it.</summary>
     /// <exception cref="RpcException">There is no package for this model.</exception>
@@ -54,6 +57,13 @@ internal sealed class PackageSource(ModelSlot model, FederatedServerOptions opti
 
         (byte[] content, string hash, string? refusal) = await package.Value.WaitAsync(cancellationToken).ConfigureAwait(false);
         if (refusal is not null) throw Refusal(refusal);
+        await SendAsync(content, hash, request, parts, cancellationToken).ConfigureAwait(false);
+    }
+
+    /// <summary>Sends the part of any content that the device lacks.</summary>
+    public static async Task SendAsync(
+        byte[] content, string hash, PackageRequest request, IServerStreamWriter<PackagePart> parts, CancellationToken cancellationToken)
+    {
         await parts.WriteAsync(new PackagePart { Hash = hash, Bytes = content.Length }, cancellationToken).ConfigureAwait(false);
         for (long start = request.Hash == hash ? Math.Max(0, request.Offset) : 0; start < content.Length; start += RoundDeadline.PartBytes)
         {
@@ -64,6 +74,22 @@ internal sealed class PackageSource(ModelSlot model, FederatedServerOptions opti
     }
 
     private static RpcException Refusal(string reason) => new(new Status(StatusCode.FailedPrecondition, reason));
+
+    // A later training cannot create this one's package, which devices need for its published model.
+    private static async Task<Package> KeepAsync(Package created, CoordinatorStore store, FederatedServerOptions options)
+    {
+        if (created.Refusal is not null || options.OnlyScores) return created;
+        try
+        {
+            await store.WriteAsync(Publication.NamePackage(options.Run + 1), created.Content).ConfigureAwait(false);
+        }
+        catch (IOException error)
+        {
+            options.Logger.LogWarning("edge devices will not get this training's model during a later one: {Reason}", error.Message);
+        }
+
+        return created;
+    }
 
     private static Package Create(FederatedServerOptions options, string? preprocessing)
     {

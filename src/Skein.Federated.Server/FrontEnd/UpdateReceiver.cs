@@ -182,7 +182,7 @@ internal sealed class UpdateReceiver(
     private async Task<Arrival?> CountAgainAsync(int client, IDeviceGrain device, DeviceUpdate update)
     {
         if (update.Hash is null) return Arrival.Late;
-        bool isIn = await Training.RoundsAsync(update.Round - 1).ConfigureAwait(false) is [{ Round: var over }, ..]
+        bool isIn = await Training.RoundsAsync(update.Round - 1, most: 1).ConfigureAwait(false) is [{ Round: var over }, ..]
             && over.Members.Contains(client) && !over.Dropped.Contains(client);
         return isIn ? Arrival.Known : KeepsUpdates ? await CountAsync(client, device, update).ConfigureAwait(false) : null;
     }

@@ -67,8 +67,7 @@ internal sealed class Aggregation(
         FederatedStrategy strategy = await memory.RestoreAsync(state).ConfigureAwait(false);
         FederatedStrategy combining = StatisticsAveraging.Around(strategy, Statistics);
         float[] parameters = await store.ReadVectorAsync(state.Model).ConfigureAwait(false);
-        var privacy = memory.PrivacyAfter([.. state.Rounds.Select(static one => one.Round.Privacy!), round.Privacy!], round.Present)
-            as ClientPrivacy;
+        var privacy = memory.PrivacyAfter([.. state.Spent, round.Privacy!], round.Present) as ClientPrivacy;
         ProtectedSum? hidden = privacy is null && sum is null && !NeedsSumAlone ? null : new ProtectedSum(privacy);
         if (options.SecureAggregation && round.Sum is null) hidden!.ReceiveNoise(parameters.Length);
         var accepted = new List<(int Client, DeviceUpdate Update)>();
@@ -137,9 +136,9 @@ internal sealed class Aggregation(
         return state with
         {
             Open = null,
-            Rounds =
+            Recent =
             [
-                .. state.Rounds,
+                .. state.Recent,
                 new RoundRecord(result, test is null ? null : model.Evaluate(complete, test))
                 {
                     Model = ParameterChecksum.Of(model.Module),

@@ -9,7 +9,7 @@ internal interface IDeviceGrain : IGrainWithIntegerKey
 {
     /// <summary>Gives the number to who has that secret.</summary>
     /// <returns>False when another device has it.</returns>
-    Task<bool> EnrolAsync(string secret, string name, byte[] signingKey);
+    Task<bool> EnrolAsync(string secret, string name, byte[] signingKey, bool hasTicket);
 
     /// <summary>Checks the credentials of a call.</summary>
     /// <param name="secret">The device's secret.</param>
@@ -105,6 +105,9 @@ internal sealed record DeviceRecord
 
     public bool IsRevoked { get; init; }
 
+    /// <summary>Whether it enrolled with a ticket, and so need not know the enrolment token.</summary>
+    public bool HasTicket { get; init; }
+
     /// <summary>The <see cref="FederatedServerOptions.Run"/> that the update and the session belong to.</summary>
     public int Run { get; init; }
 
@@ -190,7 +193,7 @@ internal sealed class DeviceGrain([PersistentState("devices")] IPersistentState<
         return Task.CompletedTask;
     }
 
-    public async Task<bool> EnrolAsync(string secret, string name, byte[] signingKey)
+    public async Task<bool> EnrolAsync(string secret, string name, byte[] signingKey, bool hasTicket)
     {
         if (stored.RecordExists) return Knows(secret);
         await stored.ReplaceAsync(new DeviceRecord
@@ -198,6 +201,7 @@ internal sealed class DeviceGrain([PersistentState("devices")] IPersistentState<
             Name = name,
             Proof = ProofOf(secret),
             SigningKey = signingKey,
+            HasTicket = hasTicket,
             Run = options.Run,
             Enrolled = TimeProvider.System.GetUtcNow(),
         });

@@ -1,5 +1,7 @@
+using System.Text.Json.Serialization;
 using Orleans.Concurrency;
 using Skein.Federated.Privacy;
+using Skein.Federated.Server.Publishing;
 using Skein.Training;
 
 namespace Skein.Federated.Server.Grains;
@@ -34,10 +36,11 @@ internal interface ITrainingGrain : IRoundsGrain
     Task<TrainingView> FollowAsync(long seen);
 
     /// <summary>Returns the next page of completed rounds after the first <paramref name="seen"/>; empty if there are none.</summary>
-    Task<RoundRecord[]> RoundsAsync(int seen);
+    Task<RoundRecord[]> RoundsAsync(int seen, int most);
 
     /// <summary>Says that a client could take part in the next round, if that begins before the time is over.</summary>
-    Task CheckInAsync(int client, TimeSpan time, Guid visit);
+    /// <remarks>A visitor does one round, and is not expected back after it.</remarks>
+    Task CheckInAsync(int client, TimeSpan time, Guid visit, bool isVisitor);
 
     /// <summary>Says how far a transfer has come, so that its round waits on.</summary>
     Task ProgressAsync(Transfer transfer, long bytes);
@@ -81,6 +84,18 @@ internal sealed record TrainingView(long Version, string Model, OpenRound? Open,
 {
     /// <summary>Whether no further round will open. The queries about held-out rows may still follow.</summary>
     public bool IsTrained { get; init; }
+
+    /// <summary>The last round whose queries and publication have ended too.</summary>
+    public int Settled { get; init; }
+
+    /// <summary>The earliest start of the next round; null if rounds are not paced.</summary>
+    public DateTimeOffset? NextRound { get; init; }
+
+    /// <summary>The federation's latest published model, which may be an earlier training's; null for none.</summary>
+    public Publication? Published { get; init; }
+
+    /// <inheritdoc cref="Review.Objection"/>
+    public string? Objection { get; init; }
 
     /// <inheritdoc cref="TrainingState.Scoring"/>
     public ScoringState? Scoring { get; init; }
@@ -165,7 +180,32 @@ internal sealed record TrainingState
     /// <summary>The maximum epsilon, which binds every process that resumes the run; null for no limit.</summary>
     public double? Budget { get; init; }
 
-    public RoundRecord[] Rounds { get; init; } = [];
+    /// <summary>The number of rounds in the <see cref="RoundHistory"/>.</summary>
+    public int Archived { get; init; }
+
+    /// <summary>Their privacy, in which consecutive rounds of equal terms are one entry with all their steps.</summary>
+    public RoundPrivacy[] ArchivedPrivacy { get; init; } = [];
+
+    /// <summary>The rounds after those: the last one, or all rounds of a state of version 1.</summary>
+    [JsonPropertyName("Rounds")]
+    public RoundRecord[] Recent { get; init; } = [];
+
+    /// <summary>The number of rounds that have ended.</summary>
+    [JsonIgnore]
+    public int Completed => Archived + Recent.Length;
+
+    [JsonIgnore]
+    public RoundRecord? Last => Recent.LastOrDefault();
+
+    /// <summary>The releases that an accountant must count for the completed rounds.</summary>
+    [JsonIgnore]
+    public RoundPrivacy[] Spent => [.. ArchivedPrivacy, .. Recent.Select(static one => one.Round.Privacy).OfType<RoundPrivacy>()];
+
+    /// <summary>The start of the latest round; null before the first.</summary>
+    public DateTimeOffset? Opened { get; init; }
+
+    /// <summary>The latest decision about publishing; null in a state of version 1.</summary>
+    public Review? Review { get; init; }
 
     /// <summary>Null if the run began without queries about held-out rows. It then keeps its last round.</summary>
     public ScoringState? Scoring { get; init; }

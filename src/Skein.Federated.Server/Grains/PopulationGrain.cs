@@ -1,5 +1,7 @@
 using System.Security.Cryptography;
 using System.Text;
+using System.Text.Json;
+using Skein.Federated.Server.Storage;
 
 namespace Skein.Federated.Server.Grains;
 
@@ -12,17 +14,19 @@ internal interface IPopulationGrain : IGrainWithIntegerKey
     /// <summary>Returns why an enrolment token is refused; null if it is valid.</summary>
     Task<string?> CheckTokenAsync(string token);
 
-    /// <summary>Makes a device known.</summary>
-    /// <param name="token">The enrolment token.</param>
+    /// <summary>Makes a device known. A repeated request gets the same number.</summary>
+    /// <param name="token">The enrolment token, or a ticket.</param>
     /// <param name="client">The number that it asks for, or null.</param>
     /// <param name="secret">What it will prove itself with.</param>
     /// <param name="name">For people.</param>
     /// <param name="signingKey">The public key by which others of a secure sum know it.</param>
     Task<Enrolment> EnrolAsync(string token, int? client, string secret, string name, byte[] signingKey);
 
-    /// <summary>Lets a device in no more, and makes a new enrolment token, since it knows the old one.</summary>
-    /// <returns>False when there is no such device.</returns>
-    Task<bool> RevokeAsync(int client);
+    /// <summary>Replaces the enrolment token. Tickets stay valid.</summary>
+    Task RotateTokenAsync();
+
+    /// <summary>Returns new <see cref="EnrolmentTickets"/>.</summary>
+    Task<string[]> IssueTicketsAsync(int count);
 
     /// <summary>Returns the number above which there are no devices.</summary>
     Task<int> CountAsync();
@@ -42,6 +46,9 @@ internal sealed record Population
 {
     public string Token { get; init; } = "";
 
+    /// <summary>The key that signs tickets; null before the first.</summary>
+    public byte[]? TicketKey { get; init; }
+
     /// <summary>The next number that is free.</summary>
     public int Next { get; init; }
 
@@ -50,10 +57,12 @@ internal sealed record Population
 }
 
 /// <inheritdoc cref="IPopulationGrain"/>
-internal sealed class PopulationGrain([PersistentState("population")] IPersistentState<Population> stored) : Grain, IPopulationGrain
+internal sealed class PopulationGrain([PersistentState("population")] IPersistentState<Population> stored, CoordinatorStore store)
+    : Grain, IPopulationGrain
 {
     // Numbers that devices choose leave gaps, which lists go through.
     private const int LargestChosen = 1_000_000;
+    private const string Revoked = "this device was revoked: ask the coordinator's operator";
 
     public async Task<string> TokenAsync()
     {
@@ -61,10 +70,12 @@ internal sealed class PopulationGrain([PersistentState("population")] IPersisten
         return stored.State.Token;
     }
 
-    public async Task<string?> CheckTokenAsync(string token) =>
-        CryptographicOperations.FixedTimeEquals(Encoding.UTF8.GetBytes(await TokenAsync()), Encoding.UTF8.GetBytes(token))
-            ? null
-            : "the enrolment token is wrong or was rotated: copy enrolment.token from the coordinator again";
+    public async Task<string?> CheckTokenAsync(string token)
+    {
+        if (CryptographicOperations.FixedTimeEquals(Encoding.UTF8.GetBytes(await TokenAsync()), Encoding.UTF8.GetBytes(token))) return null;
+        if (!IsTicket(token)) return "the enrolment token is wrong or was rotated: copy enrolment.token from the coordinator again";
+        return await FindAsync(token) is { } holder && await Device(holder).DescribeAsync() is { IsRevoked: true } ? Revoked : null;
+    }
 
     public async Task<Enrolment> EnrolAsync(string token, int? client, string secret, string name, byte[] signingKey)
     {
@@ -74,21 +85,31 @@ internal sealed class PopulationGrain([PersistentState("population")] IPersisten
             return new Enrolment(0, $"client number {client} is out of range: give a number from 0 to {LargestChosen - 1}");
         }
 
+        bool isTicket = IsTicket(token);
+        string credential = isTicket ? token : secret;
+        // A chosen number identifies a repeated request by itself, but a ticket must still be used up.
+        bool isIndexed = isTicket || client is null;
+        int? earlier = isIndexed ? await FindAsync(credential) : null;
+
         // The number is taken before it is given: a crash in between costs one.
-        int number = client ?? stored.State.Next;
+        int number = earlier ?? client ?? stored.State.Next;
         if (number >= stored.State.Next) await stored.ReplaceAsync(stored.State with { Next = number + 1 });
-        return await GrainFactory.GetGrain<IDeviceGrain>(number).EnrolAsync(secret, name, signingKey)
-            ? new Enrolment(number, null)
-            : new Enrolment(0, $"client {number} is another device: use that device's state folder, or another number");
+        DeviceRecord? holder = await Device(number).DescribeAsync();
+        if (isIndexed && holder is null) await store.WriteAsync(NameOf(credential), JsonSerializer.SerializeToUtf8Bytes(number));
+        if (await Device(number).EnrolAsync(secret, name, signingKey, isTicket)) return new Enrolment(number, null);
+
+        string reason = earlier is null ? $"client {number} is another device: use that device's state folder, or another number"
+            : holder is { IsRevoked: true } ? Revoked
+            : "another device has used this ticket: ask for a new one";
+        return new Enrolment(0, reason);
     }
 
-    public async Task<bool> RevokeAsync(int client)
+    public Task RotateTokenAsync() => stored.ReplaceAsync(stored.State with { Token = NewToken() });
+
+    public async Task<string[]> IssueTicketsAsync(int count)
     {
-        IDeviceGrain device = GrainFactory.GetGrain<IDeviceGrain>(client);
-        if (await device.DescribeAsync() is null) return false;
-        await device.RevokeAsync();
-        await stored.ReplaceAsync(stored.State with { Token = NewToken() });
-        return true;
+        if (stored.State.TicketKey is null) await stored.ReplaceAsync(stored.State with { TicketKey = RandomNumberGenerator.GetBytes(32) });
+        return [.. Enumerable.Range(0, count).Select(_ => EnrolmentTickets.Issue(stored.State.TicketKey!))];
     }
 
     public Task<int> CountAsync() => Task.FromResult(stored.State.Next);
@@ -99,4 +120,14 @@ internal sealed class PopulationGrain([PersistentState("population")] IPersisten
     public Task<bool> HasOwnDataAsync() => Task.FromResult(stored.State.HasOwnData);
 
     private static string NewToken() => Convert.ToHexStringLower(RandomNumberGenerator.GetBytes(32));
+
+    private static string NameOf(string credential) => RunStore.Enrolments + CoordinatorStore.HashOf(Encoding.UTF8.GetBytes(credential));
+
+    private IDeviceGrain Device(int client) => GrainFactory.GetGrain<IDeviceGrain>(client);
+
+    private bool IsTicket(string token) => stored.State.TicketKey is { } key && EnrolmentTickets.IsGenuine(token, key);
+
+    /// <summary>Returns the number that a ticket or a device's secret has taken; null for none.</summary>
+    private async Task<int?> FindAsync(string credential) =>
+        await store.ReadAsync(NameOf(credential)) is { } number ? JsonSerializer.Deserialize<int>(number) : null;
 }

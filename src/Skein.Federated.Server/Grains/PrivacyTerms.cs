@@ -30,13 +30,15 @@ internal static class PrivacyTerms
     /// <summary>Corrects rounds that an older version accounted at half the sensitivity of <see cref="PrivacyScope.Updates"/>.</summary>
     public static TrainingState WithCorrectEpsilons(TrainingState state)
     {
+        // Archived rounds were corrected before.
+        if (state.Archived > 0) return state;
         RoundPrivacy[] stored =
-            [.. state.Rounds.Select(static record => record.Round.Privacy).Append(state.Open?.Privacy).OfType<RoundPrivacy>()];
+            [.. state.Recent.Select(static record => record.Round.Privacy).Append(state.Open?.Privacy).OfType<RoundPrivacy>()];
         if (stored is not [{ Scope: PrivacyScope.Updates }, ..]) return state;
         IReadOnlyList<RoundPrivacy> correct = RoundPrivacy.Recompute(stored);
         return state with
         {
-            Rounds = [.. state.Rounds.Zip(correct, static (one, privacy) => one with { Round = one.Round with { Privacy = privacy } })],
+            Recent = [.. state.Recent.Zip(correct, static (one, privacy) => one with { Round = one.Round with { Privacy = privacy } })],
             Open = state.Open is null ? null : state.Open with { Privacy = correct[^1] },
         };
     }

@@ -15,10 +15,17 @@ internal sealed class RoundDeadline(TimeSpan roundTime, Func<TimeSpan> now)
     /// <summary>The time that clients have to find a restarted coordinator; they pause for up to 45 s between attempts.</summary>
     public static readonly TimeSpan LongestReconnect = TimeSpan.FromSeconds(90);
 
+    private static readonly TimeSpan BriefAbsence = TimeSpan.FromSeconds(10);
+
     private readonly Dictionary<int, (Guid Visit, TimeSpan? MissedSince)> attending = [];
     private readonly Dictionary<Transfer, long> furthest = [];
     private readonly HashSet<int> revoked = [], abandoned = [];
     private TimeSpan end;
+
+    /// <summary>Whether clients come and go, so that a round fails rather than waits for the return of those that it needs.</summary>
+    public bool ExpectsAbsence { get; set; }
+
+    private TimeSpan Absence => ExpectsAbsence ? BriefAbsence : LongestAbsence;
 
     /// <summary>Begins a round, and forgets all clients but those that still work for an earlier one.</summary>
     public void Begin(IEnumerable<int> working)
@@ -37,7 +44,7 @@ internal sealed class RoundDeadline(TimeSpan roundTime, Func<TimeSpan> now)
     /// <param name="isResumed">True if another process opened the round, so that they have to reconnect first.</param>
     public void Expect(IEnumerable<int> members, bool isResumed)
     {
-        TimeSpan since = now() + (isResumed ? LongestReconnect - LongestAbsence : TimeSpan.Zero);
+        TimeSpan since = now() + (isResumed ? LongestReconnect - Absence : TimeSpan.Zero);
         foreach (int client in members) attending.TryAdd(client, (default, since));
     }
 
@@ -78,8 +85,8 @@ internal sealed class RoundDeadline(TimeSpan roundTime, Func<TimeSpan> now)
         int[] missing = [.. clients.Where(client => !hasCome(client))];
         if (missing.All(client => revoked.Contains(client) || abandoned.Contains(client)) || now() >= end) return true;
         // As long as the round could not be applied, everybody may still come back.
-        return clients.Count - missing.Length >= minimum
-            && missing.All(client => revoked.Contains(client) || now() - attending.GetValueOrDefault(client).MissedSince > LongestAbsence);
+        return (ExpectsAbsence || clients.Count - missing.Length >= minimum)
+            && missing.All(client => revoked.Contains(client) || now() - attending.GetValueOrDefault(client).MissedSince > Absence);
     }
 }
 

@@ -16,8 +16,8 @@ internal sealed class RoundPlanning(
     /// <returns>Null when another round would cost more privacy than is allowed.</returns>
     public Task<OpenRound?> PlanAsync(TrainingState state, int[] present) => Task.Run(async () =>
     {
-        int number = state.Rounds.Length + 1;
-        DifferentialPrivacy? privacy = memory.PrivacyAfter(state.Rounds.Select(static round => round.Round.Privacy!), present.Length);
+        int number = state.Completed + 1;
+        DifferentialPrivacy? privacy = memory.PrivacyAfter(state.Spent, present.Length);
         if (!options.Allow(privacy)) return null;
         FederatedStrategy strategy = await memory.RestoreAsync(state).ConfigureAwait(false);
         LocalTraining local = strategy.Configure(options.Local);

@@ -1,5 +1,7 @@
+using System.Runtime.InteropServices;
 using Skein.Federated.Devices;
 using Skein.Federated.Devices.Protocol;
+using Skein.Federated.Server.Storage;
 
 namespace Skein.Federated.Server.Grains;
 
@@ -69,10 +71,10 @@ internal sealed record ScoringState(string Model)
     /// <summary>Returns the state after a query, whose total is null if it has failed or was not needed.</summary>
     public ScoringState After(ScoringStage stage, long[]? total, TrainingState training, ScoringPlan plan)
     {
-        ScoringState next = this with { Done = stage, Queries = Queries + 1, Open = null, Rounds = training.Rounds.Length };
+        ScoringState next = this with { Done = stage, Queries = Queries + 1, Open = null, Rounds = training.Completed };
         next = next with { Statistics = null };
         if (stage == ScoringStage.Calibration) return next.AfterCalibration(total, plan);
-        if (stage == ScoringStage.Score || !training.Rounds[^1].Round.IsApplied) return next;
+        if (stage == ScoringStage.Score || !training.Last!.Round.IsApplied) return next;
         BestRound best = Best.After(next.Rounds, total is [var change, > 0] ? change < 0 : null);
         return next with { Best = best, Model = best.Round == next.Rounds ? training.Model : Model };
     }
@@ -120,4 +122,12 @@ internal sealed record ScoringPlan(int CalibrationLength, Func<long[], double[]>
 }
 
 /// <summary>The outcome of all queries. A sum is empty if too few devices have answered.</summary>
-internal sealed record HeldOutSums(ScoringState State, long[] Calibration, long[] Score);
+internal sealed record HeldOutSums(ScoringState State, long[] Calibration, long[] Score)
+{
+    public static async Task<HeldOutSums> ReadAsync(ScoringState state, CoordinatorStore store)
+    {
+        byte[]? calibration = await store.ReadAsync(ScoringState.SumName(ScoringStage.Calibration)).ConfigureAwait(false);
+        byte[]? score = await store.ReadAsync(ScoringState.SumName(ScoringStage.Score)).ConfigureAwait(false);
+        return new(state, MemoryMarshal.Cast<byte, long>(calibration).ToArray(), MemoryMarshal.Cast<byte, long>(score).ToArray());
+    }
+}

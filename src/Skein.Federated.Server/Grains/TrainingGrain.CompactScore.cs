@@ -19,7 +19,7 @@ internal sealed partial class TrainingGrain
 
     private CompactQuery? AddNoise(CompactQuery query, StatisticsNoise whole)
     {
-        double progress = IsTrained ? 1 : (double)state.Rounds.Length / options.Rounds;
+        double progress = IsTrained ? 1 : (double)state.Completed / options.Rounds;
         double units = whole.Scope == PrivacyScope.Samples ? options.SamplesPerClient!.Value / CompactQuery.HeldOutOneIn : 1;
         int queries = query.IsCalibration ? 2 : 1;
         StatisticsNoise? noise = new ScoreBudget(whole).Allot(progress, state.Scoring!.SpentShare, queries, options.Clients, units);
@@ -37,7 +37,7 @@ internal sealed partial class TrainingGrain
 
     private int[] ListReachable()
     {
-        IEnumerable<int> delivered = state.Rounds.LastOrDefault()?.Round is { } last ? last.Members.Except(last.Dropped) : [];
+        IEnumerable<int> delivered = state.Last?.Round is { } last ? last.Members.Except(last.Dropped) : [];
         return attendance.Available([.. delivered, .. state.Working, .. state.Scoring!.Answered]);
     }
 

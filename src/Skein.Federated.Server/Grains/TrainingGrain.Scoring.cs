@@ -12,7 +12,8 @@ internal sealed partial class TrainingGrain
 
     private bool IsRefitting => state.Scoring?.RefitEnd is not null;
 
-    private ScoringStage? DueStage => IsRefitting ? null : state.Scoring?.Due(state.Rounds.Length, IsTrained, MeasuresStatistics);
+    private ScoringStage? DueStage =>
+        IsRefitting ? null : state.Scoring?.Due(state.Completed, IsTrained || IsReviewDue, MeasuresStatistics);
 
     private bool MeasuresStatistics => aggregation.Statistics > 0 && aggregation.AllowsMeasuring;
 
@@ -54,7 +55,7 @@ internal sealed partial class TrainingGrain
     private async Task<TrainingState> PlanRefitAsync(ScoringState scored)
     {
         string first = await store.WriteVectorAsync(aggregation.FirstModel);
-        int last = state.Rounds.Length + Math.Max(1, scored.Best.Round);
+        int last = state.Completed + Math.Max(1, scored.Best.Round);
         return state with { Model = first, Memory = null, Scoring = scored with { RefitEnd = last } };
     }
 
@@ -70,7 +71,7 @@ internal sealed partial class TrainingGrain
     private async Task OpenQueryAsync(ScoringStage stage, int length)
     {
         ScoringState scoring = state.Scoring!;
-        FederatedRound? last = state.Rounds.LastOrDefault()?.Round;
+        FederatedRound? last = state.Last?.Round;
         if (last is null || length == 0 || (stage == ScoringStage.Comparison && (scoring.Best.Round == 0 || !last.IsApplied))) return;
         if (stage == ScoringStage.Normalization && !last.IsApplied) return;
         // Only the round's own members compare, so the choice depends on the accepted updates alone, and waits for no straggler.
@@ -102,7 +103,7 @@ internal sealed partial class TrainingGrain
         OpenRound round = await PlanQueryAsync(scoring.NextNumber(), clients, options.SecureAggregation ? least : 0, state.Model, options);
         deadline.Begin(state.Working);
         await ReplaceAsync(state with { Scoring = scoring with { Open = new(stage, round, length, compact), SpentShare = spent } });
-        deadline.Expect(clients, isResumed: attendance.Waiting == 0);
+        deadline.Expect(clients, isResumed: attendance.Waiting == 0 && visitors.Count == 0);
         change.Set();
     }
 }

@@ -1,6 +1,7 @@
 using Microsoft.Extensions.Hosting;
 using Microsoft.Extensions.Logging;
 using Orleans.Concurrency;
+using Skein.Federated.Server.Publishing;
 using Skein.Federated.Server.Storage;
 using Skein.Training;
 
@@ -15,15 +16,14 @@ namespace Skein.Federated.Server.Grains;
 [Reentrant]
 internal sealed partial class TrainingGrain(
     [PersistentState("training")] IPersistentState<TrainingState> stored, CoordinatorStore store, RoundPlanning planning,
-    Aggregation aggregation, ModelSlot model, FederatedServerOptions options, IHostApplicationLifetime host)
+    Aggregation aggregation, Publisher publisher, ModelSlot model, FederatedServerOptions options, IHostApplicationLifetime host)
     : RoundsGrain(options.RoundTime, options.Logger, host.ApplicationStopping), ITrainingGrain
 {
     // A client that has delivered comes back at once.
     private static readonly TimeSpan TimeToReturn = TimeSpan.FromSeconds(10);
 
-    // Keeps a page of rounds far below the 100 MB that a message between silos may have.
-    private const int MembersPerPage = 1_000_000;
-
+    private readonly RoundHistory history = new(store);
+    private readonly HashSet<int> visitors = [];
     private readonly Dictionary<int, DeviceUpdate> arrived = [];
     private readonly HashSet<int> keeping = [];
     private readonly Dictionary<int, Guid> branches = [];
@@ -38,15 +38,31 @@ internal sealed partial class TrainingGrain(
     protected override OpenRound? Open => state.Open ?? Query?.Round;
 
     private bool IsTrained => state.Scoring?.RefitEnd is { } last
-        ? state.Rounds.Length >= last
-        : state.Rounds.Length >= options.Rounds || state.IsSpent || state.Scoring?.Best.Stops(options.Rounds) == true;
+        ? state.Completed >= last
+        : state.Completed >= options.Rounds || state.IsSpent || StopsEarly;
 
-    private bool IsFinished => IsTrained && DueStage is null;
+    // The rows of a standing federation change, so a later round may improve again.
+    private bool StopsEarly => options.PublishEvery is null && state.Scoring?.Best.Stops(options.Rounds) == true;
+
+    private bool IsSettled => DueStage is null && !IsReviewDue;
+
+    private bool IsFinished => IsTrained && IsSettled;
+
+    private string BestModel => (IsRefitting ? null : state.Scoring?.Model) ?? state.Model;
+
+    private DateTimeOffset? NextRound => state.Opened + options.RoundInterval;
 
     private TrainingView View => new(
-        (2L * (state.Rounds.Length + (state.Scoring?.Queries ?? 0))) + (Open is null && !state.IsSpent ? 0 : 1),
-        (IsFinished && !IsRefitting ? state.Scoring?.Model : null) ?? state.Model, state.Open, state.Rounds.Length, IsFinished)
-    { IsTrained = IsTrained && IsRefitting == options.Refits, Scoring = state.Scoring };
+        (2L * (state.Completed + (state.Scoring?.Queries ?? 0) + (state.Review?.Count ?? 0))) + (Open is null && !state.IsSpent ? 0 : 1),
+        IsFinished ? BestModel : state.Model, state.Open, state.Completed, IsFinished)
+    {
+        IsTrained = IsTrained && IsRefitting == options.Refits,
+        Settled = IsSettled ? state.Completed : state.Completed - 1,
+        NextRound = IsTrained ? null : NextRound,
+        Published = published,
+        Objection = state.Review?.Objection,
+        Scoring = state.Scoring,
+    };
 
     public override async Task OnActivateAsync(CancellationToken cancellationToken)
     {
@@ -54,6 +70,8 @@ internal sealed partial class TrainingGrain(
         await model.Filled.WaitAsync(cancellationToken);
         TrainingOrigin origin = model.Value.Origin;
         state = PrivacyTerms.WithCorrectEpsilons(stored.State);
+        deadline.ExpectsAbsence = options.RoundInterval is not null;
+        await ResumePublishingAsync();
         // Another silo may have gone in the middle of a round. One with other settings is about to be refused, and must not end it.
         if (stored.RecordExists && origin.ConflictWith(state) is null && !PrivacyTerms.Change(state, origin)) await GoOnAsync();
     }
@@ -64,7 +82,7 @@ internal sealed partial class TrainingGrain(
         {
             (TrainingOrigin origin, string first) = (model.Value.Origin, await store.WriteVectorAsync(aggregation.FirstModel));
             ScoringState? scoring = options.CreateScoring is null ? null : new(first);
-            await ReplaceAsync(new TrainingState { Origin = origin.Text, Model = first, Budget = origin.Budget, Scoring = scoring });
+            await ReplaceAsync(state with { Origin = origin.Text, Model = first, Budget = origin.Budget, Scoring = scoring });
             await GoOnAsync();
         }
 
@@ -85,18 +103,18 @@ internal sealed partial class TrainingGrain(
         return View;
     }
 
-    public Task<RoundRecord[]> RoundsAsync(int seen)
-    {
-        long members = 0;
-        return Task.FromResult(state.Rounds.Skip(seen)
-            .TakeWhile((one, index) => (members += one.Round.Selected + 100) < MembersPerPage || index == 0).ToArray());
-    }
+    public Task<RoundRecord[]> RoundsAsync(int seen, int most) => history.ReadAsync(state, seen, most);
 
     public Task<CoordinatorStatus> DescribeAsync() => Task.FromResult(new CoordinatorStatus(
-        state.Rounds.Length, options.Rounds, state.Open?.Number, state.Open?.Clients.Length ?? 0, arrived.Count, attendance.Waiting));
-
-    public Task CheckInAsync(int client, TimeSpan time, Guid visit)
+        state.Completed, options.Rounds, state.Open?.Number, state.Open?.Clients.Length ?? 0, arrived.Count, attendance.Waiting)
     {
+        Published = published?.Model,
+    });
+
+    public Task CheckInAsync(int client, TimeSpan time, Guid visit, bool isVisitor)
+    {
+        if (isVisitor) visitors.Add(client);
+        else visitors.Remove(client);
         attendance.CheckIn(client, time, visit);
         arrival.Set();
         return Task.CompletedTask;
@@ -131,7 +149,7 @@ internal sealed partial class TrainingGrain(
     public Task ArriveLateAsync(int client)
     {
         if (aggregation.BufferSize is null) late++;
-        return CheckInAsync(client, TimeToReturn, default);
+        return visitors.Contains(client) ? Task.CompletedTask : CheckInAsync(client, TimeToReturn, default, isVisitor: false);
     }
 
     public async Task<Arrival> ArriveAsync(int client, DeviceUpdate update, Guid branch)
@@ -161,7 +179,7 @@ internal sealed partial class TrainingGrain(
             // Not before it has a place: whoever goes on with the round counts all that devices have kept.
             await GrainFactory.GetGrain<IDeviceGrain>(client).KeepAsync(update);
             (arrived[client], branches[client], counted[client]) = (update, branch, update.Begun);
-            if (comesBack) attendance.CheckIn(client, TimeToReturn, default);
+            if (comesBack) attendance.CheckIn(client, visitors.Contains(client) ? TimeSpan.Zero : TimeToReturn, default);
             return Arrival.New;
         }
         finally
@@ -192,7 +210,13 @@ internal sealed partial class TrainingGrain(
         }
 
         await ResumeQueryAsync(store);
-        rounds = RunRoundsAsync(() => IsFinished, () => state.Open is null && DueStage is { } due ? RunQueryAsync(due) : RunRoundAsync());
+        rounds = RunRoundsAsync(() => IsFinished, AdvanceAsync);
+    }
+
+    private Task AdvanceAsync()
+    {
+        if (state.Open is not null || IsSettled) return RunRoundAsync();
+        return DueStage is { } due ? RunQueryAsync(due) : ReviewAsync();
     }
 
     private async Task RunRoundAsync()
@@ -203,6 +227,7 @@ internal sealed partial class TrainingGrain(
 
     private async Task OpenAsync()
     {
+        await AwaitIntervalAsync();
         int[] clients = await GatherAsync();
         if (await planning.PlanAsync(state, clients) is not { } round)
         {
@@ -219,10 +244,18 @@ internal sealed partial class TrainingGrain(
         arrived.Clear();
         branches.Clear();
         deadline.Begin(state.Working);
-        await ReplaceAsync(state with { Open = round });
+        await ReplaceAsync(state with { Open = round, Opened = TimeProvider.System.GetUtcNow() });
         attendance.Open(clients, round.Clients);
         deadline.Expect(round.Clients, isResumed: false);
         change.Set();
+    }
+
+    private async Task AwaitIntervalAsync()
+    {
+        if (options.RoundInterval is not { } interval || NextRound is not { } next) return;
+        // The clock may have been set back since the last round.
+        long ticks = Math.Clamp((next - TimeProvider.System.GetUtcNow()).Ticks, 0, interval.Ticks);
+        await Task.Delay(TimeSpan.FromTicks(ticks), end.Token);
     }
 
     /// <summary>Waits for the expected number of clients, and after a while only for the minimum.</summary>
@@ -234,11 +267,14 @@ internal sealed partial class TrainingGrain(
             int[] clients = attendance.Available(state.Working);
             bool areEnough = clients.Length > 0
                 && FederatedSimulation.ClientsOf(clients.Length, options.Fraction) >= options.MinimumClients;
-            if (areEnough && attendance.IsComplete(clients.Length, state.Expected, options.Clients)) return clients;
+            bool isDue = options.RoundInterval is { } interval && (state.Completed > 0 || attendance.Waited >= interval);
+            if (areEnough && (isDue || attendance.IsComplete(clients.Length, state.Expected, options.Clients))) return clients;
             if (state.Expected is null || attendance.Waited < TimeToReturn || clients.Length == reported) continue;
+            // Paced rounds expect to wait, so they warn only once, after a whole interval.
+            if (isDue && (reported >= 0 || attendance.Waited < options.RoundInterval)) continue;
             reported = clients.Length;
             options.Logger.LogWarning(
-                "round {Round} is waiting for clients: {Connected} connected, {Reason}", state.Rounds.Length + 1, reported,
+                "round {Round} is waiting for clients: {Connected} connected, {Reason}", state.Completed + 1, reported,
                 areEnough ? $"{state.Expected} expected" : $"too few for the minimum of {options.MinimumClients} updates");
         }
     }
@@ -251,7 +287,7 @@ internal sealed partial class TrainingGrain(
         try
         {
             while (keeping.Count > 0) await arrival.WaitAsync(Pause, end.Token);
-            TrainingState before = state;
+            TrainingState before = await history.ArchiveAsync(state);
             TrainingState after = await aggregation.CloseAsync(
                 before, round, arrived, sum, aggregation.NeedsSumAlone ? await SumBranchesAsync(round.Number) : []);
             int[] dropped = [.. round.Clients.Where(client => arrived.GetValueOrDefault(client)?.Hash is null)];
@@ -259,9 +295,9 @@ internal sealed partial class TrainingGrain(
             after = aggregation.BufferSize is null
                 ? after with { Expected = round.Present - dropped.Length }
                 : after with { Expected = 0, Working = [.. round.Clients.Where(client => !arrived.ContainsKey(client))] };
-            after.Rounds[^1] = after.Rounds[^1] with { Round = after.Rounds[^1].Round with { Late = late } };
+            after.Recent[^1] = after.Recent[^1] with { Round = after.Recent[^1].Round with { Late = late } };
             await ReplaceAsync(after);
-            late -= after.Rounds[^1].Round.Late;
+            late -= after.Recent[^1].Round.Late;
             change.Set();
             await aggregation.ForgetAsync(before, after, round, arrived);
         }

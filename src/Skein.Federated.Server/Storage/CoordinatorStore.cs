@@ -15,8 +15,8 @@ internal abstract class CoordinatorStore : IDisposable
     public static readonly JsonSerializerOptions Json =
         new() { NumberHandling = JsonNumberHandling.AllowNamedFloatingPointLiterals, IncludeFields = true };
 
-    /// <summary>The format of the state as a whole.</summary>
-    protected static readonly StoredFormat Format = new("skein-coordinator", 1);
+    /// <summary>The format of the state as a whole. Version 2 has a <see cref="Grains.RoundHistory"/>.</summary>
+    protected static readonly StoredFormat Format = new("skein-coordinator", 2);
 
     /// <summary>The folder for what people and devices read: the certificate, and the enrolment token.</summary>
     public abstract string Folder { get; }
@@ -61,8 +61,8 @@ internal abstract class CoordinatorStore : IDisposable
         Format.Check($"{StoredFormat.MarkerName} of the coordinator's state ({Folder})", marker);
     }
 
-    /// <summary>Records the version of the state's format, unless the state has one.</summary>
-    public Task MarkFormatAsync() => AddAsync(StoredFormat.MarkerName, Format.Marker());
+    /// <summary>Records the version of the state's format, so that earlier releases refuse it.</summary>
+    public Task MarkFormatAsync() => WriteAsync(StoredFormat.MarkerName, Format.Marker());
 
     /// <summary>Sets up a silo's membership and grain storage; by default, for a single process.</summary>
     public virtual void Configure(ISiloBuilder silo, SiloEndpoint endpoint)

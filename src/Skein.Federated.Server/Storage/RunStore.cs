@@ -5,12 +5,15 @@ namespace Skein.Federated.Server.Storage;
 
 /// <summary>
 /// One training's view of a state that outlasts it. The first training has the plain names, and later ones add a suffix. All share the
-/// certificate and the grains' storage, in which the enrolment lies.
+/// certificate, the published model, the enrolment and the grains' storage.
 /// </summary>
 /// <param name="shared">The whole state; disposed along.</param>
 /// <param name="run">The number of earlier trainings.</param>
 internal sealed class RunStore(CoordinatorStore shared, int run) : CoordinatorStore
 {
+    /// <summary>A name and two prefixes that all trainings share.</summary>
+    public const string PublicationName = "published", PublishedFiles = "vectors/published-", Enrolments = "enrolments/";
+
     private const string CountName = "earlier-runs";
 
     public int Run => run;
@@ -57,6 +60,8 @@ internal sealed class RunStore(CoordinatorStore shared, int run) : CoordinatorSt
 
     public override void Dispose() => shared.Dispose();
 
-    private string Qualify(string name) =>
-        run == 0 || name is ServerCertificate.Name or StoredFormat.MarkerName ? name : $"{name}.run-{run + 1}";
+    private static bool IsShared(string name) => name is ServerCertificate.Name or StoredFormat.MarkerName or PublicationName
+        || name.StartsWith(PublishedFiles, StringComparison.Ordinal) || name.StartsWith(Enrolments, StringComparison.Ordinal);
+
+    private string Qualify(string name) => run == 0 || IsShared(name) ? name : $"{name}.run-{run + 1}";
 }

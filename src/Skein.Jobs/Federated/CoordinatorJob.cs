@@ -35,6 +35,21 @@ public sealed record CoordinatorJob : FederatedJob
     /// <inheritdoc cref="FederatedServerOptions.RoundTime"/>
     public TimeSpan RoundTime { get; init; } = TimeSpan.FromMinutes(10);
 
+    /// <inheritdoc cref="FederatedServerOptions.RoundInterval"/>
+    public TimeSpan? RoundInterval { get; init; }
+
+    /// <inheritdoc cref="FederatedServerOptions.PublishEvery"/>
+    public int? PublishEvery { get; init; }
+
+    /// <inheritdoc cref="FederatedServerOptions.AlwaysPublish"/>
+    public bool AlwaysPublish { get; init; }
+
+    /// <summary>
+    /// With <see cref="PublishEvery"/>, how long devices can fetch the model after the results are written. Cancelling that wait returns
+    /// the results. Default null: until every enrolled device has the model, but at most a week.
+    /// </summary>
+    public TimeSpan? ServeFor { get; init; }
+
     /// <inheritdoc cref="FederatedServerOptions.State"/>
     public string State { get; init; } = "federation";
 
@@ -194,6 +209,8 @@ public sealed record CoordinatorJob : FederatedJob
             options.Clients,
             MinimumClients,
             options.Rounds,
+            PublishEvery,
+            RoundIntervalSeconds = RoundInterval?.TotalSeconds,
             Local = task.Learner is null ? options.Local : null,
             TreeOptions,
             Refit,
@@ -215,7 +232,24 @@ public sealed record CoordinatorJob : FederatedJob
 
         if (task.Plan is not null && !server.WasFinished) Messages.Inform("the sites' column statistics come before the first round");
         Started?.Invoke(server);
-        return await rounds.CoordinateAsync(server, options, run, cancellationToken);
+        FederatedResult result = await rounds.CoordinateAsync(server, options, run, cancellationToken);
+        if (PublishEvery is not null) await ServePublishedAsync(server, cancellationToken);
+        return result;
+    }
+
+    private async Task ServePublishedAsync(FederatedServer server, CancellationToken cancellationToken)
+    {
+        if (server.Published is not { } model || ServeFor == TimeSpan.Zero) return;
+        string time = ServeFor is null ? "until every enrolled device has it, for at most a week (--serve-for)" : $"for {ServeFor}";
+        Messages.Inform($"the results are written, and the server offers model {model.Number} {time}; it is safe to stop it");
+        try
+        {
+            await server.ServeAsync(ServeFor ?? TimeSpan.FromDays(7), endsEarly: ServeFor is null, cancellationToken);
+        }
+        catch (OperationCanceledException) when (cancellationToken.IsCancellationRequested)
+        {
+            // The training is complete, and a restarted server offers the model again.
+        }
     }
 
     private void ReportEarlierTraining(FederatedServer server)
@@ -247,6 +281,9 @@ public sealed record CoordinatorJob : FederatedJob
     {
         FederatedTask task = CreateTask();
         Usage.AtLeast("--min-clients", MinimumClients, 1);
+        Usage.AtLeast("--publish-every", PublishEvery ?? 1, 1);
+        if (ServeFor is not null && PublishEvery is null) throw new UsageException("--serve-for needs --publish-every");
+        if (ServeFor < TimeSpan.Zero) throw new UsageException($"--serve-for is {ServeFor}: pass 0 or more");
         int clients = (int)Usage.AtLeast("--clients", Clients ?? MinimumClients, MinimumClients);
         FederatedStrategy strategy = CreateStrategy(clients);
         if (strategy.MinimumUpdates is var needed && MinimumClients < needed)
@@ -279,6 +316,9 @@ public sealed record CoordinatorJob : FederatedJob
             SecureAggregation = Privacy.SecureAggregation,
             Seed = Seed,
             RoundTime = RoundTime,
+            RoundInterval = RoundInterval,
+            PublishEvery = PublishEvery,
+            AlwaysPublish = AlwaysPublish,
             HasSchema = Schema is not null,
             HasLaterDefaults = !OnlyScores && Spec.DataRules is null && (GrowsTrees || Schema?.Image is not null),
             Augment = task.Augment,

@@ -13,7 +13,7 @@ using static TorchSharp.torch;
 namespace Skein.Jobs;
 
 /// <summary>Starts the server of a validated coordinator job, and follows its rounds.</summary>
-internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task, InitialModel? initial) : IDisposable
+internal sealed partial class CoordinatorRun(CoordinatorJob job, FederatedTask task, InitialModel? initial) : IDisposable
 {
     private WorkloadData? data;
     private ModelDescription? agreed;
@@ -49,6 +49,7 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task, Ini
             options = options with { CreateScoring = () => new(0, static _ => [], 0) { Compact = Compact } };
         }
 
+        options = options with { Publishing = PlanPublishing(options.Local) };
         data = await task.LoadPublicAsync(cancellationToken);
         if (data is not null) options = options with { TestData = data.Test, SkipsTestDataForOwnData = true };
         try
@@ -70,6 +71,7 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task, Ini
         await server.Prepared.WaitAsync(cancellationToken);
         if (task.Learner is not null) return await new TreeCoordination(job, task, agreed!, server).RunAsync(run, cancellationToken);
 
+        if (job.PublishEvery is not null) FollowPublished(server, run.FullPath);
         RoundClock clock = run.StartClock(server.HadRounds);
         var rounds = new List<RoundRecord>();
         await foreach (RoundRecord measured in server.RoundsAsync(cancellationToken))
@@ -98,12 +100,14 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task, Ini
         server.Model.eval();
         HeldOutSums? heldOut = await server.ReadHeldOutAsync(cancellationToken);
         FederatedRound[] all = [.. rounds.Select(static record => record.Round)];
+        RoundNotices.Failed(all);
+        ReportWithheld(server);
         if (job.Refit) rounds = rounds[..heldOut!.State.Rounds];
         int? best = heldOut?.State.Best.Chosen(rounds.Count);
         EvaluationReport?[] evaluations = DeviceResults.EvaluationsOf(server, rounds);
         // The devices' last report is about the saved model.
         if (best < rounds.Count) (evaluations[best.Value - 1], evaluations[^1]) = (evaluations[^1] ?? evaluations[best.Value - 1], null);
-        ModelDescription description = Describe(server, heldOut, privacy is not null);
+        ModelDescription description = Describe(heldOut, server.DevicesHaveOwnData, server.ClientEvaluations.Values);
         TrainSummary summary = FederatedSummary.Of(
             task.Name, task.Model, job.Strategy, job.Seed, options.Local, server.Model, all, evaluations, clock.Elapsed, run.FullPath) with
         {
@@ -147,6 +151,7 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task, Ini
         var outcome = new FederatedOutcome(summary, description, server.Model)
         {
             Privacy = privacy,
+            IsWithheld = job.PublishEvery is not null && server.Objection is not null,
             HasPersonalModels = strategy.Personalization is not null,
             HasPersonalHead = strategy.HasPersonalHead,
         };
@@ -181,12 +186,13 @@ internal sealed class CoordinatorRun(CoordinatorJob job, FederatedTask task, Ini
         }
     }
 
-    private ModelDescription Describe(FederatedServer server, HeldOutSums? heldOut, bool isPrivate)
+    private ModelDescription Describe(HeldOutSums? heldOut, bool hasOwnData, IEnumerable<EvaluationReport> reports)
     {
-        ModelDescription description = task.Describe(agreed, data, server.DevicesHaveOwnData, isPrivate);
+        bool isPrivate = job.Privacy.Scope is not null;
+        ModelDescription description = task.Describe(agreed, data, hasOwnData, isPrivate);
         if (task.Calibration is not { } calibration) return heldOut is null ? description : Scoring.Describe(heldOut.State.Settings);
         // Without secure aggregation, devices of every release report their counts as they leave.
-        var reported = server.ClientEvaluations.Values.Select(static report => report.Metrics);
+        var reported = reports.Select(static report => report.Metrics);
         return heldOut is { Calibration: [_, ..] total }
             && total.Sum(static rows => (double)rows) >= reported.Sum(static one => one.Values.Sum())
             ? Scoring.DescribeFrom(total)

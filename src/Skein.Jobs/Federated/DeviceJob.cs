@@ -99,6 +99,25 @@ public sealed record DeviceJob
         return result with { Notices = result.Notices.Reword(reword) };
     });
 
+    /// <summary>Enrols if necessary, and saves the latest published model in <see cref="RunDirectory"/>. It reads no data.</summary>
+    /// <exception cref="UsageException">There is no <see cref="RunDirectory"/>.</exception>
+    /// <exception cref="FederatedException">The coordinator has published no model folder, refuses, or is unreachable.</exception>
+    public Task<PublishedModel> FetchModelAsync(CancellationToken cancellationToken = default) => Boundary.RunAsync(_ =>
+    {
+        if (RunDirectory is null) throw new UsageException("fetching a model needs a --run-dir to save it in");
+        NoticeLog.Begin();
+        return RunClaim.RunAsync(RunDirectory, "published", isPrivate: false, claim => FetchIntoAsync(claim.FullPath, cancellationToken));
+    });
+
+    private async Task<PublishedModel> FetchIntoAsync(string run, CancellationToken cancellationToken)
+    {
+        var folder = new PublishedFolder(run);
+        using var device = new DeviceClient(Options with { Subscriber = folder });
+        await device.FetchPublishedAsync(cancellationToken);
+        return folder.Current ?? throw new FederatedException(
+            $"the coordinator at {Options.Server} has published no model for sites yet: it needs --publish-every, and that many rounds");
+    }
+
     private async Task<DeviceResult> FollowRunsAsync(CancellationToken cancellationToken)
     {
         Usage.AtLeast("--seed", Seed, 0);

@@ -34,6 +34,19 @@ public static class ModelFiles
         Action<string>? addFiles = null, params string[] obsolete)
     {
         ArgumentNullException.ThrowIfNull(description);
+        Stage(folder, obsolete, staged =>
+        {
+            string weights = Path.Combine(staged, RunFiles.ModelWeights);
+            WriteWeights(weights, state, model is null ? [] : RemoteEmbedding.In(model));
+            addFiles?.Invoke(staged);
+            description["weights_sha256"] = Sha256(weights);
+            DurableFile.Write(Path.Combine(staged, RunFiles.ModelDescription), file => file.Write(Serialize(description)));
+        });
+    }
+
+    /// <summary>Replaces a model as <see cref="Write"/> does, by the files that an action writes into an empty folder.</summary>
+    internal static void Stage(string folder, string[] obsolete, Action<string> fill)
+    {
         CheckReplaceable(folder);
         folder = Path.TrimEndingDirectorySeparator(Path.GetFullPath(folder));
         if (new DirectoryInfo(folder).LinkTarget is not null) folder = Directory.ResolveLinkTarget(folder, true)!.FullName;
@@ -41,12 +54,8 @@ public static class ModelFiles
         string staged = $"{folder}.{Random.Shared.NextInt64()}.tmp";
         try
         {
-            string weights = Path.Combine(staged, RunFiles.ModelWeights);
             Directory.CreateDirectory(staged);
-            WriteWeights(weights, state, model is null ? [] : RemoteEmbedding.In(model));
-            addFiles?.Invoke(staged);
-            description["weights_sha256"] = Sha256(weights);
-            DurableFile.Write(Path.Combine(staged, RunFiles.ModelDescription), file => file.Write(Serialize(description)));
+            fill(staged);
             Replace(folder, staged, obsolete);
         }
         finally

@@ -72,7 +72,10 @@ public sealed class EdgeClientTests : IDisposable
         Assert.Equal(expected, await FinishAsync(server, Task.Run(RunWithCutsAsync)));
 
         Assert.Equal(
-            ["identity.json", "member", "model.onnx", "package.zip", "records.jsonl", "rest-1", "rest-2", "rest-3", "update"],
+            [
+                "identity.json", "member", "model-origin.json", "model.onnx", "package.zip", "records.jsonl", "rest-1", "rest-2", "rest-3",
+                "update",
+            ],
             cutFiles.Order(StringComparer.Ordinal));
         Assert.Empty(Directory.GetFiles(connection.StateDirectory, "*.tmp"));
         Assert.Equal(
@@ -92,8 +95,9 @@ public sealed class EdgeClientTests : IDisposable
                 int left = visits[state] = visits.GetValueOrDefault(state, -1) + 1;
                 DeviceFiles.Observer.Value = path =>
                 {
-                    if (left-- > 0) return;
-                    cutFiles.Add(Path.GetFileName(path));
+                    bool isNewFile = cutFiles.Add(Path.GetFileName(path));
+                    if (left-- > 0 && !isNewFile) return;
+                    left = -1;
                     File.WriteAllText($"{path}.1.tmp", "half written");
                     // Unlike other errors, this one does not let the device say goodbye.
                     throw new TaskCanceledException();

@@ -48,7 +48,8 @@ public sealed class HiddenUpdateTests : IDisposable
         using (var coordinator = new CoordinatorConnection(OptionsOf(server.Endpoint, 3), state))
         {
             await coordinator.EnrolAsync(CancellationToken.None);
-            TrainingTask task = (await coordinator.NextTaskAsync(0, CancellationToken.None)).Training;
+            TrainingTask? task = null;
+            while (task is null) task = (await coordinator.NextTaskAsync(new(), CancellationToken.None)).Training;
             var member = new SumMember(coordinator, task, state.Identity, known: null);
             Assert.NotNull(await member.HideAsync(static _ => new long[Parameters + 1], CancellationToken.None));
         }

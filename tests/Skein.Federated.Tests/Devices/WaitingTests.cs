@@ -47,6 +47,17 @@ public sealed class WaitingTests
         Assert.Equal(start, FirstSecond(() => attendance.IsComplete(1, situation == "first round" ? null : 2, first: 2)));
     }
 
+    [Theory]
+    [InlineData(false, 11)]
+    [InlineData(true, 91)]
+    public void A_paced_round_gives_up_on_an_absent_member_that_it_needs(bool isResumed, int end)
+    {
+        var deadline = new RoundDeadline(RoundTime, Now) { ExpectsAbsence = true };
+        deadline.Begin([]);
+        deadline.Expect([0, 1], isResumed);
+        Assert.Equal(end, FirstSecond(() => deadline.IsOver([0, 1], static client => client == 0, minimum: 2)));
+    }
+
     [Fact]
     public void A_withdrawn_client_can_return_and_a_revoked_one_cannot()
     {

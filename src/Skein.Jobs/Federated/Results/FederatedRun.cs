@@ -77,7 +77,7 @@ internal sealed class FederatedRun : IDisposable
             PrivacyUnit = outcome.Privacy?.Unit,
             Delta = outcome.Privacy?.Delta,
             NoiseMultiplier = outcome.Privacy?.NoiseMultiplier,
-            ModelDirectory = Results.WriteModel(outcome.Description with { HasUntrainedHead = outcome.HasPersonalHead }, outcome.Model),
+            ModelDirectory = SaveModel(outcome),
         };
         if (outcome.Sites is { } sites)
         {
@@ -94,6 +94,15 @@ internal sealed class FederatedRun : IDisposable
     {
         Results.Dispose();
         directory.Dispose();
+    }
+
+    private string SaveModel(FederatedOutcome outcome)
+    {
+        ModelDescription description = outcome.Description with { HasUntrainedHead = outcome.HasPersonalHead };
+        if (!outcome.IsWithheld) return Results.WriteModel(description, outcome.Model);
+        string folder = Path.Combine(FullPath, PublishedFolder.WithheldName);
+        ModelFolder.Write(folder, description, outcome.Model);
+        return folder;
     }
 
     private ValidationSummary? DescribeHeldOutRows(FederatedOutcome outcome)
@@ -125,6 +134,9 @@ internal sealed record FederatedOutcome(TrainSummary Summary, ModelDescription D
 
     /// <summary>The scored samples, which are public under differential privacy; null if only the sites have them.</summary>
     public InMemoryDataset? TestData { get; init; }
+
+    /// <summary>Whether the model was not published, so that <c>model/</c> keeps the published one.</summary>
+    public bool IsWithheld { get; init; }
 
     /// <summary>Whether the clients keep models of their own.</summary>
     public bool HasPersonalModels { get; init; }

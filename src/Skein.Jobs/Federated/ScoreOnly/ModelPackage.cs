@@ -1,4 +1,5 @@
 using System.IO.Compression;
+using Skein.Collectives.Files;
 using Skein.Core.Units;
 using Skein.Federated.Devices;
 using Skein.Workloads;
@@ -55,7 +56,8 @@ internal static class ModelPackage
                 throw new InvalidDataException($"the coordinator's model has no valid {name}: use the same version of Skein");
             }
 
-            entry.ExtractToFile(Path.Combine(folder, name));
+            using Stream content = entry.Open();
+            DurableFile.Write(Path.Combine(folder, name), content);
         }
     }
 

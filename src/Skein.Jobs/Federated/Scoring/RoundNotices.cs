@@ -1,4 +1,5 @@
 using Skein.Data.Prediction;
+using Skein.Federated;
 using Skein.Federated.Devices;
 using Skein.Training;
 
@@ -42,6 +43,17 @@ internal static class RoundNotices
         + (scoresPersonalModels
             ? "Any test metrics pool the sites' personal models, each on its own rows"
             : "The test figures describe model/, and not the personal models"));
+
+    /// <summary>Warns of the rounds that left the model unchanged.</summary>
+    public static void Failed(IReadOnlyList<FederatedRound> rounds)
+    {
+        FederatedRound[] failed = [.. rounds.Where(static round => !round.IsApplied)];
+        if (failed is not [.., var last]) return;
+        NoticeLog.Raise(NoticeCode.FailedRounds,
+            $"{failed.Length} of {rounds.Count} rounds failed, most recently round {last.Round}, because too few devices delivered. "
+            + $"Such a round leaves the model unchanged, but counts towards --rounds{(last.Privacy is null ? "" : " and epsilon")}: "
+            + "select more devices per round than it needs, or raise --round-time");
+    }
 
     /// <summary>Names the saved round, and warns if it is clearly not the best on the test rows.</summary>
     /// <param name="best">The round that validation rows have chosen; null if the last one was saved without a choice.</param>

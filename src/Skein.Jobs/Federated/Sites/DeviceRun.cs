@@ -10,6 +10,8 @@ namespace Skein.Jobs;
 /// <summary>Trains as one site, judges the shared model, and writes the run directory. It takes over the data's model.</summary>
 internal sealed class DeviceRun(DeviceJob job, FederatedTask task, DeviceData data, RunClaim claim)
 {
+    private readonly PublishedFolder published = new(claim.FullPath);
+
     public async Task<DeviceResult> RunAsync(CancellationToken cancellationToken)
     {
         if (task.Learner is null) return await TrainNetworkAsync(cancellationToken);
@@ -24,7 +26,8 @@ internal sealed class DeviceRun(DeviceJob job, FederatedTask task, DeviceData da
         // Whatever the coordinator asks later, a run that it has announced as private gets no exact sums.
         SiteScoring? scoring = task.Privacy is null ? task.CreateScoring(data.Description) : null;
         var compact = CompactScoring.Create(task, data.Description);
-        using var client = new FederatedClient(data.Model, task.Loss, data.Train, job.Options, data.Samples)
+        FederatedClientOptions options = job.Options with { Subscriber = published };
+        using var client = new FederatedClient(data.Model, task.Loss, data.Train, options, data.Samples)
         {
             TestData = data.Test,
             TestSamples = data.TestSamples,
@@ -91,10 +94,16 @@ internal sealed class DeviceRun(DeviceJob job, FederatedTask task, DeviceData da
         // An earlier run's model stays until this one exists.
         using RunDirectory directory = claim.Begin();
         directory.Round = outcome.Rounds;
-        string folder = Path.Combine(directory.FullPath, ModelFolder.Name);
+        string folder = Path.Combine(directory.FullPath, published.IsFinalWithheld ? PublishedFolder.WithheldName : ModelFolder.Name);
         var saved = outcome.Refitted ?? data.Model;
         DeviceData shared = data with { Description = outcome.Description };
         EarlierPersonalModel.Replace(directory.FullPath, SaveModels);
+        published.RecordFinal();
+        if (published.IsFinalWithheld)
+        {
+            NoticeLog.Raise(NoticeCode.WithheldModel, $"the coordinator has not published its final model, so that is saved in {folder}");
+        }
+
         RunResults.WriteConfiguration(directory.Writer, RunJson.ConfigurationOf(new
         {
             Workload = task.Name,

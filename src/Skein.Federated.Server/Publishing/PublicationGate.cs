@@ -1,0 +1,59 @@
+using static System.FormattableString;
+
+namespace Skein.Federated.Server.Publishing;
+
+/// <summary>Decides whether a model may replace the published one.</summary>
+internal static class PublicationGate
+{
+    // Two trainings are scored on different rows. Without a margin, chance would withhold every other equally good retraining.
+    private const double RetrainingMargin = 1.05;
+
+    // The first that both models have decides. A regression's loss depends on the training's scale of the target.
+    private static readonly string[] Metrics = ["rmse", "dice", "map_50", "loss", "auc", "accuracy"];
+
+    /// <summary>Returns why the candidate is withheld; null to publish it.</summary>
+    /// <param name="served">The published model.</param>
+    /// <param name="candidate">The new one.</param>
+    /// <param name="isFinal">Whether the candidate's training has ended.</param>
+    /// <param name="isChosen">Whether devices have preferred it to its training's earlier models, on the same validation rows.</param>
+    public static string? FindObjection(Publication served, Publication candidate, bool isFinal, bool isChosen)
+    {
+        bool isSameTraining = served.Model.Training == candidate.Model.Training;
+        bool isSameModel = isSameTraining && served.Hash == candidate.Hash;
+        IReadOnlyDictionary<string, double> before = served.Model.Metrics, after = candidate.Model.Metrics;
+        string? metric = Array.Find(Metrics, name => before.ContainsKey(name) && after.ContainsKey(name));
+        if (metric is null || served.Subject != candidate.Subject)
+        {
+            bool isTrusted = (isFinal && !isSameModel) || (isSameTraining && !Metrics.Any(before.ContainsKey));
+            return isTrusted ? null : $"it has no score that compares with that of model {served.Model.Number}";
+        }
+
+        if (isSameModel || (isSameTraining && isChosen)) return null;
+        double error = ToError(metric, after[metric]);
+        bool isGoodEnough = isSameTraining ? error <= served.Limits[metric]
+            : isFinal ? error <= RetrainingMargin * ToError(metric, before[metric])
+            : error < ToError(metric, before[metric]);
+        if (isGoodEnough) return null;
+        return Invariant($"its test {metric} is {after[metric]:G4}, and that of model {served.Model.Number} was {before[metric]:G4}");
+    }
+
+    /// <summary>Returns the <see cref="Publication.Limits"/> of a model, given its training's previous publication if any.</summary>
+    /// <remarks>
+    /// Few devices score each model, so one lucky score would withhold all later ones: the limit is the worse end of its interval. It never
+    /// rises, or the models could get worse in small steps.
+    /// </remarks>
+    public static Dictionary<string, double> FindLimits(CandidateScore score, Publication? previous)
+    {
+        Dictionary<string, double> limits = [];
+        foreach (string metric in Metrics.Where(score.Metrics.ContainsKey))
+        {
+            double[] plausible = [score.Metrics[metric], .. score.Intervals.GetValueOrDefault(metric, []).Where(double.IsFinite)];
+            double own = plausible.Max(value => ToError(metric, value));
+            limits[metric] = Math.Min(own, previous?.Limits.GetValueOrDefault(metric, own) ?? own);
+        }
+
+        return limits;
+    }
+
+    private static double ToError(string metric, double value) => metric is "rmse" or "loss" ? value : 1 - value;
+}

@@ -1,0 +1,61 @@
+using System.Text.Json;
+using Skein.Collectives.Files;
+using Skein.Core.Runs;
+using Skein.Federated;
+using Skein.Federated.Devices;
+using Skein.Federated.Devices.Protocol;
+using Skein.Training.Checkpointing;
+using Skein.Workloads;
+
+namespace Skein.Jobs;
+
+/// <summary>Keeps the latest published model in <c>model/</c> of a coordinator's or a site's run directory.</summary>
+internal sealed class PublishedFolder(string run) : ModelSubscriber
+{
+    /// <summary>The folder of a final model that was not published.</summary>
+    public const string WithheldName = "withheld-model";
+
+    private readonly string log = Path.Combine(run, "published.jsonl");
+    private PublishedModel? current;
+
+    public override PublishedModel? Current => current;
+
+    // Any other training leaves its own result in the run directory.
+    protected override bool Follows => IsStanding;
+
+    /// <summary>Replaces the model by a packed one.</summary>
+    public void Install(PublishedModel model, byte[] package)
+    {
+        EarlierPersonalModel.Replace(run, () =>
+        {
+            ModelFiles.Stage(Path.Combine(run, ModelFolder.Name), [], staged => ModelPackage.Unpack(package, staged));
+            PublishedResults.RemovePersonalModels(run);
+        });
+
+        // With that file, commands would take the model for the result of an earlier run.
+        File.Delete(Path.Combine(run, RunFiles.PreviousSummary));
+        Record(model);
+    }
+
+    /// <summary>Records the publication of the final model, which a site has saved itself.</summary>
+    public void RecordFinal()
+    {
+        if (IsStanding && Final is { } offer) Record(PublishedModel.Of(offer));
+    }
+
+    protected override async Task AdoptAsync(PublishedOffer offer, CoordinatorConnection coordinator, CancellationToken cancellationToken)
+    {
+        byte[]? package =
+            await coordinator.DownloadPackageAsync([], ScoreOnlyMember.LargestModel, cancellationToken, offer.Number, PublishedFile.Folder);
+        if (package is not null) Install(PublishedModel.Of(offer), package);
+    }
+
+    private void Record(PublishedModel model)
+    {
+        string line = JsonSerializer.Serialize(model, TrainSummary.Json);
+        // A restarted process installs the latest model again.
+        bool isRecorded = current is null && File.Exists(log) && File.ReadLines(log).LastOrDefault() == line;
+        if (!isRecorded) DurableFile.AppendLine(log, line);
+        current = model;
+    }
+}
