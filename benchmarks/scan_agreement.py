@@ -53,7 +53,7 @@ def has_right_mask(path: Path) -> bool:
     image = nibabel.load(path)
     mask = nibabel.load(f"{path}.mask.nii.gz")
     values = image.get_fdata().astype(numpy.float32)
-    labels = numpy.where(values > 0, values % 300, 0).astype(int)
+    labels = 2 * numpy.where(values > 0, values % 200, 0).astype(int)
     return bool(numpy.array_equal(mask.get_fdata(), labels) and numpy.allclose(mask.affine, image.affine))
 
 

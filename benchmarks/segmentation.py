@@ -41,7 +41,7 @@ class Result:
         return f"Dice {self.dice:.4f}, {self.seconds:.0f} CPU s, {self.peak_mib:.0f} MiB"
 
 
-def run(command: list[str]) -> Result:
+def run(command: list[str], metrics: str = "test_metrics") -> Result:
     environment = os.environ | {"OMP_NUM_THREADS": "1"}
     with tempfile.TemporaryFile() as output:
         process = subprocess.Popen(["timeout", str(TIMEOUT_SECONDS), *command], env=environment, stdout=output)
@@ -50,7 +50,7 @@ def run(command: list[str]) -> Result:
             sys.exit(f"{shlex.join(command)} failed")
         output.seek(0)
         summary = json.loads(output.readlines()[-1])
-    return Result(summary["test_metrics"]["dice"], usage.ru_utime + usage.ru_stime, usage.ru_maxrss / 1024)
+    return Result(summary[metrics]["dice"], usage.ru_utime + usage.ru_stime, usage.ru_maxrss / 1024)
 
 
 def train(skein: list[str], data: Path, *options: str) -> Result:

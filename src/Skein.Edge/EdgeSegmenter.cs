@@ -1,3 +1,4 @@
+using System.Numerics;
 using System.Text.Json.Nodes;
 using Microsoft.ML.OnnxRuntime;
 using Skein.Data.Images;
@@ -15,12 +16,14 @@ public sealed class EdgeSegmenter : IDisposable
     private readonly OnnxModel model;
     private readonly PixelInput input;
     private readonly int neighbors;
+    private readonly SliceGrid grid;
 
     internal EdgeSegmenter(OnnxModel model)
     {
         this.model = model;
         Labels = model.ReadLabels();
         (neighbors, MaskValues) = model.ReadMetadata(OnnxModel.DescriptionKey, ReadSettings);
+        grid = model.ReadMetadata(OnnxModel.DescriptionKey, ReadGrid);
         bool isDescribed = Labels.Count is > 1 and <= byte.MaxValue && MaskValues.Count == Labels.Count
             && neighbors is >= 0 and <= SliceStack.MostNeighbors;
         if (!isDescribed || PixelInput.Of(model, Depth) is not { } image)
@@ -57,7 +60,7 @@ public sealed class EdgeSegmenter : IDisposable
     /// <param name="height">The number of rows.</param>
     /// <param name="width">The number of columns.</param>
     /// <exception cref="ArgumentException">The bytes are not an image of this size.</exception>
-    public byte[] Segment(ReadOnlySpan<byte> pixels, int height, int width) => Run(input.Fit(pixels, height, width), height, width);
+    public byte[] Segment(ReadOnlySpan<byte> pixels, int height, int width) => Segment(pixels, slices: 1, height, width);
 
     /// <summary>Returns the mask of an 8-bit DICOM series or clip: each pixel's index in <see cref="Labels"/>, in the same order.</summary>
     /// <param name="pixels">Slice after slice, each like an image.</param>
@@ -65,13 +68,19 @@ public sealed class EdgeSegmenter : IDisposable
     /// <param name="height">The number of rows.</param>
     /// <param name="width">The number of columns.</param>
     /// <exception cref="ArgumentException">The bytes are not a volume of this size.</exception>
-    public byte[] Segment(ReadOnlySpan<byte> pixels, int slices, int height, int width)
+    public byte[] Segment(ReadOnlySpan<byte> pixels, int slices, int height, int width) =>
+        Run(input, pixels, [width, height, slices], axes: null);
+
+    /// <summary>Returns the mask of an 8-bit DICOM series of any orientation and spacing, in the order of its pixels.</summary>
+    /// <exception cref="ArgumentException">The bytes are not a volume of this size, or its spacing is implausible.</exception>
+    public byte[] Segment(ReadOnlySpan<byte> pixels, int slices, int height, int width, ScanAxes axes)
     {
-        if (slices < 1 || pixels.Length % slices != 0) throw new ArgumentException($"{pixels.Length} bytes are not {slices} equal slices");
-        return Run(FitSlices(input, pixels, slices, height, width), height, width);
+        ArgumentNullException.ThrowIfNull(axes);
+        return Run(input, pixels, [width, height, slices], axes);
     }
 
     /// <summary>Returns the mask of a gray scan: each value's index in <see cref="Labels"/>, in the same order.</summary>
+    /// <remarks>Without <see cref="ScanAxes"/>, the scan is taken to be as wide as the usual training scan.</remarks>
     /// <param name="values">
     /// The whole scan as [slices, height, width], after its file's rescaling, as to Hounsfield units. The model's pixel range is applied
     /// here. Axial slices are ordered as in DICOM: columns towards the patient's left, rows towards the back, and slices towards the head.
@@ -80,15 +89,15 @@ public sealed class EdgeSegmenter : IDisposable
     /// <param name="height">The number of rows.</param>
     /// <param name="width">The number of columns.</param>
     /// <exception cref="ArgumentException">The values are not a volume of this size.</exception>
-    public byte[] Segment(ReadOnlySpan<float> values, int slices, int height, int width)
-    {
-        if (slices < 1 || height < 1 || width < 1 || (double)slices * height * width != values.Length)
-        {
-            throw new ArgumentException($"{values.Length} values are not {slices} slices of {height} rows and {width} columns");
-        }
+    public byte[] Segment(ReadOnlySpan<float> values, int slices, int height, int width) =>
+        Run(values, [width, height, slices], axes: null);
 
-        byte[] shades = (input.Range ?? PixelRange.OwnPercentiles).ToPixels(values);
-        return Run(FitSlices(input with { Range = null }, shades, slices, height, width), height, width);
+    /// <summary>Returns the mask of a gray scan of any orientation and spacing, in the order of its rescaled values.</summary>
+    /// <exception cref="ArgumentException">The values are not a volume of this size, or its spacing is implausible.</exception>
+    public byte[] Segment(ReadOnlySpan<float> values, int slices, int height, int width, ScanAxes axes)
+    {
+        ArgumentNullException.ThrowIfNull(axes);
+        return Run(values, [width, height, slices], axes);
     }
 
     /// <summary>Frees the model.</summary>
@@ -110,30 +119,53 @@ public sealed class EdgeSegmenter : IDisposable
         return ((int?)preprocessing?[SliceStack.Field] ?? 0, [.. values.Select(static value => (int?)value & RgbBits).OfType<int>()]);
     }
 
-    private byte[] FitSlices(PixelInput target, ReadOnlySpan<byte> pixels, int slices, int height, int width)
-    {
-        var resized = new byte[checked(slices * SliceLength)];
-        int length = pixels.Length / slices;
-        for (int slice = 0; slice < slices; slice++)
-        {
-            target.Fit(pixels.Slice(slice * length, length), height, width).CopyTo(resized, slice * SliceLength);
-        }
+    private static double CountVoxels(int[] lengths) => lengths.Min() < 1 ? double.NaN : (double)lengths[0] * lengths[1] * lengths[2];
 
-        return resized;
+    private static string Describe(int[] lengths) =>
+        $"{(lengths[2] == 1 ? "an image" : $"{lengths[2]} slices")} of {lengths[1]} rows and {lengths[0]} columns";
+
+    private SliceGrid ReadGrid(JsonNode? description) => SliceGrid.Parse(
+        name => description?["preprocessing"]?[name]?.ToString(),
+        problem => new InvalidDataException($"{model.Name} is damaged: {problem}"));
+
+    private byte[] Run(ReadOnlySpan<float> values, int[] lengths, ScanAxes? axes)
+    {
+        if (CountVoxels(lengths) != values.Length) throw new ArgumentException($"{values.Length} values are not {Describe(lengths)}");
+        byte[] shades = (input.Range ?? PixelRange.OwnPercentiles).ToPixels(values);
+        return Run(input with { Range = null }, shades, lengths, axes);
     }
 
-    private byte[] Run(byte[] resized, int height, int width)
+    private byte[] Run(PixelInput target, ReadOnlySpan<byte> pixels, int[] lengths, ScanAxes? axes)
     {
-        int slices = resized.Length / SliceLength;
-        int area = height * width;
-        var classes = new byte[slices * area];
-        var stack = new byte[StackLength];
-        for (int slice = 0; slice < slices; slice++)
+        if (pixels.Length / CountVoxels(lengths) is not (RgbaPixels.Gray or RgbaPixels.Rgb or RgbaPixels.Rgba))
         {
-            SliceStack.Write(resized, SliceLength, slice, neighbors, stack);
-            MaskResize.ToClasses(ComputeLogits(stack), (input.Height, input.Width), classes.AsSpan(slice * area, area), (height, width));
+            throw new ArgumentException($"{pixels.Length} bytes are not {Describe(lengths)} with 1, 3 or 4 channels");
         }
 
-        return classes;
+        ScanTransform transform = Plan(lengths, axes?.Geometry);
+        (int slices, int height, int width) = transform.Order.Size;
+        PixelInput content = target with { Height = transform.Box.Content.Height, Width = transform.Box.Content.Width };
+        byte[] turned = transform.Order.IsStored ? [] : new byte[pixels.Length / slices];
+        var resized = new byte[slices][];
+        for (int slice = 0, length = pixels.Length / slices; slice < slices; slice++)
+        {
+            if (turned is not []) transform.Order.ReadSlice(pixels, slice, turned.AsSpan());
+            resized[slice] = content.Fit(turned is [] ? pixels.Slice(slice * length, length) : turned, height, width);
+        }
+
+        byte[] canvases = transform.Paint((slice, canvas) => resized[slice].CopyTo(canvas), input.Channels);
+        return transform.Segment(canvases, neighbors, batchSize: 1, ComputeLogits);
+    }
+
+    private ScanTransform Plan(int[] lengths, VolumeGeometry? geometry)
+    {
+        if (geometry is null) return grid.Plan(new(lengths), Vector2.Zero, (input.Height, input.Width));
+        VoxelOrder order = geometry.ChooseView(lengths, grid.Plane);
+        Vector2 spacing = geometry.Turn(order.Axes).Spacing;
+        ScanTransform transform = grid.Plan(order, spacing, (input.Height, input.Width));
+        if (!transform.GuessesScale) return transform;
+        throw new ArgumentException(
+            $"the scan is {spacing.X * order.Size.Width} mm wide, and the model's are about {grid.Spacing * input.Width:0.###} mm: give "
+            + "its axes in millimeters");
     }
 }

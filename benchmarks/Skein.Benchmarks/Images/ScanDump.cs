@@ -25,7 +25,14 @@ internal static class ScanDump
             File.WriteAllBytes($"{path}.values", MemoryMarshal.AsBytes(values.AsSpan()));
             if (volume is not NiftiVolume nifti) return;
             using FileStream mask = File.Create($"{path}.mask.nii.gz");
-            nifti.WriteMask(mask, Array.ConvertAll(values, static value => value > 0 ? (int)(value % 300) : 0), compress: true);
+            byte[] classes = Array.ConvertAll(values, static value => (byte)(value > 0 ? value % 200 : 0));
+            var stored = new byte[classes.Length];
+            for (int slice = 0; slice < nifti.Slices; slice++)
+            {
+                nifti.Order.WriteSlice(classes.AsSpan(slice * nifti.SliceLength), slice, stored);
+            }
+
+            nifti.WriteMask(mask, stored, [.. Enumerable.Range(0, 200).Select(static index => 2 * index)], compress: true);
         }
         catch (InvalidDataException error)
         {

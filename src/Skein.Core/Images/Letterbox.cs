@@ -37,6 +37,10 @@ internal readonly record struct Letterbox((int Height, int Width) Image, (int He
     /// <summary>Reverses <see cref="ToCanvas"/>. A position in the padding lies outside the image.</summary>
     public Vector2 ToImage(Vector2 position) => (position - new Vector2(Left, Top)) / Scale;
 
+    /// <summary>Returns the image's row and column under each of a grid that covers the canvas; -1 in the padding.</summary>
+    public (int[] Rows, int[] Columns) FindNearest(int height, int width) => (
+        FindNearest(height, Image.Height, Content.Height, Canvas.Height), FindNearest(width, Image.Width, Content.Width, Canvas.Width));
+
     /// <summary>Moves the content from the start of a canvas's bytes to its place, and pads it.</summary>
     /// <param name="canvas">Exactly the canvas's pixels, of any number of channels.</param>
     /// <param name="fill">The padding's shade; null repeats the outermost pixels.</param>
@@ -54,6 +58,20 @@ internal readonly record struct Letterbox((int Height, int Width) Image, (int He
         }
 
         PadEnds(canvas, Top, Content.Height, rowBytes, fill);
+    }
+
+    private static int[] FindNearest(int cells, int image, int content, int canvas)
+    {
+        // In this fraction of a canvas's pixel, the middles of all cells are whole numbers.
+        long parts = 2L * cells;
+        var nearest = new int[cells];
+        for (int cell = 0; cell < cells; cell++)
+        {
+            long middle = (((2L * cell) + 1) * canvas) - ((canvas - content) / 2 * parts);
+            nearest[cell] = middle < 0 || middle >= content * parts ? -1 : (int)(middle * image / (content * parts));
+        }
+
+        return nearest;
     }
 
     // An item is a pixel or a row.

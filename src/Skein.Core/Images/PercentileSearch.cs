@@ -1,3 +1,5 @@
+using System.Runtime.CompilerServices;
+
 namespace Skein.Data.Images;
 
 /// <summary>
@@ -28,9 +30,11 @@ internal sealed class PercentileSearch(params double[] percents)
 
     private bool IsFirstPass => shift == 2 * DigitBits;
 
-    public void Add(ReadOnlySpan<float> values)
+    /// <summary>Adds values to the current pass, each a number of times.</summary>
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    public void Add(ReadOnlySpan<float> values, int times = 1)
     {
-        if (IsFirstPass) AddExtremes(values);
+        if (IsFirstPass) AddExtremes(values, times);
         for (int target = 0; target < prefixes.Length; target++)
         {
             Span<int> histogram = counts.AsSpan(target * Digits, Digits);
@@ -38,7 +42,7 @@ internal sealed class PercentileSearch(params double[] percents)
             foreach (float value in values)
             {
                 ulong leading = ToKey(value) >> shift;
-                if (leading >> DigitBits == prefix && float.IsFinite(value)) histogram[(int)(leading % Digits)]++;
+                if (leading >> DigitBits == prefix && float.IsFinite(value)) histogram[(int)(leading % Digits)] += times;
             }
         }
     }
@@ -73,12 +77,13 @@ internal sealed class PercentileSearch(params double[] percents)
         return (long)(percent < 50 ? Math.Ceiling(place) : Math.Floor(place));
     }
 
-    private void AddExtremes(ReadOnlySpan<float> values)
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    private void AddExtremes(ReadOnlySpan<float> values, int times)
     {
         foreach (float value in values)
         {
             if (!float.IsFinite(value)) continue;
-            total++;
+            total += times;
             if (value < Minimum) Minimum = value;
             if (value > Maximum) Maximum = value;
         }

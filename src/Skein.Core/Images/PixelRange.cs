@@ -1,5 +1,7 @@
 using System.Buffers;
 using System.Globalization;
+using System.Numerics;
+using System.Runtime.CompilerServices;
 using System.Text.Json.Nodes;
 using static Skein.Data.Images.RgbaPixels;
 
@@ -93,11 +95,12 @@ public sealed record PixelRange
         found[0] < found[1] ? new(found[0], found[1]) : new(found.Minimum, found.Maximum);
 
     /// <inheritdoc cref="ToPixels"/>
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     internal void Map(ReadOnlySpan<float> values, Span<byte> pixels)
     {
         PixelRange range = IsRelative ? Resolve(values) : this;
         double width = range.High - range.Low;
-        for (int i = 0; i < values.Length; i++)
+        for (int i = range.MapVectors(values, pixels); i < values.Length; i++)
         {
             double shade = (values[i] - range.Low) * byte.MaxValue / width;
             pixels[i] = shade > 0 ? (byte)Math.Min(byte.MaxValue, shade + 0.5) : byte.MinValue;
@@ -121,6 +124,39 @@ public sealed record PixelRange
         Map(values, shades);
         Expand(shades.AsSpan(0, values.Length), channels: values.Length / (rgba.Length / Rgba), rgba);
         ArrayPool<byte>.Shared.Return(shades);
+    }
+
+    /// <summary>Maps whole vectors with the arithmetic of <see cref="Map"/>, and returns the number of their values.</summary>
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    private int MapVectors(ReadOnlySpan<float> values, Span<byte> pixels)
+    {
+        int lanes = Vector<float>.Count;
+        int done = 0;
+        for (; done + Vector<byte>.Count <= values.Length; done += Vector<byte>.Count)
+        {
+            ReadOnlySpan<float> next = values[done..];
+            Vector<ushort> first = Vector.Narrow(MapVector(next), MapVector(next[lanes..]));
+            Vector<ushort> second = Vector.Narrow(MapVector(next[(2 * lanes)..]), MapVector(next[(3 * lanes)..]));
+            Vector.Narrow(first, second).CopyTo(pixels[done..]);
+        }
+
+        return done;
+    }
+
+    [MethodImpl(MethodImplOptions.AggressiveInlining)]
+    private Vector<uint> MapVector(ReadOnlySpan<float> values)
+    {
+        Vector.Widen(new Vector<float>(values), out Vector<double> lower, out Vector<double> upper);
+        return Vector.AsVectorUInt32(Vector.ConvertToInt32(Vector.Narrow(ToShades(lower), ToShades(upper))));
+    }
+
+    [MethodImpl(MethodImplOptions.AggressiveInlining)]
+    private Vector<double> ToShades(Vector<double> values)
+    {
+        var white = new Vector<double>(byte.MaxValue);
+        Vector<double> shades = (values - new Vector<double>(Low)) * white / new Vector<double>(High - Low);
+        Vector<double> rounded = Vector.Floor(Vector.Min(white, shades + new Vector<double>(0.5)));
+        return Vector.ConditionalSelect(Vector.GreaterThan(shades, Vector<double>.Zero), rounded, Vector<double>.Zero);
     }
 
     private PixelRange Resolve(ReadOnlySpan<float> values)

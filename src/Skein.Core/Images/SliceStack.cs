@@ -6,9 +6,6 @@ internal static class SliceStack
     /// <summary>The field of the preprocessing in <c>model.json</c> that holds the number of neighbors on each side.</summary>
     public const string Field = "neighbor_slices";
 
-    /// <summary>The field that names the anatomical plane of the slices.</summary>
-    public const string PlaneField = "slice_plane";
-
     public const int MostNeighbors = 8;
 
     /// <summary>Writes the input. The first and the last slice stand in for those beyond the volume.</summary>

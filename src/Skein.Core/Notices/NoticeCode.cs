@@ -65,6 +65,7 @@ internal enum NoticeCode
     [Warning] MissingLabels,
     [Warning] TargetRange,
     [Warning] ImageRange,
+    [Warning] ImageGeometry,
     [Warning] SmallObjects,
     [Warning] Truncated,
     [Warning] UnusedContent,

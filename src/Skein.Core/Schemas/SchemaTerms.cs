@@ -102,15 +102,15 @@ internal sealed record SchemaTerms(
         int? height = fields.Integer("height", 1, int.MaxValue);
         int? width = fields.Integer("width", 1, int.MaxValue);
         int channels = fields.Integer("channels", 1, 3) ?? 3;
-        // The range changes the contrast of the images, but not what a site discloses.
-        fields.End(Images.PixelRange.Field);
+        // These change how the images look, but not what a site discloses.
+        fields.End(Images.PixelRange.Field, Images.SliceGrid.TurnField);
         return (height, width, channels);
     }
 
     private static string ReadMasks(SchemaFields fields)
     {
         string values = $"{string.Join(',', fields.Texts("values") ?? [])};{fields.Text("threshold")};{fields.Text("ignored")}";
-        fields.End(Images.SliceStack.Field, Images.SliceStack.PlaneField, "patch");
+        fields.End(Images.SliceStack.Field, Images.SliceGrid.PlaneField, Images.SliceGrid.ScaleField, Images.SliceGrid.SpacingField, "patch");
         return values;
     }
 

@@ -12,8 +12,22 @@ internal static class DeepRange
     /// <summary>Returns the shape with the task's range, or else one that suits the images, and warns of those far outside it.</summary>
     public static ImageShape Fit(IReadOnlyList<ImageEntry> images, ImageShape shape, ImageTask task, List<Notice> notices)
     {
+        shape = FitUnchecked(images, shape, task, notices);
+        if (CompareFitted(images, shape, task.Group) is { } outside) notices.Add(outside);
+        return shape;
+    }
+
+    /// <summary>Returns the warning of <see cref="Fit"/>, or null.</summary>
+    public static Notice? CompareFitted(IReadOnlyList<ImageEntry> images, ImageShape fitted, ReadingGroup group) =>
+        fitted.Range is null ? null : Compare(images, fitted, "the training data", group);
+
+    /// <summary>Returns the shape of <see cref="Fit"/>, for which it reads only a sample.</summary>
+    public static ImageShape FitUnchecked(IReadOnlyList<ImageEntry> images, ImageShape shape, ImageTask task, List<Notice> notices)
+    {
+        var progress = new ImageProgress(task.Progress, static done => $"choosing the pixel range: {Plural.Count(done, "image")} read");
         long volumes = task.Group.Total(images.Count(static image => image.Parts is not null || ScanNames.IsNifti(image.Path)));
-        List<ValueSummary> found = ImageShares.Sample(images, volumes > 0 ? FittedVolumes : FittedImages, task.Group, ValueSummary.OfDeep);
+        List<ValueSummary> found = ImageShares.Sample(
+            images, volumes > 0 ? FittedVolumes : FittedImages, task.Group, image => progress.Count(() => ValueSummary.OfDeep(image)));
         if (task.PixelRange is { } given)
         {
             var range = PixelRange.Parse(given);
@@ -33,7 +47,6 @@ internal static class DeepRange
             notices.Add(NoticeCode.AdjustedImages, Describe(shape.Range));
         }
 
-        if (Compare(images, shape, "the training data", task.Group) is { } outside) notices.Add(outside);
         return shape;
     }
 
@@ -96,7 +109,7 @@ internal static class DeepRange
         {
             try
             {
-                ValueSummary? found = range is { IncludesBytes: true } ? ValueSummary.Of(image.OpenVolume()) : ValueSummary.OfDeep(image);
+                ValueSummary? found = range is { IncludesBytes: true } ? ValueSummary.Of(image) : ValueSummary.OfDeep(image);
                 if (found is not { } values || values.FindProblem(range) is not { } problem) return null;
                 return new($"{image.Path} ({values.Low:0.###} to {values.High:0.###})", problem);
             }

@@ -45,7 +45,9 @@ public static unsafe class ImageDecoder
             if (scan is not null)
             {
                 MeasureSlice(scan);
-                ScanFormats.Open(scan)!.Decode(0, shape, pixels);
+                ImageVolume slice = ScanFormats.Open(scan)!;
+                if (shape.TurnsScans) slice = slice.Reslice(SlicePlane.None);
+                slice.Decode(0, shape, pixels);
                 return;
             }
 

@@ -54,6 +54,8 @@ internal static class ImageInput
                 $"images are resized to {shape.Width}×{shape.Height}{(task.Size is null ? "; --image-size changes that" : "")}");
         }
 
+        long scans = task.Group.Total(images.Count(static image => image.IsDicom || ScanNames.IsNifti(image.Path)));
+        shape = shape with { TurnsScans = scans > 0 && task.Rules.KeepsScanGeometry };
         return DeepRange.Fit(images, shape, task, notices);
     }
 }

@@ -61,6 +61,7 @@ public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[],
             ? ImageShares.SkipBad(share, withTarget, group, options.Notify)
             : group.Together(() => Array.Find(share, one => withTarget && one.Label is null) is { } bare ? throw bare.Unlabeled() : share);
         if (DeepRange.CompareShare(images, shape, data, group) is { } unlike) options.Notify(unlike);
+        foreach (Notice unturned in ScanWarnings.DescribeUnturned(images, shape, group)) options.Notify(unturned);
         TargetReader? labels = withTarget ? new(target) : null;
         return new(
             [.. listed.Select(static image => image.File).Distinct()], [new("path", ColumnKind.Text)],

@@ -33,6 +33,7 @@ public sealed record ImagePreprocessing(ImageShape Shape, IReadOnlyList<double> 
         var shape = new ImageShape(Read<int>("height"), Read<int>("width"), Read<int>("channels"));
         if (json!.ContainsKey(PixelRange.Field)) shape = shape with { Range = PixelRange.FromJson(json) };
         else if (json.ContainsKey(WhiteLevel)) shape = shape with { WhiteLevel = Read<ushort>(WhiteLevel) };
+        if (json.ContainsKey(SliceGrid.TurnField)) shape = shape with { TurnsScans = Read<bool>(SliceGrid.TurnField) };
         (double[] mean, double[] deviation) = (Read<double[]>("mean"), Read<double[]>("std"));
         return shape is { Height: > 0 and <= MaxSide, Width: > 0 and <= MaxSide, Channels: 1 or 3 }
             && mean.Length == shape.Channels && deviation.Length == shape.Channels && deviation.All(static value => value > 0)
@@ -73,6 +74,7 @@ public sealed record ImagePreprocessing(ImageShape Shape, IReadOnlyList<double> 
             json[WhiteLevel] = (int)white;
         }
 
+        if (Shape.TurnsScans) json[SliceGrid.TurnField] = true;
         if (Reading is not null) json[TableReading.Field] = Reading.ToJson();
         return json;
     }

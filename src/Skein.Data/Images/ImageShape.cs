@@ -9,6 +9,9 @@ public readonly record struct ImageShape(int Height, int Width, int Channels)
     /// <summary>The number of bytes of one image.</summary>
     public int Length => checked(Height * Width * Channels);
 
+    /// <summary>Whether a classifier turns DICOM slices to the standard orientation, as all models turn NIfTI.</summary>
+    internal bool TurnsScans { get; init; }
+
     /// <summary>The value that becomes white in a model of an earlier release; otherwise 0.</summary>
     internal int WhiteLevel { get; init; }
 

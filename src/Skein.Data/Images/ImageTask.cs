@@ -59,6 +59,9 @@ public sealed record ImageTask
     [EditorBrowsable(EditorBrowsableState.Never)]
     public ReadingGroup Group { get; init; } = ReadingGroup.Alone;
 
+    /// <summary>Takes lines about the progress of long passes; or null.</summary>
+    internal Action<string>? Progress { get; init; }
+
     /// <summary>The images of an elastic worker's earlier generations, or null.</summary>
     internal KeptImages? Kept { get; init; }
 

@@ -16,7 +16,22 @@ internal readonly record struct ValueSummary(ValueScale Scale, float Low, float 
 
     /// <summary>Returns null for an 8-bit image.</summary>
     /// <exception cref="InvalidDataException">The image cannot be decoded.</exception>
-    public static ValueSummary? OfDeep(ImageEntry image) => image.OpenVolume() is { Scale: not ValueScale.Shades } deep ? Of(deep) : null;
+    public static ValueSummary? OfDeep(ImageEntry image)
+    {
+        var size = VolumeSize.Measure(image);
+        return VolumeBudget.Shared.Run(size.Bytes, () => OfDeep(new(size, image), image.OpenVolume));
+    }
+
+    /// <inheritdoc cref="OfDeep(ImageEntry)"/>
+    public static ValueSummary? OfDeep(VolumeCache cache, Func<ImageVolume> open)
+    {
+        ValueSummary found = cache.Get("values", () => open() is { Scale: not ValueScale.Shades } deep ? Of(deep) : default);
+        return found.Scale == ValueScale.Shades ? null : found;
+    }
+
+    /// <exception cref="InvalidDataException">The image cannot be decoded.</exception>
+    public static ValueSummary Of(ImageEntry image) =>
+        VolumeBudget.Shared.Run(VolumeSize.Measure(image).Bytes, () => Of(image.OpenVolume()));
 
     public static ValueSummary Of(ImageVolume volume)
     {

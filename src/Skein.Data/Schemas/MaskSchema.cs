@@ -13,8 +13,8 @@ internal sealed record MaskSchema(MaskClasses Classes, int Neighbors, int? Patch
 {
     public const string Task = "segmentation";
 
-    /// <inheritdoc cref="SegmenterSpec.Plane"/>
-    public SlicePlane Plane { get; init; }
+    /// <inheritdoc cref="SegmenterSpec.Grid"/>
+    public SliceGrid Grid { get; init; }
 
     /// <exception cref="InvalidDataException">A field is invalid, or does not suit the rest of the schema.</exception>
     public static MaskSchema Read(SchemaFields root, DataSchema schema, string source)
@@ -29,7 +29,7 @@ internal sealed record MaskSchema(MaskClasses Classes, int Neighbors, int? Patch
         int neighbors = fields.Integer(SliceStack.Field, 0, image.Channels == 1 ? SliceStack.MostNeighbors : 0) ?? 0;
         var masks = new MaskSchema(classes, neighbors, fields.Integer("patch", SegmenterSpec.SideStep, ImagePreprocessing.MaxSide))
         {
-            Plane = SlicePlanes.Parse(fields.Text(SliceStack.PlaneField)) ?? throw Invalid(SlicePlanes.Rule),
+            Grid = SliceGrid.Parse(fields.Text, Invalid),
         };
         fields.End();
         if (schema.PositiveLabel is not null) throw Invalid($"{Task} has no 'positive' label");
@@ -46,7 +46,7 @@ internal sealed record MaskSchema(MaskClasses Classes, int Neighbors, int? Patch
     {
         Target = new("mask", ColumnType.Category) { Values = spec.Classes.Labels },
         Image = spec.Input.Shape,
-        Masks = new(spec.Classes, spec.Neighbors, patch) { Plane = spec.Plane },
+        Masks = new(spec.Classes, spec.Neighbors, patch) { Grid = spec.Grid },
     };
 
     /// <summary>Returns the fields that a trained model fixes. Absent ones are null.</summary>
@@ -56,7 +56,7 @@ internal sealed record MaskSchema(MaskClasses Classes, int Neighbors, int? Patch
         ("threshold", Classes.Threshold),
         ("ignored", Classes.IgnoredValue is { } ignored ? FormatValue(ignored) : null),
         (SliceStack.Field, Neighbors),
-        (SliceStack.PlaneField, SlicePlanes.Format(Plane)),
+        .. Grid.ListFields(),
     ];
 
     private static JsonNode FormatValue(int value) => MaskClasses.IsColor(value) ? (JsonNode)MaskClasses.Format(value) : value;

@@ -78,6 +78,11 @@ internal sealed class SchemaReader(string source)
             throw Invalid($"the task {Anomaly} scores no {unscored.Type.ToName()} column: remove '{unscored.Name}'");
         }
 
+        if (schema is { HasAnnotations: true, Image.TurnsScans: true })
+        {
+            throw Invalid($"'{SliceGrid.TurnField}' applies only to classification");
+        }
+
         if (schema.Columns.Count > MostColumns) throw Invalid($"it has {schema.Columns.Count} columns, and the limit is {MostColumns}");
         IEnumerable<string> names = schema.Columns.Append(schema.Target).Select(static column => column.Name);
         if (names.CountBy(static name => name).FirstOrDefault(static one => one.Value > 1).Key is { } twice)
@@ -96,6 +101,7 @@ internal sealed class SchemaReader(string source)
             shape = shape with { Range = range };
         }
 
+        shape = shape with { TurnsScans = image.Flag(SliceGrid.TurnField) ?? false };
         image.End();
         return shape.Channels != 2 ? shape : throw Invalid("'channels' is 2: use 1 for gray or 3 for color");
     }

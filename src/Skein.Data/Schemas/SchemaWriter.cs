@@ -24,7 +24,9 @@ internal static class SchemaWriter
         if (schema.Image is { } image)
         {
             (string, JsonNode?) range = (Images.PixelRange.Field, image.Range?.ToString());
-            lines.Add($"\"image\": {Line([("height", image.Height), ("width", image.Width), ("channels", image.Channels), range])}");
+            (string, JsonNode?) turns = (Images.SliceGrid.TurnField, image.TurnsScans ? true : null);
+            string fields = Line([("height", image.Height), ("width", image.Width), ("channels", image.Channels), range, turns]);
+            lines.Add($"\"image\": {fields}");
         }
         else
         {

@@ -27,9 +27,6 @@ internal sealed record MaskClasses(IReadOnlyList<string> Labels, int[] Values)
     /// <summary>Returns a value as people write it: <c>255</c> or <c>#ff0000</c>.</summary>
     public static string Format(int value) => IsColor(value) ? $"#{value & ~MaskLabels.Color:x6}" : $"{value}";
 
-    /// <summary>Returns the number of values at the start that equal the first.</summary>
-    public static int MeasureRun(ReadOnlySpan<int> values) => values.IndexOfAnyExcept(values[0]) is > 0 and var end ? end : values.Length;
-
     /// <summary>Returns the index of a value's class, <see cref="Ignored"/>, or -1 if it is unknown.</summary>
     public int FindIndex(int value)
     {
@@ -38,26 +35,26 @@ internal sealed record MaskClasses(IReadOnlyList<string> Labels, int[] Values)
         return Array.IndexOf(Values, value);
     }
 
-    /// <summary>Converts the values of one slice of a mask file to the indices of their classes.</summary>
+    /// <summary>Converts one slice of a mask to the indices of its classes. An error names the file that has the value.</summary>
     /// <exception cref="InvalidDataException">A value is unknown.</exception>
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
-    public void Encode(ReadOnlySpan<int> values, Span<byte> indices, string file)
+    public void Encode(ReadOnlySpan<MaskRun> runs, Span<byte> indices, Func<int, string> findFile)
     {
         // A threshold would empty a mask of zeros and ones.
-        int scale = Threshold is not null && !values.ContainsAnyExcept(0, 1) ? byte.MaxValue : 1;
-        for (int at = 0; at < values.Length;)
+        bool isBinary = Threshold is not null;
+        foreach (MaskRun run in runs) isBinary &= run.Value <= 1;
+        foreach ((int value, int length) in runs)
         {
-            int index = FindIndex(scale * values[at]);
+            int index = FindIndex(isBinary ? byte.MaxValue * value : value);
             if (index < 0)
             {
                 throw new InvalidDataException(
-                    $"the mask {file} has the value {Format(values[at])}, but the model's classes have "
+                    $"the mask {findFile(value)} has the value {Format(value)}, but the model's classes have "
                     + $"{NameLookup.List(Array.ConvertAll(Values, Format))}: save it with those values");
             }
 
-            int run = MeasureRun(values[at..]);
-            indices.Slice(at, run).Fill((byte)index);
-            at += run;
+            indices[..length].Fill((byte)index);
+            indices = indices[length..];
         }
     }
 

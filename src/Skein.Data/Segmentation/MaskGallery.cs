@@ -45,10 +45,14 @@ internal sealed class MaskGallery(SegmentationPredictor predictor, SegmenterSpec
         return [.. runs];
     }
 
-    private ShownMask Show(MaskedImage image, double dice, bool showsErrors)
+    private ShownMask Show(MaskedImage image, double dice, bool showsErrors) =>
+        CaseReader.Read(image, reader => Show(image, reader, dice, showsErrors));
+
+    private ShownMask Show(MaskedImage image, CaseReader reader, double dice, bool showsErrors)
     {
-        (ImageVolume volume, byte[] truth) = image.Open(spec.Classes);
-        byte[] predicted = predictor.Segment(volume);
+        byte[] truth = reader.ReadClasses(spec.Classes);
+        byte[] predicted = predictor.Segment(reader);
+        ImageVolume volume = reader.Volume;
         int area = volume.Height * volume.Width;
         int slice = Enumerable.Range(0, volume.Slices).MaxBy(CountNotable);
 

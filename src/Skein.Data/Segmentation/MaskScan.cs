@@ -1,26 +1,29 @@
 using System.Numerics;
-using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 using Skein.Data.Images;
 
 namespace Skein.Data.Segmentation;
 
 /// <summary>The findings about one image and its mask; the default for a bad one.</summary>
-/// <param name="Slices">1 for a photo.</param>
-/// <param name="Size">The size of a slice.</param>
+/// <param name="Outline">Its geometry.</param>
 /// <param name="Statistics">Those of its <see cref="MaskScan.Preview"/>.</param>
 /// <param name="MaskValues">The number of different values in its mask.</param>
 /// <param name="MaskChecksum">A checksum of its mask.</param>
-/// <param name="Plane">The plane of its slices.</param>
+/// <param name="Bytes">Its memory while it is open; 0 for a photo.</param>
 internal readonly record struct MaskedFacts(
-    int Slices, (int Height, int Width) Size, ImageStatistics Statistics, int MaskValues, uint MaskChecksum, SlicePlane Plane);
+    VolumeOutline Outline, ImageStatistics Statistics, int MaskValues, uint MaskChecksum, long Bytes)
+{
+    public int Slices => Outline.Slices;
+
+    public (int Height, int Width) Size => Outline.Size;
+}
 
 /// <summary>The result of reading images and their masks once, each on its owner. It holds no pixels.</summary>
 /// <param name="Images">The good images, with their <see cref="MaskedImage.Facts"/>.</param>
 /// <param name="Pixels">The number of pixels that have each value in their masks.</param>
 internal sealed record MaskScan(MaskedImage[] Images, Dictionary<int, long> Pixels)
 {
-    private const int PreviewSide = 64, PreviewSlices = 4, MostValues = 256;
+    private const int PreviewSide = 64, PreviewSlices = 4;
 
     /// <summary>The shape of a few evenly spaced slices, one below the other, that stand for an image in statistics.</summary>
     public static ImageShape Preview { get; } = new(PreviewSlices * PreviewSide, PreviewSide, 3);
@@ -34,6 +37,8 @@ internal sealed record MaskScan(MaskedImage[] Images, Dictionary<int, long> Pixe
     public static MaskScan Run(MaskedImage[] images, ImageShape input, ImageTask task, List<Notice> notices)
     {
         Dictionary<int, long> local = [];
+        int owned = images.Count(image => image.Image.Owner == task.Group.Rank);
+        var progress = new ImageProgress(task.Progress, done => $"checking images and masks: {done:N0} of {owned:N0}");
         MaskedFacts[] facts = ImageShares.Map(MaskedImages.ListEntries(images), task.Group, TryInspect);
         MaskedImage[] good = [.. images.Select((image, at) => image with { Facts = facts[at] }).Where(static one => one.Facts.Slices > 0)];
         if (good.Length < images.Length)
@@ -49,7 +54,7 @@ internal sealed record MaskScan(MaskedImage[] Images, Dictionary<int, long> Pixe
         {
             try
             {
-                return Inspect(images[at], input, local);
+                return progress.Count(() => CaseReader.Read(images[at], reader => Inspect(reader, input, local)));
             }
             catch (InvalidDataException) when (task.SkipBadImages)
             {
@@ -60,6 +65,20 @@ internal sealed record MaskScan(MaskedImage[] Images, Dictionary<int, long> Pixe
 
     public static MaskScan Join(params MaskScan[] scans) =>
         new([.. scans.SelectMany(static scan => scan.Images)], Sum(scans.SelectMany(static scan => scan.Pixels)));
+
+    /// <summary>Returns the pixels of a <see cref="Preview"/>, under the pixel range of an input.</summary>
+    public static byte[] DecodePreview(ImageVolume volume, ImageShape input)
+    {
+        int parts = volume.Slices == 1 ? 1 : PreviewSlices;
+        ImageShape shape = input with { Height = Preview.Height / parts, Width = Preview.Width, Channels = Preview.Channels };
+        var pixels = new byte[Preview.Length];
+        for (int part = 0; part < parts; part++)
+        {
+            volume.Decode((int)((part + 0.5) * volume.Slices / parts), shape, pixels.AsSpan(part * shape.Length, shape.Length));
+        }
+
+        return pixels;
+    }
 
     /// <summary>Returns the error for a mask whose values cannot be classes.</summary>
     public static InvalidDataException RefuseValues(ImageEntry mask) => new(
@@ -80,51 +99,23 @@ internal sealed record MaskScan(MaskedImage[] Images, Dictionary<int, long> Pixe
     private static Dictionary<int, long> Sum(IEnumerable<KeyValuePair<int, long>> counts) =>
         counts.AggregateBy(static count => count.Key, 0L, static (sum, count) => sum + count.Value).ToDictionary();
 
-    private static MaskedFacts Inspect(MaskedImage image, ImageShape input, Dictionary<int, long> total)
+    private static MaskedFacts Inspect(CaseReader reader, ImageShape input, Dictionary<int, long> total)
     {
-        ImageVolume volume = image.OpenImage();
-        ImageStatistics statistics = ScannedImage.Of(image.Image, DecodePreview(volume, input), Preview, keep: false).Statistics;
+        ImageStatistics statistics = reader.MeasurePreview(input);
         Dictionary<int, long> pixels = [];
         uint checksum = 0;
-        foreach ((ImageEntry file, int[] values) in image.ReadMask(volume))
+        foreach ((int value, int length) in reader.Runs)
         {
-            checksum = Count(values, pixels, checksum);
-            if (pixels.Count > MostValues) throw RefuseValues(file);
+            CollectionsMarshal.GetValueRefOrAddDefault(pixels, value, out _) += length;
+            checksum = BitOperations.Crc32C(checksum, ((ulong)length << 32) | (uint)value);
         }
 
+        var facts = new MaskedFacts(reader.Outline, statistics, pixels.Count, checksum, reader.Bytes);
         lock (total)
         {
             foreach ((int value, long count) in pixels) total[value] = total.GetValueOrDefault(value) + count;
         }
 
-        return new(volume.Slices, (volume.Height, volume.Width), statistics, pixels.Count, checksum, volume.Plane);
-    }
-
-    private static byte[] DecodePreview(ImageVolume volume, ImageShape input)
-    {
-        int parts = volume.Slices == 1 ? 1 : PreviewSlices;
-        ImageShape shape = input with { Height = Preview.Height / parts, Width = Preview.Width, Channels = Preview.Channels };
-        var pixels = new byte[Preview.Length];
-        for (int part = 0; part < parts; part++)
-        {
-            volume.Decode((int)((part + 0.5) * volume.Slices / parts), shape, pixels.AsSpan(part * shape.Length, shape.Length));
-        }
-
-        return pixels;
-    }
-
-    /// <summary>Adds the runs of equal values to the counts, and returns the updated checksum.</summary>
-    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
-    private static uint Count(ReadOnlySpan<int> values, Dictionary<int, long> pixels, uint checksum)
-    {
-        while (!values.IsEmpty && pixels.Count <= MostValues)
-        {
-            int run = MaskClasses.MeasureRun(values);
-            CollectionsMarshal.GetValueRefOrAddDefault(pixels, values[0], out _) += run;
-            checksum = BitOperations.Crc32C(checksum, ((ulong)run << 32) | (uint)values[0]);
-            values = values[run..];
-        }
-
-        return checksum;
+        return facts;
     }
 }

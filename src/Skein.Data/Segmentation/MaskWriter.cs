@@ -40,23 +40,28 @@ internal sealed class MaskWriter(MaskFolder input, string folder)
         static string FindSubject(string path) => MaskLayout.FindSubject(LocalPath.Resolve(path).Replace(Path.DirectorySeparatorChar, '/'));
     }
 
-    /// <summary>Writes the mask of an image, given its values [slices, height, width]. Returns the number of files.</summary>
-    public int Write(ImageEntry image, ImageVolume volume, int[] values)
+    /// <summary>Writes the mask of an image, given the class of each stored voxel. Returns the number of files.</summary>
+    public int Write(ImageEntry image, ImageVolume view, byte[] mask, MaskClasses classes)
     {
+        ImageVolume volume = (view as TurnedVolume)?.Stored ?? view;
         if (volume is NiftiVolume nifti)
         {
             string path = NameMask(image);
-            Save(path, file => nifti.WriteMask(file, values, compress: path.EndsWith(".gz", StringComparison.OrdinalIgnoreCase)));
+            Save(path, file => nifti.WriteMask(file, mask, classes.Values, compress: path.EndsWith(".gz", StringComparison.OrdinalIgnoreCase)));
             return 1;
         }
 
         int area = volume.Height * volume.Width;
-        bool hasFrames = image.Parts is null && volume.Slices > 1;
         for (int slice = 0; slice < volume.Slices; slice++)
         {
-            byte[] png = MaskLabels.EncodePng(values.AsSpan(slice * area, area), volume.Height, volume.Width);
+            byte[] png = MaskLabels.EncodePng(classes.Decode(mask.AsSpan(slice * area, area)), volume.Height, volume.Width);
             string path = NameMask(image.Parts?[slice] ?? image);
-            Save(hasFrames ? Path.Join(Path.ChangeExtension(path, "frames"), $"{slice + 1:0000}.png") : path, file => file.Write(png));
+            if (image.Parts is null && volume is DicomVolume { Slices: > 1 } frames)
+            {
+                path = Path.Join(Path.ChangeExtension(path, "frames"), $"{frames.FindFrame(slice) + 1:0000}.png");
+            }
+
+            Save(path, file => file.Write(png));
         }
 
         return volume.Slices;

@@ -38,14 +38,14 @@ internal sealed record PreparedSegmentation(SegmenterSpec Spec, SplitSides<Maske
         task = task with { GroupColumn = groupColumn };
         ImageEntry[] entries = MaskedImages.ListEntries([.. listed.Training, .. listed.Validation, .. listed.Test]);
         ImageShares.Assign(entries, path, task.Group);
-        ImageShape shape = initial?.Input.Shape ?? DeepRange.Fit(entries[..listed.Training.Length], MaskScan.Preview, task, notices);
-        ImageEntry[] unfitted = initial is null ? entries[listed.Training.Length..] : entries;
-        if (DeepRange.Compare(unfitted, shape, task.TestData ?? path, task.Group) is { } unlike) notices.Add(unlike);
+        ImageEntry[] fitted = initial is null ? entries[..listed.Training.Length] : [];
+        ImageShape shape = initial?.Input.Shape ?? DeepRange.FitUnchecked(fitted, MaskScan.Preview, task, notices);
 
-        (MaskScan training, SlicePlane plane) = ScanTraining(listed.Training, shape, task, initial?.Plane, notices);
-        if (task.Group.Together(() => SlicePlanes.Compare(entries, plane)) is { } turned) notices.Add(turned);
-        var validation = MaskScan.Run(SlicePlanes.Assign(listed.Validation, plane), shape, task, notices);
-        var test = MaskScan.Run(SlicePlanes.Assign(listed.Test, plane), shape, task, notices);
+        (MaskScan training, SliceGrid grid) = ScanTraining(listed.Training, shape, task, initial?.Grid, notices);
+        var validation = MaskScan.Run(SlicePlanes.Assign(listed.Validation, grid), shape, task, notices);
+        var test = MaskScan.Run(SlicePlanes.Assign(listed.Test, grid), shape, task, notices);
+        if (DeepRange.CompareFitted(fitted, shape, task.Group) is { } outside) notices.Add(outside);
+        if (DeepRange.Compare(entries[fitted.Length..], shape, task.TestData ?? path, task.Group) is { } unlike) notices.Add(unlike);
         if (task.TestData is not null && test.Images is []) throw new InvalidDataException($"{task.TestData} has only bad images or masks");
         SplitSides<MaskedImage> sides = Split(path, new(training.Images, validation.Images, test.Images), task.PlanSplit(notices));
 
@@ -56,11 +56,14 @@ internal sealed record PreparedSegmentation(SegmenterSpec Spec, SplitSides<Maske
         var scale = ObjectScale.Measure(sides.Training, classes, task.Group);
         ImagePreprocessing input = initial?.Input ?? FitInput(sides.Training, scale.Resize(shape, task.CheckSize(), notices), task);
         int neighbors = initial?.Neighbors ?? (scale.AreVolumes && input.Shape.Channels == 1 ? SegmenterSpec.UsualNeighbors : 0);
+        if (initial is null) grid = grid with { Spacing = scale.ChooseSpacing(input.Shape) };
+        var spec = new SegmenterSpec(input, classes, neighbors) { Grid = grid };
+        notices.AddRange(spec.DescribeFlaws([.. training.Images, .. validation.Images, .. test.Images]));
 
         bool hasValidationFiles = validation.Images is not [];
         SplitAudit audit = ImageKeys.Audit(path, sides, CollectKeys, isDrawn: !hasValidationFiles, task, notices);
         NearCopies.Warn(ListScanned(sides.Training), ListScanned(sides.EnsureScored().Test), groupColumn, task.Group, notices);
-        return new(new(input, classes, neighbors) { Plane = plane }, sides, audit, scale)
+        return new(spec, sides, audit, scale)
         {
             HasValidationFiles = hasValidationFiles,
             GroupColumn = groupColumn,
@@ -73,15 +76,16 @@ internal sealed record PreparedSegmentation(SegmenterSpec Spec, SplitSides<Maske
     public static SampleKeys CollectKeys(string name, MaskedImage[] images) =>
         ImageKeys.Collect(name, ListScanned(images), at => images[at].Facts.MaskValues > 1 ? 1 : 0);
 
-    private static (MaskScan Scan, SlicePlane Plane) ScanTraining(
-        MaskedImage[] images, ImageShape shape, ImageTask task, SlicePlane? given, List<Notice> notices)
+    private static (MaskScan Scan, SliceGrid Grid) ScanTraining(
+        MaskedImage[] images, ImageShape shape, ImageTask task, SliceGrid? given, List<Notice> notices)
     {
-        var scan = MaskScan.Run(SlicePlanes.Assign(images, given ?? SlicePlane.None), shape, task, notices);
-        if (given is not null) return (scan, given.Value);
-        SlicePlane plane = SlicePlanes.FindUsual(scan.Images);
-        bool areMixed = scan.Images.Any(image => SlicePlanes.Differ(image.Facts.Plane, plane));
-        if (areMixed) scan = MaskScan.Run(SlicePlanes.Assign(scan.Images, plane), shape, task, notices);
-        return (scan, plane);
+        SliceGrid grid = given ?? new(SlicePlane.None, task.Rules.KeepsScanGeometry);
+        var scan = MaskScan.Run(SlicePlanes.Assign(images, grid), shape, task, notices);
+        if (given is not null) return (scan, grid);
+        grid = grid with { Plane = SlicePlanes.FindUsual(scan.Images) };
+        bool areMixed = scan.Images.Any(image => SlicePlanes.Differ(image.Facts.Outline.Plane, grid.Plane));
+        if (areMixed) scan = MaskScan.Run(SlicePlanes.Assign(scan.Images, grid), shape, task, notices);
+        return (scan, grid);
     }
 
     private static ScannedImage[] ListScanned(MaskedImage[] images) => Array.ConvertAll(images, static image => image.Scanned);

@@ -22,61 +22,30 @@ internal sealed class SegmentationPredictor(SegmenterSpec spec, Func<byte[], flo
 
     private ImageShape Shape => spec.Input.Shape;
 
-    /// <summary>Returns the network's input for a volume, in batches that do not depend on the other volumes.</summary>
-    public IEnumerable<byte[]> Decode(ImageVolume volume)
-    {
-        byte[] slices = spec.Decode(volume);
-        int length = spec.Stack.Length;
-        int batchSize = Math.Clamp(ChunkPixels / (Shape.Height * Shape.Width), 1, MostChunkSlices);
-        foreach (int[] chunk in Enumerable.Range(0, volume.Slices).Chunk(batchSize))
-        {
-            var batch = new byte[chunk.Length * length];
-            for (int i = 0; i < chunk.Length; i++)
-            {
-                SliceStack.Write(slices, Shape.Length, chunk[i], spec.Neighbors, batch.AsSpan(i * length));
-            }
+    // Batches do not depend on the other volumes.
+    private int BatchSize => Math.Clamp(ChunkPixels / (Shape.Height * Shape.Width), 1, MostChunkSlices);
 
-            yield return batch;
-        }
-    }
-
-    /// <summary>Returns the class of each pixel of a volume, at its own size: [slices, height, width].</summary>
-    public byte[] Segment(ImageVolume volume)
-    {
-        int area = volume.Height * volume.Width;
-        var classes = new byte[checked(volume.Slices * area)];
-        int slice = 0;
-        foreach (byte[] batch in Decode(volume))
-        {
-            float[] logits = run(batch);
-            int length = logits.Length / (batch.Length / spec.Stack.Length);
-            for (int start = 0; start < logits.Length; start += length)
-            {
-                Span<byte> mask = classes.AsSpan(slice++ * area, area);
-                MaskResize.ToClasses(logits.AsSpan(start, length), (Shape.Height, Shape.Width), mask, (volume.Height, volume.Width));
-            }
-        }
-
-        return classes;
-    }
+    /// <summary>Returns the predicted counterpart of <see cref="CaseReader.ReadClasses"/>.</summary>
+    public byte[] Segment(CaseReader reader) => Segment(spec.Plan(reader.Outline), reader.Decode(spec));
 
     /// <summary>Returns the result of each image. The ranks of the options divide the work, and all get every result.</summary>
-    public MaskOverlap[] Compare(MaskedImage[] images, PredictionOptions options)
+    /// <param name="images">Images with masks.</param>
+    /// <param name="options">Has the ranks.</param>
+    /// <param name="warns">Whether to report flaws of their geometry, as their preparation for training does.</param>
+    public MaskOverlap[] Compare(MaskedImage[] images, PredictionOptions options, bool warns = false)
     {
         ReadingGroup group = options.Group;
-        MaskedImage[] share = SlicePlanes.Assign(group.ShareOf(images), spec.Plane);
-        double[] local = group.Together(() => RunEach(share, options, CompareOne).SelectMany(static sums => sums).ToArray());
+        double[] local = [.. RunEach(group.ShareOf(images), options, warns, CompareOne).SelectMany(static sums => sums)];
         double[] all = group.Concat(local);
         MaskOverlap[] results = Array.ConvertAll(images, _ => new MaskOverlap(spec.Classes.Labels));
         foreach ((int at, MaskOverlap result) in results.Index()) result.Add(all.AsSpan(at * result.Sums.Length));
         return results;
 
-        double[] CompareOne(MaskedImage image)
+        (double[], VolumeOutline) CompareOne(CaseReader reader)
         {
-            (ImageVolume volume, byte[] truth) = image.Open(spec.Classes);
             var overlap = new MaskOverlap(spec.Classes.Labels);
-            overlap.Add(truth, Segment(volume));
-            return overlap.Sums;
+            overlap.Add(reader.ReadClasses(spec.Classes), Segment(reader));
+            return (overlap.Sums, reader.Outline);
         }
     }
 
@@ -110,14 +79,14 @@ internal sealed class SegmentationPredictor(SegmenterSpec spec, Func<byte[], flo
         ImageEntry[] share = ImageShares.ShareOf(listed, chunk: 1, data, group);
         if (options.Table.SkipBadRows) share = ImageShares.SkipBad(share, needsLabels: false, group, options.Notify);
         if (DeepRange.CompareShare(share, Shape, data, group) is { } unlike) options.Notify(unlike);
-        if (group.Together(() => SlicePlanes.Compare(listed, spec.Plane)) is { } turned) options.Notify(turned);
-        long written = group.Together(() => RunEach(share, options, WriteOne).Sum());
+        long written = RunEach(Array.ConvertAll(share, static image => new MaskedImage(image, [])), options, warns: true, WriteOne).Sum();
         return group.Total(written);
 
-        long WriteOne(ImageEntry image)
+        (long, VolumeOutline) WriteOne(CaseReader reader)
         {
-            ImageVolume volume = image.OpenVolume().Reslice(spec.Plane);
-            return writer.Write(image, volume, spec.Classes.Decode(Segment(volume)));
+            ImageVolume view = reader.Volume;
+            byte[] mask = Segment(spec.Plan(view), spec.Decode(view));
+            return (writer.Write(view.Source!, view, mask, spec.Classes), VolumeOutline.Of(view));
         }
     }
 
@@ -130,14 +99,28 @@ internal sealed class SegmentationPredictor(SegmenterSpec spec, Func<byte[], flo
         MaskedImage[] images = group.Together(() => MaskedImages.ListScored(data, skipBad, notices.Add));
         group.Together(() => DatasetJson.CheckNames(data, spec.Classes));
         ImageEntry[] entries = ImageShares.Assign(MaskedImages.ListEntries(images), data, group);
+        images = SlicePlanes.Assign(images, spec.Grid);
         if (skipBad) images = MaskScan.Run(images, Shape, new() { Group = group, SkipBadImages = true }, notices).Images;
         if (DeepRange.Compare(entries, Shape, data, group) is { } unlike) notices.Add(unlike);
-        if (group.Together(() => SlicePlanes.Compare(entries, spec.Plane)) is { } turned) notices.Add(turned);
         foreach (Notice notice in notices) options.Notify(notice);
         if (images is []) throw new InvalidDataException($"{data} has only bad images or masks");
-        return Summarize(Compare(images, options));
+        return Summarize(Compare(images, options, warns: true));
     }
 
-    private static IEnumerable<TResult> RunEach<T, TResult>(T[] images, PredictionOptions options, Func<T, TResult> work) =>
-        InOrder(images.Select(image => (Func<(int, TResult)>)(() => (1, work(image)))), options);
+    private byte[] Segment(ScanTransform transform, byte[] canvases) => transform.Segment(canvases, spec.Neighbors, BatchSize, run);
+
+    /// <summary>Works on this rank's images. Collective.</summary>
+    private T[] RunEach<T>(MaskedImage[] share, PredictionOptions options, bool warns, Func<CaseReader, (T, VolumeOutline)> work)
+    {
+        (T Result, VolumeOutline View)[] done = options.Group.Together(() => InOrder(share.Select(Defer), options).ToArray());
+        if (warns)
+        {
+            var flaws = share.Zip(done, (image, one) => (image.Image, spec.FindFlaws(one.View)));
+            foreach (Notice warning in ScanWarnings.Describe(flaws, options.Group)) options.Notify(warning);
+        }
+
+        return Array.ConvertAll(done, static one => one.Result);
+
+        Func<(int, (T, VolumeOutline))> Defer(MaskedImage image) => () => (1, CaseReader.Read(image with { Grid = spec.Grid }, work));
+    }
 }

@@ -16,10 +16,13 @@ internal sealed record SegmenterSpec(ImagePreprocessing Input, MaskClasses Class
     /// <summary>The input's sides are multiples of this.</summary>
     public const int SideStep = 8;
 
+    // Stretching a photo of 16:9 to 4:3 stays below this.
+    private const double MostDistortion = 1.4;
+
     private const string ValuesField = "mask_values", ThresholdField = "mask_threshold", IgnoredField = "ignored_value";
 
-    /// <summary>The plane of the slices that it learns.</summary>
-    public SlicePlane Plane { get; init; }
+    /// <summary>The plane and the scale of the slices that it learns.</summary>
+    public SliceGrid Grid { get; init; }
 
     /// <summary>The shape of a slice with its neighbors, which the network takes.</summary>
     public ImageShape Stack => Input.Shape with { Channels = Input.Shape.Channels * ((2 * Neighbors) + 1) };
@@ -38,7 +41,7 @@ internal sealed record SegmenterSpec(ImagePreprocessing Input, MaskClasses Class
             };
             var spec = new SegmenterSpec(input, classes, json[SliceStack.Field].Deserialize<int>())
             {
-                Plane = SlicePlanes.Parse(json[SliceStack.PlaneField].Deserialize<string>()) ?? throw new JsonException(SlicePlanes.Rule),
+                Grid = SliceGrid.Parse(name => json[name]?.ToString(), static problem => new JsonException(problem)),
             };
             return spec.FindDefect() is { } defect ? throw new JsonException(defect) : spec;
         }
@@ -56,20 +59,40 @@ internal sealed record SegmenterSpec(ImagePreprocessing Input, MaskClasses Class
     {
         JsonObject json = Input.ToJson();
         json[SliceStack.Field] = Neighbors;
-        if (SlicePlanes.Format(Plane) is { } plane) json[SliceStack.PlaneField] = plane;
+        foreach ((string name, JsonNode? value) in Grid.ListFields().Where(static one => one.Value is not null)) json[name] = value;
         json[ValuesField] = JsonSerializer.SerializeToNode(Classes.Values);
         if (Classes.Threshold is { } threshold) json[ThresholdField] = threshold;
         if (Classes.IgnoredValue is { } ignored) json[IgnoredField] = ignored;
         return json;
     }
 
-    /// <summary>Returns all slices at the input's size: [slices, height, width, channels].</summary>
-    public byte[] Decode(ImageVolume volume)
+    /// <summary>Returns the way of a view to the network, and of its mask back to that view.</summary>
+    public ScanTransform Plan(VolumeOutline view) =>
+        Grid.Plan(new([view.Size.Width, view.Size.Height, view.Slices]), view.Spacing, (Input.Shape.Height, Input.Shape.Width));
+
+    /// <summary>Returns the way of a view to the network, and of its mask back to the stored voxels.</summary>
+    public ScanTransform Plan(ImageVolume view) => Grid.Plan(view.Order, view.Spacing, (Input.Shape.Height, Input.Shape.Width));
+
+    /// <summary>Returns all slices on their canvases: [slices, height, width, channels].</summary>
+    public byte[] Decode(ImageVolume view)
     {
-        ImageShape shape = Input.Shape;
-        var pixels = new byte[checked(volume.Slices * shape.Length)];
-        for (int slice = 0; slice < volume.Slices; slice++) volume.Decode(slice, shape, pixels.AsSpan(slice * shape.Length, shape.Length));
-        return pixels;
+        ScanTransform transform = Plan(view);
+        ImageShape content = Input.Shape with { Height = transform.Box.Content.Height, Width = transform.Box.Content.Width };
+        return transform.Paint((slice, pixels) => view.Decode(slice, content, pixels), content.Channels);
+    }
+
+    /// <summary>Returns the warnings about the geometry of scanned images.</summary>
+    public Notice[] DescribeFlaws(MaskedImage[] images) =>
+        ScanWarnings.Describe(images.Select(image => (image.Image, FindFlaws(image.Facts.Outline))), ReadingGroup.Alone);
+
+    public ScanFlaws FindFlaws(VolumeOutline view)
+    {
+        ScanTransform transform = Plan(view);
+        ScanFlaws flaws = view.Flaws;
+        if (SlicePlanes.Differ(view.Plane, Grid.Plane)) flaws |= ScanFlaws.OtherPlane;
+        if (!Grid.KeepsScale && transform.Box.Distortion > MostDistortion) flaws |= ScanFlaws.Stretched;
+        if (transform.GuessesScale) flaws |= ScanFlaws.GuessedScale;
+        return flaws;
     }
 
     private string? FindDefect()

@@ -1,4 +1,5 @@
 using System.Buffers;
+using System.Runtime.CompilerServices;
 using Microsoft.Win32.SafeHandles;
 using Skein.Core.Units;
 using Skein.Data.Images;
@@ -7,7 +8,7 @@ namespace Skein.Data.Segmentation;
 
 /// <summary>
 /// Gives random access to the slices of scanned images. A compressed volume can only be read whole, so each image is decoded when it is
-/// first needed, and kept at the model's size: in memory for a small set, and otherwise in an unnamed file. Thread-safe.
+/// first needed, and kept at the model's scale: in memory for a small set, and otherwise in an unnamed file. Thread-safe.
 /// </summary>
 internal sealed class SliceStore : IDisposable
 {
@@ -18,18 +19,21 @@ internal sealed class SliceStore : IDisposable
     private const int MaskDetail = 2;
 
     private readonly int[] starts;
+    private readonly Letterbox[] boxes;
     private readonly Lazy<Block>[] blocks;
     private readonly Lazy<SafeFileHandle>? file;
     private long fileLength;
 
-    public SliceStore(MaskedImage[] images, SegmenterSpec spec, long memoryBytes = MemoryBytes)
+    public SliceStore(MaskedImage[] images, SegmenterSpec spec, long memoryBytes = MemoryBytes, Action<string>? report = null)
     {
         Images = images;
         Spec = spec;
         starts = new int[images.Length + 1];
         for (int at = 0; at < images.Length; at++) starts[at + 1] = checked(starts[at] + images[at].Facts.Slices);
-        blocks = Array.ConvertAll(images, image => new Lazy<Block>(() => Decode(image)));
-        Bytes = images.Sum(image => (long)image.Facts.Slices * (SliceLength + ChooseMaskShape(image).Length));
+        boxes = Array.ConvertAll(images, image => spec.Plan(image.Facts.Outline).Box);
+        var progress = new ImageProgress(report, done => $"decoding volumes: {done:N0} of {images.Length:N0}");
+        blocks = [.. images.Select((_, at) => new Lazy<Block>(() => progress.Count(() => Decode(at))))];
+        Bytes = images.Select((image, at) => (long)image.Facts.Slices * (MeasureSlice(at) + MeasureMask(at).Length)).Sum();
         if (Bytes > memoryBytes) file = new(SpillFile.CreateUnnamed);
     }
 
@@ -43,10 +47,17 @@ internal sealed class SliceStore : IDisposable
     /// <summary>The size of all decoded slices and masks.</summary>
     public long Bytes { get; }
 
-    /// <summary>The most bytes that <see cref="Read"/> writes for a mask.</summary>
-    public int MostMaskBytes => MaskDetail * MaskDetail * Spec.Input.Shape.Height * Spec.Input.Shape.Width;
+    /// <summary>Returns the shape of an image's slices with their neighbors, which is at least that of the input.</summary>
+    public ImageShape MeasureStack(int image) => Spec.Stack with { Height = boxes[image].Canvas.Height, Width = boxes[image].Canvas.Width };
 
-    private int SliceLength => Spec.Input.Shape.Length;
+    /// <summary>Returns the shape of an image's masks, which cover its slices at another resolution.</summary>
+    public ImageShape MeasureMask(int image)
+    {
+        Letterbox box = boxes[image];
+        var finest = new ImageShape(MaskDetail * box.Canvas.Height, MaskDetail * box.Canvas.Width, 1);
+        if (box.Content != box.Canvas) return finest;
+        return new(Math.Min(box.Image.Height, finest.Height), Math.Min(box.Image.Width, finest.Width), 1);
+    }
 
     /// <summary>Returns the index of a sample's image, and its slice in that image.</summary>
     public (int Image, int Slice) Locate(long sample)
@@ -59,19 +70,20 @@ internal sealed class SliceStore : IDisposable
     /// <summary>Returns the slices of an image that show an object.</summary>
     public ReadOnlySpan<int> ListMarked(int image) => blocks[image].Value.Marked;
 
-    /// <summary>Writes a slice in the shape of <see cref="SegmenterSpec.Stack"/> and its classes, and returns the mask's shape.</summary>
+    /// <summary>Writes a slice in the shape of <see cref="MeasureStack"/> and its classes, and returns the mask's shape.</summary>
     public ImageShape Read(int image, int slice, Span<byte> pixels, Span<byte> mask)
     {
         Block block = blocks[image].Value;
         int slices = Images[image].Facts.Slices;
+        int sliceLength = MeasureSlice(image);
         int first = Math.Max(0, slice - Spec.Neighbors);
-        int length = (Math.Min(slices, slice + Spec.Neighbors + 1) - first) * SliceLength;
+        int length = (Math.Min(slices, slice + Spec.Neighbors + 1) - first) * sliceLength;
         byte[] near = ArrayPool<byte>.Shared.Rent(length);
-        Copy(block.Pixels, first * SliceLength, near.AsSpan(0, length));
-        SliceStack.Write(near.AsSpan(0, length), SliceLength, slice - first, Spec.Neighbors, pixels);
+        Copy(block.Pixels, first * sliceLength, near.AsSpan(0, length));
+        SliceStack.Write(near.AsSpan(0, length), sliceLength, slice - first, Spec.Neighbors, pixels);
         ArrayPool<byte>.Shared.Return(near);
 
-        ImageShape shape = ChooseMaskShape(Images[image]);
+        ImageShape shape = MeasureMask(image);
         Copy(block.Masks, slice * shape.Length, mask[..shape.Length]);
         return shape;
     }
@@ -81,40 +93,43 @@ internal sealed class SliceStore : IDisposable
         if (file is { IsValueCreated: true }) file.Value.Dispose();
     }
 
-    private static byte[] Shrink(byte[] masks, ImageVolume from, ImageShape to)
+    /// <summary>Puts masks on their canvases by the nearest pixels. The padding is not learned.</summary>
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    private static byte[] Place(byte[] masks, int slices, Letterbox box, ImageShape to)
     {
-        if (from.Height == to.Height && from.Width == to.Width) return masks;
-        var shrunk = new byte[from.Slices * to.Length];
-        int[] columns = [.. Enumerable.Range(0, to.Width).Select(x => (int)((x + 0.5) * from.Width / to.Width))];
-        for (int y = 0; y < from.Slices * to.Height; y++)
+        if (box.Content == box.Canvas && box.Image == (to.Height, to.Width)) return masks;
+        (int[] rows, int[] columns) = box.FindNearest(to.Height, to.Width);
+        var placed = new byte[checked(slices * to.Length)];
+        int written = 0;
+        for (int slice = 0; slice < slices; slice++)
         {
-            ReadOnlySpan<byte> row = masks.AsSpan((int)((y + 0.5) * from.Height / to.Height) * from.Width, from.Width);
-            for (int x = 0; x < to.Width; x++) shrunk[(y * to.Width) + x] = row[columns[x]];
+            foreach (int row in rows)
+            {
+                int start = ((slice * box.Image.Height) + row) * box.Image.Width;
+                foreach (int column in columns) placed[written++] = row < 0 || column < 0 ? MaskClasses.Ignored : masks[start + column];
+            }
         }
 
-        return shrunk;
+        return placed;
     }
 
-    private ImageShape ChooseMaskShape(MaskedImage image)
-    {
-        (int height, int width) = image.Facts.Size;
-        return new(Math.Min(height, MaskDetail * Spec.Input.Shape.Height), Math.Min(width, MaskDetail * Spec.Input.Shape.Width), 1);
-    }
+    private int MeasureSlice(int image) => MeasureStack(image).Length / ((2 * Spec.Neighbors) + 1);
 
-    private Block Decode(MaskedImage image)
+    private Block Decode(int image) => CaseReader.Read(Images[image], reader =>
     {
-        (ImageVolume volume, byte[] classes) = image.Open(Spec.Classes);
-        if (volume.Slices != image.Facts.Slices || (volume.Height, volume.Width) != image.Facts.Size)
+        VolumeOutline outline = Images[image].Facts.Outline;
+        if (reader.Outline != outline)
         {
-            throw new InvalidDataException($"{image.Image.Path} has changed its size since the job began: restore it, or train again");
+            throw new InvalidDataException(
+                $"{Images[image].Image.Path} has changed its size or geometry since the job began: restore it, or train again");
         }
 
-        ImageShape shape = ChooseMaskShape(image);
-        byte[] masks = Shrink(classes, volume, shape);
-        return new(Keep(Spec.Decode(volume)), Keep(masks), [.. Enumerable.Range(0, volume.Slices).Where(IsMarked)]);
+        ImageShape shape = MeasureMask(image);
+        byte[] masks = Place(reader.ReadClasses(Spec.Classes), outline.Slices, boxes[image], shape);
+        return new Block(Keep(reader.Decode(Spec)), Keep(masks), [.. Enumerable.Range(0, outline.Slices).Where(IsMarked)]);
 
         bool IsMarked(int slice) => masks.AsSpan(slice * shape.Length, shape.Length).ContainsAnyExcept<byte>(0, MaskClasses.Ignored);
-    }
+    });
 
     private Extent Keep(byte[] bytes)
     {

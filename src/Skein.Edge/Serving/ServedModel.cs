@@ -103,6 +103,16 @@ public sealed class ServedModel : IDisposable
         (values, slices, height, width),
         static (version, call) => version.As<EdgeSegmenter>().Segment(call.values.Span, call.slices, call.height, call.width));
 
+    /// <inheritdoc cref="EdgeSegmenter.Segment(ReadOnlySpan{byte}, int, int, int, ScanAxes)"/>
+    public byte[] Segment(ReadOnlyMemory<byte> pixels, int slices, int height, int width, ScanAxes axes) => Use(
+        (pixels, slices, height, width, axes),
+        static (version, call) => version.As<EdgeSegmenter>().Segment(call.pixels.Span, call.slices, call.height, call.width, call.axes));
+
+    /// <inheritdoc cref="EdgeSegmenter.Segment(ReadOnlySpan{float}, int, int, int, ScanAxes)"/>
+    public byte[] Segment(ReadOnlyMemory<float> values, int slices, int height, int width, ScanAxes axes) => Use(
+        (values, slices, height, width, axes),
+        static (version, call) => version.As<EdgeSegmenter>().Segment(call.values.Span, call.slices, call.height, call.width, call.axes));
+
     /// <summary>Runs a model of any task on tensors, such as a language model on token ids.</summary>
     /// <inheritdoc cref="OnnxModel.Run"/>
     public IReadOnlyDictionary<string, OnnxTensor> Run(IReadOnlyDictionary<string, OnnxTensor> inputs) =>

@@ -43,22 +43,28 @@ internal sealed class SegmentationFormat(ModelDescription description) : TaskFor
         byte[] synthetic = Input.Synthesize(SyntheticSlices).Inputs.Values.Single().As<byte>();
         Func<byte[], float[]> runExport = new EdgeSegmenter(export).ComputeLogits;
         using var original = new SegmentationPredictor(spec, RunOriginal);
-        using var exported = new SegmentationPredictor(spec, runExport);
-
         double difference = 0;
-        foreach (byte[] pixels in images.SelectMany(image => original.Decode(image.Image.OpenVolume())).Append(synthetic))
-        {
-            options.CancellationToken.ThrowIfCancellationRequested();
-            difference = Math.Max(difference, Difference.Between<float>(RunOriginal(pixels), runExport(pixels)));
-        }
+        using var exported = new SegmentationPredictor(spec, RunBoth);
 
+        RunBoth(synthetic);
         var metrics = new OriginalAndExport<IReadOnlyDictionary<string, double>>(Measure(original), Measure(exported));
         return new(difference, images.Length, metrics, SyntheticSlices, () => RunOriginal(synthetic), () => runExport(synthetic))
         {
             Notices = notice is null ? [] : [notice],
         };
 
-        float[] RunOriginal(byte[] pixels) => SegmentationTask.Run(model.Module, spec, pixels);
+        float[] RunOriginal(byte[] pixels)
+        {
+            options.CancellationToken.ThrowIfCancellationRequested();
+            return SegmentationTask.Run(model.Module, spec, pixels);
+        }
+
+        float[] RunBoth(byte[] pixels)
+        {
+            float[] logits = runExport(pixels);
+            difference = Math.Max(difference, Difference.Between<float>(RunOriginal(pixels), logits));
+            return logits;
+        }
 
         IReadOnlyDictionary<string, double> Measure(SegmentationPredictor predictor) =>
             images is [] ? new Dictionary<string, double>() : predictor.Summarize(predictor.Compare(images, new())).Metrics;

@@ -88,6 +88,7 @@ internal static class TaskOptionsOfJob
             Group = group,
             Workers = (place?.LocalWorldSize ?? workers, Math.Max(workers, place?.WorldSize ?? 1)),
             Progress = new ReadingLines(spec.Text ?? spec.Workload!).Report,
+            ImageProgress = static line => Messages.Inform(line),
         };
         if (!namesData) return options with { Data = "" };
         return options with

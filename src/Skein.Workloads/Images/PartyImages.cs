@@ -44,6 +44,7 @@ internal sealed class PartyImages(DataSchema schema, ImageShape agreedShape, Ima
         Notice? misfit = DeepRange.Compare(images, shape, file.Path, ReadingGroup.Alone)
             ?? CheckContrast(Array.ConvertAll(usable, static image => image.Pixels!), file.Path);
         if (misfit is not null) file.Notice(misfit);
+        foreach (Notice unturned in ScanWarnings.DescribeUnturned(images, shape, ReadingGroup.Alone)) file.Notice(unturned);
         return new([.. usable.Select(static image => (double)image.Class)], Encode)
         {
             Images = Array.ConvertAll(usable, image => ScannedImage.Identify(image.Entry, image.Pixels!, shape)),

@@ -15,8 +15,8 @@ internal sealed class SegmentationData(PreparedSegmentation images, TaskOptions 
     // Ranks divide a set only if each of them gets many volumes.
     private const int FewestDividedImages = 100;
 
-    // A volume's stored values, its mask's, and their classes, while it is decoded.
-    private const double OpenVoxelBytes = 10;
+    // The pooled buffers through which a thread passes a photo or a slice, and its mask.
+    private const double OpenPixelBytes = 24;
 
     // The current batch and the prefetched ones.
     private const int HeldBatches = 3;
@@ -43,23 +43,27 @@ internal sealed class SegmentationData(PreparedSegmentation images, TaskOptions 
         string[] classes = [.. Spec.Classes.Labels.Zip(images.Shares, static (label, share) => $"{label} {100 * share:0.##}%")];
         string slices = images.Scale.AreVolumes ? $"{Slices:N0} training slices of " : "";
         string patches = Patch == Spec.Stack ? "" : $", learned in patches of {Patch.Width}×{Patch.Height}";
+        string spacing = Spec.Grid.Spacing is { } millimeters ? $" at {millimeters} mm" : "";
         string[] lines =
         [
             $"{options.Data}: {training.Length:N0} training and {validation.Length:N0} validation {unit}{tested}",
             $"  {"classes",-11} {DataReport.Some(classes, DataReport.MostLabels)}",
-            $"  {"input",-11} {slices}{Spec.Input.Shape}{patches}",
+            $"  {"input",-11} {slices}{Spec.Input.Shape}{spacing}{patches}",
         ];
         return new(lines, DataReport.NotesFirst([.. images.Notices, .. Mirroring.Check(augmentation, Spec.Classes.Labels)]));
     }
 
     public MemoryNeed EstimateMemory(MemoryUse use)
     {
-        double largest = images.Sides.Training.Max(static one => (double)one.Facts.Slices * one.Facts.Size.Height * one.Facts.Size.Width);
+        MaskedImage[] all = [.. images.Sides.Training, .. images.Sides.Validation, .. images.Sides.Test];
+        double volumes = VolumeBudget.Shared.EstimatePeak(Array.ConvertAll(all, static one => one.Facts.Bytes));
+        IEnumerable<double> areas = all.Select(static one => (double)one.Facts.Size.Height * one.Facts.Size.Width);
+        double buffers = OpenPixelBytes * areas.OrderDescending().Take(Environment.ProcessorCount).Sum();
         // Training and validation take patches, but scoring takes whole slices, on a thread with a heap of its own.
         double scoring = sizeof(float) * UNet.SizeOf(Spec, Spec.Stack.Height * Spec.Stack.Width).Activations;
         double batches = (double)HeldBatches * Math.Min(use.Samples, Slices) * sizeof(float) * Patch.Length;
         var fit = new NetworkMemory(UNet.SizeOf(Spec, Patch.Height * Patch.Width), Slices) { BackwardShare = BackwardShare };
-        return MemoryNeed.Perhaps(SliceStore.MemoryBytes + (OpenVoxelBytes * largest) + scoring + batches) + fit.Estimate(use);
+        return MemoryNeed.Perhaps(SliceStore.MemoryBytes + volumes + buffers + scoring + batches) + fit.Estimate(use);
     }
 
     /// <summary>Creates the datasets, which decode nothing yet.</summary>
@@ -96,5 +100,9 @@ internal sealed class SegmentationData(PreparedSegmentation images, TaskOptions 
     private static uint ComputeChecksum(MaskedImage[] side) =>
         side.Aggregate(0u, static (sum, image) => BitOperations.Crc32C(sum, (ulong)image.Facts.Statistics.Hash + image.Facts.MaskChecksum));
 
-    private SliceStore CreateStore(MaskedImage[] side) => new(side, Spec, DataCache.ReadSize(RowMemory.Variable) ?? SliceStore.MemoryBytes);
+    private SliceStore CreateStore(MaskedImage[] side)
+    {
+        Action<string>? report = images.Scale.AreVolumes && options.Group.Rank == 0 ? options.ImageProgress : null;
+        return new(side, Spec, DataCache.ReadSize(RowMemory.Variable) ?? SliceStore.MemoryBytes, report);
+    }
 }

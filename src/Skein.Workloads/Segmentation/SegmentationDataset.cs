@@ -27,7 +27,6 @@ internal sealed class SegmentationDataset(
     // This share of the training patches is moved onto an object of the same volume, or small ones would hardly be seen.
     private const double FocusedShare = 0.4;
 
-    private readonly ImageShape whole = store.Spec.Stack;
     private readonly ImageShape patch = CutPatch(store.Spec, patchSide);
 
     public SliceStore Store => store;
@@ -94,10 +93,12 @@ internal sealed class SegmentationDataset(
         bool isFocused = EpochSeed is not null && !marked.IsEmpty && random.NextDouble() < FocusedShare;
         if (isFocused && !marked.Contains(slice)) slice = marked[random.Next(marked.Length)];
 
+        ImageShape whole = store.MeasureStack(image);
         byte[] pixels = ArrayPool<byte>.Shared.Rent(whole.Length + SliceView.Lanes);
-        byte[] mask = ArrayPool<byte>.Shared.Rent(store.MostMaskBytes);
+        byte[] mask = ArrayPool<byte>.Shared.Rent(store.MeasureMask(image).Length);
         ImageShape maskShape = store.Read(image, slice, pixels, mask);
-        Vector2 middle = patch == whole ? default : ChooseMiddle(mask.AsSpan(0, maskShape.Length), maskShape, isFocused, ref random);
+        Vector2 middle =
+            patch == whole ? default : ChooseMiddle(whole, mask.AsSpan(0, maskShape.Length), maskShape, isFocused, ref random);
         var view = SliceView.Around(middle, whole, patch);
         bool augments = EpochSeed is not null && augmentation != ImageAugmentation.None;
         if (augments) view = view.Distort(mayMirror: augmentation == ImageAugmentation.Flip, ref random);
@@ -108,7 +109,7 @@ internal sealed class SegmentationDataset(
         ArrayPool<byte>.Shared.Return(pixels);
     }
 
-    private Vector2 ChooseMiddle(ReadOnlySpan<byte> mask, ImageShape shape, bool isFocused, ref SplitMix64 random)
+    private Vector2 ChooseMiddle(ImageShape whole, ReadOnlySpan<byte> mask, ImageShape shape, bool isFocused, ref SplitMix64 random)
     {
         Vector2 size = SliceView.SizeOf(whole);
         var half = new Vector2(0.5f);

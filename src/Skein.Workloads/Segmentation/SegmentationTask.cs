@@ -41,6 +41,7 @@ internal sealed class SegmentationTask : LearningTask
         SkipBadImages = options.SkipBadRows,
         Seed = options.Seed,
         Rules = options.Rules,
+        Progress = options.Group.Rank == 0 ? options.ImageProgress : null,
     };
 
     public static ModelDescription Describe(SegmenterSpec spec) => new()

@@ -147,6 +147,10 @@ internal sealed record TaskOptions
     [JsonIgnore]
     public Action<long>? Progress { get; init; }
 
+    /// <summary>Takes lines about the progress of long passes over images.</summary>
+    [JsonIgnore]
+    public Action<string>? ImageProgress { get; init; }
+
     /// <summary>The most rows of a table that every rank may hold. Tests lower it.</summary>
     [JsonIgnore]
     public int MostSmallRows { get; init; } = TablePlan.SmallTableRows;

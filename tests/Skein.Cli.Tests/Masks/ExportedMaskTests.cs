@@ -1,8 +1,10 @@
+using System.Numerics;
 using System.Text.Json;
 using Microsoft.Extensions.DependencyInjection;
 using Skein.Data.Images;
 using Skein.Data.Tests.Images;
 using Skein.Edge;
+using Skein.TestKit;
 using SkiaSharp;
 using static Skein.Cli.Tests.Phantom;
 
@@ -47,6 +49,7 @@ public sealed class ExportedMaskTests : IDisposable
         Assert.Equal(classes, edge.Segment(PixelRange.OwnPercentiles.ToPixels(values), Slices, Height, Width));
         Assert.Throws<ArgumentException>(() => edge.Segment(values, Slices + 1, Height, Width));
         Assert.True(CheckOverlay(charts.GetProperty("worst")[0], edge) < CheckOverlay(charts.GetProperty("best")[0], edge));
+        await CheckTurnedCropAsync(edge);
         string[] shared = [Onnx, .. Directory.GetFiles($"{Run}/model")];
         Assert.All(shared, static file => Assert.DoesNotMatch("planted|\"jpeg", File.ReadAllText(file)));
     }
@@ -77,6 +80,30 @@ public sealed class ExportedMaskTests : IDisposable
 
         static SKColor[] Paint(Phantom one) =>
             [.. (one with { Gain = 1 }).Values.Take(Area).Select(static value => new SKColor((byte)value, (byte)(200 - value), 30))];
+    }
+
+    /// <summary>Compares the masks of a prone series with other pixels, which needs padding and tiles.</summary>
+    private async Task CheckTurnedCropAsync(EdgeSegmenter edge)
+    {
+        int[] values = [.. Series[3].Values.Reverse()];
+        foreach ((int slice, int[] pixels) in values.Chunk(Area).Index())
+        {
+            var file = new TestDicom(Height, Width, pixels)
+            {
+                [TestDicom.Position] = $@"0\0\{-slice}",
+                [TestDicom.Orientation] = @"-1\0\0\0\-1\0",
+                [(uint)DicomTag.PixelSpacing] = @"0.75\1.25",
+            };
+            TestImages.Save($"{folder}/prone/{Series[3].Name}/{slice}.dcm", file.Encode());
+        }
+
+        await InProcess.SucceedsAsync("predict", Run, $"{folder}/prone", "--output", $"{folder}/turned");
+        float[] scan = [.. values];
+        byte[] classes = edge.Segment(scan, Slices, Height, Width, CreateAxes(unit: 1));
+        Assert.Equal(Series[3].ReadPrediction($"{folder}/turned"), classes.Select(label => edge.MaskValues[label]));
+        Assert.Throws<ArgumentException>(() => edge.Segment(scan, Slices, Height, Width, CreateAxes(unit: 0.001f)));
+
+        static ScanAxes CreateAxes(float unit) => new(-1.25f * unit * Vector3.UnitX, -0.75f * unit * Vector3.UnitY, -unit * Vector3.UnitZ);
     }
 
     /// <summary>Checks an overlay of the report, and returns its volume's Dice.</summary>

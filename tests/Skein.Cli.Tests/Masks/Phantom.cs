@@ -28,6 +28,7 @@ internal sealed record Phantom(int Number, int Gain = 1, int SecondValue = 7)
                 [TestDicom.PatientId] = namesPatients ? $"planted-id{one.Number / 2}" : "",
                 [TestDicom.SeriesId] = $"1.{one.Number}",
                 [TestDicom.Position] = $@"0\0\{slice}",
+                [(uint)DicomTag.PixelSpacing] = @"1\1",
             };
             TestImages.Save($"{folder}/images/{one.Name}/{slice}.dcm", file.Encode());
             TestImages.Save($"{folder}/masks/{one.Name}/{slice}.png", MaskLabels.EncodePng(one.Mask.AsSpan(pixels), Height, Width));

@@ -115,8 +115,8 @@ public sealed class SegmentationTests : IDisposable
         Assert.Equal(3, predictor.Predict(PathOf("data/images/7"), PathOf("found")));
         using SKBitmap expected = SKBitmap.Decode(PathOf("data/masks/7/IM2.png")), found = SKBitmap.Decode(PathOf("found/IM2.png"));
         Assert.Equal(expected.Pixels, found.Pixels);
-        Assert.Equal(SlicePlane.Axial, data.Spec.Plane);
-        var coronal = PreparedSegmentation.Open(PathOf("data"), new(), data.Spec with { Plane = SlicePlane.Coronal });
+        Assert.Equal(SlicePlane.Axial, data.Spec.Grid.Plane);
+        var coronal = PreparedSegmentation.Open(PathOf("data"), new(), data.Spec with { Grid = new(SlicePlane.Coronal) });
         Assert.Contains(coronal.Notices, static notice => notice.Text.Contains("15 DICOM series", StringComparison.Ordinal));
 
         static IEnumerable<float> MarkBright(byte[] stack) => [.. new float[64], .. stack.Chunk(5).Select(static pixel => pixel[2] - 128)];
@@ -136,13 +136,13 @@ public sealed class SegmentationTests : IDisposable
         using var predictor = new SegmentationPredictor(stored, stacks => [.. stacks.Chunk(stored.Stack.Length).SelectMany(MarkAhead)]);
         double dice = predictor.Score(PathOf("data")).Metrics["dice"];
         byte[] mask = Predict();
-        Assert.All(data.Sides.Training.Concat(data.Scored), static one => Assert.Equal((6, 6), (one.Facts.Slices, one.OpenImage().Slices)));
+        Assert.All(data.Sides.Training.Concat(data.Scored), static one => Assert.Equal(6, one.Facts.Slices));
 
         Orient("data/imagesTr/0.nii", rowSpacing: 1);
 
         Assert.Equal(mask, Predict());
         Assert.Equal(dice, predictor.Score(PathOf("data")).Metrics["dice"]);
-        Assert.Equal(SlicePlane.Axial, DataSchema.Parse(MaskSchema.Describe(stored, patch: null).ToJson(), "the draft").Masks!.Plane);
+        Assert.Equal(SlicePlane.Axial, DataSchema.Parse(MaskSchema.Describe(stored, patch: null).ToJson(), "the draft").Masks!.Grid.Plane);
 
         // It copies a neighboring slice, so its mask depends on the plane.
         static IEnumerable<float> MarkAhead(byte[] stack) =>
@@ -200,11 +200,13 @@ public sealed class SegmentationTests : IDisposable
         var data = PreparedSegmentation.Open(PathOf("data"), new(), initial: null);
         using var dataset = new SegmentationDataset(new(data.Scored, data.Spec));
         using var identity = nn.Identity();
-        using SegmentationPredictor predictor = SegmentationTask.PredictorOf(identity, data.Spec);
+        float[] seen = [];
+        using var predictor = new SegmentationPredictor(data.Spec, pixels => seen = SegmentationTask.Run(identity, data.Spec, pixels));
 
         float[] trained = [.. dataset.Gather([0, 1, 2, 3, 4, 5], CPU).Features.contiguous().data<float>()];
+        CaseReader.Read(data.Scored[0], predictor.Segment);
 
-        Assert.Equal(trained, SegmentationTask.Run(identity, data.Spec, predictor.Decode(data.Scored[0].Image.OpenVolume()).Single()));
+        Assert.Equal(trained, seen);
     }
 
     [Fact]

@@ -1,6 +1,7 @@
 using System.IO.Compression;
 using System.Runtime.InteropServices;
 using Skein.Data.Images;
+using Skein.Data.Segmentation;
 using Skein.TestKit;
 using static Skein.Data.Tests.Images.ScanFolder;
 
@@ -25,7 +26,7 @@ public sealed class NiftiTests
                 byte[] file = Encode(order, reversed);
                 var volume = (NiftiVolume)ToEntry(Zip(file)).OpenVolume();
                 using var written = new MemoryStream();
-                volume.WriteMask(written, [.. Enumerable.Range(0, 24)], compress: false);
+                volume.WriteMask(written, file[Voxels..], [.. Enumerable.Range(0, 24)], compress: false);
                 byte[] mask = written.ToArray();
 
                 Assert.Equal(Numbered, ReadValues(volume));
@@ -58,6 +59,18 @@ public sealed class NiftiTests
 
         Write<short>(mask, Codes, 0, 0);
         Assert.Equal(Numbered, ReadValues(ToEntry(mask).OpenMask(image)));
+    }
+
+    [Theory]
+    [InlineData(12, 0.1f, false)]
+    [InlineData(12, 2, true)]
+    [InlineData(0, -1.1f, true)]
+    public void A_mask_with_another_origin_or_spacing_is_noticed(int offset, float value, bool isMisplaced)
+    {
+        byte[] mask = Encode();
+        Write(mask, SRow + offset, value);
+        ScanFlaws flaws = CaseReader.Read(new(ToEntry(Encode()), [ToEntry(mask)]), static reader => reader.Outline.Flaws);
+        Assert.Equal(isMisplaced ? ScanFlaws.MisplacedMask : ScanFlaws.None, flaws);
     }
 
     [Fact]

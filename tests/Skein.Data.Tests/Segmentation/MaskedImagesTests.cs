@@ -63,7 +63,7 @@ public sealed class MaskedImagesTests : IDisposable
         PreparedSegmentation data = Prepare();
 
         Assert.Equal(labels.Split(' '), data.Spec.Classes.Labels);
-        Assert.Equal(indices, data.Scored[0].Open(data.Spec.Classes).Classes[..values.Length]);
+        Assert.Equal(indices, data.Scored[0].ReadClasses(data.Spec.Classes)[..values.Length]);
     }
 
     [Fact]
@@ -73,7 +73,7 @@ public sealed class MaskedImagesTests : IDisposable
         Write((image, x) => x < 8 ? marks[image % 3] : 0);
         PreparedSegmentation data = Prepare();
 
-        IEnumerable<byte> classes = data.Sides.Training.Concat(data.Scored).SelectMany(image => image.Open(data.Spec.Classes).Classes);
+        IEnumerable<byte> classes = data.Sides.Training.Concat(data.Scored).SelectMany(image => image.ReadClasses(data.Spec.Classes));
         Assert.Equal(4 * 8 * Side, classes.Sum(static index => index));
     }
 
@@ -89,7 +89,7 @@ public sealed class MaskedImagesTests : IDisposable
         File.Delete(PathOf("masks/5.png"));
         TestImages.Save(PathOf("masks/5.jpg"), jpeg.ToArray());
 
-        byte[] classes = new MaskFolder(folder).Images[5].Open(Prepare().Spec.Classes).Classes;
+        byte[] classes = new MaskFolder(folder).Images[5].ReadClasses(Prepare().Spec.Classes);
 
         Assert.Equal(disc.Pixels.Select(static color => (byte)(color.Red / 255)), classes);
     }

@@ -105,6 +105,7 @@ internal sealed class DicomFile : IDisposable
         }
 
         if (DicomHeader.RepeatPositions(header.Frames)) throw DicomHeader.SeveralVolumes();
+        frames = [.. frames.Select(static (frame, at) => frame with { Index = at })];
         return header.Frames is [] ? frames : DicomHeader.Sort(frames, static frame => frame.Header);
     }
 

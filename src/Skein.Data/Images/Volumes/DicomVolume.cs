@@ -2,10 +2,13 @@ using System.Numerics;
 
 namespace Skein.Data.Images;
 
-/// <summary>The frames of a DICOM file or series, which have one size. Rows and columns stay as they are stored.</summary>
+/// <summary>The frames of a DICOM file or series, which have one size, with rows and columns as they are stored.</summary>
 internal sealed class DicomVolume(DicomFrame[] frames)
     : ImageVolume((frames.Length, frames[0].Header.Size.Height, frames[0].Header.Size.Width))
 {
+    // One missing slice doubles a step.
+    private const float UnevenStep = 1.5f;
+
     public override int Channels => frames[0].Format.Channels;
 
     public override ValueScale Scale { get; } = frames[0] switch
@@ -29,16 +32,51 @@ internal sealed class DicomVolume(DicomFrame[] frames)
         }
     }
 
+    public override Vector2 Spacing =>
+        Geometry is { } geometry && frames[0].Header.ReadDecimals(DicomTag.PixelSpacing, 2) is not null ? geometry.Spacing : default;
+
+    public override ScanFlaws Flaws =>
+        (HasGaps() ? ScanFlaws.MissingSlices : 0) | (TurnFrames(frames[0].Header, Slices).IsStored ? 0 : ScanFlaws.Unturned);
+
+    /// <summary>Returns the standard view of frames within their own plane.</summary>
+    public static VoxelOrder TurnFrames(DicomHeader header, int count)
+    {
+        VolumeAxis[] axes = new VolumeGeometry(header.Directions, Center: default).ChooseView(lengths: [2, 2, 1]);
+        return new([header.Size.Width, header.Size.Height, count], axes[2].Stored == 2 ? [axes[0], axes[1], new(2)] : null);
+    }
+
+    /// <summary>Returns the index that a slice has among the frames of its file.</summary>
+    public int FindFrame(int slice) => frames[slice].Index;
+
+    public override ImageVolume Reslice(SlicePlane plane)
+    {
+        // The frames of a clip follow time, and not an axis of the patient.
+        VoxelOrder order = frames[0].Header.Position != frames[^1].Header.Position && Geometry is { } geometry
+            ? geometry.ChooseView([Width, Height, Slices], plane)
+            : TurnFrames(frames[0].Header, Slices);
+        return order.IsStored ? this : new TurnedVolume(this, order) { Source = Source };
+    }
+
     public override void ReadValues(int slice, Span<float> values)
     {
         DicomFrame frame = frames[slice];
         frame.Format.Convert(frame.Bytes.Span, frame.Slope, frame.Intercept, values[..SliceLength]);
+    }
+
+    private bool HasGaps()
+    {
+        Vector3[] positions = [.. frames.Select(static frame => frame.Header.Position).OfType<Vector3>()];
+        float[] steps = [.. positions.Zip(positions.Skip(1), Vector3.Distance)];
+        return steps is not [] && steps.Max() > UnevenStep * steps.Min();
     }
 }
 
 /// <summary>One slice of a DICOM file.</summary>
 internal sealed record DicomFrame(DicomHeader Header, DicomPixels Format, ReadOnlyMemory<byte> Bytes)
 {
+    /// <summary>Its place in its file, from 0.</summary>
+    public int Index { get; init; }
+
     public double Slope { get; } = Header.ReadDecimals(DicomTag.RescaleSlope, 1) is [not 0 and var slope] ? slope : 1;
 
     public double Intercept { get; } = Header.ReadDecimals(DicomTag.RescaleIntercept, 1)?[0] ?? 0;

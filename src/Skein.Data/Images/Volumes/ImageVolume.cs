@@ -1,4 +1,7 @@
 using System.Buffers;
+using System.Numerics;
+using System.Runtime.CompilerServices;
+using System.Runtime.InteropServices;
 
 namespace Skein.Data.Images;
 
@@ -23,6 +26,14 @@ internal abstract class ImageVolume((int Slices, int Height, int Width) size)
     /// <summary>Null if the file does not say where it lies in the patient.</summary>
     public virtual VolumeGeometry? Geometry => null;
 
+    /// <summary>The width and height of a pixel in millimeters; zero if they are unknown.</summary>
+    public virtual Vector2 Spacing => Vector2.Zero;
+
+    /// <summary>How its slices run through the stored voxels.</summary>
+    public virtual VoxelOrder Order => new([Width, Height, Slices]);
+
+    public virtual ScanFlaws Flaws => ScanFlaws.None;
+
     public SlicePlane Plane => Slices > 1 && Geometry is { } geometry ? VolumeGeometry.FindPlane(geometry.Steps[2]) : SlicePlane.None;
 
     /// <summary>The file that errors name, or null.</summary>
@@ -31,7 +42,7 @@ internal abstract class ImageVolume((int Slices, int Height, int Width) size)
     /// <summary>The number of values of a slice.</summary>
     public int SliceLength => Height * Width * Channels;
 
-    /// <summary>Returns a view whose slices lie in another plane; this one unless it is NIfTI and both planes are known.</summary>
+    /// <summary>Returns the standard view of a scan in a plane, or by default in its own.</summary>
     public virtual ImageVolume Reslice(SlicePlane plane) => this;
 
     /// <summary>Writes a slice's values [height, width, channels], after the file's rescaling.</summary>
@@ -43,32 +54,32 @@ internal abstract class ImageVolume((int Slices, int Height, int Width) size)
     public virtual void Decode(int slice, ImageShape shape, Span<byte> pixels)
     {
         PixelRange range = ResolveRange(shape);
-        int storedBytes = Height * Width * RgbaPixels.Rgba;
-        int resizedBytes = shape.Height * shape.Width * RgbaPixels.Rgba;
         float[] values = ArrayPool<float>.Shared.Rent(SliceLength);
-        byte[] rgba = ArrayPool<byte>.Shared.Rent(storedBytes + resizedBytes);
-        Span<byte> stored = rgba.AsSpan(0, storedBytes);
-        Span<byte> resized = rgba.AsSpan(storedBytes, resizedBytes);
-
+        byte[] shades = ArrayPool<byte>.Shared.Rent(SliceLength);
         ReadValues(slice, values.AsSpan(0, SliceLength));
-        range.MapToRgba(values.AsSpan(0, SliceLength), stored);
-        BilinearResize.Apply(stored, Height, Width, resized, shape.Height, shape.Width);
-        RgbaPixels.Reduce(resized, shape.Channels, pixels[..shape.Length]);
+        range.Map(values.AsSpan(0, SliceLength), shades);
+        BilinearResize.Fit(shades.AsSpan(0, SliceLength), Height, Width, range: null, pixels[..shape.Length], shape.Height, shape.Width);
         ArrayPool<float>.Shared.Return(values);
-        ArrayPool<byte>.Shared.Return(rgba);
+        ArrayPool<byte>.Shared.Return(shades);
     }
 
     /// <summary>Writes a slice of a mask as <see cref="MaskLabels"/> [height, width].</summary>
     /// <exception cref="InvalidDataException">The mask is damaged, or a value is not a label.</exception>
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     public void ReadLabels(int slice, Span<int> labels)
     {
         float[] values = ArrayPool<float>.Shared.Rent(SliceLength);
         ReadValues(slice, values.AsSpan(0, SliceLength));
-        for (int i = 0; i < Height * Width; i++)
+        int channels = Channels;
+        ReadOnlySpan<int> bits = MemoryMarshal.Cast<float, int>(values.AsSpan(0, SliceLength));
+        for (int at = 0; at < Height * Width;)
         {
-            ReadOnlySpan<float> pixel = values.AsSpan(i * Channels, Channels);
-            labels[i] = MaskLabels.ToLabel(pixel) ?? throw NameFile(
+            ReadOnlySpan<float> pixel = values.AsSpan(at * channels, channels);
+            int label = MaskLabels.ToLabel(pixel) ?? throw NameFile(
                 new($"a mask must have whole numbers from 0 to {ushort.MaxValue} or 8-bit colors, but it has the value {pixel[0]}"));
+            int run = Math.Max(1, MaskLabels.MeasureRun(bits[(at * channels)..]) / channels);
+            labels.Slice(at, run).Fill(label);
+            at += run;
         }
 
         ArrayPool<float>.Shared.Return(values);
@@ -80,6 +91,7 @@ internal abstract class ImageVolume((int Slices, int Height, int Width) size)
         float[] rented = ArrayPool<float>.Shared.Rent(SliceLength);
         Span<float> values = rented.AsSpan(0, SliceLength);
         if (Slices == 1) ReadValues(0, values);
+        else WholeNumberCounts.TryCount(this, values)?.Complete(search);
         for (; !search.IsDone; search.EndPass())
         {
             for (int slice = 0; slice < Slices; slice++)

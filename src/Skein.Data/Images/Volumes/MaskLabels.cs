@@ -25,6 +25,9 @@ internal static class MaskLabels
         return whole is >= 0 and <= ushort.MaxValue && Math.Abs(pixel[0] - whole) <= Tolerance ? (int)whole : null;
     }
 
+    /// <summary>Returns the number of values at the start that equal the first.</summary>
+    public static int MeasureRun(ReadOnlySpan<int> values) => values.IndexOfAnyExcept(values[0]) is > 0 and var end ? end : values.Length;
+
     /// <summary>Returns a PNG file in 8-bit gray, 16-bit gray or color, as its labels need. Skia cannot write the second.</summary>
     public static byte[] EncodePng(ReadOnlySpan<int> labels, int height, int width)
     {

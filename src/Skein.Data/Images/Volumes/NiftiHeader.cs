@@ -55,6 +55,9 @@ internal sealed class NiftiHeader
     /// <summary>Of the stored axes: by the sform, else the qform, else the spacings alone.</summary>
     public VolumeGeometry Geometry { get; }
 
+    /// <summary>The millimeters in a unit of the <see cref="Geometry"/>, which may be a meter or a micrometer.</summary>
+    public float Unit => ((int)units[0] & 7) switch { 1 => 1000, 3 => 0.001f, _ => 1 };
+
     public bool IsOriented => codes[0] > 0 || codes[1] > 0;
 
     /// <exception cref="InvalidDataException">The voxels are not real numbers.</exception>

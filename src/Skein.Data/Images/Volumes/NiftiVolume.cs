@@ -1,5 +1,6 @@
 using System.IO.Compression;
 using System.Numerics;
+using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
 
 namespace Skein.Data.Images;
@@ -7,38 +8,36 @@ namespace Skein.Data.Images;
 /// <summary>A NIfTI file, whose slices look like those of a DICOM series in whatever order it stores its voxels.</summary>
 internal sealed class NiftiVolume : ImageVolume
 {
-    private static readonly VolumeAxis[] StoredOrder = [new(0), new(1), new(2)];
-
     private readonly NiftiHeader header;
-    private readonly VolumeAxis[] axes;
     private readonly byte[] voxels;
-
-    // The stored index of the view's first voxel, and the distances to the next column, row and slice.
-    private readonly int corner;
-    private readonly int[] strides;
 
     private NiftiVolume(NiftiHeader header, VolumeAxis[] axes, byte[] voxels)
         : base(Measure(header, axes))
     {
         this.header = header;
-        this.axes = axes;
         this.voxels = voxels;
-        int[] lengths = header.Lengths;
-        int[] stored = [1, lengths[0], lengths[0] * lengths[1]];
-        strides = Array.ConvertAll(axes, axis => axis.IsReversed ? -stored[axis.Stored] : stored[axis.Stored]);
-        corner = axes.Where(static axis => axis.IsReversed).Sum(axis => stored[axis.Stored] * (lengths[axis.Stored] - 1));
+        Order = new(header.Lengths, axes);
     }
 
     public override int Channels => 1;
 
     public override ValueScale Scale => ValueScale.Unknown;
 
-    public override VolumeGeometry? Geometry => header.IsOriented ? header.Geometry.Turn(axes) : null;
+    public override VolumeGeometry? Geometry => header.IsOriented ? header.Geometry.Turn(Order.Axes) : null;
+
+    public override Vector2 Spacing => header.Unit * header.Geometry.Turn(Order.Axes).Spacing;
+
+    public override VoxelOrder Order { get; }
+
+    public static NiftiHeader ReadHeader(Stream file)
+    {
+        using GZipStream? unzipped = Unzip(file);
+        return NiftiHeader.Read(new(unzipped ?? file, file.Length));
+    }
 
     public static (int Slices, int Height, int Width) Measure(Stream file)
     {
-        using GZipStream? unzipped = Unzip(file);
-        var header = NiftiHeader.Read(new(unzipped ?? file, file.Length));
+        NiftiHeader header = ReadHeader(file);
         (int, int, int) size = Measure(header, header.Geometry.ChooseView(header.Lengths));
         ScanBytes.CheckSize(size, header.VoxelBytes);
         return size;
@@ -63,7 +62,7 @@ internal sealed class NiftiVolume : ImageVolume
     public override ImageVolume Reslice(SlicePlane plane)
     {
         if (plane == SlicePlane.None || Plane == SlicePlane.None) return this;
-        return new NiftiVolume(header, header.Geometry.Align(plane), voxels) { Source = Source };
+        return new NiftiVolume(header, header.Geometry.ChooseView(header.Lengths, plane).Axes, voxels) { Source = Source };
     }
 
     public override void ReadValues(int slice, Span<float> values)
@@ -83,32 +82,34 @@ internal sealed class NiftiVolume : ImageVolume
         }
     }
 
-    /// <summary>Writes labels [slices, height, width] as a NIfTI file with this one's geometry and order of voxels.</summary>
+    /// <summary>Writes a NIfTI file with this one's geometry, given each stored voxel's index into some labels.</summary>
     /// <exception cref="InvalidDataException">A label is a color.</exception>
-    public void WriteMask(Stream output, ReadOnlySpan<int> labels, bool compress)
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    public void WriteMask(Stream output, byte[] classes, int[] labels, bool compress)
     {
-        ArgumentOutOfRangeException.ThrowIfNotEqual(labels.Length, Slices * Height * Width);
-        if (labels.ContainsAnyExceptInRange(0, ushort.MaxValue))
+        ArgumentOutOfRangeException.ThrowIfNotEqual(classes.Length, Slices * Height * Width);
+        int[] used = [.. labels.Where((_, index) => classes.Contains((byte)index))];
+        if (used.ContainsAnyExceptInRange(0, ushort.MaxValue))
         {
             throw new InvalidDataException("the model's classes are colors, which a NIfTI mask cannot hold: train it on gray masks");
         }
 
-        int labelBytes = MaskLabels.CountGrayBytes(labels);
-        var stored = new byte[checked(labels.Length * labelBytes)];
-        for (int row = 0; row < Slices * Height; row++)
-        {
-            int place = LocateRow(row / Height, row % Height);
-            foreach (int label in labels.Slice(row * Width, Width))
-            {
-                for (int part = 0; part < labelBytes; part++) stored[(place * labelBytes) + part] = (byte)(label >> (8 * part));
-                place += strides[0];
-            }
-        }
-
+        int labelBytes = MaskLabels.CountGrayBytes(used);
         using GZipStream? zipped = compress ? new(output, CompressionLevel.Optimal, leaveOpen: true) : null;
         Stream target = zipped ?? output;
         target.Write(header.EncodeForMask(labelBytes));
-        target.Write(stored);
+        int area = Height * Width;
+        var encoded = new byte[area * labelBytes];
+        for (int start = 0; start < classes.Length; start += area)
+        {
+            int written = 0;
+            foreach (byte index in classes.AsSpan(start, area))
+            {
+                for (int part = 0; part < labelBytes; part++) encoded[written++] = (byte)(labels[index] >> (8 * part));
+            }
+
+            target.Write(encoded);
+        }
     }
 
     private static GZipStream? Unzip(Stream file) =>
@@ -120,26 +121,28 @@ internal sealed class NiftiVolume : ImageVolume
     // Scripts often save a mask with an identity matrix. Turning such a mask would mirror it against its image.
     private static VolumeAxis[] AlignMask(NiftiHeader mask, ImageVolume image)
     {
-        VolumeAxis[] ofImage = (image as NiftiVolume)?.axes ?? StoredOrder;
+        VolumeAxis[] ofImage = image.Order.Axes;
         if (!mask.IsOriented || image.Geometry is not { } geometry) return ofImage;
         VolumeAxis[] aligned = mask.Geometry.Align(geometry.Steps);
         if (aligned.SequenceEqual(ofImage) || mask.Geometry.Coincides(geometry)) return aligned;
         throw new InvalidDataException("the mask has another orientation and position than its image: save it with the image's affine");
     }
 
-    private int LocateRow(int slice, int row) => corner + (slice * strides[2]) + (row * strides[1]);
-
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     private void Rescale<T>(int slice, Span<float> values)
         where T : unmanaged, INumber<T>
     {
         ReadOnlySpan<T> stored = MemoryMarshal.Cast<byte, T>(voxels.AsSpan());
+        double slope = header.Slope;
+        double intercept = header.Intercept;
+        int stride = Order.ColumnStride;
         for (int row = 0; row < Height; row++)
         {
-            int place = LocateRow(slice, row);
+            int place = Order.LocateRow(slice, row);
             foreach (ref float value in values.Slice(row * Width, Width))
             {
-                value = (float)((double.CreateTruncating(stored[place]) * header.Slope) + header.Intercept);
-                place += strides[0];
+                value = (float)((double.CreateTruncating(stored[place]) * slope) + intercept);
+                place += stride;
             }
         }
     }

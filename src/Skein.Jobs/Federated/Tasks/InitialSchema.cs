@@ -19,6 +19,18 @@ internal static class InitialSchema
         return schema with { Columns = [.. schema.Columns.OrderBy(column => Array.IndexOf(names, column.Name))] };
     }
 
+    /// <summary>Returns the schema with the geometry of a model, unless it states its own.</summary>
+    public static DataSchema AdoptGeometry(DataSchema schema, string? model)
+    {
+        if (model is null || schema.Image is not { } image) return schema;
+        ModelDescription description = Usage.OfData(() => ModelFolder.Describe(ModelFolder.Find(model)));
+        bool turnsScans = !schema.HasAnnotations && Usage.OfData(() => FindImageShape(description)) is { TurnsScans: true };
+        if (turnsScans) return schema with { Image = image with { TurnsScans = true } };
+        if (schema.Masks is not { Grid.KeepsScale: false } masks) return schema;
+        if (Usage.OfData(() => TaskRegistry.Of(description).DeriveSchema(description))?.Masks is not { } own) return schema;
+        return schema with { Masks = masks with { Grid = own.Grid with { Plane = masks.Grid.Plane } } };
+    }
+
     /// <exception cref="UsageException">The model has another target, other classes or other columns.</exception>
     public static void Check(InitialModel initial, DataSchema schema)
     {
@@ -60,7 +72,12 @@ internal static class InitialSchema
         throw new UsageException(
             $"--init-from {initial.Folder} reads {Name(shape)} where the schema gives it {Name(read)}: use the model's schema");
 
-        static string Name(ImageShape? images) => images is null ? "no images" : $"images of {images}";
+        static string Name(ImageShape? images) => images switch
+        {
+            null => "no images",
+            { TurnsScans: true } => $"images of {images} with '{SliceGrid.TurnField}'",
+            _ => $"images of {images}",
+        };
     }
 
     /// <summary>Returns the images that a model takes; null for none. Their range is left out, because sites take the model's.</summary>

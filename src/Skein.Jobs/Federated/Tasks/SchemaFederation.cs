@@ -113,6 +113,7 @@ internal sealed class SchemaFederation : FederatedTask
     public static SchemaFederation Of(FederatedJob job)
     {
         DataSchema schema = Usage.Of(() => job.Schema!.With(job.Positive, job.GroupColumn, job.TimeColumn));
+        schema = InitialSchema.AdoptGeometry(schema, job.Spec.InitFrom);
         Usage.Of(() => schema.ToTarget().DecidingAt(job.Threshold));
         var options = new TaskOptions
         {

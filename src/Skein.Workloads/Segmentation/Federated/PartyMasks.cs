@@ -54,12 +54,12 @@ internal sealed class PartyMasks(SegmenterSpec spec, ImageAugmentation augmentat
         file.RefuseSourceColumn("quantity:ALPHA");
         List<Notice> notices = [];
         ImageShape shape = spec.Input.Shape;
-        var scan = MaskScan.Run(SlicePlanes.Assign(listed, spec.Plane), shape, new() { SkipBadImages = file.Options.SkipBadRows }, notices);
+        var scan = MaskScan.Run(SlicePlanes.Assign(listed, spec.Grid), shape, new() { SkipBadImages = file.Options.SkipBadRows }, notices);
         MaskedImage[] images = scan.Images;
         if (images is []) throw new InvalidDataException($"{file.Path} has only bad images or masks");
         CheckValues(scan);
         scan.CheckThreshold(spec.Classes);
-        if (SlicePlanes.Compare(MaskedImages.ListEntries(images), spec.Plane) is { } turned) notices.Add(turned);
+        notices.AddRange(spec.DescribeFlaws(images));
         if (DeepRange.Compare(MaskedImages.ListEntries(images), shape, file.Path, ReadingGroup.Alone) is { } misfit) notices.Add(misfit);
         notices.ForEach(file.Notice);
 
@@ -84,8 +84,8 @@ internal sealed class PartyMasks(SegmenterSpec spec, ImageAugmentation augmentat
     private void CheckValues(MaskScan scan)
     {
         if (scan.Pixels.Keys.Where(value => spec.Classes.FindIndex(value) < 0).Order().ToArray() is not [var unknown, ..]) return;
-        ImageEntry mask = scan.Images.SelectMany(static image => image.ReadMask(image.Image.OpenVolume()))
-            .First(slice => slice.Values.Contains(unknown)).File;
+        MaskedImage marked = scan.Images.First(image => CaseReader.Read(image, reader => reader.Runs.Any(run => run.Value == unknown)));
+        ImageEntry mask = CaseReader.Read(marked, reader => reader.Mask.FindFile(unknown));
         throw new InvalidDataException(
             $"the mask {mask.Path} has the value {MaskClasses.Format(unknown)}, but the schema's 'masks' has only "
             + $"{NameLookup.List(Array.ConvertAll(spec.Classes.Values, MaskClasses.Format))}: correct it, or have it added to the schema");

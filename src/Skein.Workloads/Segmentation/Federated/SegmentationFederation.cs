@@ -25,7 +25,7 @@ internal static class SegmentationFederation
 
         ImageFederation.CheckRules(options, ModelTasks.Segmentation);
         SegmentationTask.CheckGroupColumn(options.GroupColumn);
-        var spec = new SegmenterSpec(ImageFederation.ScaleByConstants(shape), masks.Classes, masks.Neighbors) { Plane = masks.Plane };
+        var spec = new SegmenterSpec(ImageFederation.ScaleByConstants(shape), masks.Classes, masks.Neighbors) { Grid = masks.Grid };
         int patch = masks.Patch ?? int.MaxValue;
         var party = new PartyMasks(spec, Enum.Parse<ImageAugmentation>(options.Augment ?? "none", ignoreCase: true), patch);
         return new(UNet.Model, SegmentationLoss.Of, party.ReadScored, _ => SegmentationTask.Describe(spec))

@@ -41,7 +41,7 @@ internal static class SiteOverlap
     {
         MaskClasses classes = GetStore(rows).Spec.Classes;
         return from one in ListImages(rows)
-               let mask = one.Image.Open(classes).Classes
+               let mask = one.Image.ReadClasses(classes)
                from label in Enumerable.Range(1, classes.Count - 1)
                where mask.AsSpan().Contains((byte)label)
                select (one.FirstRow, label);

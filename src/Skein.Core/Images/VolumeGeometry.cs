@@ -22,6 +22,9 @@ internal sealed record VolumeGeometry(Vector3[] Steps, Vector3 Center)
 
     private static readonly int[][] Permutations = [[0, 1, 2], [1, 0, 2], [0, 2, 1], [2, 0, 1], [1, 2, 0], [2, 1, 0]];
 
+    /// <summary>The width and height of a pixel; zero unless both are lengths.</summary>
+    public Vector2 Spacing => float.IsNormal(Steps[0].Length() * Steps[1].Length()) ? new(Steps[0].Length(), Steps[1].Length()) : default;
+
     /// <summary>Returns the plane of slices with this normal.</summary>
     public static SlicePlane FindPlane(Vector3 normal) => Vector3.Abs(Vector3.Normalize(normal)) switch
     {
@@ -42,7 +45,14 @@ internal sealed record VolumeGeometry(Vector3[] Steps, Vector3 Center)
         return across < 0 ? axial : Align(Views[across]);
     }
 
-    public VolumeAxis[] Align(SlicePlane plane) => Align(Views[plane - SlicePlane.Sagittal]);
+    /// <summary>Returns the view in a plane. Without one, or if the volume is flat or oblique, it is the usual view.</summary>
+    public VoxelOrder ChooseView(int[] lengths, SlicePlane plane)
+    {
+        VolumeAxis[] usual = ChooseView(lengths);
+        int across = usual[2].Stored;
+        bool reslices = plane != SlicePlane.None && lengths[across] > 1 && FindPlane(Steps[across]) != SlicePlane.None;
+        return new(lengths, reslices ? Align(Views[plane - SlicePlane.Sagittal]) : usual);
+    }
 
     /// <summary>Returns the stored axes that are closest to three directions.</summary>
     public VolumeAxis[] Align(Vector3[] directions)
@@ -58,6 +68,15 @@ internal sealed record VolumeGeometry(Vector3[] Steps, Vector3 Center)
 
     /// <summary>Returns whether another volume has the same center, to within a voxel.</summary>
     public bool Coincides(VolumeGeometry other) => Vector3.Distance(Center, other.Center) <= Steps.Max(static step => step.Length());
+
+    /// <summary>Returns whether another volume of this size has the same pixels, and the same center to within half a voxel.</summary>
+    public bool HasGridOf(VolumeGeometry other)
+    {
+        const float Rounding = 0.01f;
+        Vector3 offset = other.Center - Center;
+        return Array.TrueForAll(Steps, step => Math.Abs(Vector3.Dot(offset, step)) <= (0.5f + Rounding) * step.LengthSquared())
+            && Steps.Zip(other.Steps).Take(2).All(static pair => (pair.First - pair.Second).Length() <= Rounding * pair.First.Length());
+    }
 }
 
 /// <summary>The anatomical plane of a volume's slices.</summary>

@@ -1,0 +1,89 @@
+namespace Skein.Data.Images;
+
+/// <summary>Reasons why a model may not see an image, or its mask, as it should.</summary>
+[Flags]
+internal enum ScanFlaws
+{
+    None = 0,
+    MissingSlices = 1,
+    MisplacedMask = 2,
+    Unturned = 4,
+    OtherPlane = 8,
+    Stretched = 16,
+    GuessedScale = 32,
+}
+
+/// <summary>Names the images that have <see cref="ScanFlaws"/>.</summary>
+internal static class ScanWarnings
+{
+    private const int NamedImages = 5;
+    private const string Retrain = "or train a new model (in a federation, with a newly drafted schema)";
+
+    /// <summary>Returns a warning for each kind of flaw, given this rank's images. Collective.</summary>
+    public static Notice[] Describe(IEnumerable<(ImageEntry Image, ScanFlaws Flaws)> local, ReadingGroup group)
+    {
+        Finding[] found =
+        [
+            .. from one in local
+               where one.Flaws != ScanFlaws.None
+               from flaw in Enum.GetValues<ScanFlaws>()
+               where (one.Flaws & flaw) != 0
+               group one.Image.Path by flaw into paths
+               select new Finding(paths.Key, paths.Count(), [.. paths.Take(NamedImages)]),
+        ];
+        Finding[][] ofRanks = group.AllGather(found);
+        return [.. ofRanks.SelectMany(static ofRank => ofRank).GroupBy(static one => one.Flaw).Select(Describe)];
+    }
+
+    /// <summary>Warns of this rank's DICOM files that a classifier should turn, but does not. Collective.</summary>
+    public static Notice[] DescribeUnturned(ImageEntry[] local, ImageShape model, ReadingGroup group)
+    {
+        if (model.TurnsScans) return [];
+        var flaws = new ScanFlaws[local.Length];
+        group.Together(() => ImageShares.InParallel(local.Length, at => flaws[at] = CheckOrientation(local[at])));
+        return Describe(local.Zip(flaws), group);
+    }
+
+    private static ScanFlaws CheckOrientation(ImageEntry image)
+    {
+        try
+        {
+            if (!image.IsDicom) return ScanFlaws.None;
+            DicomHeader header = image.Read(DicomFile.ReadHeader);
+            return DicomVolume.TurnFrames(header, count: 1).IsStored ? ScanFlaws.None : ScanFlaws.Unturned;
+        }
+        catch (InvalidDataException)
+        {
+            // Decoding reports it.
+            return ScanFlaws.None;
+        }
+    }
+
+    private static Notice Describe(IGrouping<ScanFlaws, Finding> findings)
+    {
+        int count = findings.Sum(static one => one.Count);
+        string names = string.Join(", ", findings.SelectMany(static one => one.Paths).Take(NamedImages));
+        string images = count > NamedImages ? $"{names} and {count - NamedImages:N0} more" : names;
+        return findings.Key switch
+        {
+            ScanFlaws.OtherPlane => new(NoticeCode.ImageRange,
+                $"the model will miss objects in {count:N0} DICOM series in another plane than its own ({images}): convert them to NIfTI, "
+                + "which is resliced"),
+            ScanFlaws.MissingSlices => new(NoticeCode.ImageGeometry,
+                $"slices are missing or unevenly spaced in {images}, so the model takes distant ones for neighbors: export whole series"),
+            ScanFlaws.MisplacedMask => new(NoticeCode.ImageGeometry,
+                $"the masks of {images} have another origin or spacing than their images, but are matched voxel by voxel: check that "
+                + "they belong to them, and save them with the images' affine"),
+            ScanFlaws.Unturned => new(NoticeCode.ImageGeometry,
+                $"this model reads DICOM as it is stored, so it may swap left and right in the unusual orientation of {images}: convert "
+                + $"them to NIfTI, {Retrain}"),
+            ScanFlaws.Stretched => new(NoticeCode.ImageGeometry,
+                $"this model stretches images to one shape, which distorts {images}: frame them like its training images, {Retrain}"),
+            _ => new(NoticeCode.ImageGeometry,
+                $"the pixel spacing of {images} is absent or implausible, so they are taken to be as wide as the model's usual scan: "
+                + "save them with their spacing in millimeters"),
+        };
+    }
+
+    private sealed record Finding(ScanFlaws Flaw, int Count, string[] Paths);
+}

@@ -1,0 +1,93 @@
+using Skein.Data.Images;
+
+namespace Skein.Data.Segmentation;
+
+/// <summary>
+/// Reads one image and its mask in a segmenter's view. Each file is opened at most once, and not at all for results that the
+/// <see cref="VolumeCache"/> has. Members throw <see cref="InvalidDataException"/> for a bad file. Not thread-safe.
+/// </summary>
+internal sealed class CaseReader
+{
+    // The true and the predicted class.
+    private const int ClassBytes = 2;
+
+    private readonly MaskedImage image;
+    private readonly VolumeSize size;
+    private readonly VolumeCache cache;
+    private SlicePlane? plane;
+    private VolumeOutline? outline;
+
+    private CaseReader(MaskedImage image, VolumeSize size)
+    {
+        this.image = image;
+        this.size = size;
+        cache = new(size, [image.Image, .. image.Masks]);
+    }
+
+    /// <summary>The memory that is reserved for it.</summary>
+    public long Bytes { get; private init; }
+
+    public ImageVolume Volume =>
+        field ??= Stored is DicomVolume && !image.Grid.KeepsScale ? Stored : Stored.Reslice(image.Grid.Plane);
+
+    public MaskFiles Mask => field ??= new(image, Volume);
+
+    public VolumeOutline Outline => outline ??= cache.Get(Name("outline"), MeasureOutline);
+
+    public MaskRun[] Runs => field ??= cache.GetArray(Name("mask"), () => Mask.ReadRuns());
+
+    private ImageVolume Stored => field ??= image.Image.OpenVolume();
+
+    /// <summary>Reads a case within the <see cref="VolumeBudget"/>. The result should not hold its voxels.</summary>
+    public static T Read<T>(MaskedImage image, Func<CaseReader, T> read)
+    {
+        var size = VolumeSize.Measure(image.Image);
+        long maskBytes = image.Masks is [var only] ? VolumeSize.Measure(only).Bytes : 0;
+        long bytes = size.Bytes + Math.Max(maskBytes, ClassBytes * size.Voxels);
+        return VolumeBudget.Shared.Run(bytes, () => read(new(image, size) { Bytes = bytes }));
+    }
+
+    /// <summary>Returns the statistics of the <see cref="MaskScan.Preview"/>, under the pixel range of an input.</summary>
+    public ImageStatistics MeasurePreview(ImageShape input) => cache.Get(Name($"preview {input.Mapping}"), () =>
+    {
+        // The check of a fixed range follows, and would otherwise open the scan again.
+        if (cache.IsUsed && input.Range is { IsRelative: false }) ValueSummary.OfDeep(new(size, image.Image), () => Stored);
+        return ScannedImage.Of(image.Image, MaskScan.DecodePreview(Volume, input), MaskScan.Preview, keep: false).Statistics;
+    });
+
+    /// <inheritdoc cref="SegmenterSpec.Decode"/>
+    public byte[] Decode(SegmenterSpec spec)
+    {
+        ImageShape input = spec.Input.Shape;
+        Letterbox box = spec.Plan(Outline).Box;
+        return cache.GetArray(Name($"pixels {box.Content} {box.Canvas} {input.Channels} {input.Mapping}"), () => spec.Decode(Volume));
+    }
+
+    /// <summary>Returns the class of each pixel: [slices, height, width].</summary>
+    public byte[] ReadClasses(MaskClasses classes)
+    {
+        int area = Outline.Size.Height * Outline.Size.Width;
+        var indices = new byte[checked(Outline.Slices * area)];
+        ReadOnlySpan<MaskRun> rest = Runs;
+        for (int start = 0; start < indices.Length; start += area)
+        {
+            int count = 0;
+            for (int covered = 0; covered < area; count++) covered += rest[count].Length;
+            classes.Encode(rest[..count], indices.AsSpan(start, area), value => Mask.FindFile(value).Path);
+            rest = rest[count..];
+        }
+
+        return indices;
+    }
+
+    private VolumeOutline MeasureOutline() =>
+        VolumeOutline.Of(Volume) with { Flaws = Volume.Flaws | (Mask.IsMisplaced ? ScanFlaws.MisplacedMask : ScanFlaws.None) };
+
+    // Training reads volumes in their own planes before it knows the model's, and those entries must serve the model too.
+    private string Name(string result)
+    {
+        bool turnsDicom = image.Grid.KeepsScale;
+        plane ??= image.Grid.Plane != SlicePlane.None ? image.Grid.Plane : cache.Get($"plane {turnsDicom}", () => Volume.Plane);
+        return $"{plane} {turnsDicom} {result}";
+    }
+}

@@ -1,0 +1,87 @@
+using System.Runtime.CompilerServices;
+using Skein.Data.Images;
+
+namespace Skein.Data.Segmentation;
+
+/// <summary>Consecutive pixels of one slice of a mask that have the same value.</summary>
+internal readonly record struct MaskRun(int Value, int Length);
+
+/// <summary>The files of a mask, opened in the view of their image.</summary>
+internal sealed class MaskFiles
+{
+    private const int MostValues = 256;
+
+    private readonly ImageVolume view, stored;
+    private readonly ImageVolume[] files;
+
+    /// <exception cref="InvalidDataException">The mask is damaged, or has another size.</exception>
+    public MaskFiles(MaskedImage image, ImageVolume view)
+    {
+        this.view = view;
+        // The mask of a DICOM slice has that file's rows and columns.
+        stored = (view as TurnedVolume)?.Stored ?? view;
+        files = Array.ConvertAll(image.Masks, file => file.OpenMask(stored));
+        string expected = DescribeSize(stored, stored.Slices / files.Length);
+        if (Array.Find(files, mask => DescribeSize(mask, mask.Slices) != expected) is not { } other) return;
+        bool hasGaps = stored.Flaws.HasFlag(ScanFlaws.MissingSlices);
+        throw new InvalidDataException(
+            $"the mask {other.Source!.Path} has {DescribeSize(other, other.Slices)} pixels, but {image.Image.Path} has {expected}: "
+            + $"{(hasGaps ? "add the missing slices of the series" : "save it at the size of its image")}, or pass --skip-bad-rows");
+    }
+
+    /// <summary>Whether its header puts it elsewhere than its image.</summary>
+    public bool IsMisplaced =>
+        files is [{ Geometry: { } ofMask }] && stored.Geometry is { } ofImage && stored.Spacing != default && !ofImage.HasGridOf(ofMask);
+
+    /// <exception cref="InvalidDataException">The mask is damaged, or its values are not classes.</exception>
+    public MaskRun[] ReadRuns()
+    {
+        ImageVolume current = files[0];
+        SliceReader<int> read = view == stored ? ReadStored : view.Order.Turn<int>(ReadStored, channels: 1);
+        var labels = new int[view.Height * view.Width];
+        List<MaskRun> runs = [];
+        HashSet<int> values = [];
+        for (int slice = 0; slice < view.Slices; slice++)
+        {
+            read(slice, labels);
+            AddRuns(labels, runs, values);
+            if (values.Count > MostValues) throw MaskScan.RefuseValues(current.Source!);
+        }
+
+        return [.. runs];
+
+        void ReadStored(int slice, Span<int> target)
+        {
+            current = files[slice / current.Slices];
+            current.ReadLabels(slice % current.Slices, target);
+        }
+    }
+
+    /// <summary>Returns the first file that has a value.</summary>
+    public ImageEntry FindFile(int value)
+    {
+        var labels = new int[stored.Height * stored.Width];
+        foreach (ImageVolume file in files[..^1])
+        {
+            file.ReadLabels(0, labels);
+            if (labels.Contains(value)) return file.Source!;
+        }
+
+        return files[^1].Source!;
+    }
+
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    private static void AddRuns(ReadOnlySpan<int> labels, List<MaskRun> runs, HashSet<int> values)
+    {
+        while (!labels.IsEmpty && values.Count <= MostValues)
+        {
+            var run = new MaskRun(labels[0], MaskLabels.MeasureRun(labels));
+            runs.Add(run);
+            values.Add(run.Value);
+            labels = labels[run.Length..];
+        }
+    }
+
+    private static string DescribeSize(ImageVolume volume, int slices) =>
+        $"{volume.Width}×{volume.Height}{(slices > 1 ? $"×{slices}" : "")}";
+}
