@@ -36,9 +36,9 @@ public sealed class FederatedMissedRunTests : IDisposable
     [Theory]
     [InlineData(true, false, false)]
     [InlineData(false, false, false)]
-    [InlineData(false, true, true, Traits = ["Platform", "Linux"])]
-    [InlineData(false, true, false, Traits = ["Platform", "Linux"])]
-    [InlineData(false, false, true, Traits = ["Platform", "Linux"])]
+    [InlineData(false, true, true)]
+    [InlineData(false, true, false)]
+    [InlineData(false, false, true)]
     [Trait("Platform", "x64")]
     public async Task A_device_that_missed_a_new_run_ends_like_one_that_never_knew_the_old(bool isEdge, bool grewTrees, bool growsTrees)
     {

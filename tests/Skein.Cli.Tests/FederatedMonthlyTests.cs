@@ -12,7 +12,7 @@ public sealed class FederatedMonthlyTests : IDisposable
     public void Dispose() => federation.Dispose();
 
     [Theory]
-    [InlineData("trees", Traits = ["Platform", "Linux"])]
+    [InlineData("trees")]
     [InlineData("linear")]
     public async Task A_finished_training_says_so_and_a_new_one_equals_a_new_federation(string model)
     {
@@ -33,7 +33,7 @@ public sealed class FederatedMonthlyTests : IDisposable
     }
 
     [Theory]
-    [InlineData("trees", Traits = ["Platform", "Linux"])]
+    [InlineData("trees")]
     [InlineData("linear")]
     public async Task An_initial_model_is_continued_and_its_rows_are_not_scored(string model)
     {
@@ -51,7 +51,6 @@ public sealed class FederatedMonthlyTests : IDisposable
     }
 
     [Fact]
-    [Trait("Platform", "Linux")]
     public async Task A_site_without_a_record_of_fitted_rows_warns_of_the_score()
     {
         CoordinatorJob job = JobOf("trees", 1);

@@ -17,7 +17,7 @@ public sealed class FederatedScoreOnlyTests : IDisposable
     public void Dispose() => federation.Dispose();
 
     [Theory]
-    [InlineData("trees", false, Traits = ["Platform", "Linux"])]
+    [InlineData("trees", false)]
     [InlineData("linear", true)]
     public async Task The_federations_model_is_scored_on_the_rows_that_its_training_has_not_used(string model, bool alsoOnTestData)
     {

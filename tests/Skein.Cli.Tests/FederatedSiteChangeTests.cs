@@ -69,7 +69,6 @@ public sealed class FederatedSiteChangeTests : IDisposable
 
     [Fact]
     [Trait("Tier", "Full")]
-    [Trait("Platform", "Linux")]
     public async Task A_new_site_gets_no_sum_until_the_others_accept_it()
     {
         CoordinatorJob job = JobOf("trees", 3) with { Privacy = new() { SecureAggregation = true } };
@@ -94,7 +93,6 @@ public sealed class FederatedSiteChangeTests : IDisposable
 
     [Fact]
     [Trait("Tier", "Full")]
-    [Trait("Platform", "Linux")]
     public async Task The_others_wait_for_a_site_that_accepts_the_new_one_late()
     {
         CoordinatorJob job = JobOf("trees", 3) with { Privacy = new() { SecureAggregation = true } };
@@ -122,7 +120,6 @@ public sealed class FederatedSiteChangeTests : IDisposable
 
     [Fact]
     [Trait("Tier", "Full")]
-    [Trait("Platform", "Linux")]
     public async Task A_restart_takes_back_a_site_without_which_the_others_refused_to_continue()
     {
         CoordinatorJob job = JobOf("trees", 3) with { Clients = 4, Privacy = new() { SecureAggregation = true } };

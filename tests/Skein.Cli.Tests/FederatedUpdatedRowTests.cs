@@ -5,7 +5,6 @@ using Skein.Training;
 namespace Skein.Cli.Tests;
 
 /// <summary>Rows that an earlier training has fitted, and whose cells differ in the next export.</summary>
-[Trait("Platform", "Linux")]
 public sealed class FederatedUpdatedRowTests : IDisposable
 {
     private const int Patients = 300, Inputs = 6;

@@ -14,7 +14,7 @@ public sealed class RefitTests : IDisposable
     [Theory]
     [InlineData("--model trees")]
     [InlineData("--model linear --learning-rate 0.3")]
-    [InlineData("--model trees --trees 50 --strategy federated --clients 2", Traits = ["Platform", "Linux"])]
+    [InlineData("--model trees --trees 50 --strategy federated --clients 2")]
     [InlineData("--model linear --learning-rate 0.1 --rounds 4 --strategy federated --clients 2")]
     public async Task The_saved_model_knows_the_latest_rows_and_the_scored_one_does_not(string options)
     {
@@ -51,7 +51,7 @@ public sealed class RefitTests : IDisposable
     }
 
     [Theory]
-    [InlineData("trees", Traits = ["Platform", "Linux"])]
+    [InlineData("trees")]
     [InlineData("linear")]
     public async Task Sites_keep_their_score_and_fit_all_rows(string model)
     {

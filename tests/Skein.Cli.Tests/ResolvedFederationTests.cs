@@ -33,7 +33,6 @@ public sealed class ResolvedFederationTests : IDisposable
     }
 
     [Fact]
-    [Trait("Platform", "Linux")]
     public async Task Sites_grow_the_trees_of_the_stored_defaults()
     {
         CoordinatorJob trees = Job with { Model = "trees" };
@@ -61,7 +60,6 @@ public sealed class ResolvedFederationTests : IDisposable
     [Theory]
     [InlineData(false)]
     [InlineData(true)]
-    [Trait("Platform", "Linux")]
     public async Task The_time_covers_the_earlier_attempts_of_the_same_training(bool growsTrees)
     {
         CoordinatorJob job = growsTrees ? Job with { Model = "trees", Trees = 2 } : WithDefaults(Job, NetworkDefaults);

@@ -162,7 +162,6 @@ public sealed class ResolvedJobTests : IDisposable
     }
 
     [Fact]
-    [Trait("Platform", "Linux")]
     public async Task Federated_trees_repeat_the_settings_in_their_job_file()
     {
         JobSpec job = CreateTableJob() with { Strategy = "federated", Model = "trees", MaxSteps = null, Clients = 2 };

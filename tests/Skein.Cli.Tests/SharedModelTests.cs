@@ -31,8 +31,8 @@ public sealed partial class SharedModelTests : IDisposable
     public void Dispose() => federation.Dispose();
 
     [Theory]
-    [InlineData("trees", "sick", Traits = ["Platform", "Linux"])]
-    [InlineData("trees", "cost", Traits = ["Platform", "Linux"])]
+    [InlineData("trees", "sick")]
+    [InlineData("trees", "cost")]
     [InlineData("mlp", "cost")]
     [InlineData("linear", "sick")]
     [InlineData(null, null)]
@@ -82,7 +82,7 @@ public sealed partial class SharedModelTests : IDisposable
     }
 
     [Theory]
-    [InlineData("trees", Traits = ["Platform", "Linux"])]
+    [InlineData("trees")]
     [InlineData("linear")]
     [Trait("Tier", "Full")]
     public async Task The_extremes_of_an_initial_model_are_not_shared(string model)
@@ -104,7 +104,6 @@ public sealed partial class SharedModelTests : IDisposable
     }
 
     [Fact]
-    [Trait("Platform", "Linux")]
     [Trait("Tier", "Full")]
     public async Task Columns_that_initial_trees_do_not_use_get_the_sites_values()
     {
@@ -121,6 +120,27 @@ public sealed partial class SharedModelTests : IDisposable
         Assert.Empty(Search([federation.PathOf("run")], summary.RunDirectory));
     }
 
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task No_party_saves_the_values_of_a_column_that_no_tree_reads()
+    {
+        IEnumerable<string> rows = Enumerable.Range(0, 90).Select(static row => $"{row % 2},Surname{row % 3},{row % 2}");
+        string data = TaskSamples.Lines(federation.PathOf(""), "owners.csv", rows.Prepend("x,owner,y"));
+        var schema = new DataSchema
+        {
+            Target = new("y", ColumnType.Category) { Values = ["0", "1"] },
+            Columns = [new("x", ColumnType.Number), new("owner", ColumnType.Category)],
+        };
+        CoordinatorJob job = HospitalFederation.JobOf("trees", 1) with { Schema = schema, TreeOptions = ["num_leaves=2"] };
+        var simulation = new SimulationJob { Schema = schema, Data = data, Model = "trees", Trees = 1, TreeOptions = job.TreeOptions };
+
+        (TrainSummary summary, DeviceResult[] sites) = await federation.RunAsync(job, _ => federation.Device("site", data));
+        FederatedResult simulated = await (simulation with { Clients = 2, RunDirectory = federation.PathOf("simulated") }).RunAsync();
+
+        string[] models = [summary.ModelDirectory!, sites[0].ModelDirectory, simulated.Summary.ModelDirectory!];
+        Assert.All(models.SelectMany(Directory.GetFiles), static file => Assert.DoesNotContain("Surname", File.ReadAllText(file)));
+    }
+
     [Theory]
     [InlineData("min_data_in_leaf=1", "min_data_in_leaf=1")]
     [InlineData("min_child_weight=0.5", "min_sum_hessian_in_leaf=0.5")]
@@ -131,7 +151,6 @@ public sealed partial class SharedModelTests : IDisposable
 
     [Fact]
     [Trait("Tier", "Full")]
-    [Trait("Platform", "Linux")]
     public async Task A_simulation_with_a_drafted_schema_holds_no_value_of_one_patient()
     {
         string run = federation.PathOf("run"), released = federation.PathOf("released"), schema = federation.PathOf("run/schema.json");
@@ -199,7 +218,8 @@ public sealed partial class SharedModelTests : IDisposable
         ModelDescription description = ModelFolder.Describe(run);
         Assert.True(SharedPreprocessing.Meets(description, 5));
         var table = TablePreprocessor.FromJson(description.Preprocessing!);
-        Assert.Equal(["ward0", "ward1", "ward2"], table.Columns.OfType<CategoryEncoder>().Single().Values.Except([""]));
+        CategoryEncoder ward = table.Columns.OfType<CategoryEncoder>().Single();
+        Assert.Equal(ward.IsUnused ? [] : ["ward0", "ward1", "ward2"], ward.Values.Except([""]));
         NumberEncoder marker = table.Columns.OfType<NumberEncoder>().Single();
         Assert.InRange(marker.Center, 10, 20);
         Assert.All(marker.Knots, knot => Assert.InRange(knot, -2, 2));

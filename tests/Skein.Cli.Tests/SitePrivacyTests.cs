@@ -39,8 +39,8 @@ public sealed class SitePrivacyTests : IDisposable
     }
 
     [Theory]
-    [InlineData("trees", 300, Traits = ["Platform", "Linux"])]
-    [InlineData("trees", 40, Traits = ["Platform", "Linux"])]
+    [InlineData("trees", 300)]
+    [InlineData("trees", 40)]
     [InlineData("linear", 300)]
     [InlineData("linear", 40)]
     [Trait("Tier", "Full")]
@@ -200,7 +200,6 @@ public sealed class SitePrivacyTests : IDisposable
 
     [Fact]
     [Trait("Tier", "Full")]
-    [Trait("Platform", "Linux")]
     public async Task Only_the_site_with_inverted_labels_is_warned()
     {
         IEnumerable<string> inverted =

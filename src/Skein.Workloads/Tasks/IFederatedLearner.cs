@@ -18,6 +18,9 @@ internal interface IFederatedLearner
     /// <summary>Returns the number of a fitted model's values, and the notes on its options.</summary>
     (long Values, IEnumerable<Notice> Notes) Describe(nn.Module model);
 
+    /// <summary>Returns the description to save with a fitted model: without the values of the columns that it does not read.</summary>
+    ModelDescription RemoveUnusedValues(ModelDescription description, nn.Module model);
+
     /// <summary>Runs the rounds that follow the earlier ones, and leaves the best in the model. All sites call it.</summary>
     IEnumerable<LearnerRound> Fit(nn.Module model, LearnerSite site, IEnumerable<LearnerRound> earlier);
 

@@ -49,6 +49,7 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
     private readonly bool isNew = plan.Model.Rounds == 0;
     private readonly Share training = new(), stopping = new();
     private TreeLoss? loss;
+    private LeafByLeaf? leafByLeaf;
     private double[]? firstScores;
     private OutputSample? sample;
     private float[] gradients = [], hessians = [];
@@ -73,6 +74,8 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
         SetWeights(training, null);
         if (plan.Stopping is { } held) SetWeights(stopping, held.TakesClassWeights ? plan.Settings.PositiveWeight(Imbalance) : null);
         ChooseLoss();
+        if (plan.Sites is { GrowsLeafByLeaf: true }) leafByLeaf = new(plan, network, training.Dataset);
+        leafByLeaf?.Load();
         Start();
         if (loss is not null) (gradients, hessians) = (new float[training.Scores.Length], new float[training.Scores.Length]);
         return loss?.Measure(training.Labels, training.Scores, gradients, hessians, training.Weights);
@@ -81,14 +84,10 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
     /// <summary>Grows one tree for each score.</summary>
     public BoostingRound Grow() => network.Run(() =>
     {
-        int foundNoSplit;
-        if (loss is null) network.Check(LightGbm.Update(handle, out foundNoSplit));
-        else network.Check(LightGbm.Update(handle, gradients, hessians, out foundNoSplit));
         // Even without a split, the first round carries the first scores.
         bool isFirst = isNew && rounds == 0;
-        TreeText? text = foundNoSplit == 0 || isFirst ? TreeText.Parse(LightGbm.TextOf(handle, roundsOfHandle++)) : null;
         rounds++;
-        if (text is not null && plan.Training.Groups is not null) text = text with { Trees = Prune(text.Trees) };
+        TreeText? text = leafByLeaf is null ? GrowAtOnce(isFirst) : GrowLeafByLeaf(leafByLeaf, isFirst);
         Span<double> sums = [Measure(training, 0), Measure(stopping, 1)];
         network.Sum(sums);
         if (text is not null) text = text with { Trees = [.. text.Trees.Select(RemoveLocalCount)] };
@@ -106,21 +105,50 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
 
     public void Dispose()
     {
+        leafByLeaf?.Dispose();
         _ = (LightGbm.FreeBooster(handle), LightGbm.FreeDataset(training.Dataset), LightGbm.FreeDataset(stopping.Dataset));
         handle = training.Dataset = stopping.Dataset = 0;
     }
 
-    // Creates LightGBM's booster, which begins at the shares' scores.
+    // Creates LightGBM's booster, which begins at the shares' scores. Beside LeafByLeaf, it only measures LightGBM's own objective.
     private void Start(string first = "")
     {
         SetScores(training);
         SetScores(stopping);
+        if (leafByLeaf is not null && loss is not null) return;
+        _ = LightGbm.FreeBooster(handle);
+        (handle, roundsOfHandle) = (0, 0);
         string objective = loss is null ? "is_provide_training_metric=true" : "objective=custom metric=none";
         string layout = PrefersRowWise ? "force_col_wise=false force_row_wise=true" : "";
-        string parameters =
-            plan.Parameters($"{first} {objective} {layout} tree_learner=data pre_partition=true num_machines={network.Machines}");
+        string parameters = plan.Parameters($"{first} {objective} {layout} {network.Parameters}");
+        network.Federation?.Repeat(leafByLeaf?.StartSums);
         network.Check(LightGbm.CreateBooster(training.Dataset, parameters, out handle));
+        network.Federation?.Repeat(null);
         if (stopping.Dataset != 0) network.Check(LightGbm.AddValidation(handle, stopping.Dataset));
+    }
+
+    private TreeText? GrowAtOnce(bool isFirst)
+    {
+        int foundNoSplit;
+        if (loss is null) network.Check(LightGbm.Update(handle, out foundNoSplit));
+        else network.Check(LightGbm.Update(handle, gradients, hessians, out foundNoSplit));
+        if (foundNoSplit != 0 && !isFirst) return null;
+        var text = TreeText.Parse(LightGbm.TextOf(handle, roundsOfHandle++));
+        return plan.Training.Groups is null ? text : text with { Trees = Prune(text.Trees) };
+    }
+
+    private TreeText? GrowLeafByLeaf(LeafByLeaf grower, bool isFirst)
+    {
+        TreeText text = loss is null ? grower.GrowByObjective(training.Labels, training.Scores) : grower.Grow(gradients, hessians);
+        if (text.Trees.All(static tree => tree.Splits.Count == 0) && !isFirst) return null;
+        Tree[] kept = plan.Training.Groups is null ? [.. text.Trees] : LeafGroups.Enforce(text.Trees, plan, network);
+        AddScores(training, plan.Training, kept);
+        if (plan.Stopping is { } held) AddScores(stopping, held, kept);
+
+        // After pruning, the sites that grow at once start another booster, and so send its sums again.
+        if (!kept.SequenceEqual(text.Trees)) grower.StartSums.Clear();
+        if (loss is null) Start();
+        return text with { Trees = kept };
     }
 
     // LightGBM writes the number of this rank's rows into a tree without splits, so the ranks' models would differ. Workers write the
@@ -144,8 +172,6 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
         if ((isPruned || loss is null) && plan.Stopping is { } held) AddScores(stopping, held, kept);
         if (!isPruned) return kept;
 
-        _ = LightGbm.FreeBooster(handle);
-        (handle, roundsOfHandle) = (0, 0);
         // With the same seed, every such booster would draw the same rows and features.
         string seed = plan.Settings.Parameters(plan.Model, plan.Training.PooledCount)["seed"];
         Start($"seed={(long.Parse(seed, CultureInfo.InvariantCulture) + rounds) & int.MaxValue}");
@@ -282,7 +308,7 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
             return share.Weight > 0 ? mean * share.Weight : 0;
         }
 
-        LightGbm.Check(LightGbm.GetScores(handle, dataset, out _, share.Scores));
+        if (leafByLeaf is null) LightGbm.Check(LightGbm.GetScores(handle, dataset, out _, share.Scores));
         return loss.Measure(share.Labels, share.Scores, share == training ? gradients : null, hessians, share.Weights);
     }
 

@@ -14,7 +14,8 @@ namespace Skein.Workloads.Trees;
 /// depend on the number of workers, a lone worker runs the data-parallel learner too, as two ranks that divide its threads.
 /// <para>
 /// When LightGBM splits a leaf of which a rank has no rows, its <c>ParallelPartitionRunner</c> takes the number of rows that go left from
-/// the four bytes before two arrays. They are zero with glibc. Elsewhere the process crashes, so there every booster holds all rows.
+/// the four bytes before two arrays. They are zero with glibc. Elsewhere the process crashes, so there every booster holds all rows, and
+/// a federation's site, which cannot, grows its trees <see cref="LeafByLeaf"/>.
 /// LightGBM's pull request 7418, merged after 4.7.0, corrects this. With a release that has it, every system can divide the rows.
 /// </para>
 /// </remarks>
@@ -31,7 +32,8 @@ internal sealed class LocalBoosters : IRoundSource
     /// <summary>The first booster's network, which counts its traffic.</summary>
     public TreeNetwork Network => boosters[0].Network;
 
-    private static bool CanDivideRows => SystemMemory.Current.HasZerosBeforeBlocks;
+    /// <summary>Whether LightGBM survives splitting a leaf of which a booster has no rows.</summary>
+    public static bool CanDivideRows => SystemMemory.Current.HasZerosBeforeBlocks;
 
     /// <summary>Reads this rank's share of the rows into bins. Collective.</summary>
     /// <param name="plan">The rows and the options.</param>

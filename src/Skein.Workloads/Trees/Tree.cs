@@ -19,12 +19,9 @@ internal readonly record struct TreeSplit(int Feature, float Threshold, bool IsM
         category >= 0 && category < 32 * Categories!.Length && ((Categories[(int)category / 32] >> (int)category) & 1) == 1;
 
     /// <summary>Returns the child that a row of features goes to.</summary>
-    public int Choose(ReadOnlySpan<float> row)
-    {
-        float value = row[Feature];
-        bool isLeft = Categories is not null ? Has(value) : float.IsNaN(value) ? IsMissingLeft : value <= Threshold;
-        return isLeft ? Left : Right;
-    }
+    public int Choose(ReadOnlySpan<float> row) => SendsLeft(row[Feature]) ? Left : Right;
+
+    public bool SendsLeft(float value) => Categories is not null ? Has(value) : float.IsNaN(value) ? IsMissingLeft : value <= Threshold;
 }
 
 /// <summary>One tree in LightGBM's text format. It keeps the fields that prediction does not need. Immutable.</summary>

@@ -27,6 +27,9 @@ internal sealed unsafe class TreeNetwork(IBoosterPeers? peers, SiteReduction? fe
     /// <summary>The number of boosters.</summary>
     public int Machines => peers?.Size ?? 1;
 
+    /// <summary>The parameters that make a booster use this network.</summary>
+    public string Parameters => $"tree_learner=data pre_partition=true num_machines={Machines}";
+
     /// <summary>The number of LightGBM's collectives so far.</summary>
     public long Calls { get; private set; }
 

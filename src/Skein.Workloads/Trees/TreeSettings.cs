@@ -92,6 +92,11 @@ internal sealed class TreeSettings
     /// <summary>Whether the trees are the same on any number of ranks.</summary>
     public bool IsInvariant => !Changed.Any(static option => option.Effect is OptionEffect.Objective or OptionEffect.PerRank);
 
+    /// <summary>An option for which LightGBM draws random numbers, as <c>KEY=VALUE</c>; or null.</summary>
+    public string? RandomOption => Changed
+        .Where(static option => option.Effect is OptionEffect.PerRun or OptionEffect.PerRank || option.IsBaggingFraction)
+        .Select(option => $"{option.Name}={given[option]}").FirstOrDefault();
+
     /// <summary>The option that a federation cannot apply, for example because it needs the median of a leaf; or null.</summary>
     public string? Unsummable => Text("objective") is "regression_l1" or "quantile" or "mape" ? $"objective={Text("objective")}"
         : Text("boost_from_average") == "false" ? "boost_from_average=false"

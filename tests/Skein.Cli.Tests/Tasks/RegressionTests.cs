@@ -54,7 +54,6 @@ public sealed class RegressionTests : IDisposable
     }
 
     [Fact]
-    [Trait("Platform", "Linux")]
     public async Task A_federation_calibrates_its_intervals_from_sums()
     {
         await NewTaskTests.JsonAsync(

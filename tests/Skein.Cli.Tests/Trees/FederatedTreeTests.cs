@@ -12,7 +12,6 @@ namespace Skein.Cli.Tests.Trees;
 
 /// <summary><c>--model trees</c> in simulations, and with a coordinator and devices in this process.</summary>
 [Trait("Tier", "Full")]
-[Trait("Platform", "Linux")]
 public sealed class FederatedTreeTests : IDisposable
 {
     private const int Rounds = 6;
@@ -67,6 +66,7 @@ public sealed class FederatedTreeTests : IDisposable
     }
 
     [Fact]
+    [Trait("Platform", "Linux")]
     public async Task Tiny_sites_can_be_bagged_and_a_skewed_amount_keeps_its_range()
     {
         string data = table.PathOf("amounts.csv");

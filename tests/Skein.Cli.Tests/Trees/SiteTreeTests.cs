@@ -8,7 +8,6 @@ namespace Skein.Cli.Tests.Trees;
 
 /// <summary>Sites as threads. The table is sorted by its target, so most sites have one class, and one has two rows.</summary>
 [Trait("Tier", "Full")]
-[Trait("Platform", "Linux")]
 public sealed class SiteTreeTests : IDisposable
 {
     private static readonly Range[] Skewed = [0..2, 2..100, 100..330, 330..];
@@ -39,10 +38,22 @@ public sealed class SiteTreeTests : IDisposable
         Assert.Contains("cat_threshold=", text);
         Assert.Equal(string.Concat(pooled.Format()), text);
         Assert.Equal(pooled.Rounds + 2, rounds.Length);
+        Assert.All(pooled.Content.Trees.Where(static tree => tree.Splits.Count > 0), tree =>
+        {
+            int width = pooled.Features.Count, leaves = tree.Leaves.Count;
+            float[] placeholders = PlaceholderRows.Create(tree, width);
+            var scores = new double[leaves];
+            tree.AddTo(placeholders, width, scores, [.. Enumerable.Range(0, leaves)], new (int, int)[leaves]);
+            Assert.Equal(tree.Leaves, scores);
+            Assert.False(PlaceholderRows.ReachAllLeaves(tree, placeholders.AsSpan(width), width));
+        });
     }
 
     [Theory]
     [InlineData("num_leaves=7")]
+    [InlineData("max_depth=3")]
+    [InlineData("path_smooth=5")]
+    [InlineData("min_data_in_leaf=40")]
     [InlineData("min_gain_to_split=1e9")]
     public async Task Continuous_columns_give_the_same_trees_for_any_sites_and_after_resuming(string option)
     {
@@ -106,6 +117,7 @@ public sealed class SiteTreeTests : IDisposable
     [Theory]
     [InlineData(0, "objective=regression")]
     [InlineData(0, "objective=huber")]
+    [InlineData(2, "is_unbalance=true")]
     [InlineData(3, "min_data_per_group=10")]
     public async Task Every_leaf_has_the_minimum_of_groups_and_later_rounds_continue_the_pruned_trees(int classes, string option)
     {
@@ -142,7 +154,7 @@ public sealed class SiteTreeTests : IDisposable
         TaskData data, TreeSettings settings, Range[] sites, params SharedRound[] earlier) =>
         GrowAsync(data, settings, sites, groups: null, minimumGroups: null, earlier);
 
-    // Only the last site has rows to stop by.
+    // Only the last site has rows to stop by. Every other site grows its trees leaf by leaf, which must change no message and no tree.
     private static async Task<(string Text, SharedRound[] Rounds)> GrowAsync(
         TaskData data, TreeSettings settings, Range[] sites, int[]? groups, int? minimumGroups, params SharedRound[] earlier)
     {
@@ -157,7 +169,9 @@ public sealed class SiteTreeTests : IDisposable
             using var model = (TreeModel)data.CreateModel("trees");
             TreeRows training = new(data.Splits.Train, rows[sites[site]]) { Groups = groups, MinimumGroups = minimumGroups };
             TreeRows stopping = new(data.Splits.Test, site == sites.Length - 1 ? null : []);
-            SharedRound[] rounds = [.. SharedRound.Grow(model, training, stopping, settings, new(sums), earlier)];
+            bool isLikeWindows = sites.Length > 1 && site % 2 == 0;
+            SiteSums connection = isLikeWindows ? new(sums) { GrowsLeafByLeaf = true } : new(sums);
+            SharedRound[] rounds = [.. SharedRound.Grow(model, training, stopping, settings, connection, earlier)];
             results[site] = (string.Concat(model.Format()), rounds);
         }
     }

@@ -105,14 +105,16 @@ public sealed class WindowsTests(Wine wine) : IClassFixture<Wine>, IDisposable
         TrainingResult.AssertSameLosses(runs[0].Losses(), runs[1].Losses());
     }
 
-    // Leaves this small would lie on one booster only if the rows were divided, and LightGBM would crash.
-    [Fact]
-    public async Task Trees_are_the_same_on_Linux_and_Windows()
+    // Divided rows would leave a booster without any in some of these leaves, and LightGBM would crash.
+    [Theory]
+    [InlineData("train penguins.csv")]
+    [InlineData("federated simulate penguins.csv --partition column:island")]
+    public async Task Trees_are_the_same_on_Linux_and_Windows(string command)
     {
         File.Copy(Repository.PathOf("data/penguins.csv"), PathOf("penguins.csv"));
-        const string Train = "train penguins.csv --target species --model trees --trees 3 --tree-option min_data_in_leaf=2 --json";
+        string train = $"{command} --target species --model trees --trees 3 --tree-option min_data_in_leaf=2 --json";
 
-        JsonElement[] runs = await BothAsync($"{Train} --run-dir linux", $"{Train} --run-dir windows");
+        JsonElement[] runs = await BothAsync($"{train} --run-dir linux", $"{train} --run-dir windows");
 
         Assert.Equal(runs[0].GetProperty("test_loss").GetDouble(), runs[1].GetProperty("test_loss").GetDouble(), 1e-5);
         TrainingResult.AssertSameLosses(runs[0].Losses(), runs[1].Losses());

@@ -135,7 +135,7 @@ internal sealed class DeviceRun(DeviceJob job, FederatedTask task, DeviceData da
         {
             if (outcome.Personal is null)
             {
-                ModelFolder.Write(folder, outcome.Description, saved);
+                ModelFolder.Write(folder, task.Learner?.RemoveUnusedValues(outcome.Description, saved) ?? outcome.Description, saved);
                 PublishedResults.RemovePersonalModels(directory.FullPath);
             }
             else

@@ -59,6 +59,7 @@ internal sealed class TreeCoordination(CoordinatorJob job, FederatedTask task, M
         }
 
         var model = history.IsRefitted ? rounds.Refitted! : rounds.Model;
+        description = task.Learner!.RemoveUnusedValues(description, model);
         return await run.ConcludeAsync(new(summary, description, model) { Sites = summary.ClientNames });
     }
 

@@ -38,9 +38,12 @@ internal sealed class TreeSimulation(SimulationJob job, FederatedTask task, Simu
         }
 
         TrainSummary summary = rounds.Summarize(job.Refit) with { ClientIds = rounds.Rounds[^1].Members };
-        return await run.ConcludeAsync(data.Score(summary, rounds.Model, privacy: null) with
+        FederatedOutcome scored = data.Score(summary, rounds.Model, privacy: null);
+        nn.Module model = rounds.Refitted ?? rounds.Model;
+        return await run.ConcludeAsync(scored with
         {
-            Model = rounds.Refitted ?? rounds.Model,
+            Model = model,
+            Description = learner.RemoveUnusedValues(scored.Description, model),
             AfterSaving = job.Compare ? saved => data.CompareAsync(saved, rounds.Model, cancellationToken) : null,
         });
     }

@@ -1,5 +1,4 @@
 using System.Text.Json;
-using Skein.Core.Platform;
 using Skein.Core.Units;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
@@ -26,11 +25,15 @@ internal sealed class FederatedTrees(TaskOptions options, TreeSettings settings,
 
     public int MostRounds(bool stopsEarly) => settings.MostRounds(stopsEarly);
 
-    // A site cannot hold all rows; see the remarks of LocalBoosters.
     public void Load()
     {
-        string? refusal = HostSystem.Refusal("growing federated trees", "run this on Linux, in WSL or in a container");
-        if (refusal is not null) throw new NotSupportedException(refusal);
+        // LeafByLeaf takes a new booster for every pass, which would repeat its draws. Bagging would also drop placeholders.
+        if (!LocalBoosters.CanDivideRows && settings.RandomOption is { } option)
+        {
+            throw new NotSupportedException(
+                $"federated trees with --tree-option {option} need Linux: remove the option, or run this in WSL or in a container");
+        }
+
         LightGbm.Load();
         _ = RootMessage.Probe();
     }
@@ -40,6 +43,9 @@ internal sealed class FederatedTrees(TaskOptions options, TreeSettings settings,
         var trees = (TreeModel)model;
         return (trees.ValueCount, settings.Check(trees.Target, trees.Features));
     }
+
+    public ModelDescription RemoveUnusedValues(ModelDescription description, nn.Module model) =>
+        options.Rules.RemovesUnusedValues ? TreeColumns.RemoveUnusedValues(description, [(TreeModel)model]) : description;
 
     public IEnumerable<LearnerRound> Fit(nn.Module model, LearnerSite site, IEnumerable<LearnerRound> earlier)
     {

@@ -15,22 +15,38 @@ internal sealed class SiteReduction(BoosterPair.Side ranks, SiteSums sites)
 
     private readonly RootMessage root = RootMessage.Probe();
     private double hessianUnit;
+    private List<double[]>? known;
+    private int recalled;
 
     /// <summary>The grid on which all gradients lie; null if they lie on none.</summary>
     public double? GradientUnit { get; set; }
 
+    /// <summary>The number of this rank's <see cref="PlaceholderRows"/>, which are not counted.</summary>
+    public int Placeholders { get; set; }
+
+    /// <summary>Answers the next sums from a list, and adds any further ones to it. Null ends that. All ranks call it.</summary>
+    public void Repeat(List<double[]>? sums)
+    {
+        known = sums;
+        recalled = 0;
+    }
+
     public void Sum(Span<double> values)
     {
+        if (TryRecall(values)) return;
         ranks.Sum(values);
         if (ranks.Rank == 0) sites.Sum(values);
         ranks.Broadcast(values);
+        known?.Add(values.ToArray());
     }
 
     public void SumHistograms(Span<double> pairs)
     {
+        if (TryRecall(pairs)) return;
         ranks.Sum(pairs);
         if (ranks.Rank == 0) sites.SumHistograms(pairs, GradientUnit ?? GradientRoom * hessianUnit, hessianUnit);
         ranks.Broadcast(pairs);
+        known?.Add(pairs.ToArray());
     }
 
     /// <summary>
@@ -43,13 +59,20 @@ internal sealed class SiteReduction(BoosterPair.Side ranks, SiteSums sites)
         else if (message.Length == sizeof(int)) PoolCount(ref MemoryMarshal.AsRef<int>(message));
     }
 
+    private bool TryRecall(Span<double> values)
+    {
+        double[]? earlier = known?.ElementAtOrDefault(recalled++);
+        earlier?.CopyTo(values);
+        return earlier is not null;
+    }
+
     private void PoolRoot(Span<byte> message)
     {
         ref double hessian = ref MemoryMarshal.AsRef<double>(message[root.Hessian..]);
         ref double gradient = ref MemoryMarshal.AsRef<double>(message[root.Gradient..]);
         ref int rows = ref MemoryMarshal.AsRef<int>(message[root.Rows..]);
         // All sites send this order, whatever their library's.
-        Span<double> sums = [hessian, gradient, rows];
+        Span<double> sums = [hessian, gradient, rows - Placeholders];
         Sum(sums);
         hessianUnit = TreeLoss.GridFor(sums[0] / 8);
         if (ranks.Rank > 0) sums.Clear();

@@ -13,6 +13,9 @@ internal sealed class SiteSums(Action<Memory<long>> add)
 
     private long[] entries = [];
 
+    /// <summary>Whether this site grows its trees <see cref="LeafByLeaf"/>. The other sites cannot tell.</summary>
+    public bool GrowsLeafByLeaf { get; init; } = !LocalBoosters.CanDivideRows;
+
     public void Sum(Memory<long> values) => add(values);
 
     /// <summary>Adds up numbers of any size.</summary>
