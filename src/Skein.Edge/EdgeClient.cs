@@ -36,7 +36,7 @@ public sealed partial class EdgeClient : IDisposable
         (this.connection, this.options) = (connection, options ??= new());
         foreach (string path in new[] { options.Data, options.TestData }.OfType<string>()) _ = Rows.ReadCsv(path, batchSize: 1).Any();
         served = new DeviceModel(connection.StateDirectory, LargestDownload);
-        device = new DeviceClient(connection with { Subscriber = served });
+        device = new DeviceClient(connection with { Subscriber = served, CheckRowPrivacy = OnnxTrainer.RefuseSamplePrivacy });
         try
         {
             served.Load();

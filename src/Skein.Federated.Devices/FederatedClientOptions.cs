@@ -92,6 +92,9 @@ public sealed record FederatedClientOptions
     /// <summary>Whether the device's statistics and its DP-SGD treat each declared group as one sample.</summary>
     internal bool HasGroups { get; init; }
 
+    /// <summary>Runs before anything is sent under the privacy of samples, and throws if that would not hold here. May be null.</summary>
+    internal Action? CheckRowPrivacy { get; init; }
+
     /// <summary>The bytes of a reply that may arrive in one round trip. Null: 64 KB, so a coordinator sees a download's pace.</summary>
     internal int? ReceiveWindow { get; init; }
 

@@ -80,7 +80,7 @@ public sealed class PrivacyUnitTests : IDisposable
             Rounds = 1,
             BatchSize = 5,
             Workers = 1,
-            Privacy = new() { Scope = PrivacyScope.Samples, NoiseMultiplier = 2 },
+            Privacy = new() { Scope = PrivacyScope.Samples, NoiseMultiplier = 2, DeviceSamples = 20 },
             RunDirectory = federation.PathOf("run"),
         };
 

@@ -27,8 +27,9 @@ public sealed class CsvReader : IDisposable
     /// <summary>Prefers the separator of a model's training data to detection, if the first line has it.</summary>
     internal CsvReader(Stream stream, string name, CsvSettings settings)
     {
-        Blocks = new(stream, name, settings.Encoding, decodesLate: true);
+        Blocks = new(stream, name, settings.Encoding, decodesLate: true) { IsolatesRows = settings.IsolatesRows };
         ReadOnlySpan<byte> head = settings.Separator is null ? Blocks.Peek() : default;
+        if (settings.IsolatesRows) head = TakeFirstLine(head.TrimStart("\r\n"u8));
         char? trained = settings.Trained?.Separator;
         bool hasTrained = trained is { } known && head.IndexOfAny((byte)known, (byte)'\n') is >= 0 and var at && head[at] == known;
         Separator = settings.Separator ?? (hasTrained ? trained!.Value : Detect(head, settings));
@@ -170,6 +171,12 @@ public sealed class CsvReader : IDisposable
         Array.Copy(array, larger, keep);
         ArrayPool<T>.Shared.Return(array);
         array = larger;
+    }
+
+    private static ReadOnlySpan<byte> TakeFirstLine(ReadOnlySpan<byte> text)
+    {
+        int end = text.IndexOfAny("\r\n"u8);
+        return end < 0 ? text : text[..(end + 1)];
     }
 
     // The separator that gives the most records one width. Commas lose ties, because they are also decimal marks.

@@ -36,6 +36,9 @@ internal sealed record CsvSettings
 
     /// <summary>Whether <c>'-1'</c> is always the escaped text <c>-1'</c>, as under data rules 1 and 2.</summary>
     public bool DropsOpeningQuotes { get; init; }
+
+    /// <summary>Whether only these settings and the header decide how a row is read. It needs <see cref="HasHeader"/>.</summary>
+    public bool IsolatesRows { get; init; }
 }
 
 /// <summary>
@@ -61,6 +64,11 @@ internal sealed class CsvSource
     /// <exception cref="InvalidDataException">The file is empty, or its header is unusable.</exception>
     public CsvSource(Func<Stream> open, string name, CsvSettings settings, Action<Notice> notify)
     {
+        if (settings is { IsolatesRows: true, HasHeader: false, Separator: null })
+        {
+            throw RowIsolation.Refuse($"{name} has no header that shows its separator", "pass --separator");
+        }
+
         using Stream stream = open();
         using var reader = new CsvReader(stream, name, settings);
         if (reader.Separator == settings.Quote || reader.Separator == settings.Escape)
@@ -74,8 +82,7 @@ internal sealed class CsvSource
         (this.open, this.name, this.settings) = (open, name, settings with { Separator = reader.Separator });
         Table = new CsvTable(reader, name, settings, keepsRowNames: true);
         IsUnquoted = reader.Blocks.Style.Quote == QuoteStyle.NoQuote;
-        footer = new(() => ReadRecords(null), (line, what) => notify.Invoke(
-            NoticeCode.TableLayout, $"skipped {what} at the end of {name} (line {line})"));
+        footer = new(() => ReadRecords(null), NoteFooter);
         endOfValues = new(FindEndOfValues);
     }
 
@@ -142,6 +149,12 @@ internal sealed class CsvSource
         return line + 1;
     }
 
+    private void NoteFooter(long line, string what)
+    {
+        if (settings.IsolatesRows) throw RowIsolation.RefuseFooter(name, $"{what} (line {line})");
+        notify.Invoke(NoticeCode.TableLayout, $"skipped {what} at the end of {name} (line {line})");
+    }
+
     private void NoteQuotes(CsvReader reader)
     {
         string quote = ShellWord.Quote("\"");
@@ -152,10 +165,11 @@ internal sealed class CsvSource
         }
         else if (MergedRows.FindLine(reader, Table) is { } line)
         {
+            string finding = $"{name}, line {FindFirstMerge() ?? line}: a quote joins lines that may be separate rows";
+            string remedy = $"pass --quote none if they are, or --quote {quote} if they are one value";
+            if (settings.IsolatesRows) throw RowIsolation.Refuse(finding, remedy);
             hasNotedQuotes = true;
-            notify.Invoke(NoticeCode.AmbiguousValues,
-                $"{name}, line {FindFirstMerge() ?? line}: a quote joins lines that may be separate rows; pass --quote none if they are, "
-                + $"or --quote {quote} if they are one value");
+            notify.Invoke(NoticeCode.AmbiguousValues, $"{finding}; {remedy}");
         }
     }
 

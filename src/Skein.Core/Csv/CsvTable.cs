@@ -30,11 +30,12 @@ public sealed class CsvTable
         bool quotesFirstField = sample.Length > 1 && reader.WidthOf(1).Fields > 0 && reader.IsQuoted(1, 0);
         Header = new TableHeader(sample, name, settings, quotesFirstField, keepsRowNames);
         firstLine = Header.Records == 0 ? 0 : reader.LineOf(Header.Records - 1) + 1;
-        quotesEverything = sample.Index().All(row =>
+        string[][] evidence = settings.IsolatesRows ? sample[..Header.Records] : sample;
+        quotesEverything = !settings.IsolatesRows && sample.Index().All(row =>
             row.Item.Index().All(cell => cell.Item == "" || reader.IsQuoted(row.Index, cell.Index)));
-        quotesAllText = sample is [var first, ..]
+        quotesAllText = evidence is [var first, ..]
             && first.Index().Any(cell => cell.Item != "" && reader.IsQuoted(0, cell.Index) && !CellText.NeedsQuotes(cell.Item));
-        quotesWords = [.. Enumerable.Range(0, Header.Width).Select(field => QuotesWords(reader, sample, field))];
+        quotesWords = [.. Enumerable.Range(0, Header.Width).Select(field => QuotesWords(reader, evidence, field))];
         Numbers = DetectNumbers(reader, settings);
         // Semicolons suggest a locale with decimal commas, where 1.234 is a thousand.
         string? unclear = reader.Separator != ';' ? null : sample.Skip(Header.Records)

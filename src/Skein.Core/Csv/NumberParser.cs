@@ -32,6 +32,9 @@ public sealed class NumberParser(char mark = '\0', char fallback = '.')
     /// <summary>If set, <c>450,-</c> is negative, as under data rules 1 to 5, and this is called for each such number.</summary>
     private Action? OnDashAsMinus { get; init; }
 
+    /// <summary>Whether 1,234 is refused, because the decimal point is only assumed.</summary>
+    private bool RefusesCommas { get; init; }
+
     /// <summary>Creates each column's parser from sample cells. In CSV, a column without evidence follows the others.</summary>
 #if NET9_0_OR_GREATER
     public static NumberParser[] Detect(int columns, int rows, Func<int, int, ReadOnlySpan<char>> cell, char? separator, char? decimalMark)
@@ -70,6 +73,9 @@ public sealed class NumberParser(char mark = '\0', char fallback = '.')
         return isNumber;
     }
 
+    /// <summary>Returns a parser that learns nothing from its cells. Without a mark, it takes a point and refuses any comma.</summary>
+    internal static NumberParser CreateFixed(char? decimalMark) => new(decimalMark ?? '.') { RefusesCommas = decimalMark is null };
+
     /// <summary>Returns whether a dash stands for the cents of a price, as in <c>450,-</c>.</summary>
     internal static bool HasDashedCents(ReadOnlySpan<char> cell)
     {
@@ -80,12 +86,13 @@ public sealed class NumberParser(char mark = '\0', char fallback = '.')
 
     private bool TryParseAsWritten(ReadOnlySpan<char> cell, out double value)
     {
+        value = 0;
+        if (RefusesCommas && cell.Contains(',')) return false;
         if (mark != 0) return TryParse(cell, mark, out value);
         if (!cell.ContainsAny('.', ',')) return TryParse(cell, '.', out value);
         bool point = TryParse(cell, '.', out _), comma = TryParse(cell, ',', out _);
         char own = point && comma && cell.Contains(',') ? fallback : point ? '.' : comma ? ',' : '\0';
         if (point || comma) mark = Settle?.Invoke(own) ?? own;
-        value = 0;
         return mark != 0 && TryParse(cell, mark, out value);
     }
 

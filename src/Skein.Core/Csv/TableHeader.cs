@@ -31,7 +31,7 @@ public sealed class TableHeader
         // A row to predict that lacks some values is not a title.
         if (trained?.IsHeader(sample[top]) == false && sample[0].Length == sample[top].Length) top = 0;
         string[] head = [.. sample[top].Select(static name => CellText.Unescape(name.Trim()).ToString())];
-        string[][] rows = sample[(top + 1)..];
+        string[][] rows = settings.IsolatesRows ? [] : sample[(top + 1)..];
         if (head.Length > MaxColumns) throw new InvalidDataException($"{file} has {head.Length} columns; the limit is {MaxColumns}");
         bool isUnderlined = hasHeader is null && !settings.KeepsUnderline && rows is [var second, ..] && Underlines(second, head);
         if (isUnderlined) rows = rows[1..];
@@ -72,7 +72,7 @@ public sealed class TableHeader
         bool hasIndex = false;
         for (int field = 0; field < head.Length; field++)
         {
-            if (head[field] == "" && rows.All(row => At(row, field) == "")) empty.Add(field);
+            if (head[field] == "" && !settings.IsolatesRows && rows.All(row => At(row, field) == "")) empty.Add(field);
             else if (isNamed && names.Count == 0 && head.Length > field + 1
                 && (head[field] == "Unnamed: 0" || (head[field] == "" && field == empty.Count)))
             {

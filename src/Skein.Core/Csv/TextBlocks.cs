@@ -63,6 +63,9 @@ public sealed partial class TextBlocks : IDisposable
     /// <summary>The current block's quoting. Another quote character has changed places with the double quote in its bytes.</summary>
     internal QuoteStyle Style { get; private set; } = QuoteStyle.Default;
 
+    /// <summary>Whether a block that is not UTF-8 is refused, because one row would choose the encoding of the others.</summary>
+    internal bool IsolatesRows { get; init; }
+
     internal bool HasMasks => masks.Count > 0 || Style.Quote == QuoteStyle.NoQuote;
 
     internal bool HasUnclosedQuote => masks.Exists(static mask => mask.Mask == UnclosedQuote);
@@ -128,7 +131,7 @@ public sealed partial class TextBlocks : IDisposable
             System.Text.Unicode.Utf8.ToUtf16(bytes, text, out int valid, out int count, replaceInvalidSequences: false);
         if (status == OperationStatus.Done) return count;
         Encoding.Latin1.GetChars(bytes, text);
-        return NotWestern().IsMatch(text[..bytes.Length])
+        return IsolatesRows || NotWestern().IsMatch(text[..bytes.Length])
             ? throw new InvalidDataException(
                 $"{name}, line {Line + CountLines(bytes[..valid])} is not UTF-8; save the file as UTF-8, or name its encoding (--encoding)")
             : CodePagesEncodingProvider.Instance.GetEncoding(1252)!.GetChars(bytes, text);

@@ -98,6 +98,9 @@ public sealed record ImageTask
     /// <summary>Whether boxes refer to a photo's stored pixels only if it is sideways and its annotation states their size.</summary>
     internal bool OrientsBoxesBySize { get; init; }
 
+    /// <summary>Whether the images are private, so that none may decide how another is read, or whether it is used.</summary>
+    internal bool IsolatesImages { get; init; }
+
     /// <summary>Returns the options of the split, for a process that has the keys of all images.</summary>
     internal SplitRequest PlanSplit(List<Notice> notices) =>
         new("image", notices) { Share = ValidationSplit, Seed = Seed, GroupColumn = GroupColumn, Rules = Rules };

@@ -40,7 +40,7 @@ internal sealed record SchemaRows(DataSchema Schema, Table Table, Column[] Input
     {
         SchemaColumn[] inputs = [.. schema.Inputs];
         var reader = new TargetReader(schema.ToTarget());
-        List<ColumnSpec> specs = [.. inputs.Select(static column => new ColumnSpec(column.Name, column.Type.ToKind()))];
+        List<ColumnSpec> specs = [.. inputs.Select(Request)];
         if (sourceColumn is not null) specs.Add(new ColumnSpec(sourceColumn, ColumnKind.Text));
         string[] groups = table.GetColumns(roles?.Group);
         specs.AddRange(groups.Select(static name => new ColumnSpec(name, ColumnKind.Text)));
@@ -76,6 +76,9 @@ internal sealed record SchemaRows(DataSchema Schema, Table Table, Column[] Input
             Validation = validation,
         };
         return rows.Withhold([.. groups, .. ColumnRoles.SplitLists(roles?.Ignored ?? [], table).Select(table.GetColumn)], notice);
+
+        ColumnSpec Request(SchemaColumn column) =>
+            new(column.Name, column.Type.ToKind()) { DayFirst = table.Options.IsolatesRows ? column.DayFirst : null };
 
         string? ProblemOf(TableBatch batch, int row, double target)
         {

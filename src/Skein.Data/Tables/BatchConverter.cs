@@ -59,6 +59,7 @@ internal sealed class BatchConverter(
         {
             if (spec.IsWeight || spec.ReadsBadCellsAsMissing) return;
             ReadOnlySpan<char> text = batch.Columns[at].TextOf(row);
+            if (options.IsolatesRows) RefuseOtherNotation(at, batch, row);
             if (!options.SkipBadRows)
             {
                 throw BadRow($"{batch.Places.Describe(row)}, column '{spec.Name}': {CellText.Quote(text)} {Explain(at, text)}");
@@ -73,6 +74,22 @@ internal sealed class BatchConverter(
 
         isBad = bad;
         return columns;
+    }
+
+    // Skipping such a cell would leave those that fit both notations, and misread them.
+    private void RefuseOtherNotation(int at, RawBatch batch, int row)
+    {
+        ReadOnlySpan<char> text = batch.Columns[at].TextOf(row);
+        string? option = specs[at].Kind switch
+        {
+            ColumnKind.Number when options.DecimalMark is null && NumberParser.IsNumber(text) => "--decimal . or --decimal ,",
+            ColumnKind.DateTime when options.DayFirst is null && CellConverter.IsDayFirst(text) is not null => "--date-order dmy or mdy",
+            _ => null,
+        };
+        if (option is null) return;
+        throw RowIsolation.Refuse(
+            $"{batch.Places.Describe(row)}, column '{specs[at].Name}': the notation of {CellText.Quote(text)} is not declared",
+            $"pass {option}");
     }
 
     private void CheckWeights(Column weights, Cells cells, RawBatch batch, ref bool[]? isBad)
@@ -304,6 +321,7 @@ internal sealed class BatchConverter(
                 : "has dates that must start with the month, unlike the training data, so all are read that way");
         }
 
+        if (options.IsolatesRows && specs[at].DayFirst is null) RefuseOtherNotation(at, batch, row);
         return own ?? specs[at].DayFirst ?? throw new InvalidDataException(
             $"{batch.Places.Describe(row)}, column '{specs[at].Name}': the date {CellText.Quote(batch.Columns[at].TextOf(row))} is "
             + "ambiguous, since it may start with the day or the month; pass --date-order dmy or mdy, or write dates as 2024-01-31");

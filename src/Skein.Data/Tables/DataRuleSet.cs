@@ -156,6 +156,7 @@ internal sealed record DataRuleSet(int Version)
     public bool GrowsSmallFederatedTrees => Since(5);
     public bool CountsGroupsOfCategories => Since(4);
     public bool CountsGroupsEverywhere => Since(5);
+    public bool CountsCopiesWithinGroups => Since(7);
 
     private bool Since(int version) => Version >= version;
 }

@@ -19,6 +19,7 @@ internal sealed class DateOrders(Table table)
 
     private bool? Search(int column)
     {
+        if (table.Options.IsolatesRows) return null;
         foreach (RawBatch batch in table.ReadFromStart(column))
         {
             for (int row = 0; row < batch.Count; row++)

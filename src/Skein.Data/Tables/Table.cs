@@ -367,6 +367,7 @@ public sealed class Table
         bool mayLackHeader = Options.HasHeader is null && Schema.First is { Kinds: null, UnnamedFields: null }
             && (name.StartsWith("column_", StringComparison.Ordinal) || ColumnNames.Any(IsSentence));
         string advice = mayLackHeader ? "; if that row is data, --header false names the columns column_1, column_2 and so on" : "";
+        if (Options.IsolatesRows && Schema.First.Kinds is null) advice = "; under differential privacy, the header must be the first row";
         throw new InvalidDataException($"{Name} has no column '{name}'; its columns are {NameLookup.List(ColumnNames)}{advice}");
 
         static bool IsSentence(string text) => text.AsSpan().Count(' ') >= 4;

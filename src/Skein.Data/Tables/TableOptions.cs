@@ -100,6 +100,9 @@ public sealed record TableOptions
     /// <summary>Whether <c>450,-</c> is 450, unless <see cref="Trained"/> decides that. Under data rules 1 to 5, it is -450.</summary>
     internal bool ReadsDashedCents { get; init; } = true;
 
+    /// <summary>Whether these options come from <see cref="IsolateRows"/>.</summary>
+    internal bool IsolatesRows { get; private init; }
+
     /// <summary>How the model that will read the table read its training data. The other options take precedence.</summary>
     internal TableReading? Trained { get; init; }
 
@@ -215,6 +218,13 @@ public sealed record TableOptions
             ? throw new FormatException($"--encoding must be a name such as utf-8, windows-1251, shift_jis or gbk, but is '{name}'")
             : name;
     }
+
+    /// <summary>
+    /// Returns the options for private data: a row's values depend only on that row, the header and the options. A file that would need
+    /// its other rows as evidence is refused.
+    /// </summary>
+    internal TableOptions IsolateRows() =>
+        this with { IsolatesRows = true, HasHeader = HasHeader ?? true, SkipsDialectDetection = true, InfersUnits = false };
 
     /// <summary>Returns these options with the way in which some rules read cells and infer their types.</summary>
     internal TableOptions Under(DataRuleSet rules) => this with

@@ -5,7 +5,7 @@ namespace Skein.Data;
 
 /// <summary>
 /// Decides per column whether 12:30 is a number of seconds or a bad cell, from the first values in the table. So all passes and ranks skip
-/// the same rows.
+/// the same rows. Private rows have no vote, so there it is always a number.
 /// </summary>
 internal sealed class TimeColumns(Table table)
 {
@@ -16,7 +16,8 @@ internal sealed class TimeColumns(Table table)
     /// <summary>Returns whether a column has more times of day or durations than plain numbers.</summary>
     public bool Contains(int column) => !table.Options.SkipsTimeSpellings && found.GetOrAdd(column, Search);
 
-    private bool Search(int column) => ListVotes(column).Where(static vote => vote != 0).Take(Voters).Sum() > 0;
+    private bool Search(int column) =>
+        table.Options.IsolatesRows || ListVotes(column).Where(static vote => vote != 0).Take(Voters).Sum() > 0;
 
     private IEnumerable<int> ListVotes(int column)
     {

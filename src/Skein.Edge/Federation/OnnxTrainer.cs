@@ -63,12 +63,13 @@ internal sealed class OnnxTrainer : ILocalTrainer, IDisposable
         evaluation?.Dispose();
     }
 
+    /// <exception cref="FederatedException">Always: the gradient graph has no gradients of single samples.</exception>
+    public static void RefuseSamplePrivacy() =>
+        throw new FederatedException("Skein.Edge does not support sample-level privacy: use a LibTorch client, or --privacy clients");
+
     private (ClientUpdate, double) Train(LocalRound round, CancellationToken cancellationToken)
     {
-        if (round.PrivateSteps is not null)
-        {
-            throw new FederatedException("Skein.Edge does not support sample-level privacy: use a LibTorch client, or --privacy clients");
-        }
+        if (round.PrivateSteps is not null) RefuseSamplePrivacy();
 
         if (round.Round > 1) served.SaveProvisional(() => package.ModelWith(round.Parameters));
         if (round.IsRefit) samples.BeginRefit();

@@ -11,6 +11,7 @@ namespace Skein.Federated.Devices;
 /// <summary>Enforces a <see cref="DevicePolicy"/> on the coordinator's tasks, and keeps the device's own privacy account on disk.</summary>
 internal sealed partial class PolicyGuard
 {
+    private const string FileName = "privacy.json";
     private const double DefaultDelta = 1e-5;
 
     // With a smaller norm, the noise could underflow in single precision.
@@ -20,6 +21,7 @@ internal sealed partial class PolicyGuard
     private readonly string path;
     private readonly bool knowsMembers, hasGroups;
     private readonly SentRecord? sent;
+    private Action? checkRowPrivacy;
     private Account account;
     private int? run;
 
@@ -27,11 +29,12 @@ internal sealed partial class PolicyGuard
     /// <exception cref="FederatedException">The stored account is damaged, or <see cref="JoinRun"/> refuses.</exception>
     public PolicyGuard(FederatedClientOptions options, DeviceState state)
     {
-        (path, knowsMembers) = (Path.Combine(options.StateDirectory, "privacy.json"), options.Members is not null);
+        (path, knowsMembers) = (Path.Combine(options.StateDirectory, FileName), options.Members is not null);
         sent = options.Sent;
         Sites = new KnownSites(options);
         hasGroups = options.HasGroups;
-        account = Load();
+        checkRowPrivacy = options.CheckRowPrivacy;
+        account = Load(path, accountant);
         if (options.Run is { } joined) JoinRun(joined);
         Measure();
         DevicePolicy asked = options.Policy, stored = account.Policy;
@@ -72,6 +75,14 @@ internal sealed partial class PolicyGuard
 
     private string UnitOfSamples => PrivacyUnit.Of(PrivacyScope.Samples, hasGroups);
 
+    /// <summary>Returns the options with the maximum epsilon that the device has stored, unless they name another.</summary>
+    /// <exception cref="FederatedException">The stored account is damaged.</exception>
+    public static FederatedClientOptions AddStoredBudget(FederatedClientOptions options)
+    {
+        DevicePolicy stored = Load(Path.Combine(options.StateDirectory, FileName), new()).Policy;
+        return options with { Policy = options.Policy with { MaximumEpsilon = options.Policy.MaximumEpsilon ?? stored.MaximumEpsilon } };
+    }
+
     /// <summary>Enters a training. Call it before any authenticated call, from which the coordinator learns the device's unit.</summary>
     /// <exception cref="FederatedException">The device has protected another unit in this training.</exception>
     public void JoinRun(int number)
@@ -97,6 +108,12 @@ internal sealed partial class PolicyGuard
         {
             CheckSum(task, policy);
             Sites.Admit(task.Protection!.Sum);
+        }
+
+        if (task.Protection?.Steps is not null)
+        {
+            checkRowPrivacy?.Invoke();
+            checkRowPrivacy = null;
         }
 
         if (RequiresNoise) ApproveNoise(task, policy);
@@ -199,7 +216,7 @@ internal sealed partial class PolicyGuard
         ? " (without a list of members, only this device's share of the noise counts)"
         : "";
 
-    private Account Load()
+    private static Account Load(string path, RenyiAccountant accountant)
     {
         if (!File.Exists(path)) return new Account(new DevicePolicy(), []);
         try

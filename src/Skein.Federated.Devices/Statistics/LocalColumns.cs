@@ -27,7 +27,7 @@ public sealed class LocalColumns
         : this(rows) => (this.readNumbers, this.readCategories) = (readNumbers, readCategories);
 
     /// <summary>The number of rows.</summary>
-    public int Rows { get; }
+    public int Rows { get; private init; }
 
     /// <summary>Adds a number column with one value per row. NaN, and anything beyond the range of float32, counts as missing.</summary>
     /// <exception cref="ArgumentException">The name is taken, or the number of values is not <see cref="Rows"/>.</exception>
@@ -50,6 +50,9 @@ public sealed class LocalColumns
         IEnumerable<string> tokens = Checked(name, rows).SelectMany(row => row.Distinct().Take(mostPerRow));
         categories.Add(name, ([.. tokens.CountBy(static token => token)], mostPerRow));
     }
+
+    /// <summary>Returns the columns of a simulated client without rows, which still adds its noise.</summary>
+    internal static LocalColumns CreateEmpty() => new(rows: 1, static _ => [], static _ => []) { Rows = 0 };
 
     /// <summary>Like <see cref="AddTokens"/>, but a category counts once for each group. A row changes a count by at most 1.</summary>
     internal void AddGroupedTokens(string name, IEnumerable<IEnumerable<string>> rows, int mostPerRow, string[] groups)

@@ -80,7 +80,7 @@ public sealed partial class StatisticsQuery
         }
 
         // Integer division rounds towards zero, so the norm cannot grow.
-        for (int i = 0; isMean && i < answer.Length; i++) total[i] += answer[i] / columns.Rows;
+        for (int i = 0; isMean && i < answer.Length; i++) total[i] += answer[i] / Math.Max(1, columns.Rows);
     }
 
     private sealed record Content(IReadOnlyList<ColumnSum> Sums, StatisticsNoise? Noise);

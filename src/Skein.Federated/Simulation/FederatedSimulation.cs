@@ -43,19 +43,28 @@ public sealed partial class FederatedSimulation : IDisposable
     /// <param name="data">The samples of all clients.</param>
     /// <param name="clients">
     /// The sample indices of each client, one or more, read on demand. <see cref="DataPartition"/> creates them, or
-    /// <see cref="DrawnClients"/> for more clients than samples.
+    /// <see cref="DrawnClients"/> for more clients than samples. With both, one more sample moves the others, so the ε of
+    /// <see cref="SamplePrivacy"/> holds only if each sample belongs to one client whatever the other samples are.
     /// </param>
     /// <exception cref="ArgumentException">There is no client, or one has no samples.</exception>
     /// <exception cref="NotSupportedException">The model has no trainable parameters, or one is not float32 on the CPU.</exception>
     public FederatedSimulation(
         Func<nn.Module<Tensor, Tensor>> createModel, Func<Tensor, Tensor, Tensor> loss, Dataset<(Tensor Features, Tensor Labels)> data,
         IReadOnlyList<IReadOnlyList<int>> clients)
+        : this(createModel, loss, data, clients, allowsEmptyClients: false)
+    {
+    }
+
+    /// <summary>Can take clients without samples. Under differential privacy they act like any other, so as not to stand out.</summary>
+    internal FederatedSimulation(
+        Func<nn.Module<Tensor, Tensor>> createModel, Func<Tensor, Tensor, Tensor> loss, Dataset<(Tensor Features, Tensor Labels)> data,
+        IReadOnlyList<IReadOnlyList<int>> clients, bool allowsEmptyClients)
     {
         ArgumentNullException.ThrowIfNull(createModel);
         ArgumentNullException.ThrowIfNull(loss);
         ArgumentNullException.ThrowIfNull(data);
         ArgumentNullException.ThrowIfNull(clients);
-        if (clients.Count == 0 || clients.Any(static samples => samples.Count == 0))
+        if (clients.Count == 0 || (!allowsEmptyClients && clients.Any(static samples => samples.Count == 0)))
         {
             throw new ArgumentException("there must be at least one client, and each needs at least one sample", nameof(clients));
         }
@@ -313,7 +322,7 @@ public sealed partial class FederatedSimulation : IDisposable
                         client, first, begin, data, clients[client], Groups, plan, strategy, samplePrivacy.Round!,
                         samplePrivacy.Round!.SamplingRate * SamplesPerClient, samplePrivacy.GeneratorOf(client), cancellationToken);
                 trained[index] = (losses, seen, learnt.Steps, vectorBytes, 0);
-                return learnt;
+                return learnt with { Steps = Math.Max(1, learnt.Steps) };
             }
         }
     }
@@ -405,5 +414,5 @@ public sealed partial class FederatedSimulation : IDisposable
     }
 
     // Under DP-SGD neither a client's weight nor its turn may depend on its own count.
-    private double CountOf(int client) => Privacy is SamplePrivacy ? SamplesPerClient : clients[client].Count;
+    private double CountOf(int client) => Privacy is SamplePrivacy ? SamplesPerClient : Math.Max(1, clients[client].Count);
 }

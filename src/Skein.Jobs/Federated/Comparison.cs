@@ -40,7 +40,7 @@ internal sealed record Comparison(IReadOnlyList<double> Local, IReadOnlyList<dou
                     if (trained is not null) model.load_state_dict(trained.Model.state_dict());
                     return model;
                 },
-                task.Loss, data.Samples.Train, divided)
+                task.Loss, data.Samples.Train, divided, allowsEmptyClients: true)
             {
                 Strategy = strategy,
                 Local = local,

@@ -126,7 +126,7 @@ public sealed record DeviceJob
         OwnFiles? files = Data is null ? null : OwnFiles.Find(Data, TestData);
         DeviceJob job = this with
         {
-            Options = Options with { Sent = Options.Sent ?? new(Options) },
+            Options = PolicyGuard.AddStoredBudget(Options) with { Sent = Options.Sent ?? new(Options) },
             Schema = Options.Schema is { } path ? SchemaFiles.Load(path) : Schema,
         };
         return await RunFollower.RepeatAsync(() => job.JoinLatestRunAsync(files, cancellationToken), Options.Logger);

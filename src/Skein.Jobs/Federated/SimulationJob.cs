@@ -153,7 +153,7 @@ public sealed record SimulationJob : FederatedJob
     {
         int clients = data.Clients.Count;
         FederatedStrategy strategy = StrategyFor(clients);
-        double samples = Privacy.DeviceSamples ?? data.UnitsPerClient;
+        double samples = Privacy.DeviceSamples ?? Math.Max(1, data.UnitsPerClient);
         var shape = new RunShape(Rounds, Fraction, strategy.Configure(local), task.Plan is not null);
         bool tunesThreshold = Privacy.Scope is not null && Threshold is null && ChooseCompactTarget(task, strategy) is { Width: 2 };
         if (tunesThreshold) shape = shape with { ScoreSums = 1 };
@@ -172,7 +172,7 @@ public sealed record SimulationJob : FederatedJob
         return await new SimulationRun(this, task, data, simulation, run).RunAsync(refit, cancellationToken);
 
         FederatedSimulation Simulate(InMemoryDataset rows, IReadOnlyList<IReadOnlyList<int>> divided) => new(
-            () => data.CreateModel(Seed), task.Loss, rows, divided)
+            () => data.CreateModel(Seed), task.Loss, rows, divided, allowsEmptyClients: privacy is not null)
         {
             Strategy = StrategyFor(clients),
             Local = local,

@@ -93,6 +93,12 @@ public partial class DataPartition
         return Divide(data.Labels.data<long>().ToArray(), ranks, seed);
     }
 
+    /// <summary>
+    /// Returns a function that gives a sample its rank from nothing but its class and a uniform draw in [0, 1). The partitions then have
+    /// their sizes only on average, and may be empty. By default, all ranks are equally likely.
+    /// </summary>
+    internal virtual Func<int, double, int> CreateLottery(int classes, int ranks, long seed) => (_, draw) => (int)(draw * ranks);
+
     private protected static double CheckConcentration(double alpha) => alpha > 0 && double.IsFinite(alpha)
         ? alpha
         : throw new ArgumentOutOfRangeException(nameof(alpha), alpha, "the Dirichlet concentration must be greater than 0");

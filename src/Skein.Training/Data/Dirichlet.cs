@@ -32,6 +32,18 @@ internal static class Dirichlet
         }
     }
 
+    /// <summary>Draws the sizes of some shares, and returns a function that maps a uniform draw in [0, 1) to its share.</summary>
+    public static Func<double, int> CreateLottery(double alpha, int shares, SplitMix64 random)
+    {
+        double[] ends = Sample(alpha, shares, ref random);
+        for (int share = 1; share < shares; share++) ends[share] += ends[share - 1];
+        return draw =>
+        {
+            int found = Array.BinarySearch(ends, 0, shares - 1, draw);
+            return found < 0 ? ~found : found;
+        };
+    }
+
     /// <summary>Returns the logarithm of a gamma variate (Marsaglia and Tsang 2000; for a shape below 1, section 6).</summary>
     private static double LogGamma(double shape, ref SplitMix64 random)
     {

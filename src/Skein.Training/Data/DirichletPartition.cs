@@ -17,6 +17,13 @@ public sealed class DirichletPartition(double alpha) : DataPartition
     /// <inheritdoc/>
     public override string ToString() => string.Create(CultureInfo.InvariantCulture, $"dirichlet:{alpha}");
 
+    internal override Func<int, double, int> CreateLottery(int classes, int ranks, long seed)
+    {
+        Func<double, int>[] ofClasses =
+            [.. Enumerable.Range(0, classes).Select(label => Dirichlet.CreateLottery(alpha, ranks, new(seed, label)))];
+        return (label, draw) => ofClasses[label](draw);
+    }
+
     private protected override void Deal(IReadOnlyList<long> labels, IReadOnlyList<List<int>> shares, long seed)
     {
         IEnumerable<IGrouping<long, int>> groups = Enumerable.Range(0, labels.Count).GroupBy(sample => labels[sample]);

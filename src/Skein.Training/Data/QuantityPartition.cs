@@ -17,6 +17,12 @@ public sealed class QuantityPartition(double alpha) : DataPartition
     /// <inheritdoc/>
     public override string ToString() => string.Create(CultureInfo.InvariantCulture, $"quantity:{alpha}");
 
+    internal override Func<int, double, int> CreateLottery(int classes, int ranks, long seed)
+    {
+        Func<double, int> choose = Dirichlet.CreateLottery(alpha, ranks, new(seed, 0));
+        return (_, draw) => choose(draw);
+    }
+
     private protected override void Deal(IReadOnlyList<long> labels, IReadOnlyList<List<int>> shares, long seed)
     {
         var random = new SplitMix64(seed, 0);

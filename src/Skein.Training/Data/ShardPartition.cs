@@ -7,6 +7,8 @@ namespace Skein.Training.Data;
 /// </summary>
 public sealed class ShardPartition : DataPartition
 {
+    private const int MostDrawnShards = 1 << 24;
+
     private readonly int shards;
 
     /// <summary>
@@ -20,6 +22,16 @@ public sealed class ShardPartition : DataPartition
 
     /// <inheritdoc/>
     public override string ToString() => $"shards:{shards}";
+
+    // The classes' sizes are unknown here, so each class fills as many shards.
+    internal override Func<int, double, int> CreateLottery(int classes, int ranks, long seed)
+    {
+        long all = (long)shards * ranks;
+        if (all > MostDrawnShards) throw new ArgumentException($"{this} makes {all} shards, and the limit is {MostDrawnShards}: use fewer");
+        int[] owners = [.. Enumerable.Range(0, (int)all).Select(shard => shard / shards)];
+        new SplitMix64(seed, 0).Shuffle<int>(owners);
+        return (label, draw) => owners[((label * all) + (long)(draw * all)) / classes];
+    }
 
     private protected override void Deal(IReadOnlyList<long> labels, IReadOnlyList<List<int>> shares, long seed)
     {

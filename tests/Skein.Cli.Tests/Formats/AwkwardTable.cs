@@ -179,10 +179,24 @@ internal sealed class AwkwardTable
     // Excel has numbers of up to 15 digits, so long keys are text.
     private string WriteExcel(string path)
     {
-        const string Main = "http://schemas.openxmlformats.org/spreadsheetml/2006/main";
-        const string Links = "http://schemas.openxmlformats.org/officeDocument/2006/relationships";
         IEnumerable<string> rows = Records.Select(record => string.Concat(columns.Select(column => ToCell(column, record[column.Name]))))
             .Prepend(string.Concat(columns.Select(static column => ToCell(column, column.Name))));
+        return WriteWorkbook(path, rows);
+
+        static string ToCell(AwkwardColumn column, object? value) => value switch
+        {
+            null => "<c/>",
+            double or decimal when Math.Abs(Convert.ToDouble(value, CultureInfo.InvariantCulture)) < 1e15 =>
+                $"<c><v>{column.Spell(value)}</v></c>",
+            _ => $"""<c t="inlineStr"><is><t xml:space="preserve">{SecurityElement.Escape(column.Spell(value))}</t></is></c>""",
+        };
+    }
+
+    /// <summary>Writes one sheet, given the XML of each row's cells.</summary>
+    public static string WriteWorkbook(string path, IEnumerable<string> rows)
+    {
+        const string Main = "http://schemas.openxmlformats.org/spreadsheetml/2006/main";
+        const string Links = "http://schemas.openxmlformats.org/officeDocument/2006/relationships";
         using ZipArchive zip = ZipFile.Open(path, ZipArchiveMode.Create);
         Add("xl/workbook.xml", $"""
             <workbook xmlns="{Main}" xmlns:r="{Links}"><sheets><sheet name="Data" sheetId="1" r:id="rId1"/></sheets></workbook>
@@ -195,14 +209,6 @@ internal sealed class AwkwardTable
             <worksheet xmlns="{Main}"><sheetData>{string.Concat(rows.Select(static row => $"<row>{row}</row>"))}</sheetData></worksheet>
             """);
         return path;
-
-        static string ToCell(AwkwardColumn column, object? value) => value switch
-        {
-            null => "<c/>",
-            double or decimal when Math.Abs(Convert.ToDouble(value, CultureInfo.InvariantCulture)) < 1e15 =>
-                $"<c><v>{column.Spell(value)}</v></c>",
-            _ => $"""<c t="inlineStr"><is><t xml:space="preserve">{SecurityElement.Escape(column.Spell(value))}</t></is></c>""",
-        };
 
         void Add(string name, string xml)
         {

@@ -92,7 +92,7 @@ public sealed class ImageResultTests : IDisposable
             TestData = Clips.Write("folders", "other", 20..30),
             Clients = 2,
             Rounds = 1,
-            Privacy = new() { Scope = PrivacyScope.Samples, NoiseMultiplier = 1 },
+            Privacy = new() { Scope = PrivacyScope.Samples, NoiseMultiplier = 1, DeviceSamples = 60 },
             RunDirectory = federation.PathOf("private-run"),
         };
 

@@ -1,4 +1,5 @@
 using System.Globalization;
+using Skein.Data.Csv;
 using Skein.Data.Images;
 using Skein.Data.Preprocessing;
 
@@ -16,12 +17,13 @@ internal static class AnnotatedImages
     /// <param name="notice">Takes what the user should be told.</param>
     /// <param name="group">The ranks that divide the images, and must all make this call; null for this one alone.</param>
     /// <param name="orientsBySize">See <see cref="ImageTask.OrientsBoxesBySize"/>.</param>
+    /// <param name="isolates">See <see cref="ImageTask.IsolatesImages"/>.</param>
     /// <exception cref="FileNotFoundException">The path does not exist.</exception>
     /// <exception cref="InvalidDataException">There are no annotations, or one is bad; the message names its file.</exception>
     public static AnnotatedImage[] Open(
-        string path, bool skipBad, Action<Notice> notice, ReadingGroup? group = null, bool orientsBySize = false)
+        string path, bool skipBad, Action<Notice> notice, ReadingGroup? group = null, bool orientsBySize = false, bool isolates = false)
     {
-        var findings = new AnnotationFindings(skipBad);
+        var findings = new AnnotationFindings(skipBad) { IsolatesImages = isolates };
         var folder = new AnnotatedFolder(path, findings);
         List<Annotation>? coco = CocoAnnotations.Read(folder);
         List<Annotation> all =
@@ -30,6 +32,7 @@ internal static class AnnotatedImages
         IEnumerable<string> sidecars = folder.With(".json", ".xml", ".txt").Where(folder.HasImageNamedLike);
         foreach (string other in sidecars.Where(file => !Path.GetExtension(file).Equals(kind, StringComparison.OrdinalIgnoreCase)))
         {
+            if (isolates) throw RowIsolation.Refuse($"{folder.PathOf(other)} is not a {kind} annotation", "keep one format");
             findings.Note(
                 NoticeCode.UnusedFile, $"read the {kind} annotations, and ignored [file] of another format", folder.PathOf(other));
         }
@@ -101,6 +104,11 @@ internal static class AnnotatedImages
         foreach (string image in folder.Images.Except(all.Select(static one => one.Image)).Where(folder.IsChosen))
         {
             bool isEmpty = omitsEmptyImages && annotated.Contains(AnnotatedFolder.FolderOf(image));
+            if (omitsEmptyImages && !isEmpty && folder.Findings.IsolatesImages)
+            {
+                throw RowIsolation.Refuse($"no image in the folder of {folder.PathOf(image)} is annotated", "move that folder away");
+            }
+
             folder.Findings.Note(isEmpty ? NoticeCode.AdjustedAnnotations : NoticeCode.UnusedRows,
                 isEmpty ? "assumed no objects in [image] without an annotation file" : "left out [image] without annotations",
                 folder.PathOf(image));
@@ -112,7 +120,8 @@ internal static class AnnotatedImages
     {
         foreach (MeasuredAnnotation one in measured)
         {
-            if (ReadBoxes(folder, one, orientation) is not { } boxes) continue;
+            BoxOrientation evidence = folder.Findings.IsolatesImages ? new([one], folder.Findings) : orientation;
+            if (ReadBoxes(folder, one, evidence) is not { } boxes) continue;
             yield return new(one.Entry, one.Size, boxes) { Split = one.Annotation.Split };
         }
     }

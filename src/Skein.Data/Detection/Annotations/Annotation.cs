@@ -43,6 +43,9 @@ internal sealed class AnnotationFindings(bool skipBad)
     private readonly OrderedDictionary<(NoticeCode Code, string Text), (int Count, string First)> counts = [];
     private readonly HashSet<string> missing = [];
 
+    /// <inheritdoc cref="Images.ImageTask.IsolatesImages"/>
+    public bool IsolatesImages { get; init; }
+
     /// <summary>One note for each kind of finding, with its count and its first example.</summary>
     public IEnumerable<Notice> Notices =>
         from one in counts

@@ -24,6 +24,7 @@ internal sealed class CsvFile : FileReader
             KeepsEmptyRows = options.KeepsEmptyRows,
             KeepsMissingWords = options.KeepsMissingWords,
             DropsOpeningQuotes = options.DropsOpeningQuotes,
+            IsolatesRows = options.IsolatesRows,
             KeepsFooter = holdsRecords,
             KeepsUnderline = options.KeepsUnderline || holdsRecords,
             Quote = holdsRecords ? '"' : options.Quote ?? remembered?.Quote,

@@ -50,6 +50,11 @@ internal sealed class ExcelFile : FileReader
                 one.Item.Sample.Count(static row => row.Count(static cell => cell != "") > 1) > 1)).Index;
         string all = NameLookup.List([.. sheets.Select(static one => one.Name)]);
         if (sheet < 0) throw new InvalidDataException($"{Name} has no sheet '{options.Sheet}'; its sheets are {all}");
+        if (options is { IsolatesRows: true, Sheet: null } && sheets.Count(static one => one.Sample.Length > 0) > 1)
+        {
+            throw RowIsolation.Refuse($"{Name} has the sheets {all}", "pass --sheet");
+        }
+
         if ((extent = sheets[sheet].Extent).StrayCell is { } stray)
         {
             throw new InvalidDataException(
@@ -57,7 +62,13 @@ internal sealed class ExcelFile : FileReader
                 + $"{extent.Columns} columns that are nearly all empty; delete the cell, or save the data as CSV");
         }
 
-        var layout = new CsvSettings { HasHeader = options.HasHeader, Trained = options.Trained, KeepsUnderline = options.KeepsUnderline };
+        var layout = new CsvSettings
+        {
+            HasHeader = options.HasHeader,
+            Trained = options.Trained,
+            KeepsUnderline = options.KeepsUnderline,
+            IsolatesRows = options.IsolatesRows,
+        };
         header = new(sheets[sheet].Sample, Name, layout, quotesFirstField: false, keepsRowNames: true);
         (Names, IndexColumn, UnnamedFields) = (header.Names, header.IndexColumn, header.UnnamedFields);
         Notices = sheets.Count == 1 || options.Sheet is not null
@@ -66,7 +77,7 @@ internal sealed class ExcelFile : FileReader
                 $"reading the sheet '{sheets[sheet].Name}' of {Name}, which has {all} (--sheet selects another)"), .. header.Findings];
         footer = new(
             () => DataRows(keepsEmpty: false).Select(static row => (row.Number, Array.ConvertAll(row.Cells, Spell))),
-            (row, what) => Notify(new(NoticeCode.TableLayout, $"skipped {what} at the end of {Name} (row {row})")));
+            NoteFooter);
         string[][] sample = sheets[sheet].Sample[header.Records..];
         marks = DetectMarks(sample);
         string[] empty = [.. Names.Where((_, at) => sample.Length > 0 && sample.All(row => row[header.Fields[at]] == ""))];
@@ -101,7 +112,14 @@ internal sealed class ExcelFile : FileReader
         }
     }
 
-    protected override char? DecimalMarkOf(int column) => Options.DecimalMark ?? marks[column] ?? TrainedMarkOf(column);
+    protected override char? DecimalMarkOf(int column) =>
+        Options.DecimalMark ?? (Options.IsolatesRows ? '.' : marks[column] ?? TrainedMarkOf(column));
+
+    private void NoteFooter(long row, string what)
+    {
+        if (Options.IsolatesRows) throw RowIsolation.RefuseFooter(Name, $"{what} (row {row})");
+        Notify(new(NoticeCode.TableLayout, $"skipped {what} at the end of {Name} (row {row})"));
+    }
 
     // Only text has commas, so "2,5" or "1,234.5" anywhere shows how to read "1.234" in every column that fits that notation.
     private char?[] DetectMarks(string[][] sample)
@@ -117,7 +135,7 @@ internal sealed class ExcelFile : FileReader
     private Column ToColumn(int column, object?[] cells)
     {
         string name = Names[column];
-        if (cells.All(static cell => cell is null or double))
+        if (!Options.IsolatesRows && cells.All(static cell => cell is null or double))
         {
             return Column.FromNumbers(name, [.. cells.Select(static cell => cell as double? ?? double.NaN)]);
         }

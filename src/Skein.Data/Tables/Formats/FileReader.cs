@@ -86,9 +86,8 @@ internal abstract class FileReader(string name, TableOptions options, string fol
         return CellsOf(index, column.Length, row => column.Texts[row]) with { Strings = column.As<string?>() };
     }
 
-    protected Cells CellsOf(int column, int rows, Func<int, ReadOnlySpan<char>> text) => new(null, text, parsers.GetOrAdd(column, _ =>
-        Detect(column, options.IsDivided ? null : rows, text)
-            .Copy(own => own != 0 && !options.IsDivided ? own : SearchMark(column), CreateDashNotifier(column))));
+    protected Cells CellsOf(int column, int rows, Func<int, ReadOnlySpan<char>> text) =>
+        new(null, text, parsers.GetOrAdd(column, _ => CreateParser(column, rows, text)));
 
     /// <summary>Returns a column's parser from the file's first batch, or without any cells if <paramref name="rows"/> is null.</summary>
     protected virtual NumberParser Detect(int column, int? rows, Func<int, ReadOnlySpan<char>> text) =>
@@ -118,7 +117,20 @@ internal abstract class FileReader(string name, TableOptions options, string fol
     protected void Notify(Notice notice) => readingNotices.TryAdd(notice, true);
 
     /// <summary>Counts a bad row, or throws unless such rows are to be skipped.</summary>
-    protected void Skip(string problem, ref int skipped) => skipped += options.SkipBadRows ? 1 : throw BatchConverter.BadRow(problem);
+    protected void Skip(string problem, ref int skipped)
+    {
+        // A malformed record may have swallowed its neighbours.
+        if (options.IsolatesRows) throw new InvalidDataException($"{problem}. It cannot be skipped: {RowIsolation.Reason}");
+        if (!options.SkipBadRows) throw BatchConverter.BadRow(problem);
+        skipped++;
+    }
+
+    private NumberParser CreateParser(int column, int rows, Func<int, ReadOnlySpan<char>> text)
+    {
+        if (options.IsolatesRows) return NumberParser.CreateFixed(options.DecimalMark);
+        return Detect(column, options.IsDivided ? null : rows, text)
+            .Copy(own => own != 0 && !options.IsDivided ? own : SearchMark(column), CreateDashNotifier(column));
+    }
 
     private Action? CreateDashNotifier(int column)
     {

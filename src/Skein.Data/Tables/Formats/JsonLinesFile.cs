@@ -28,6 +28,7 @@ internal sealed class JsonLinesFile : FileReader
         if (options.IsDivided) return;
         FindKeys(Read([], RowRange.All));
         Names = keys.Freeze();
+        if (options.IsolatesRows) RefuseRivalKeys();
     }
 
     private JsonLinesFile(DataFile file, TableOptions options, bool isArray, string[] names, Action<string> addLateKey)
@@ -94,6 +95,14 @@ internal sealed class JsonLinesFile : FileReader
         Names = keys.Freeze();
     }
 
+    // One row's key "age" would take the column from the "Age" of all others, or from a folder age=30.
+    private void RefuseRivalKeys()
+    {
+        IEnumerable<string> ofFolders = FileSlice.ListFolderKeys(Folder);
+        if (Names.Concat(ofFolders).GroupBy(NameLookup.Simplify).FirstOrDefault(static same => same.Count() > 1) is not { } rivals) return;
+        throw RowIsolation.Refuse($"{Name} has the keys {NameLookup.List([.. rivals])} for one column", "keep only one");
+    }
+
     private void FindKeys(IEnumerable<RawBatch> batches)
     {
         using IEnumerator<RawBatch> rest = batches.GetEnumerator();
@@ -115,7 +124,7 @@ internal sealed class JsonLinesFile : FileReader
 
     private IEnumerable<RawBatch> ReadLines(int[] columns, RowRange range)
     {
-        using var blocks = new TextBlocks(file.Open(), Name, Options.Encoding);
+        using var blocks = new TextBlocks(file.Open(), Name, Options.Encoding) { IsolatesRows = Options.IsolatesRows };
         if (blocks.CanSeek) blocks.Seek(range.Position, range.Line);
         while (blocks.NextLine < range.End && blocks.MoveNext())
         {

@@ -24,6 +24,9 @@ internal sealed class FileSlice
     public long DeclaredRows =>
         Reader.KnownParts?.Sum(part => Math.Max(0, Math.Min(Rows.End, part.Line + part.Rows) - Math.Max(Rows.First, part.Line))) ?? 0;
 
+    /// <summary>Returns the columns that <c>key=value</c> folders name.</summary>
+    public static IEnumerable<string> ListFolderKeys(string folders) => ParseFolders(folders).Select(static constant => constant.Name);
+
     /// <summary>Describes the columns, with <paramref name="place"/> after the file's name.</summary>
     public FileLayout Describe(string place) => new(
         Reader.Name + place, Reader.Names, [.. constants.Select(static constant => constant.Name)], Reader.Kinds,

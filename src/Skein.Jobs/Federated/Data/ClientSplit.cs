@@ -120,16 +120,26 @@ public sealed class ClientSplit
     internal IReadOnlyList<IReadOnlyList<int>> Divide(long[] classes, bool areClasses)
     {
         if (SamplesDrawn(Partition) is { } samples) return new DrawnClients(classes.Length, Clients!.Value, samples, seed);
-        DataPartition partition = DataPartition.Parse(Partition) ?? new EvenPartition();
-        return partition.NeedsClasses && !areClasses
-            ? throw new UsageException(
-                $"--partition {Partition} needs classes: for a regression, boxes or masks use iid, quantity:ALPHA or column:NAME")
-            : Usage.Of(() => partition.Divide(classes, Clients!.Value, seed));
+        return Usage.Of(() => ParseFor(areClasses).Divide(classes, Clients!.Value, seed));
     }
+
+    /// <summary>Returns the <see cref="DataPartition.CreateLottery"/> for so many classes, or for 0 if the labels are none.</summary>
+    /// <exception cref="UsageException">The partition needs classes.</exception>
+    internal Func<int, double, int> CreateLottery(int classes) =>
+        Usage.Of(() => ParseFor(areClasses: classes > 0).CreateLottery(classes, Clients!.Value, seed));
 
     /// <summary>Returns the indices of the test samples from each client's source; null unless the partition is natural.</summary>
     internal IReadOnlyList<IReadOnlyList<int>>? DivideTest(WorkloadData data) =>
         Clients is null ? [.. Sources(data).Select(static client => client.Test)] : null;
+
+    private DataPartition ParseFor(bool areClasses)
+    {
+        DataPartition partition = DataPartition.Parse(Partition) ?? new EvenPartition();
+        return partition.NeedsClasses && !areClasses
+            ? throw new UsageException(
+                $"--partition {Partition} needs classes: for a regression, boxes or masks use iid, quantity:ALPHA or column:NAME")
+            : partition;
+    }
 
     // A source without training samples is not a client.
     private IEnumerable<(IReadOnlyList<int> Train, IReadOnlyList<int> Test)> Sources(WorkloadData data) =>

@@ -42,6 +42,9 @@ internal sealed record DeviceData(
     /// <summary>The run whose order of columns a workload's samples have; null with a schema.</summary>
     public int? Run { get; init; }
 
+    /// <inheritdoc cref="FederatedClientOptions.CheckRowPrivacy"/>
+    public Action? CheckRowPrivacy { get; init; }
+
     /// <summary>The groups that the training counts.</summary>
     public RowGroups Groups { get; init; } = RowGroups.None;
 
@@ -72,7 +75,10 @@ internal sealed record DeviceData(
             InMemoryDataset train = reader.Read(files.Train, features);
             return new DeviceData(
                 model, workload.Describe(null, new WorkloadData(train, train), hasOwnData: true, isPrivate: false), train,
-                files.Test is null ? null : reader.Read(files.Test, features));
+                files.Test is null ? null : reader.Read(files.Test, features))
+            {
+                CheckRowPrivacy = () => reader.CheckIsolation(files.Train, features),
+            };
         }
     }
 

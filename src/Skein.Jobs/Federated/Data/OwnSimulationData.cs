@@ -25,6 +25,14 @@ internal sealed class OwnSimulationData(SchemaFederation task, SiteSplit sides, 
     /// <exception cref="UsageException">The data is bad, or cannot be split as asked.</exception>
     public static OwnSimulationData Read(SimulationJob job, SchemaFederation task, ClientSplit split)
     {
+        if (job.Privacy is { Scope: PrivacyScope.Samples, DeviceSamples: null })
+        {
+            throw new UsageException(
+                "--privacy samples needs --device-samples, a public estimate of the samples per client: a sampling rate from their exact "
+                + "number would reveal whether one is present");
+        }
+
+        var lottery = PrivateClients.Of(job, task, split);
         var sides = SiteSplit.Read(job, task, split.Column);
         // A detector without test data is scored on the rows of its threshold.
         if (sides.Test is null) sides = sides with { Validation = null, Test = sides.Validation };
@@ -36,12 +44,15 @@ internal sealed class OwnSimulationData(SchemaFederation task, SiteSplit sides, 
             bool areClasses = task.Classifies;
             long[] classes = Array.ConvertAll(sides.Train.Rows, row => areClasses ? (long)all.Targets[row] : 0);
             int[]? ofSamples = task.CountsGroups ? RowGroups.Number(sides.Train) : null;
-            IReadOnlyList<IReadOnlyList<int>> clients = sides.Train.Expand(ClientGroups.Divide(split, classes, areClasses, ofSamples));
+            IReadOnlyList<IReadOnlyList<int>> clients = sides.Train.Expand(lottery is null
+                ? ClientGroups.Divide(split, classes, areClasses, ofSamples)
+                : lottery.Deal(sides.Train, areClasses ? task.Schema.Target.Values.Count : 0, ofSamples));
             double[]? followed = split.FollowsClasses ? [.. classes] : null;
             return new(task, sides, null) { Clients = clients, TestClients = null, Groups = groups, PartitionClasses = followed };
         }
 
         string[] names = [.. sides.Train.BySource().Select(static source => source.Key).Order(StringComparer.Ordinal)];
+        if (task.Privacy is not null) names = PrivateClients.ListNames(job.Schema!, split.Column, names);
         if (new Selection(all).BySource().Select(static source => source.Key).Except(names).ToArray() is [var first, ..] untrained)
         {
             NoticeLog.Raise(NoticeCode.HeldOutRows,
@@ -77,6 +88,7 @@ internal sealed class OwnSimulationData(SchemaFederation task, SiteSplit sides, 
 
         LocalColumns ColumnsOf(IReadOnlyList<int> own)
         {
+            if (own.Count == 0) return LocalColumns.CreateEmpty();
             int[] rows = [.. own.Select(place => train.Rows[place])];
             return Groups.Train is null
                 ? ColumnPooling.ColumnsOf(task.Schema, train.Samples.Rows!, rows)

@@ -1,5 +1,6 @@
 using System.Runtime.InteropServices;
 using Skein.Data;
+using Skein.Data.Csv;
 using Skein.Training;
 using Skein.Training.Data;
 using Skein.Workloads;
@@ -35,8 +36,7 @@ internal sealed class SampleFile(Workload workload, nn.Module<Tensor, Tensor> mo
         List<float> values = [];
         List<double> labels = [];
         using TrainingModes modes = TrainingModes.Evaluate(model);
-        ColumnSpec[] columns = [.. features.Append(Label).Select(static name => new ColumnSpec(name, ColumnKind.Number))];
-        foreach (TableBatch batch in Table.Open(path, options).Read(columns))
+        foreach (TableBatch batch in ReadBatches(path, features, options))
         {
             for (int start = 0; start < batch.RowCount; start += CheckedRows)
             {
@@ -59,6 +59,20 @@ internal sealed class SampleFile(Workload workload, nn.Module<Tensor, Tensor> mo
         if (labels.Count == 0) throw new UsageException($"{path} has a header but no data rows");
         return new InMemoryDataset(FeaturesOf(values, labels.Count, 0, labels.Count), LabelsOf(labels));
     });
+
+    /// <summary>Checks that no row has decided how others were read. A workload's coordinator announces its privacy only later.</summary>
+    /// <exception cref="UsageException">One has.</exception>
+    public void CheckIsolation(string path, IReadOnlyList<string> features)
+    {
+        if (Usage.OfData(() => ListCells(options).SequenceEqual(ListCells(options.IsolateRows())))) return;
+        throw new UsageException($"the notation of {path} is not declared, and {RowIsolation.Reason}: pass --decimal and --header");
+
+        IEnumerable<double> ListCells(TableOptions reading) =>
+            ReadBatches(path, features, reading).SelectMany(static batch => batch.Columns).SelectMany(static one => one.Numbers.ToArray());
+    }
+
+    private static IEnumerable<TableBatch> ReadBatches(string path, IReadOnlyList<string> features, TableOptions reading) =>
+        Table.Open(path, reading).Read([.. features.Append(Label).Select(static name => new ColumnSpec(name, ColumnKind.Number))]);
 
     private static double CellOf(TableBatch batch, int column, int row) => batch[column].Numbers[row] switch
     {

@@ -1,4 +1,5 @@
 using Skein.Data;
+using Skein.Data.Csv;
 using Skein.Data.Images;
 using Skein.Data.Preprocessing;
 using Skein.Workloads.Tasks;
@@ -86,6 +87,7 @@ internal sealed record SiteSources(SchemaFederation Task, OwnFiles Files, TableO
 
     private SiteSplit ReadImages(PartyFile training)
     {
+        if (Options.IsolatesRows) Usage.Refusing(Usage.IsBadDataOrArgument, CheckListing);
         SplitSides<ImageEntry> images = Usage.OfData(() => ListImages(training.Roles?.Group));
         if (!Rules.SharesHoldOut)
         {
@@ -93,10 +95,18 @@ internal sealed record SiteSources(SchemaFederation Task, OwnFiles Files, TableO
         }
 
         return ReadSides(images, training, Task.Read);
+
+        void CheckListing() => PrivateImages.CheckListing(ImageSet.Open(Named.Data, groupColumn: null, Rules));
     }
 
     private SiteSplit ReadListed(PartyFile training)
     {
+        // One file's name can change which others count as masks, and their images would then be skipped.
+        if (Options is { IsolatesRows: true, SkipBadRows: true } && Task.Schema.Masks is not null)
+        {
+            throw new UsageException($"--skip-bad-rows cannot be used with masks, because {RowIsolation.Reason}: remove the bad files");
+        }
+
         List<Notice> notices = [];
         PartyListing listing = List(training.Roles?.Group, notices);
         return ReadSides(Settle(listing.Sides, notices), training, file => Usage.OfData(() => listing.Read(file)));
@@ -114,12 +124,18 @@ internal sealed record SiteSources(SchemaFederation Task, OwnFiles Files, TableO
         ValidationSplit = Share,
         GroupColumn = groupColumn,
         SkipBadImages = Options.SkipBadRows,
+        IsolatesImages = Options.IsolatesRows,
         Rules = Rules,
     };
 
     private SiteSplit ReadSides(SplitSides<ImageEntry> images, PartyFile training, Func<PartyFile, PartySamples> read)
     {
         PartySamples own = read(training with { Images = [.. images.Training, .. images.Validation] });
+        if (Options.IsolatesRows && training.Roles?.Group is null)
+        {
+            Usage.Refusing(Usage.IsBadDataOrArgument, () => PrivateImages.CheckUnit(own, Files.Train));
+        }
+
         if (images.Test is []) return new(new(own), Validation: null, Test: null);
         HashSet<ImageEntry> validation = [.. images.Validation];
         PartyFile test = training with { Path = Files.Test ?? Named.Data, Images = images.Test, Training = own };

@@ -47,7 +47,10 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         ColumnRoles? roles = task.Rules.CountsGroupsOfCategories || task.Schema.Image is not null ? asked.Roles : null;
         if (job.ValidationSplit is not null && !task.Rules.SharesHoldOut) files = files with { Test = null };
         bool hasPersonalModels = Usage.Of(() => job.CreateAlgorithm(clients: 1)).Personalization is not null;
-        var sources = new SiteSources(task, files, job.TableOptions, task.Rules)
+
+        // The file holds the rows of all clients, so even the privacy of a whole client needs them read one by one.
+        TableOptions reading = task.Privacy is null ? job.TableOptions : job.TableOptions.IsolateRows();
+        var sources = new SiteSources(task, files, reading, task.Rules)
         {
             SourceColumn = sourceColumn,
             TestSourceColumn = hasPersonalModels ? sourceColumn : null,
@@ -87,7 +90,8 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         bool protectsSamples =
             task.Privacy == PrivacyScope.Samples || job.Options.Policy is { MaximumEpsilon: not null } or { Scope: PrivacyScope.Samples };
         string? privacy = task.Privacy is null ? null : UnderPrivacy;
-        var sources = new SiteSources(task, files, job.TableOptions, asked.Rules)
+        TableOptions reading = protectsSamples ? job.TableOptions.IsolateRows() : job.TableOptions;
+        var sources = new SiteSources(task, files, reading, asked.Rules)
         {
             WithoutRounds = protectsSamples ? UnderSamplePrivacy : privacy,
         };
@@ -109,7 +113,11 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
             whole.NoteUnusedColumns(task, asked, reason);
             if (task.Schema.HasTarget) return whole;
             PartySamples all = whole.Train.Samples;
-            return HoldOut.Hashed(all.Rows!.Inputs, ThresholdRowsOneIn) is ([_, ..] kept, [_, ..] heldOut)
+            Column[] cells = all.Rows!.Inputs;
+
+            // Equal rows take turns, so a copy in one group must not use up the turn of another group's row.
+            if (all.Rows.Groups is { } names && asked.Rules.CountsCopiesWithinGroups) cells = [.. cells, Column.FromTexts("group", names)];
+            return HoldOut.Hashed(cells, ThresholdRowsOneIn) is ([_, ..] kept, [_, ..] heldOut)
                 ? new(new(all, kept), new(all, heldOut), whole.Test)
                 : throw TooFew();
         }

@@ -23,6 +23,12 @@ internal static class ClientComparisons
         List<IReadOnlyDictionary<string, double>> own = [], common = [], together = [];
         foreach ((int client, IReadOnlyList<int> samples) in data.Clients.Index())
         {
+            if (samples.Count == 0)
+            {
+                Array.ForEach([own, common, together], static metrics => metrics.Add(new Dictionary<string, double>()));
+                continue;
+            }
+
             int heldOut = data.Validation?.Count ?? 0, share = (int)((long)heldOut * samples.Count / data.Samples.Train.Count);
             using InMemoryDataset train = Subset(data.Samples.Train, samples)!;
             using InMemoryDataset? test = Subset(data.Samples.Test, data.TestClients?[client]);

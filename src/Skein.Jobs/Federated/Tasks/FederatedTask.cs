@@ -125,8 +125,8 @@ internal abstract class FederatedTask
     public virtual async Task<DeviceResult> JoinAsync(DeviceJob job, OwnFiles? files, RunClaim claim, CancellationToken cancellationToken)
     {
         using DeviceData data = await LoadAsync(job, files, cancellationToken);
-        DeviceJob prepared = job with { Options = job.Options with { Run = job.Options.Run ?? data.Run } };
-        return await new DeviceRun(prepared, this, data, claim).RunAsync(cancellationToken);
+        FederatedClientOptions prepared = job.Options with { Run = job.Options.Run ?? data.Run, CheckRowPrivacy = data.CheckRowPrivacy };
+        return await new DeviceRun(job with { Options = prepared }, this, data, claim).RunAsync(cancellationToken);
     }
 
     /// <summary>Loads the data that every party has; null if only the devices have data.</summary>
@@ -243,7 +243,8 @@ internal sealed class WorkloadTask(Workload? workload, string? model) : Federate
     public override async Task<SimulationData> LoadAsync(SimulationJob job, ClientSplit split, CancellationToken cancellationToken)
     {
         WorkloadData samples = (await LoadPublicAsync(cancellationToken))!;
-        return new(this) { Samples = samples, Clients = split.Divide(samples), TestClients = split.DivideTest(samples) };
+        IReadOnlyList<IReadOnlyList<int>> clients = PrivateClients.Of(job, this, split)?.Deal(samples) ?? split.Divide(samples);
+        return new(this) { Samples = samples, Clients = clients, TestClients = split.DivideTest(samples) };
     }
 
     public override Task<DeviceData> LoadAsync(DeviceJob job, OwnFiles? files, CancellationToken cancellationToken) =>

@@ -20,7 +20,7 @@ internal sealed class PartyBoxes(DataSchema schema, ImageShape shape, DetectionL
     public PartyListing List(string path, ImageTask task, List<Notice> notices)
     {
         DetectionTask.CheckGroupColumn(task.GroupColumn);
-        AnnotatedImage[] all = AnnotatedImages.Open(path, task.SkipBadImages, notices.Add);
+        AnnotatedImage[] all = AnnotatedImages.Open(path, task.SkipBadImages, notices.Add, isolates: task.IsolatesImages);
         AnnotatedImage[]? testData = task.TestData is null ? null : ListScored(task.TestData, task.SkipBadImages, notices.Add);
         SplitSides<AnnotatedImage> sides = AnnotatedImage.ChooseSplits(all, testData, task, notices.Add);
         if (sides.Training is []) throw new InvalidDataException($"{path} has no annotated training image: name the folder to train on");

@@ -1,0 +1,192 @@
+using Skein.Data;
+using Skein.Data.Schemas;
+using Skein.Data.Tests.Images;
+using Skein.Federated.Privacy;
+using Skein.TestKit;
+using Skein.Workloads.Tasks;
+
+namespace Skein.Cli.Tests.Neighbours;
+
+/// <summary>
+/// Runs every task, partition and reader on two inputs that differ by one protected unit, in a simulation and at a site. All other units
+/// must keep their tensors, role and client, and that one must count at most once. Otherwise the job must be refused.
+/// </summary>
+[Trait("Tier", "Full")]
+public sealed class NeighbourTests : IDisposable
+{
+    private static readonly string[] Partitions = ["iid", "quantity:1", "dirichlet:1", "shards:2", "column:ward", "drawn:5", "natural"];
+
+    private readonly JobFederation federation = new();
+    private readonly TrainedUnits units;
+
+    public NeighbourTests() => units = new(federation);
+
+    public static MatrixTheoryData<string, string> TasksAndPartitions => new(
+        from task in TaskRegistry.All
+        let type = task.GetType()
+        where type.Assembly == typeof(LearningTask).Assembly && type.GetMethod(nameof(task.Federate))!.DeclaringType != typeof(LearningTask)
+        select type.Name,
+        Partitions);
+
+    public static TheoryData<string, string> Readers =>
+        [.. from one in DecidingRow.All from format in one.Value.Formats.Split(' ') select (one.Key, format)];
+
+    public void Dispose() => federation.Dispose();
+
+    [Theory]
+    [MemberData(nameof(TasksAndPartitions))]
+    public void One_unit_moves_no_other(string task, string partition)
+    {
+        SimulationJob job = WriteTask(task) with { Partition = partition };
+        bool isTable = job.Schema!.Image is null;
+        bool hasClasses = job.Schema is { HasTarget: true, HasAnnotations: false };
+        if (partition is "column:ward" or "natural") job = job with { Clients = null };
+        string? refusal = partition switch
+        {
+            _ when task is "TreeTask" or "AutoTask" => "",
+            "drawn:5" => "uses a sample many times",
+            "natural" => "needs a workload",
+            "column:ward" when !isTable => "no columns",
+            "dirichlet:1" or "shards:2" when !hasClasses => "needs classes",
+            _ => null,
+        };
+        if (refusal is not null)
+        {
+            Assert.Contains(refusal, Assert.Throws<UsageException>(() => units.List(job)).Message);
+        }
+        else if (isTable)
+        {
+            AssertNeighbours(job with { GroupColumn = "patient" }, () => RemoveRows(job.Data!, count: 2));
+            AssertNeighbours(job, () => RemoveRows(job.Data!, count: 1));
+        }
+        else
+        {
+            AssertNeighbours(job, () => Array.ForEach(Directory.GetFiles(job.Data!, "0.*", SearchOption.AllDirectories), File.Delete));
+        }
+    }
+
+    [Theory]
+    [MemberData(nameof(Readers))]
+    public void One_row_does_not_decide_how_the_others_are_read(string kind, string format)
+    {
+        DecidingRow row = DecidingRow.All[kind];
+        string without = row.Write(federation.PathOf($"without.{format}"), hasOddRow: false);
+        string with = row.Write(federation.PathOf($"with.{format}"), hasOddRow: true);
+        TableOptions options = row.Options.Under(DataRuleSet.Latest) with { SkipBadRows = true };
+        SimulationJob job = CreateJob(row.Schema, without, row.Write(federation.PathOf($"public.{format}"), hasOddRow: false));
+
+        AssertNeighbours(job with { TableOptions = options }, () => File.Copy(with, without, overwrite: true), row.Refusal);
+    }
+
+    [Fact]
+    public void A_row_of_totals_is_refused()
+    {
+        string data = TaskSamples.Lines(federation.PathOf(""), "sums.csv", ["y,x", "no,1", "yes,2", "no,3"]);
+        SimulationJob job = CreateJob(DecidingRow.All["copy"].Schema, data, data);
+
+        AssertNeighbours(job, () => File.AppendAllLines(data, ["Total,6"]), "a row of totals");
+    }
+
+    [Theory]
+    [InlineData("ImageClassificationTask", "dark/0_mask.png", "seems to be the mask")]
+    [InlineData("ImageClassificationTask", "dark/scan.dcm", "mixes DICOM files")]
+    [InlineData("DetectionTask", "0.xml", "keep one format")]
+    [InlineData("DetectionTask", "more/new.png", "move that folder")]
+    public void One_file_does_not_decide_the_use_of_others(string task, string name, string refusal)
+    {
+        SimulationJob job = WriteTask(task);
+        byte[] content = Path.GetExtension(name) switch
+        {
+            ".dcm" => new TestDicom(2, 2, 1, 2, 3, 4).Encode(),
+            ".xml" => "<annotation/>"u8.ToArray(),
+            _ => File.ReadAllBytes(Directory.GetFiles(job.Data!, "0.png", SearchOption.AllDirectories)[0]),
+        };
+
+        AssertNeighbours(job, () => TestImages.Save(Path.Combine(job.Data!, name), content), refusal);
+    }
+
+    [Fact]
+    public void The_rows_decide_neither_the_sampling_rate_nor_a_listed_set_of_clients()
+    {
+        SimulationJob job = WriteTask("TableNetworkTask") with { Partition = "column:ward", Clients = null };
+        SimulationJob uncounted = job with { Privacy = job.Privacy with { DeviceSamples = null } };
+        File.AppendAllLines(job.Data!, ["1,1,a,p99,w9"]);
+
+        Assert.Contains("--device-samples", Assert.Throws<UsageException>(() => units.List(uncounted)).Message);
+        Assert.Contains("the client 'w9'", Assert.Throws<UsageException>(() => units.List(job)).Message);
+    }
+
+    [Fact]
+    public void Without_a_seed_no_two_simulations_deal_alike()
+    {
+        SimulationJob job = WriteTask("TableNetworkTask");
+        job = job with { Privacy = job.Privacy with { NoiseSeed = null } };
+
+        Assert.NotEqual(units.List(job)[0], units.List(job)[0]);
+    }
+
+    [Theory]
+    [InlineData(PrivacyScope.Samples, false)]
+    [InlineData(PrivacyScope.Updates, false)]
+    [InlineData(PrivacyScope.Clients, false)]
+    [InlineData(PrivacyScope.Clients, true)]
+    public async Task A_client_without_rows_takes_part_like_the_others(PrivacyScope scope, bool isSecure)
+    {
+        string data = DecidingRow.All["copy"].Write(federation.PathOf("few.csv"), hasOddRow: false);
+        DataSchema schema = DecidingRow.All["copy"].Schema with { Columns = [new("x", ColumnType.Number) { Minimum = 0, Maximum = 9 }] };
+        SimulationJob job = CreateJob(schema, data, data) with { Clients = 10, Rounds = 1, Model = "linear", Compare = isSecure };
+        int? samples = scope == PrivacyScope.Samples ? 1 : null;
+        job = job with { Privacy = job.Privacy with { Scope = scope, SecureAggregation = isSecure, DeviceSamples = samples } };
+
+        TrainSummary summary = (await job.RunAsync()).Summary;
+
+        Assert.Equal(10, summary.Clients);
+        Assert.True(double.IsFinite(summary.TestLoss));
+    }
+
+    private static void RemoveRows(string table, int count) =>
+        File.WriteAllLines(table, File.ReadAllLines(table).Where((_, line) => line == 0 || line > count));
+
+    private void AssertNeighbours(SimulationJob job, Action change, string? refusal = null)
+    {
+        string[][] before = units.List(job);
+        change();
+        if (refusal is null)
+        {
+            Assert.All(before.Zip(units.List(job), TrainedUnits.CountDifferences), static count => Assert.InRange(count, 0, 1));
+            return;
+        }
+
+        Assert.Contains(refusal, Assert.Throws<UsageException>(() => units.List(job)).Message);
+        Assert.Contains(refusal, Assert.Throws<UsageException>(() => units.ListAtSite(job)).Message);
+    }
+
+    // In a table, each patient has two rows, which other patients repeat. The first patient is alone in a ward.
+    private SimulationJob WriteTask(string task)
+    {
+        TaskSample sample = TaskSamples.All[task];
+        string data = sample.Write(Directory.CreateDirectory(federation.PathOf("private")).FullName);
+        string test = sample.Write(Directory.CreateDirectory(federation.PathOf("public")).FullName);
+        DataSchema schema = SchemaFiles.Draft(sample.Job, test);
+        if (schema.Image is null)
+        {
+            string[] lines = File.ReadAllLines(data);
+            IEnumerable<string> rows = Enumerable.Range(0, 60).Select(row => $"{lines[1 + (row % 7)]},p{row / 2},w{Math.Min(row / 2, 2)}");
+            File.WriteAllLines(data, rows.Prepend($"{lines[0]},patient,ward"));
+            schema = schema with { Columns = [.. schema.Columns, new("ward", ColumnType.Identifier) { Values = ["w0", "w1", "w2"] }] };
+        }
+
+        return CreateJob(schema, data, test) with { Model = sample.Job.Model };
+    }
+
+    private SimulationJob CreateJob(DataSchema schema, string data, string test) => new()
+    {
+        Schema = schema,
+        Data = data,
+        TestData = test,
+        Clients = 3,
+        Workers = 1,
+        Privacy = new() { Scope = PrivacyScope.Samples, NoiseMultiplier = 1, NoiseSeed = 1, DeviceSamples = 10 },
+        RunDirectory = federation.PathOf("run"),
+    };
+}
