@@ -61,6 +61,9 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
 
     private Target Target => plan.Model.Target;
 
+    // LeafByLeaf has its own boosters, but they do not measure the loss of LightGBM's objectives.
+    private bool NeedsHandle => leafByLeaf is null || loss is null;
+
     // Row-wise histograms are about a tenth faster, and have the same bits if the gradients lie on a grid. They need a second copy of the
     // bins, which is small beside a narrow table's other bytes for each row.
     private bool PrefersRowWise => loss is not null && !plan.Settings.ChoosesLayout && plan.Model.Features.Count <= MostRowWiseFeatures;
@@ -110,12 +113,12 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
         handle = training.Dataset = stopping.Dataset = 0;
     }
 
-    // Creates LightGBM's booster, which begins at the shares' scores. Beside LeafByLeaf, it only measures LightGBM's own objective.
+    // Creates LightGBM's booster, which begins at the shares' scores.
     private void Start(string first = "")
     {
         SetScores(training);
         SetScores(stopping);
-        if (leafByLeaf is not null && loss is not null) return;
+        if (!NeedsHandle) return;
         _ = LightGbm.FreeBooster(handle);
         (handle, roundsOfHandle) = (0, 0);
         string objective = loss is null ? "is_provide_training_metric=true" : "objective=custom metric=none";
@@ -147,7 +150,7 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
 
         // After pruning, the sites that grow at once start another booster, and so send its sums again.
         if (!kept.SequenceEqual(text.Trees)) grower.StartSums.Clear();
-        if (loss is null) Start();
+        if (NeedsHandle) Start();
         return text with { Trees = kept };
     }
 
@@ -292,6 +295,7 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
         if (share.Dataset == 0 || (isNew && firstScores is null)) return;
         int count = share.Labels.Length;
         for (int k = 0; isNew && rounds == 0 && k < plan.Model.Scores; k++) share.Scores.AsSpan(k * count, count).Fill(firstScores![k]);
+        if (!NeedsHandle) return;
         fixed (double* scores = share.Scores)
         {
             LightGbm.Check(LightGbm.SetField(share.Dataset, "init_score", scores, share.Scores.Length, LightGbm.Float64));
@@ -308,7 +312,7 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
             return share.Weight > 0 ? mean * share.Weight : 0;
         }
 
-        if (leafByLeaf is null) LightGbm.Check(LightGbm.GetScores(handle, dataset, out _, share.Scores));
+        if (NeedsHandle) LightGbm.Check(LightGbm.GetScores(handle, dataset, out _, share.Scores));
         return loss.Measure(share.Labels, share.Scores, share == training ? gradients : null, hessians, share.Weights);
     }
 
