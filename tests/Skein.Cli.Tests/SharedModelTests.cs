@@ -112,6 +112,8 @@ public sealed partial class SharedModelTests : IDisposable
         await InProcess.SucceedsAsync(["train", data, .. Options.Split(' '), "--run-dir", initial]);
         DataSchema schema = SchemaOf("sick") with { Columns = [new("marker", ColumnType.Number), new("ward", ColumnType.Category)] };
         CoordinatorJob job = HospitalFederation.JobOf("trees", 1) with { Schema = schema, InitFrom = initial };
+        // Enough trees to split on the ward, whose values would otherwise be removed again.
+        job = job with { Trees = 20, TreeOptions = ["early_stopping_round=0", "max_bin=3"] };
 
         (TrainSummary summary, _) = await federation.RunAsync(job, _ => federation.Device("site", data) with { GroupColumn = "patient" });
 

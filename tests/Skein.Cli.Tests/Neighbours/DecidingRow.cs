@@ -63,12 +63,24 @@ internal sealed record DecidingRow(ColumnType Type, string Usual, string Odd, st
         };
         if (lines is not null) File.WriteAllLines(path, lines, Encoding.Latin1);
         else if (path.EndsWith(".xlsx", StringComparison.Ordinal)) AwkwardTable.WriteWorkbook(path, rows.Select(ToXml));
+        else if (path.EndsWith(".arrow", StringComparison.Ordinal)) WriteArrow(path, cells);
         else WriteTyped(path, Column.FromTexts("X", cells), Column.FromTexts("y", Array.ConvertAll(cells, static _ => "no")));
         return path;
     }
 
     private static string ToXml(string[] row) =>
         string.Concat(row.Select(static cell => $"""<c t="inlineStr"><is><t>{cell}</t></is></c>"""));
+
+    private static void WriteArrow(string path, string[] cells)
+    {
+        using Apache.Arrow.RecordBatch batch = new Apache.Arrow.RecordBatch.Builder()
+            .Append("X", nullable: true, column => column.String(texts => texts.AppendRange(cells)))
+            .Append("y", nullable: true, column => column.String(texts => texts.AppendRange(cells.Select(static _ => "no"))))
+            .Build();
+        using var writer = new Apache.Arrow.Ipc.ArrowFileWriter(File.Create(path), batch.Schema);
+        writer.WriteRecordBatch(batch);
+        writer.WriteEnd();
+    }
 
     private static void WriteTyped(string path, params Column[] columns) =>
         TableWriter.Write(path, [.. columns.Select(static column => new ColumnSpec(column.Name, column.Kind))], [columns]);

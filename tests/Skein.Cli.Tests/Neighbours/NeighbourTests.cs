@@ -38,6 +38,7 @@ public sealed class NeighbourTests : IDisposable
     public void One_unit_moves_no_other(string task, string partition)
     {
         SimulationJob job = WriteTask(task) with { Partition = partition };
+        units.HoldsOut = true;
         bool isTable = job.Schema!.Image is null;
         bool hasClasses = job.Schema is { HasTarget: true, HasAnnotations: false };
         if (partition is "column:ward" or "natural") job = job with { Clients = null };

@@ -11,6 +11,9 @@ internal sealed class TrainedUnits(JobFederation federation)
 {
     private ModelDescription? agreed;
 
+    /// <summary>Whether the site has no test data, and so holds some of its samples out.</summary>
+    public bool HoldsOut { get; set; }
+
     /// <summary>Returns the number of units that only one of two lists has. A changed unit counts twice.</summary>
     public static int CountDifferences(string[] one, string[] other) =>
         one.Union(other).Sum(unit => Math.Abs(one.Count(unit.Equals) - other.Count(unit.Equals)));
@@ -20,8 +23,10 @@ internal sealed class TrainedUnits(JobFederation federation)
 
     public string[] ListAtSite(SimulationJob job)
     {
-        DeviceJob site = federation.Device("site", job.Data!) with { TableOptions = job.TableOptions };
-        var split = SiteSplit.Read(site, SchemaFederation.Of(job), new(job.Data!, job.TestData));
+        DeviceJob site = federation.Device("site", job.Data!) with { TableOptions = job.TableOptions, HoldsOut = true };
+        var task = SchemaFederation.Of(job);
+        var split = SiteSplit.Read(site, task, new(job.Data!, HoldsOut ? null : job.TestData));
+        split = HashedTestRows.Divide(site, task, split) ?? split;
         using InMemoryDataset rows = split.Train.Encode(agreed!);
         return Describe(rows, [[.. Enumerable.Range(0, rows.Count)]], RowGroups.Of(split).Train);
     }

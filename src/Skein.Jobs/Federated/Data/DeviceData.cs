@@ -103,7 +103,7 @@ internal sealed record DeviceData(
 
         // A restart must find the same split, so only the first process of a training looks for changed rows.
         if (run != history.Run) history = history.FollowUpdates(split.Train.Samples);
-        if (task.HasInitialModel) split = history.KeepFittedRowsInTraining(run, split);
+        if (task.HasInitialModel) split = history.KeepFittedRowsInTraining(run, split, SiteSplit.ProtectsSamples(job, task));
         bool isScored = !job.WasFinished || job.Compare;
 
         // Hashed rows keep their sides when others are added.

@@ -85,10 +85,8 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
         };
         if (ownRules is not null && task.Rules.SharesHoldOut) asked = asked with { Rules = ownRules };
 
-        // One more row can move others across the split, which the accounting for samples does not allow. A device that keeps its own
-        // accounts does not take the coordinator's word for the protected unit.
-        bool protectsSamples =
-            task.Privacy == PrivacyScope.Samples || job.Options.Policy is { MaximumEpsilon: not null } or { Scope: PrivacyScope.Samples };
+        // One more row can move others across the split, which the accounting for samples does not allow.
+        bool protectsSamples = ProtectsSamples(job, task);
         string? privacy = task.Privacy is null ? null : UnderPrivacy;
         TableOptions reading = protectsSamples ? job.TableOptions.IsolateRows() : job.TableOptions;
         var sources = new SiteSources(task, files, reading, asked.Rules)
@@ -124,6 +122,10 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
 
         UsageException TooFew() => new($"{files.Train} has too few rows to hold some out for the threshold: add rows");
     }
+
+    /// <summary>Returns whether no sample may affect another. A device with a budget does not trust the announced unit.</summary>
+    public static bool ProtectsSamples(DeviceJob job, SchemaFederation task) =>
+        task.Privacy == PrivacyScope.Samples || job.Options.Policy is { MaximumEpsilon: not null } or { Scope: PrivacyScope.Samples };
 
     /// <summary>Reads a device's data without splitting it.</summary>
     /// <exception cref="UsageException">The data is bad.</exception>

@@ -1,7 +1,6 @@
 using Skein.Data;
 using Skein.Data.Preprocessing;
 using Skein.Federated.Devices;
-using Skein.Federated.Privacy;
 using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
@@ -21,8 +20,7 @@ internal static class HashedTestRows
         ILookup<bool, int> sides = split.Train.Rows.ToLookup(row => ValidationSplit.Mix((ulong)Hash(row)) % CompactQuery.HeldOutOneIn == 0);
         if (!sides.Contains(false))
         {
-            bool protectsSamples = task.Privacy == PrivacyScope.Samples || job.Options.Policy.MaximumEpsilon is not null;
-            if (!protectsSamples) return null;
+            if (!SiteSplit.ProtectsSamples(job, task)) return null;
             throw new UsageException($"all samples of {job.Data} are held out for the score: add rows or groups, or pass --test-data");
         }
 

@@ -105,7 +105,8 @@ internal sealed record SiteHistory(int Run, long[] Sides, long[] Fitted, long[] 
     }
 
     /// <summary>Returns the split without the held-out rows that an initial model from an earlier training may have fitted.</summary>
-    public SiteSplit KeepFittedRowsInTraining(int run, SiteSplit split)
+    /// <remarks>Protected samples only get a warning, because other rows have a part in whether one is recognized.</remarks>
+    public SiteSplit KeepFittedRowsInTraining(int run, SiteSplit split, bool protectsSamples = false)
     {
         PartySamples own = split.Train.Samples;
         var fitted = new RecordedRows(ListFittedBefore(run), own);
@@ -116,7 +117,7 @@ internal sealed record SiteHistory(int Run, long[] Sides, long[] Fitted, long[] 
                 + "is too good: tell the coordinator, and pass newer rows as --test-data in a new run");
         }
 
-        SiteSplit kept = split.MoveToTraining(row => fitted.Contains(own, row));
+        SiteSplit kept = protectsSamples ? split : split.MoveToTraining(row => fitted.Contains(own, row));
         if (fitted.MayHaveChanged && kept.Test?.Samples == own) NoticeLog.Raise(RecordedRows.ChangeWarning);
         int moved = kept.Train.Rows.Length - split.Train.Rows.Length;
         if (moved > 0)
@@ -125,7 +126,7 @@ internal sealed record SiteHistory(int Run, long[] Sides, long[] Fitted, long[] 
                 $"holding out {Plural.Count(moved, "row")} fewer, because an earlier training has fitted them or their groups");
         }
 
-        if (kept.Test is { } test && test.Samples != own && HasFittedRows(run, test, own))
+        if (kept.Test is { } test && (protectsSamples || test.Samples != own) && HasFittedRows(run, test, own))
         {
             NoticeLog.Raise(NoticeCode.AlreadyTrained,
                 "an earlier training has fitted rows or groups of the test data, so the score is too good: pass newer --test-data");
