@@ -12,5 +12,7 @@ internal readonly record struct DecodedFrame(long Index, TimeSpan Time, FrameFor
 /// <summary>The size of frames in stored pixels, and the ratio of a pixel's width to its height on a screen.</summary>
 internal readonly record struct FrameFormat(int Height, int Width, double PixelAspect)
 {
+    public (int Height, int Width) Size => (Height, Width);
+
     public int Bytes => Height * Width * RgbaPixels.Rgb;
 }

@@ -1,8 +1,8 @@
 namespace Skein.Core.Video;
 
 /// <summary>
-/// Reads one stream of RGB frames in ffmpeg's NUT container (https://ffmpeg.org/nut.html). Unlike bare pixels, it carries the size after
-/// rotation and each frame's exact timestamp. The writer is a child process, so checksums are skipped.
+/// Reads one or two streams of RGB frames in ffmpeg's NUT container (https://ffmpeg.org/nut.html). Unlike bare pixels, it carries the size
+/// after rotation and each frame's exact timestamp. The writer is a child process, so checksums are skipped.
 /// </summary>
 /// <remarks>The methods throw <see cref="EndOfStreamException"/> if the stream ends inside a packet.</remarks>
 internal sealed class NutReader(Stream stream)
@@ -11,12 +11,12 @@ internal sealed class NutReader(Stream stream)
     private const long MostPixels = 100_000_000;
 
     private readonly List<FrameCode> codes = [];
+    private readonly Track[] tracks = [new(), new()];
 
     // A small frame that starts with one of these is stored without it.
     private readonly List<byte[]> prefixes = [[]];
     private byte[] prefix = [];
-    private long tickNumerator, tickDenominator, timestamp;
-    private int shortTimestampBits;
+    private long tickNumerator, tickDenominator;
 
     [Flags]
     private enum Fields
@@ -31,10 +31,15 @@ internal sealed class NutReader(Stream stream)
         MoreFields = 4096,
     }
 
-    public FrameFormat Format { get; private set; }
+    /// <summary>The stream of the current frame: 0 or 1.</summary>
+    public int StreamIndex { get; private set; }
+
+    public FrameFormat Format => Current.Format;
 
     /// <summary>The time of the current frame.</summary>
-    public TimeSpan Time => new((long)((Int128)timestamp * tickNumerator * TimeSpan.TicksPerSecond / tickDenominator));
+    public TimeSpan Time => new((long)((Int128)Current.Timestamp * tickNumerator * TimeSpan.TicksPerSecond / tickDenominator));
+
+    private Track Current => tracks[StreamIndex];
 
     /// <summary>Advances to a frame, whose pixels must be read next. Returns false at the end.</summary>
     public bool MoveNext()
@@ -89,6 +94,8 @@ internal sealed class NutReader(Stream stream)
 
     private static IOException Unexpected() => new("ffmpeg did not write the requested RGB frames: install ffmpeg 4 or later");
 
+    private void SelectStream(long index) => StreamIndex = index is 0 or 1 ? (int)index : throw Unexpected();
+
     private void ReadPacket()
     {
         int kind = stream.ReadByte();
@@ -98,7 +105,7 @@ internal sealed class NutReader(Stream stream)
         using var packet = new MemoryStream(ReadBytes(stream, length));
         if (kind == 'M' && codes.Count == 0) ReadMainHeader(packet);
         else if (kind == 'S') ReadStreamHeader(packet);
-        else if (kind == 'K') timestamp = ReadNumber(packet);
+        else if (kind == 'K') tracks[0].Timestamp = tracks[1].Timestamp = ReadNumber(packet);
     }
 
     private void ReadMainHeader(Stream packet)
@@ -121,7 +128,7 @@ internal sealed class NutReader(Stream stream)
         long given = ReadNumber(packet);
         if (given > 0) code.TimeStep = ReadSigned(packet);
         if (given > 1) code.SizeUnit = ReadNumber(packet);
-        if (given > 2) ReadNumber(packet);   // the stream
+        if (given > 2) code.Stream = ReadNumber(packet);
         code.Size = given > 3 ? ReadNumber(packet) : 0;
         code.Reserved = given > 4 ? ReadNumber(packet) : 0;
         long count = given > 5 ? ReadNumber(packet) : code.SizeUnit - code.Size;
@@ -139,10 +146,11 @@ internal sealed class NutReader(Stream stream)
 
     private void ReadStreamHeader(Stream packet)
     {
-        SkipNumbers(packet, 2);   // the stream and its class
+        SelectStream(ReadNumber(packet));
+        ReadNumber(packet);   // its class
         ReadBytes(packet, ReadNumber(packet));   // the codec
         ReadNumber(packet);   // the time base
-        shortTimestampBits = (int)ReadNumber(packet);
+        Current.ShortTimestampBits = (int)ReadNumber(packet);
         SkipNumbers(packet, 3);   // the largest time step, the delay and flags
         ReadBytes(packet, ReadNumber(packet));   // the codec's data
         long width = ReadNumber(packet);
@@ -154,15 +162,15 @@ internal sealed class NutReader(Stream stream)
 
         long pixelWidth = ReadNumber(packet);
         long pixelHeight = ReadNumber(packet);
-        Format = new((int)height, (int)width, pixelHeight == 0 ? 1 : (double)pixelWidth / pixelHeight);
+        Current.Format = new((int)height, (int)width, pixelHeight == 0 ? 1 : (double)pixelWidth / pixelHeight);
     }
 
     private void ReadFrameHeader(FrameCode code)
     {
         Fields fields = code.Present;
         if (fields.HasFlag(Fields.MoreFields)) fields ^= (Fields)ReadNumber(stream);
-        if (fields.HasFlag(Fields.StreamId)) ReadNumber(stream);
-        timestamp = fields.HasFlag(Fields.Timestamp) ? ReadTimestamp() : timestamp + code.TimeStep;
+        SelectStream(fields.HasFlag(Fields.StreamId) ? ReadNumber(stream) : code.Stream);
+        Current.Timestamp = fields.HasFlag(Fields.Timestamp) ? ReadTimestamp() : Current.Timestamp + code.TimeStep;
         if (fields.HasFlag(Fields.Size)) code.Size += code.SizeUnit * ReadNumber(stream);
         if (fields.HasFlag(Fields.MatchTime)) ReadNumber(stream);
         if (fields.HasFlag(Fields.Prefix)) code.Prefix = ReadNumber(stream);
@@ -176,12 +184,22 @@ internal sealed class NutReader(Stream stream)
     private long ReadTimestamp()
     {
         long value = ReadNumber(stream);
-        long mask = (1L << shortTimestampBits) - 1;
+        long mask = (1L << Current.ShortTimestampBits) - 1;
         if (value > mask) return value - mask - 1;
-        long earliest = timestamp - (mask / 2);
+        long earliest = Current.Timestamp - (mask / 2);
         return earliest + ((value - earliest) & mask);
     }
 
     /// <summary>The defaults that the first byte of a frame selects.</summary>
-    private record struct FrameCode(Fields Present, long TimeStep, long SizeUnit, long Size, long Reserved, long Prefix);
+    private record struct FrameCode(Fields Present, long Stream, long TimeStep, long SizeUnit, long Size, long Reserved, long Prefix);
+
+    /// <summary>The state of one stream.</summary>
+    private sealed class Track
+    {
+        public FrameFormat Format { get; set; }
+
+        public int ShortTimestampBits { get; set; }
+
+        public long Timestamp { get; set; }
+    }
 }

@@ -3,6 +3,7 @@ using System.Diagnostics;
 using System.Diagnostics.CodeAnalysis;
 using System.Text;
 using Skein.Core.Platform;
+using Skein.Data.Images;
 
 namespace Skein.Core.Video;
 
@@ -12,13 +13,12 @@ namespace Skein.Core.Video;
 /// </summary>
 internal sealed class VideoDecoder : IDisposable
 {
-    // Matroska rounds timestamps to milliseconds, which must not move a frame into the previous interval.
-    private const double RoundingSeconds = 0.001;
+    // The capital V leaves out cover pictures.
+    private const string VideoStream = "0:V:0";
 
     private static readonly string[] OutputArguments =
     [
-        // The capital V leaves out cover pictures.
-        "-map", "0:V:0", "-map_metadata", "-1", "-map_chapters", "-1", "-c:v", "rawvideo", "-pix_fmt", "rgb24", "-threads", "1",
+        "-map_metadata", "-1", "-map_chapters", "-1", "-c:v", "rawvideo", "-pix_fmt", "rgb24", "-threads", "1",
         // The default rounds timestamps to a guessed frame rate.
         "-enc_time_base", "1:1000000",
         // An index would grow for as long as a camera runs.
@@ -26,7 +26,7 @@ internal sealed class VideoDecoder : IDisposable
     ];
 
     private readonly VideoInput input;
-    private readonly double? framesPerSecond;
+    private readonly FrameSelection? selection;
     private readonly TimeSpan timeout;
     private readonly CancellationToken cancellationToken;
     private readonly ConcurrentQueue<byte[]> buffers = [];
@@ -34,8 +34,6 @@ internal sealed class VideoDecoder : IDisposable
     private readonly Stopwatch clock = new();
     private FfmpegProcess ffmpeg;
     private NutReader reader;
-    private TimeSpan? firstTime;
-    private double lastInterval = -1;
     private long count;
 
     /// <param name="input">The source.</param>
@@ -46,7 +44,7 @@ internal sealed class VideoDecoder : IDisposable
     public VideoDecoder(VideoInput input, double? framesPerSecond, TimeSpan timeout, CancellationToken cancellationToken)
     {
         this.input = input;
-        this.framesPerSecond = framesPerSecond;
+        selection = framesPerSecond is { } rate ? new(rate) : null;
         this.timeout = timeout;
         this.cancellationToken = cancellationToken;
         cut = input.FindCut();
@@ -61,14 +59,14 @@ internal sealed class VideoDecoder : IDisposable
         ? $"{input.Name} is cut short or damaged ({input.Explain(error)})"
         : null;
 
-    /// <summary>Returns the next frame; null at the end, when <see cref="Damage"/> is final.</summary>
+    /// <summary>Returns the next frame; null at the end of a file, when <see cref="Damage"/> is final.</summary>
     /// <exception cref="InvalidDataException">The file has no readable frame.</exception>
-    /// <exception cref="IOException">The source is unreachable or has stalled, or ffmpeg has died.</exception>
+    /// <exception cref="IOException">The source is unreachable, has stalled or is lost, or ffmpeg has died.</exception>
     public DecodedFrame? Read()
     {
         while (ReadNext() is { } frame)
         {
-            if (Admit(frame.Time)) return frame;
+            if (!input.IsLive || selection is null || selection.Admit(frame.Time)) return frame;
             Recycle(frame);
         }
 
@@ -95,7 +93,8 @@ internal sealed class VideoDecoder : IDisposable
     private void Start(string rateMode)
     {
         (string[] arguments, string script) = input.Prepare(cancellationToken);
-        ffmpeg = new([.. arguments, rateMode, "passthrough", .. OutputArguments], timeout, cancellationToken);
+        string[] streams = selection is null || input.IsLive ? ["-map", VideoStream] : selection.ListArguments(VideoStream);
+        ffmpeg = new([.. arguments, .. streams, rateMode, "passthrough", .. OutputArguments], timeout, cancellationToken);
         SystemFiles.Current.EnlargePipe(ffmpeg.Output);
         reader = new(new BufferedStream(ffmpeg.Output));
         SendScript(script);
@@ -121,13 +120,14 @@ internal sealed class VideoDecoder : IDisposable
         ffmpeg.BeginWait();
         try
         {
-            if (!reader.MoveNext()) return null;
+            if (!MoveToFrame()) return null;
             if (!buffers.TryDequeue(out byte[]? pixels)) pixels = new byte[reader.Format.Bytes];
             reader.ReadPixels(pixels);
 
             // A camera's timestamps may jump, and Motion JPEG has none.
             TimeSpan time = input.IsLive ? clock.Elapsed : reader.Time;
             clock.Start();
+            if (selection is not null && !input.IsLive) count = selection.CountBefore(time);
             return new(count++, time, reader.Format, pixels);
         }
         catch (EndOfStreamException)
@@ -140,21 +140,30 @@ internal sealed class VideoDecoder : IDisposable
         }
     }
 
-    private bool Admit(TimeSpan time)
+    private bool MoveToFrame()
     {
-        if (framesPerSecond is not { } rate) return true;
-        firstTime ??= time;
-        double interval = Math.Floor(((time - firstTime.Value).TotalSeconds + RoundingSeconds) * rate);
-        if (interval <= lastInterval) return false;
-        lastInterval = interval;
-        return true;
+        Span<byte> tick = stackalloc byte[RgbaPixels.Rgb];
+        while (reader.MoveNext())
+        {
+            if (reader.StreamIndex == 0) return true;
+            reader.ReadPixels(tick);
+            selection!.AddTick(reader.Time);
+            ffmpeg.BeginWait();
+        }
+
+        return false;
     }
 
     private void CheckEnd(string? failure)
     {
         cancellationToken.ThrowIfCancellationRequested();
         if (ffmpeg.HasTimedOut) throw new IOException($"{input.Name} gave no frame for {timeout.TotalSeconds} s", new TimeoutException());
-        if (count > 0 && failure is null) return;
+        if (count > 0 && failure is null)
+        {
+            // ffmpeg exits with 0 after a reset connection too, and a camera that restarts may close it in an orderly way.
+            if (input.IsLive) throw new IOException($"lost the camera {input.Name} after frame {count - 1}: check it, and connect again");
+            return;
+        }
 
         string reason = input.Explain(failure ?? ffmpeg.FirstError ?? "it has no frames");
         if (count > 0) throw new IOException($"decoding {input.Name} failed after frame {count - 1}: {reason}");

@@ -44,9 +44,11 @@ public sealed class VideoSource
         return new(new DeviceInput(device), options);
     }
 
-    /// <summary>Decodes frames in the background until the clip or the stream ends. To reconnect to a camera, call it again.</summary>
+    /// <summary>Decodes frames in the background until the clip ends. To reconnect to a camera, call it again.</summary>
     /// <param name="cancellationToken">Ends ffmpeg at once, even while the reader is busy.</param>
-    /// <exception cref="IOException">ffmpeg or the file is missing, or the camera is unreachable, refuses or stalls.</exception>
+    /// <exception cref="IOException">
+    /// ffmpeg or the file is missing, or the camera is unreachable, refuses, stalls or ends its stream.
+    /// </exception>
     /// <exception cref="InvalidDataException">
     /// The file is not a clip. If it is cut short or damaged, this is thrown after its last readable frame.
     /// </exception>

@@ -24,7 +24,7 @@ public sealed class CameraTests : IDisposable
         await camera.SendAsync(500);
         camera.EndStream();
         await camera.WaitForHangUpAsync();
-        while (await frames.MoveNextAsync()) seen.Add(frames.Current);
+        seen.AddRange(await ReadUntilLostAsync(frames));
 
         Assert.InRange(seen[1].Dropped, 300, Probed + 500);
         Assert.Equal(Probed + 499, seen[^1].Index);
@@ -67,6 +67,19 @@ public sealed class CameraTests : IDisposable
         Assert.DoesNotContain("tiger", $"{source} {refused} {invalid} {misplaced} {string.Concat(arguments)}");
     }
 
+    [Theory]
+    [InlineData("rtsp")]
+    [InlineData("http")]
+    public async Task A_reset_connection_is_no_normal_end(string scheme)
+    {
+        using var camera = new LoopbackCamera(scheme, clips);
+        await using IAsyncEnumerator<VideoFrame> frames = await WatchAsync(camera, CancellationToken.None);
+
+        camera.Reset();
+
+        await ReadUntilLostAsync(frames);
+    }
+
     [Fact]
     public async Task A_silent_camera_times_out()
     {
@@ -76,6 +89,17 @@ public sealed class CameraTests : IDisposable
         IOException error = await Assert.ThrowsAsync<IOException>(async () => await source.ReadFramesAsync().CountAsync());
 
         Assert.IsType<TimeoutException>(error.InnerException);
+    }
+
+    private static async Task<List<VideoFrame>> ReadUntilLostAsync(IAsyncEnumerator<VideoFrame> frames)
+    {
+        List<VideoFrame> seen = [];
+        IOException error = await Assert.ThrowsAsync<IOException>(async () =>
+        {
+            while (await frames.MoveNextAsync()) seen.Add(frames.Current);
+        });
+        Assert.IsNotType<TimeoutException>(error.InnerException);
+        return seen;
     }
 
     // Its timeout is longer than the camera's, so it never ends the decoder.

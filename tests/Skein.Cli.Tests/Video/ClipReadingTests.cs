@@ -48,6 +48,25 @@ public sealed class ClipReadingTests : IDisposable
         Assert.All(frames, static frame => Assert.Equal(0, frame.Dropped));
     }
 
+    [Theory]
+    [InlineData("a.mp4", "-pix_fmt yuv420p10le", 3)]
+    [InlineData("a.ts", "-pix_fmt yuv420p", 1000)]
+    [InlineData("a.mkv", "-vf setpts=N*N*3+7 -vsync passthrough", 0.04)]
+    [InlineData("b.mkv", "-vf setpts=floor(N/2)*2 -vsync passthrough -c:v ffv1", 2)]
+    [InlineData("a.gif", "-s 33x17", 1e-9)]
+    public async Task Selected_frames_keep_their_numbers_times_and_pixels(string name, string arguments, double rate)
+    {
+        string clip = clips.Make(name, $"-f lavfi -i testsrc=s=64x48:r=10:d=2 {arguments}");
+        if (name == "a.mp4") TestClips.Rotate(clip);
+        var all = await ReadAsync(null);
+
+        Assert.Equal(all.DistinctBy(frame => Math.Floor((frame.Seconds - all[0].Seconds + 1e-3) * rate)), await ReadAsync(rate));
+
+        ValueTask<(long Index, double Seconds, string Pixels)[]> ReadAsync(double? framesPerSecond) =>
+            VideoSource.FromFile(clip, new() { FramesPerSecond = framesPerSecond }).ReadFramesAsync()
+                .Select(static frame => (frame.Index, frame.Time.TotalSeconds, Convert.ToBase64String(frame.Pixels.Span))).ToArrayAsync();
+    }
+
     [Fact]
     public async Task Resizing_ahead_gives_each_model_its_own_input()
     {
@@ -68,6 +87,8 @@ public sealed class ClipReadingTests : IDisposable
         VideoFrame[] frames = await VideoSource.FromFile(clip).ReadFramesAsync().ToArrayAsync();
 
         Assert.Equal(Enumerable.Repeat((48, 64), 40), frames.Select(static frame => (frame.Height, frame.Width)));
+        frames = await VideoSource.FromFile(clip, new() { FramesPerSecond = 1 }).ReadFramesAsync().ToArrayAsync();
+        Assert.Equal([(0, 64), (10, 64), (20, 64), (30, 64)], frames.Select(static frame => (frame.Index, frame.Width)));
     }
 
     [Theory]

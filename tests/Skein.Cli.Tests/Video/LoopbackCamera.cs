@@ -65,6 +65,8 @@ internal sealed class LoopbackCamera : IDisposable
 
     public void EndStream() => connection!.Socket.Shutdown(SocketShutdown.Send);
 
+    public void Reset() => connection!.Socket.Close(timeout: 0);
+
     public async Task WaitForHangUpAsync()
     {
         try
