@@ -8,15 +8,25 @@ namespace Skein.Export.Capture;
 /// <param name="Members">The axes.</param>
 /// <param name="Sizes">Sizes above 1 that the module accepts: those to trace, then those kept for verification.</param>
 /// <param name="Maximum">The largest size that must work; null if there is no limit.</param>
-internal sealed record AxisGroup(string Name, IReadOnlyList<(int Input, int Axis)> Members, long[] Sizes, long? Maximum = null);
+internal sealed record AxisGroup(string Name, IReadOnlyList<(int Input, int Axis)> Members, long[] Sizes, long? Maximum = null)
+{
+    /// <summary>The largest size whose tensors fit the memory budget. Only a leading axis has one.</summary>
+    public long Affordable { get; init; } = long.MaxValue;
+}
 
 /// <summary>Finds the dynamic axes, and sizes for them, by running the module.</summary>
-internal sealed class AxisSearch(ModuleRunner runner, InputSampler sampler)
+/// <param name="runner">The module.</param>
+/// <param name="sampler">Creates its inputs.</param>
+/// <param name="exampleBytes">The size of the tensors that the module computes from the examples.</param>
+internal sealed class AxisSearch(ModuleRunner runner, InputSampler sampler, double exampleBytes)
 {
     /// <summary>How many different sizes of an axis are traced. Five leave three checks on a formula with two coefficients.</summary>
     public const int TracedSizes = 5;
 
-    private const int WantedSizes = TracedSizes + 2, FewestSizes = 4, MostEqualAxes = 8;
+    private const int WantedSizes = TracedSizes + 2, FewestSizes = 4, FewestDeclaredSizes = 2, MostEqualAxes = 8;
+
+    // For the tensors of one pass. It does not depend on the machine, so that the export does not either.
+    private const double BudgetBytes = 128 << 20;
 
     // 2 comes late: an axis of one less has size 1, for which LibTorch skips calls such as contiguous.
     private static readonly long[] SmallSizes = [3, 7, 5, 11, 4, 2, 6, 9, 8, 12, 16, 10];
@@ -35,7 +45,7 @@ internal sealed class AxisSearch(ModuleRunner runner, InputSampler sampler)
             foreach ((int Input, int Axis)[] members in Subsets(equal).Where(AcceptsNeighbours).Concat(Subsets(equal)))
             {
                 if (members.Any(IsTaken) || FindSizes(members, null, isGuess: true) is not { Length: >= FewestSizes } sizes) continue;
-                groups.Add(new AxisGroup(NameFor(members), members, sizes));
+                groups.Add(new AxisGroup(NameFor(members), members, sizes) { Affordable = FindAffordable(members) });
             }
 
             // An axis of size 1 broadcasts, so its partner changed without it.
@@ -61,8 +71,12 @@ internal sealed class AxisSearch(ModuleRunner runner, InputSampler sampler)
 
             long? maximum = named.Min(static axis => axis.Maximum);
             long[] sizes = FindSizes(members, maximum, isGuess: false);
-            if (sizes.Length < 2) throw new ArgumentException($"the module accepts only the size {SizeOf(members[0])} for '{named.Key}'");
-            groups.Add(new AxisGroup(named.Key, members, sizes, maximum));
+            if (sizes.Length < FewestDeclaredSizes)
+            {
+                throw new ArgumentException($"the module accepts only the size {SizeOf(members[0])} for '{named.Key}'");
+            }
+
+            groups.Add(new AxisGroup(named.Key, members, sizes, maximum) { Affordable = FindAffordable(members) });
         }
 
         return groups;
@@ -79,6 +93,9 @@ internal sealed class AxisSearch(ModuleRunner runner, InputSampler sampler)
         (uint)axis.Input < shapes.Length && (uint)axis.Axis < shapes[axis.Input].Length && SizeOf(axis) > 0;
 
     private bool IsTaken((int Input, int Axis) axis) => groups.Any(group => group.Members.Contains(axis));
+
+    private long FindAffordable((int Input, int Axis)[] members) =>
+        members[0].Axis == 0 ? (long)(SizeOf(members[0]) * BudgetBytes / Math.Max(1, exampleBytes)) : long.MaxValue;
 
     private bool AcceptsNeighbours((int Input, int Axis)[] members)
     {
@@ -117,7 +134,11 @@ internal sealed class AxisSearch(ModuleRunner runner, InputSampler sampler)
             (size / 2) + 1, 5 * size / 4, 7 * size / 4, size - 2, 3 * size, size / 4, 4 * size, 5 * size,
         ];
         long[] candidates = size < 8 || members[0].Axis == 0 ? [.. SmallSizes, .. near] : [.. near, .. SmallSizes];
-        long[] sizes = [.. candidates.Distinct().Where(one => one > 1 && !(one > maximum) && Works(one)).Take(WantedSizes)];
+        long[] allowed = [.. candidates.Distinct().Where(one => one > 1 && !(one > maximum))];
+        long affordable = FindAffordable(members);
+        long[] sizes = [.. allowed.Where(one => one <= affordable && Works(one)).Take(WantedSizes)];
+        int fewest = isGuess ? FewestSizes : FewestDeclaredSizes;
+        if (sizes.Length < fewest) sizes = [.. sizes, .. allowed.Except(sizes).Order().Where(Works).Take(fewest - sizes.Length)];
         // A module that grows a cached table now holds it at full size.
         if (maximum is { } largest) Works(largest);
 

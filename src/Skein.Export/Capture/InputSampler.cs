@@ -56,9 +56,14 @@ internal sealed class InputSampler
 
     /// <summary>Applies a function to the inputs that hold real numbers rather than masks or identifiers.</summary>
     public static Tensor[] Distort(Tensor[] inputs, Func<Tensor, Tensor> distort) =>
-        [.. inputs.Select(input => input.is_floating_point() ? where(IsFractional(input), distort(input), input) : input)];
+        [.. inputs.Select(input => input.is_floating_point() ? DistortFractions(input, distort) : input)];
 
-    private static Tensor IsFractional(Tensor values) => values.isfinite() & values.ne(values.round());
+    private static Tensor DistortFractions(Tensor values, Func<Tensor, Tensor> distort)
+    {
+        using var scope = NewDisposeScope();
+        Tensor isFractional = values.isfinite() & values.ne(values.round());
+        return where(isFractional, distort(values), values).MoveToOuterDisposeScope();
+    }
 
     public static bool IsConstant(Tensor values) => values.eq(values.flatten()[0]).all().item<bool>();
 
@@ -103,10 +108,14 @@ internal sealed class InputSampler
             values = examples[input].take(Below(examples[input].numel(), shape));
         }
 
-        values = Distort([values], real => real * (1 - (0.5 * rand(shape, real.dtype, generator: random))))[0];
+        values = Distort([values], real => real * rand(shape, real.dtype, generator: random).mul_(-0.5).add_(1))[0];
         return values.clone().MoveToOuterDisposeScope();
     }
 
     /// <summary>Returns random integers from 0 to before the bound.</summary>
-    public Tensor Below(long bound, long[] shape) => (rand(shape, float64, generator: random) * bound).to(int64);
+    public Tensor Below(long bound, long[] shape)
+    {
+        using Tensor fractions = rand(shape, float64, generator: random);
+        return fractions.mul_(bound).to(int64);
+    }
 }

@@ -77,9 +77,17 @@ internal sealed class ModelCapture(ModuleRunner runner, Tensor[] examples, OnnxE
         : given.Count == count ? given
         : throw new ArgumentException($"got {Plural.Count(given.Count, $"{kind} name")} for {Plural.Count(count, kind)}");
 
+    // A dispose scope would free a trace's constants too.
+    private static T Consume<T>(Tensor[] inputs, Func<Tensor[], T> trace)
+    {
+        T result = trace(inputs);
+        foreach (Tensor input in inputs) input.Dispose();
+        return result;
+    }
+
     private CapturedModel Capture()
     {
-        var search = new AxisSearch(runner, sampler);
+        var search = new AxisSearch(runner, sampler, TraceCost.CountBytes(runner.Trace(examples)));
         if (options.DynamicAxes is { } declared) return Capture(search.Resolve(declared));
 
         List<AxisGroup> axes = search.Discover();
@@ -121,13 +129,13 @@ internal sealed class ModelCapture(ModuleRunner runner, Tensor[] examples, OnnxE
         ModelProto model = lowering.Lower(axes).Build(options.Metadata);
         List<string> notices = [.. lowering.Notices];
         CapturedModel captured;
-        using (OnnxModel runtime = Verifier.Open(OnnxFormat.Serialize(model)))
+        using (OnnxModel runtime = Verifier.Open(OnnxFormat.Serialize(model), isTimed: false))
         {
             var verifier = new Verifier(runtime, runner, sampler, axes);
             verifier.Verify(examples);
             captured = new(model, lowering.Shapes, verifier.MaxDifference, runtime.Inputs, runtime.Outputs, notices);
             if (!sweeps) return captured;
-            ValueSweep.Run(verifier, runner, traces[0], Variants.Of(Inputs(axes, 0), includesExtremes: false));
+            using (NewDisposeScope()) ValueSweep.Run(verifier, runner, traces[0], Variants.Of(Inputs(axes, 0), includesExtremes: false));
             captured = captured with
             {
                 SizeRanges = SizeSweep.Run(verifier, runner, sampler, axes, lowering.RoundsSizes, notices),
@@ -137,14 +145,14 @@ internal sealed class ModelCapture(ModuleRunner runner, Tensor[] examples, OnnxE
 
         ModelProto guarded = SizeGuard.Apply(model, captured.SizeRanges);
         if (ReferenceEquals(guarded, model)) return captured;
-        using OnnxModel final = Verifier.Open(OnnxFormat.Serialize(guarded));
+        using OnnxModel final = Verifier.Open(OnnxFormat.Serialize(guarded), isTimed: false);
         new Verifier(final, runner, sampler, axes).Require(examples, ExportFailure.Mismatch);
         return captured with { Model = guarded };
     }
 
     private List<Trace> Record(List<AxisGroup> axes)
     {
-        Trace first = runner.Trace(Inputs(axes, 0));
+        Trace first = Consume(Inputs(axes, 0), runner.Trace);
         TraceLowering.RequireRules(first);
         if (!options.AllowUnusedValues) TraceChecks.RequireNoEscapingValue(first);
         if (sweeps) TraceChecks.RequireInputsRead(first, options.InputNames!);
@@ -155,15 +163,14 @@ internal sealed class ModelCapture(ModuleRunner runner, Tensor[] examples, OnnxE
         {
             try
             {
-                resized.Add(runner.Trace(Inputs(axes, round)));
+                resized.Add(Consume(Inputs(axes, round), runner.Trace));
             }
             catch (ExportException error) when (error.Failure == ExportFailure.InvalidModel && axes.Count > 0)
             {
                 throw new ExportException(ExportFailure.SizeDependent, error.Message, error);
             }
 
-            Tensor[] distorted = InputSampler.Distort(Inputs(axes, 0), Distortions[round - 1]);
-            if (runner.TryTrace(distorted) is { } trace) revalued.Add(trace);
+            if (Consume(DistortInputs(axes, Distortions[round - 1]), runner.TryTrace) is { } trace) revalued.Add(trace);
         }
 
         // A number of selected elements must vary in the traces, or it would pass for a constant or for the size of an input.
@@ -177,6 +184,12 @@ internal sealed class ModelCapture(ModuleRunner runner, Tensor[] examples, OnnxE
         foreach (Trace trace in revalued) TraceChecks.RequireSameGraph(first, trace, sameSizes: true);
         foreach (Trace trace in resized) TraceChecks.RequireSameGraph(first, trace, sameSizes: axes.Count == 0);
         return [first, .. resized, .. revalued];
+    }
+
+    private Tensor[] DistortInputs(List<AxisGroup> axes, Func<Tensor, Tensor> distort)
+    {
+        using var scope = NewDisposeScope();
+        return Array.ConvertAll(InputSampler.Distort(Inputs(axes, 0), distort), static input => input.MoveToOuterDisposeScope());
     }
 
     private Tensor[] Inputs(List<AxisGroup> axes, int round) =>

@@ -1,4 +1,5 @@
 using System.Reflection;
+using Skein.Collectives.Memory;
 using Skein.Export.Graphs;
 using Skein.Training;
 using TorchSharp;
@@ -9,6 +10,8 @@ namespace Skein.Export.Capture;
 /// <summary>Runs and traces a module in evaluation mode, and restores its mode and state when disposed.</summary>
 internal sealed class ModuleRunner : IDisposable
 {
+    private const long LargeInput = 1 << 18;
+
     private readonly Func<Tensor[], Tensor[]> forward;
     private readonly (string Path, nn.Module Module, bool WasTraining)[] modules;
     private readonly (string Name, Tensor Tensor, Tensor Saved)[] state;
@@ -156,11 +159,15 @@ internal sealed class ModuleRunner : IDisposable
 
     private Tensor[] Forward(Tensor[] inputs, Func<Tensor, Tensor>? mark = null)
     {
+        // Each pass has other sizes, so the blocks that the last one freed would stay resident beside its own.
+        bool isLarge = inputs.Sum(static input => input.numel()) >= LargeInput;
+        if (isLarge) NativePages.TrimHeap();
         using var guard = new MatmulGuard();
         using var noGradients = no_grad();
         try
         {
             Tensor[] outputs = [.. forward(inputs).Select(mark ?? (static output => output))];
+            if (isLarge) NativePages.TrimHeap();
             return guard.Error is null ? outputs : throw new InvalidOperationException(guard.Error);
         }
         catch (Exception error) when (error is not (ExportException or OutOfMemoryException or OperationCanceledException))

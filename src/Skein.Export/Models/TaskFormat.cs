@@ -1,6 +1,7 @@
 using System.Text;
 using Onnx;
 using Skein.Collectives.Files;
+using Skein.Collectives.Memory;
 using Skein.Edge;
 using Skein.Edge.Runtime;
 using Skein.Export.Graphs;
@@ -71,6 +72,7 @@ internal abstract class TaskFormat
         (Threshold, MaxBoxes) = (options.Threshold, options.MaxBoxes);
         Dictionary<string, string> metadata = new() { [OnnxModel.DescriptionKey] = Encoding.UTF8.GetString(model.Description.ToJson()) };
         byte[] content = FileChecksum.Append(OnnxFormat.Serialize(Build(model, metadata)));
+        NativePages.TrimHeap();
         using OnnxModel runtime = Verifier.Open(content);
         // The float32 graph must equal the model before it is approximated.
         ExportCheck exact = Verify(model, runtime, options with { Quantization = Quantization.None });

@@ -11,9 +11,9 @@ namespace Skein.Export.Verification;
 /// </summary>
 /// <remarks>
 /// The network has been traced at five sizes. An axis is compared at every size up to 300, then once for each power of two up to 4,096. The
-/// larger the model, the earlier both series end, but one size of several times the example's is always included. The batch gets no upper
-/// limit if it matches at every size up to 33 and at some up to 16,384. Afterwards, <c>JointSweep</c> doubles neighboring axes, and all
-/// axes, together while the model stays cheap to run.
+/// larger the model, the earlier both series end, but one size of several times the example's is included, except for a batch beyond
+/// the memory budget. The batch gets no upper limit if it matches at every size up to 33 and at some up to 16,384. Afterwards,
+/// <c>JointSweep</c> doubles neighboring axes, and all axes, together while the model stays cheap to run.
 /// </remarks>
 internal sealed class SizeSweep(Verifier verifier, ModuleRunner runner, InputSampler sampler, IReadOnlyList<AxisGroup> axes, AxisGroup axis)
 {
@@ -48,6 +48,8 @@ internal sealed class SizeSweep(Verifier verifier, ModuleRunner runner, InputSam
             var sweep = new SizeSweep(verifier, runner, sampler, axes, axis) { measured = (verifier.Smallest[index], smallest) };
             bool mayBeBatch = axis.Maximum is null && ranges.TrueForAll(static one => one.Maximum is not null);
             if (mayBeBatch) sweep.rows = sweep.IndependentRows();
+            // Any other axis is limited to its verified sizes, so the memory budget must not shorten it.
+            if (sweep.rows is null) verifier.Reach(axis);
             long? maximum = sweep.FindMaximum(ConsecutiveBudget * (roundsSizes ? RoundingFactor : 1));
             if (sweep.differsAbove && axes.Count > 1)
             {

@@ -11,6 +11,16 @@ internal sealed record TraceCost(double Overhead, double Values, double Steps)
 {
     private const double PerRun = 10_000, PerOperator = 1000, PerCopiedValue = 8;
 
+    /// <summary>Returns the size of a pass's inputs and of all tensors that it computes, taken as float32.</summary>
+    public static double CountBytes(Trace trace)
+    {
+        IEnumerable<int> values = trace.Nodes.Where(Allocates).SelectMany(static node => node.Outputs);
+        return sizeof(float) * values.Sum(value => CountElements(trace, value));
+
+        static bool Allocates(TraceNode node) => node.Kind == NodeKind.Input
+            || (node is { Kind: NodeKind.Operator, IsInPlace: false } && !OperatorTable.Instance.IsView(node.Function));
+    }
+
     public static TraceCost Of(Trace trace)
     {
         (double overhead, double values, double steps) = (PerRun, PerCopiedValue * trace.Outputs.Sum(Count), 0);
@@ -37,6 +47,9 @@ internal sealed record TraceCost(double Overhead, double Values, double Steps)
 
         long[] Shape(int value) => trace.Types[value]?.Shape ?? [];
 
-        double Count(int value) => Shape(value).Aggregate(1.0, static (product, size) => product * size);
+        double Count(int value) => CountElements(trace, value);
     }
+
+    private static double CountElements(Trace trace, int value) =>
+        (trace.Types[value]?.Shape ?? []).Aggregate(1.0, static (product, size) => product * size);
 }

@@ -36,12 +36,18 @@ internal sealed class Verifier(OnnxModel export, ModuleRunner runner, InputSampl
     /// <summary>The sizes that the other axes have while one axis varies.</summary>
     public long[] Smallest => field ??= FindSmallest();
 
+    /// <param name="content">The model.</param>
+    /// <param name="isTimed">Whether it runs as it will be deployed. Otherwise it frees its memory after each run, for the module.</param>
     /// <exception cref="ExportException">ONNX Runtime refuses the model.</exception>
-    public static OnnxModel Open(byte[] content)
+    public static OnnxModel Open(byte[] content, bool isTimed = true)
     {
         try
         {
-            return OnnxModel.FromBytes(content, "the export");
+            return OnnxModel.Load(content, "the export", threads: 0, session =>
+            {
+                session.EnableCpuMemArena = isTimed;
+                session.EnableMemoryPattern = isTimed;
+            });
         }
         catch (InvalidDataException error)
         {
@@ -64,16 +70,25 @@ internal sealed class Verifier(OnnxModel export, ModuleRunner runner, InputSampl
 
         foreach (AxisGroup group in axes)
         {
-            // Beyond twice any size that the module has seen, a table that it grows on demand is too short in the export.
-            long seen = Math.Max(group.Sizes.Max(), 2 * sampler.SizeOf(group));
-            long[] far = group.Maximum is { } maximum ? [maximum] : [(2 * seen) + 3, 3 * seen];
-            long accepted = far.FirstOrDefault(size => RequireAt(Only(group, size), resized), group.Sizes.Max());
-            reached[group] = Math.Max(accepted, sampler.SizeOf(group));
+            Reach(group, group.Affordable);
             RequireAt(Only(group, 1), resized);
         }
     }
 
-    /// <summary>Returns the largest size of an axis that <see cref="Verify"/> has checked.</summary>
+    /// <summary>Requires equal results at a size beyond the traced ones: several times as large, as far as that is affordable.</summary>
+    /// <exception cref="ExportException">A difference exceeds the tolerance.</exception>
+    public void Reach(AxisGroup group, long affordable = long.MaxValue)
+    {
+        // Beyond twice any size that the module has seen, a table that it grows on demand is too short in the export.
+        long seen = Math.Max(group.Sizes.Max(), 2 * sampler.SizeOf(group));
+        long most = Math.Max(affordable, group.Sizes.Max() + 1);
+        long[] far = group.Maximum is { } maximum ? [maximum] : [Math.Min((2 * seen) + 3, most), Math.Min(3 * seen, most)];
+        if (reached.GetValueOrDefault(group) >= far[0]) return;
+        long accepted = far.FirstOrDefault(size => RequireAt(Only(group, size), ExportFailure.SizeDependent), group.Sizes.Max());
+        reached[group] = Math.Max(accepted, sampler.SizeOf(group));
+    }
+
+    /// <summary>Returns the largest size of an axis that <see cref="Reach"/> has checked.</summary>
     public long Reached(AxisGroup group) => reached[group];
 
     /// <summary>Returns the sizes of all axes, of which one is changed.</summary>

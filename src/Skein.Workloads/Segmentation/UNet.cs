@@ -63,20 +63,30 @@ internal sealed class UNet : Layer
     /// <summary>Maps images [n, channels, height, width] to logits [n, classes, height, width].</summary>
     public override Tensor forward(Tensor input)
     {
+        using var scope = NewDisposeScope();
         var skips = new Tensor[encoders.Count];
         Tensor features = input;
         for (int level = 0; level < skips.Length; level++) skips[level] = features = encoders[level].call(features);
         for (int level = decoders.Count - 1; level >= 0; level--)
         {
-            Tensor skip = skips[level];
-            Tensor enlarged = nn.functional.interpolate(laterals[level].call(features), scale_factor: [Stride, Stride]);
-            // The encoder has rounded an odd side up.
-            bool isTooLarge = enlarged.size(2) > skip.size(2) || enlarged.size(3) > skip.size(3);
-            if (isTooLarge) enlarged = enlarged.narrow(2, 0, skip.size(2)).narrow(3, 0, skip.size(3));
-            features = decoders[level].call(skip + enlarged);
+            // Without gradients, this frees each level as soon as it is merged.
+            using Tensor merged = Merge(level, skips[level], features);
+            skips[level].Dispose();
+            features.Dispose();
+            features = decoders[level].call(merged);
         }
 
-        return nn.functional.pixel_shuffle(head.call(features), Stride);
+        return nn.functional.pixel_shuffle(head.call(features), Stride).MoveToOuterDisposeScope();
+    }
+
+    private Tensor Merge(int level, Tensor skip, Tensor coarser)
+    {
+        using var scope = NewDisposeScope();
+        Tensor enlarged = nn.functional.interpolate(laterals[level].call(coarser), scale_factor: [Stride, Stride]);
+        // The encoder has rounded an odd side up.
+        bool isTooLarge = enlarged.size(2) > skip.size(2) || enlarged.size(3) > skip.size(3);
+        if (isTooLarge) enlarged = enlarged.narrow(2, 0, skip.size(2)).narrow(3, 0, skip.size(3));
+        return (skip + enlarged).MoveToOuterDisposeScope();
     }
 
     private static int[] ChooseWidths(SegmenterSpec spec) =>

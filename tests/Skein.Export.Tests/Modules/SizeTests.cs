@@ -40,6 +40,28 @@ public sealed class SizeTests : ExportTest
     public static TheoryData<string> WindowedNames => [.. Windowed.Keys];
 
     [Theory]
+    [InlineData(false, 4, null)]
+    [InlineData(true, 11, 11L)]
+    public void A_large_module_sees_few_rows_unless_they_affect_each_other(bool mixesRows, long mostRows, long? maximum)
+    {
+        using var scope = NewDisposeScope();
+        List<long> batches = [];
+        using var module = new Lambda(x =>
+        {
+            batches.Add(x.shape[0]);
+            // These 48 MiB for each row are never touched.
+            x.new_empty([x.shape[0], 12 << 20]).Dispose();
+            return mixesRows ? x.cumsum(0) : x * 2;
+        });
+
+        OnnxExportResult result = OnnxExporter.Export(
+            module, OnnxPath, [Noise(2, 3)], new() { DynamicAxes = [new(0, 0, "batch")], AllowUnusedValues = true });
+
+        Assert.Equal((mostRows, maximum), (batches.Max(), result.SizeRanges[0].Maximum));
+        AssertComputes([Noise(9, 3)], module.call(Noise(9, 3)));
+    }
+
+    [Theory]
     [MemberData(nameof(FormulaNames))]
     public void Formula_that_holds_only_near_the_example_limits_the_length(string name)
     {
