@@ -48,6 +48,7 @@ return await new RootCommand("Benchmarks of whole processes")
     CheckpointBenchmark.Command(),
     ImageReadingBenchmark.Command(),
     DetectBenchmark.Command(),
+    PatchBenchmark.Command(),
     ScanDump.Command(),
     DashboardBenchmark.Command(),
     NetworkBenchmark.Command(),

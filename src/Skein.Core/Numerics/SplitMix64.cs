@@ -67,6 +67,15 @@ public struct SplitMix64
         return z ^ (z >>> 31);
     }
 
+    /// <summary>Returns the results of the next calls of <see cref="NextDouble"/>, one for each element.</summary>
+    [MethodImpl(MethodImplOptions.AggressiveInlining)]
+    internal Vector<double> NextDoubles()
+    {
+        Vector<ulong> bits = HashEach(Vector.CreateSequence(state, GoldenGamma));
+        state = unchecked(state + ((ulong)Vector<ulong>.Count * GoldenGamma));
+        return Vector.ConvertToDouble(bits >>> 11) * (1.0 / (1UL << 53));
+    }
+
     /// <summary>Draws a standard normal number (Box and Muller 1958).</summary>
     internal double NextNormal() => Math.Sqrt(-2 * Math.Log(1 - NextDouble())) * Math.Cos(Math.Tau * NextDouble());
 

@@ -27,6 +27,9 @@ internal sealed class SegmentationDataset(
     // This share of the training patches is moved onto an object of the same volume, or small ones would hardly be seen.
     private const double FocusedShare = 0.4;
 
+    // A batch of fewer values is ready before other threads have started.
+    private const int ParallelValues = 1 << 18;
+
     private readonly ImageShape patch = CutPatch(store.Spec, patchSide);
 
     public SliceStore Store => store;
@@ -46,10 +49,7 @@ internal sealed class SegmentationDataset(
         using var scope = NewDisposeScope();
         Tensor features = empty([samples.Length, patch.Height, patch.Width, patch.Channels], float32);
         Tensor masks = empty([samples.Length, patch.Height, patch.Width], uint8);
-        Span<float> values = MemoryMarshal.Cast<byte, float>(features.bytes);
-        Span<byte> classes = masks.bytes;
-        int area = patch.Height * patch.Width;
-        for (int i = 0; i < samples.Length; i++) Read(samples[i], values[(i * patch.Length)..], classes[(i * area)..]);
+        ReadBatch(samples.ToArray(), features, masks);
         // Convolutions on a CPU are faster with the channels last.
         return scope.MoveToOuter(PinnedMemory.Upload(features, device).permute(0, 3, 1, 2), PinnedMemory.Upload(masks, device));
     }
@@ -85,6 +85,21 @@ internal sealed class SegmentationDataset(
         return new Vector2(x, y) / SliceView.SizeOf(shape);
     }
 
+    private void ReadBatch(long[] samples, Tensor features, Tensor masks)
+    {
+        // This decodes new volumes one by one, because each takes much memory.
+        foreach (long sample in samples) store.ListMarked(store.Locate(sample).Image);
+        if (features.numel() >= ParallelValues) ImageShares.InParallel(samples.Length, ReadAt);
+        else for (int i = 0; i < samples.Length; i++) ReadAt(i);
+
+        void ReadAt(int i)
+        {
+            int area = patch.Height * patch.Width;
+            Span<float> values = MemoryMarshal.Cast<byte, float>(features.bytes).Slice(i * patch.Length, patch.Length);
+            Read(samples[i], values, masks.bytes.Slice(i * area, area));
+        }
+    }
+
     private void Read(long sample, Span<float> values, Span<byte> classes)
     {
         (int image, int slice) = store.Locate(sample);
@@ -94,7 +109,7 @@ internal sealed class SegmentationDataset(
         if (isFocused && !marked.Contains(slice)) slice = marked[random.Next(marked.Length)];
 
         ImageShape whole = store.MeasureStack(image);
-        byte[] pixels = ArrayPool<byte>.Shared.Rent(whole.Length + SliceView.Lanes);
+        byte[] pixels = ArrayPool<byte>.Shared.Rent(SliceView.MeasureBuffer(whole));
         byte[] mask = ArrayPool<byte>.Shared.Rent(store.MeasureMask(image).Length);
         ImageShape maskShape = store.Read(image, slice, pixels, mask);
         Vector2 middle =
