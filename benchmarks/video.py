@@ -4,8 +4,8 @@
 usage: benchmarks/video.py DETECTOR.onnx CLIP [--rounds 3] [--parts frame speed memory]
 
 Needs Linux, ffmpeg, numpy, Pillow, onnxruntime, and a release build of Skein.Benchmarks. The network has one thread on every side, and
-times include starting ffmpeg, but neither loading the model nor warming it up on 50 frames. One peer resizes with Pillow, which gives the
-pixels of training; the other lets ffmpeg scale, which does not.
+times include starting ffmpeg, but neither loading the model nor warming it up on 50 frames. One peer resizes with Pillow, which has the
+filter of training; the other lets ffmpeg scale, which does not.
 """
 import argparse
 import json

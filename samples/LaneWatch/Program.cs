@@ -1,6 +1,7 @@
 // Reports when a lane becomes occupied or free, with a vehicle detector from `skein export`. It needs ffmpeg.
 //   dotnet run -- detector.onnx clip.mp4
 // Without a clip, it watches the camera in the variable CAMERA_URL, which keeps the password off the command line.
+// If the camera is lost, it exits with 1, so that a service manager restarts it.
 using System.Drawing;
 using Skein.Edge;
 
@@ -28,9 +29,16 @@ try
     using var detector = EdgeDetector.Open(args[0]);
     VideoSource source = args.Length == 2 ? VideoSource.FromFile(args[1]) : VideoSource.FromCamera(camera!);
     bool isOccupied = false;
+    bool hasWarned = false;
     TimeSpan? changedAt = null;
     await foreach (VideoFrame frame in source.ReadFramesAsync(stop.Token))
     {
+        if (!hasWarned && detector.Distorts(frame.Height, frame.Width))
+        {
+            Console.Error.WriteLine("warning: this detector stretches the frames, and may miss vehicles: train it again");
+            hasWarned = true;
+        }
+
         bool seesVehicle = detector.Detect(frame).Any(box => IsInLane(box, frame));
         changedAt = seesVehicle == isOccupied ? null : changedAt ?? frame.Time;
         if (changedAt is not { } since || frame.Time - since < patience) continue;

@@ -1,3 +1,4 @@
+using System.Numerics;
 using Microsoft.ML.OnnxRuntime;
 using Skein.Data.Images;
 using Skein.Edge.Inputs;
@@ -22,7 +23,8 @@ public sealed class EdgeDetector : IDisposable
             throw NoDetector(model.Name);
         }
 
-        input = image with { IgnoresAlpha = true };
+        bool pads = model.ReadMetadata(OnnxModel.DescriptionKey, static json => InputCanvas.ReadKeepsProportions(json?["preprocessing"]));
+        input = image with { IgnoresAlpha = true, KeepsProportions = pads };
         MaxBoxes = (int)most;
         Labels = model.ReadLabels() is [_, ..] labels ? labels : throw NoDetector(model.Name);
     }
@@ -51,7 +53,7 @@ public sealed class EdgeDetector : IDisposable
     public IReadOnlyList<DetectedObject> Detect(ReadOnlySpan<byte> pixels, int height, int width)
     {
         IReadOnlyDictionary<string, OnnxTensor> outputs = model.Run(input.Convert(pixels, height, width));
-        return ReadBoxes(model.Name, outputs, 1, Labels, height, width)[0];
+        return ReadBoxes(model.Name, outputs, 1, Labels, input.Canvas, (height, width))[0];
     }
 
     /// <summary>Returns the objects in a frame of a clip or camera, best first.</summary>
@@ -59,16 +61,29 @@ public sealed class EdgeDetector : IDisposable
     {
         ArgumentNullException.ThrowIfNull(frame);
         IReadOnlyDictionary<string, OnnxTensor> outputs = model.Run(frame.ConvertFor(input));
-        return ReadBoxes(model.Name, outputs, 1, Labels, frame.Height, frame.Width)[0];
+        return ReadBoxes(model.Name, outputs, 1, Labels, input.Canvas, (frame.Height, frame.Width))[0];
+    }
+
+    /// <summary>
+    /// Returns whether images of this size are stretched by over a quarter, so that their objects may be missed. Only a detector of Skein
+    /// 0.3.0 or earlier does that; later ones keep proportions.
+    /// </summary>
+    /// <exception cref="ArgumentOutOfRangeException">A side is below 1.</exception>
+    public bool Distorts(int height, int width)
+    {
+        ArgumentOutOfRangeException.ThrowIfNegativeOrZero(height);
+        ArgumentOutOfRangeException.ThrowIfNegativeOrZero(width);
+        return input.Canvas.Distorts((height, width));
     }
 
     /// <summary>Frees the model.</summary>
     public void Dispose() => model.Dispose();
 
-    /// <summary>Returns each image's objects in a detector's outputs, scaled to a size.</summary>
+    /// <summary>Returns each image's objects in a detector's outputs, in the pixels of images of a size.</summary>
     /// <exception cref="InvalidDataException">The outputs are not a detector's.</exception>
     internal static List<DetectedObject>[] ReadBoxes(
-        string name, IReadOnlyDictionary<string, OnnxTensor> outputs, int images, IReadOnlyList<string> labels, int height, int width)
+        string name, IReadOnlyDictionary<string, OnnxTensor> outputs, int images, IReadOnlyList<string> labels, InputCanvas canvas,
+        (int Height, int Width) size)
     {
         if (outputs.GetValueOrDefault(Boxes)?.Values is not float[] edges || outputs.GetValueOrDefault(Scores)?.Values is not float[] scores
             || outputs.GetValueOrDefault(Classes)?.Values is not long[] classes || classes.Any(label => label >= labels.Count)
@@ -81,10 +96,10 @@ public sealed class EdgeDetector : IDisposable
         for (int i = 0; i < classes.Length; i++)
         {
             if (classes[i] < 0) continue;
-            ReadOnlySpan<float> box = edges.AsSpan(i * Edges, Edges);
-            (float across, float down) = ((box[2] - box[0]) * width, (box[3] - box[1]) * height);
+            if (canvas.ToImage(new Vector4(edges.AsSpan(i * Edges, Edges)), size) is not { } box) continue;
+            (float across, float down) = ((box.Z - box.X) * size.Width, (box.W - box.Y) * size.Height);
             found[i / (classes.Length / images)].Add(
-                new(labels[(int)classes[i]], scores[i], box[0] * width, box[1] * height, across, down));
+                new(labels[(int)classes[i]], scores[i], box.X * size.Width, box.Y * size.Height, across, down));
         }
 
         return found;

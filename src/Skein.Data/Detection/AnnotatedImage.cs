@@ -59,6 +59,9 @@ internal sealed record AnnotatedImage(ImageEntry Entry, (int Height, int Width) 
         return [.. from image in images where decoded.ContainsKey(image.Entry) select image with { Scanned = decoded[image.Entry] }];
     }
 
+    /// <summary>Returns its boxes in fractions of a network's input.</summary>
+    public Box[] PlaceBoxes(InputCanvas canvas) => Array.ConvertAll(Boxes, box => box.WithEdges(canvas.ToCanvas(box.ToEdges(), Size)));
+
     /// <summary>Writes its pixels [height, width, 3], from memory or by decoding its file.</summary>
     public void Read(ImageShape shape, Span<byte> pixels)
     {

@@ -1,3 +1,5 @@
+using System.Numerics;
+
 namespace Skein.Data.Detection;
 
 /// <summary>An object in an image. Its edges are fractions of the upright image's width and height, from the top left corner.</summary>
@@ -11,6 +13,10 @@ internal readonly record struct Box(string Label, float Left, float Top, float R
     public float Height => Bottom - Top;
 
     public float Area => Width * Height;
+
+    public Vector4 ToEdges() => new(Left, Top, Right, Bottom);
+
+    public Box WithEdges(Vector4 edges) => this with { Left = edges.X, Top = edges.Y, Right = edges.Z, Bottom = edges.W };
 
     public float Intersection(in Box other) =>
         Math.Max(0, Math.Min(Right, other.Right) - Math.Max(Left, other.Left))

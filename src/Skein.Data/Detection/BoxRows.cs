@@ -1,3 +1,4 @@
+using Skein.Data.Images;
 using Skein.Data.Prediction;
 
 namespace Skein.Data.Detection;
@@ -5,9 +6,11 @@ namespace Skein.Data.Detection;
 /// <summary>Turns a detector's boxes into rows, and counts the images that have none or too many. Not thread-safe.</summary>
 /// <param name="unit">"image" or "frame".</param>
 /// <param name="most">The limit of boxes in each.</param>
+/// <param name="canvas">The detector's input.</param>
 /// <param name="options">Receives the notices.</param>
-internal sealed class BoxRows(string unit, int most, PredictionOptions options)
+internal sealed class BoxRows(string unit, int most, InputCanvas canvas, PredictionOptions options)
 {
+    private readonly ShapeCheck shapes = new(canvas, unit);
     private long seen, empty, capped;
 
     public static IReadOnlyList<ColumnSpec> Columns { get; } =
@@ -19,6 +22,7 @@ internal sealed class BoxRows(string unit, int most, PredictionOptions options)
     /// <summary>Counts some images, and returns the values of <see cref="Columns"/> for their boxes, in pixels.</summary>
     public Column[] Add((Box[] Boxes, int Height, int Width)[] images)
     {
+        foreach ((_, int height, int width) in images) shapes.Add((height, width));
         seen += images.Length;
         empty += images.Count(static image => image.Boxes.Length == 0);
         capped += images.Count(image => image.Boxes.Length == most);
@@ -40,6 +44,7 @@ internal sealed class BoxRows(string unit, int most, PredictionOptions options)
     /// <summary>Raises the notices about the images of all ranks. Collective.</summary>
     public void Conclude()
     {
+        shapes.Conclude(options.Group, options.Notify);
         long none = options.Group.Total(empty);
         long full = options.Group.Total(capped);
         long all = options.Group.Total(seen);

@@ -6,7 +6,8 @@ namespace Skein.Data.Detection;
 /// <summary>Applies a detector to images or clips: writes its boxes, or compares them with annotations.</summary>
 /// <param name="spec">The detector's input and classes.</param>
 /// <param name="detect">
-/// Maps pixels [n, height, width, 3], a threshold or null for its own, and a limit to each image's boxes. Must be thread-safe.
+/// Maps pixels [n, height, width, 3], a threshold or null for its own, and a limit to each image's boxes, in fractions of
+/// those pixels. Must be thread-safe.
 /// </param>
 /// <param name="model">Disposed with this predictor, or null.</param>
 internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?, int, Box[][]> detect, IDisposable? model = null)
@@ -44,7 +45,7 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
             : peers.ShareOf([.. Chunks(images)]).SelectMany(static chunk => chunk);
         // A threshold that was chosen for predictions would cut off the precision-recall curve.
         float? least = options.Threshold ?? (spec.Threshold is null ? null : BoxSelection.Threshold);
-        IEnumerable<Box[][]> chunks = Run(share, options, chunk => detect(Pixels(chunk), least, most));
+        IEnumerable<Box[][]> chunks = Run(share, options, chunk => FindBoxes(chunk, least, most));
         return Merge(peers.Together(() => chunks.SelectMany(static boxes => boxes).ToArray()), peers);
     }
 
@@ -108,7 +109,7 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
         ReadingGroup group = options.Group;
         int most = LimitOf(options);
         if (ClipSet.Find(data, options) is { } clips) return TabulateClips(clips, most, options);
-        var rows = new BoxRows("image", most, options);
+        var rows = new BoxRows("image", most, Shape.Canvas, options);
         IReadOnlyList<ImageEntry> listed = group.Together(() => List(data, options));
         ImageEntry[] images = ImageShares.ShareOf(listed, ChunkImages, data, group);
         if (options.Table.SkipBadRows) images = ImageShares.SkipBad(images, needsLabels: false, group, options.Notify);
@@ -133,7 +134,7 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
         AnnotatedImage[] Find(ImageEntry[] entries)
         {
             AnnotatedImage[] chunk = Array.ConvertAll(entries, static entry => new AnnotatedImage(entry, entry.Measure(), []));
-            return [.. chunk.Zip(detect(Pixels(chunk), options.Threshold, most), static (image, boxes) => image with { Boxes = boxes })];
+            return [.. chunk.Zip(FindBoxes(chunk, options.Threshold, most), static (image, boxes) => image with { Boxes = boxes })];
         }
     }
 
@@ -147,6 +148,7 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
         group.CheckSame(data, AnnotatedImage.Describe(images));
         if (skipBad) images = AnnotatedImage.Scan(images, new(Shape, keep: false, skipBad, group), notices);
         if (DeepRange.Compare([.. images.Select(static image => image.Entry)], Shape, data, group) is { } unlike) notices.Add(unlike);
+        ShapeCheck.Run(images, Shape, notices.Add);
         foreach (Notice notice in notices) options.Notify(notice);
         return images.SelectMany(static image => image.Boxes).Select(static box => box.Label).Intersect(spec.Labels).Any()
             ? Score(images, options, peers: group)
@@ -158,10 +160,17 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
     {
         BoxSelection.LogitOf(Checked(options).Threshold);
         int most = LimitOf(options);
-        return ClipDrawing.Write(
-            data, output, options, Shape, spec.Labels, pixels => Array.ConvertAll(detect(pixels, options.Threshold, most)[0], ToMark));
+        var shapes = new ShapeCheck(Shape.Canvas, "frame");
+        long frames = ClipDrawing.Write(data, output, options, Shape, spec.Labels, Mark);
+        shapes.Conclude(ReadingGroup.Alone, options.Notify);
+        return frames;
 
-        static FrameMark ToMark(Box box) => new(box.Label, box.Score, new(box.Left, box.Top, box.Right, box.Bottom));
+        FrameMark[] Mark(byte[] pixels, (int Height, int Width) size)
+        {
+            lock (shapes) shapes.Add(size);
+            Box[] boxes = ToImage(detect(pixels, options.Threshold, most)[0], size);
+            return [.. boxes.Select(static box => new FrameMark(box.Label, box.Score, new(box.Left, box.Top, box.Right, box.Bottom)))];
+        }
     }
 
     // Training takes a dataset's COCO or YAML file too.
@@ -175,12 +184,15 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
 
     private PredictionTable TabulateClips(ClipSet clips, int most, PredictionOptions options)
     {
-        var rows = new BoxRows("frame", most, options);
+        var rows = new BoxRows("frame", most, Shape.Canvas, options);
         IEnumerable<Column[]> batches = InOrder(clips.ReadBatches(Shape, ChunkImages, Detect), options).Select(ToColumns);
         return new(clips.Files, [.. ClipSet.Columns, .. BoxRows.Columns], batches) { Conclude = Conclude };
 
-        (int, (ClipFrame Frame, Box[] Boxes)[]) Detect(ClipFrame[] frames, byte[] pixels) =>
-            (frames.Length, [.. frames.Zip(detect(pixels, options.Threshold, most))]);
+        (int, (ClipFrame Frame, Box[] Boxes)[]) Detect(ClipFrame[] frames, byte[] pixels)
+        {
+            Box[][] found = detect(pixels, options.Threshold, most);
+            return (frames.Length, [.. frames.Zip(found, (frame, boxes) => (frame, ToImage(boxes, frame.Format.Size)))]);
+        }
 
         Column[] ToColumns((ClipFrame Frame, Box[] Boxes)[] batch)
         {
@@ -194,6 +206,20 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
             clips.Conclude();
             rows.Conclude();
         }
+    }
+
+    private Box[][] FindBoxes(AnnotatedImage[] images, float? threshold, int most) =>
+        [.. detect(Pixels(images), threshold, most).Zip(images, (boxes, image) => ToImage(boxes, image.Size))];
+
+    private Box[] ToImage(Box[] found, (int Height, int Width) size)
+    {
+        List<Box> inside = [];
+        foreach (Box box in found)
+        {
+            if (Shape.Canvas.ToImage(box.ToEdges(), size) is { } edges) inside.Add(box.WithEdges(edges));
+        }
+
+        return [.. inside];
     }
 
     private int LimitOf(PredictionOptions options) => BoxSelection.LimitOf(options.MaxBoxes ?? MostBoxes);

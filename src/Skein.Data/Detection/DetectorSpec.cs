@@ -24,6 +24,7 @@ internal sealed record DetectorSpec(ImagePreprocessing Input, IReadOnlyList<stri
     public static DetectorSpec FromJson(JsonObject? json, IReadOnlyList<string> labels)
     {
         var input = ImagePreprocessing.FromJson(json);
+        input = input with { Shape = input.Shape with { KeepsProportions = InputCanvas.ReadKeepsProportions(json) } };
         try
         {
             float? threshold = json![ThresholdField].Deserialize<float?>();
@@ -45,21 +46,38 @@ internal sealed record DetectorSpec(ImagePreprocessing Input, IReadOnlyList<stri
     }
 
     /// <summary>Returns, for each class, the training boxes that match the most others of that class.</summary>
-    public static Box[] FitBaseline(IEnumerable<Box> training) =>
-    [
-        .. training.Where(static box => !box.IsCrowd).GroupBy(static box => box.Label).SelectMany(static group =>
+    /// <param name="training">Enumerated twice, because a copy of millions of boxes would be large.</param>
+    public static Box[] FitBaseline(IEnumerable<Box> training)
+    {
+        IEnumerable<Box> objects = training.Where(static box => !box.IsCrowd);
+        OrderedDictionary<string, (int Step, int Seen, List<Box> Sample)> classes = [];
+        foreach ((string label, int count) in objects.CountBy(static box => box.Label))
         {
-            Box[] sample = [.. group.Chunk(1 + (group.Count() / ComparedBoxes)).Select(static chunk => chunk[0])];
+            classes[label] = (1 + (count / ComparedBoxes), 0, []);
+        }
+
+        foreach (Box box in objects)
+        {
+            (int step, int seen, List<Box> sample) = classes[box.Label];
+            if (seen % step == 0) sample.Add(box);
+            classes[box.Label] = (step, seen + 1, sample);
+        }
+
+        return [.. classes.Values.SelectMany(static one => FindUsual(one.Sample))];
+
+        static List<Box> FindUsual(List<Box> sample)
+        {
             return BoxSelection.Suppress(sample.Select(box => box with { Score = ShareNear(box) }), BaselineBoxesPerClass);
 
-            float ShareNear(Box box) => sample.Count(other => box.IntersectionOverUnion(other) >= 0.5) / (float)sample.Length;
-        }),
-    ];
+            float ShareNear(Box box) => sample.Count(other => box.IntersectionOverUnion(other) >= 0.5) / (float)sample.Count;
+        }
+    }
 
     /// <summary>Returns the <c>preprocessing</c> object of <c>model.json</c>.</summary>
     public JsonObject ToJson()
     {
         JsonObject json = Input.ToJson();
+        if (Input.Shape.KeepsProportions) json[InputCanvas.Field] = true;
         Dictionary<string, int> classes = IndexLabels();
         json[BaselineField] = JsonSerializer.SerializeToNode(
             Array.ConvertAll(Baseline, box => (float[])[classes[box.Label], box.Left, box.Top, box.Right, box.Bottom, box.Score]));

@@ -2,27 +2,24 @@ using Skein.Data.Csv;
 using Skein.Data.Images;
 using Skein.Data.Preprocessing;
 using static Skein.Data.Detection.AnnotatedImage;
-using static Skein.Data.Images.ImageInput;
 
 namespace Skein.Data.Detection;
 
 /// <summary>Annotated images, checked and split for training a detector. Every image is decoded once. Immutable.</summary>
 internal sealed class PreparedDetection
 {
-    /// <summary>An object of two cells of the network's grid is still found, and one of three cells much more often.</summary>
-    public const int SmallObjectPixels = 16, ClearObjectPixels = 24;
-
-    private const int UsualSide = 256, LargestSide = 640;
+    // With the garbage of reading and checking them.
+    private const double ImageBytes = 2000, BoxBytes = 160;
 
     private readonly List<Notice> notices = [];
 
     /// <param name="path">As for <see cref="AnnotatedImages.Open"/>.</param>
     /// <param name="task">How to split and resize the images.</param>
     /// <param name="initial">The model whose input and classes are kept, or null.</param>
-    /// <param name="objectPixels">The side that the smallest class's usual box should keep when the images shrink.</param>
+    /// <param name="sizing">Chooses the input of a new model; null for the default.</param>
     /// <exception cref="FileNotFoundException">The path does not exist.</exception>
     /// <exception cref="InvalidDataException">An image or an annotation is bad, or there are too few.</exception>
-    public PreparedDetection(string path, ImageTask task, DetectorSpec? initial, int objectPixels = ClearObjectPixels)
+    public PreparedDetection(string path, ImageTask task, DetectorSpec? initial, DetectorSizing? sizing = null)
     {
         Name = path;
         AnnotatedImage[][] listed = List(task);
@@ -36,7 +33,8 @@ internal sealed class PreparedDetection
                 $"--group-column {ImageGroups.Subfolder} gives no image of {path} a group: give the images of each group their own folder");
         }
 
-        ImagePreprocessing input = initial?.Input ?? ImagePreprocessing.ForImageNet(ChooseShape(listed[0], task, objectPixels));
+        ImagePreprocessing input = initial?.Input ?? ImagePreprocessing.ForImageNet(ChooseShape(listed[0], task, sizing ?? new()));
+        ShapeCheck.Run(listed.SelectMany(static images => images), input.Shape, notices.Add);
         long count = listed.Sum(static images => (long)images.Length);
         IsLarge = count >= task.Large?.Images && count * input.Shape.Length >= task.Large?.Bytes;
         Owners = IsLarge && !task.NeedsAllImages && task.Group.Size > 1 ? task.Group : null;
@@ -63,7 +61,7 @@ internal sealed class PreparedDetection
         }
 
         Audit = RunAudit(task);
-        Box[] boxes = [.. Training.SelectMany(static image => image.Boxes).Where(static box => !box.IsCrowd)];
+        IEnumerable<Box> boxes = Training.SelectMany(static image => image.Boxes).Where(static box => !box.IsCrowd);
         string[] labels = [.. (initial?.Labels ?? []).Union(LocalFiles.InNaturalOrder(boxes.Select(static box => box.Label).Distinct()))];
         if (initial is not null && labels.Length > initial.Labels.Count)
         {
@@ -116,6 +114,14 @@ internal sealed class PreparedDetection
         int FindRarest(int at) => images[at].Boxes.Select(box => rarity[box.Label]).Append(rarity.Count).Min();
     }
 
+    /// <summary>Estimates the memory of the annotations, and of the boxes that scoring finds. Every rank holds all.</summary>
+    public double EstimateAnnotationBytes()
+    {
+        AnnotatedImage[] all = [.. Training, .. Validation, .. Test];
+        double found = (double)BoxSelection.MostBoxes * Math.Max(Validation.Length, Test.Length);
+        return (ImageBytes * all.Length) + (BoxBytes * (found + all.Sum(static image => (long)image.Boxes.Length)));
+    }
+
     private static AnnotatedImage[] OrderByOwner(AnnotatedImage[] images) => [.. images.OrderBy(static image => image.Entry.Place)];
 
     // Roboflow names the augmented versions of a photo PHOTO.rf.HASH.jpg.
@@ -158,29 +164,9 @@ internal sealed class PreparedDetection
             + "if they are versions of the same photos, the score is too high, so remove them");
     }
 
-    private ImageShape ChooseShape(AnnotatedImage[] images, ImageTask task, int objectPixels)
+    private ImageShape ChooseShape(AnnotatedImage[] images, ImageTask task, DetectorSizing sizing)
     {
-        int? requested = task.CheckSize();
-        double aspect = Median(images.Select(static image => (double)image.Size.Width / image.Size.Height));
-        double original = Median(images.Select(static image => (double)Math.Max(image.Size.Height, image.Size.Width)));
-        (double width, double height) = (Math.Min(1, aspect), Math.Min(1, 1 / aspect));
-        // As a fraction of the longer side.
-        (string label, double size) = images.SelectMany(static image => image.Boxes).GroupBy(static box => box.Label)
-            .Select(boxes => (boxes.Key, Size: Median(boxes.Select(box => Math.Sqrt(box.Area * width * height)))))
-            .MinBy(static one => one.Size);
-        double withoutEnlarging = Math.Min(original, Math.Clamp(objectPixels / size, UsualSide, LargestSide));
-        int side = Round(requested ?? Math.Clamp(SmallObjectPixels / size, withoutEnlarging, LargestSide));
-        var shape = new ImageShape(Round(side * height), Round(side * width), 3);
-        string reason = requested is null ? "; --image-size changes that" : $", as the sides must be multiples of {DetectorSpec.SideStep}";
-        if (side != requested) notices.Add(NoticeCode.AdjustedImages, $"images are resized to {shape.Width}×{shape.Height}{reason}");
-        if (size * side < SmallObjectPixels / 2)
-        {
-            notices.Add(NoticeCode.SmallObjects,
-                $"a usual '{label}' has only {size * side:0.#} pixels at that size, so many will be missed: raise --image-size");
-        }
-
+        ImageShape shape = sizing.ChooseShape(images, task.CheckSize(), notices);
         return DeepRange.Fit(Array.ConvertAll(images, static image => image.Entry), shape, task, notices);
-
-        static int Round(double pixels) => DetectorSpec.SideStep * Math.Max(1, (int)Math.Round(pixels / DetectorSpec.SideStep));
     }
 }

@@ -39,6 +39,15 @@ public static unsafe class ImageDecoder
     {
         if (shape is not { Height: > 0, Width: > 0, Channels: 1 or 3 }) throw new ArgumentException($"{shape} is not a valid image shape");
         ArgumentOutOfRangeException.ThrowIfNotEqual(pixels.Length, shape.Length);
+        if (shape.KeepsProportions)
+        {
+            Letterbox place = shape.Canvas.Place(Measure(encoded));
+            ImageShape content = shape with { Height = place.Content.Height, Width = place.Content.Width, KeepsProportions = false };
+            Decode(encoded, content, pixels[..content.Length]);
+            place.Pad(pixels, InputCanvas.Padding);
+            return;
+        }
+
         fixed (byte* bytes = encoded)
         {
             using UnmanagedMemoryStream? scan = OpenScan(bytes, encoded.Length);

@@ -76,7 +76,7 @@ public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[],
         }
 
         Target deciding = TargetFor(options);
-        return ClipDrawing.Write(data, output, options, shape, target.Labels, pixels =>
+        return ClipDrawing.Write(data, output, options, shape, target.Labels, (pixels, _) =>
         {
             var best = RowPrediction.Of(deciding, predict(pixels));
             return [new FrameMark(best.Label!, best.Value)];

@@ -21,6 +21,11 @@ public readonly record struct ImageShape(int Height, int Width, int Channels)
     /// <summary>The range of either kind. Without one, a 16-bit PNG keeps its high byte, and a scan takes its own percentiles.</summary>
     internal PixelRange? Mapping => Range ?? (WhiteLevel > 0 ? new(0, WhiteLevel) : null);
 
+    /// <summary>Whether an image of other proportions is padded to this shape. Otherwise it is stretched.</summary>
+    internal bool KeepsProportions { get; init; }
+
+    internal InputCanvas Canvas => new(Height, Width, KeepsProportions);
+
     /// <summary>Returns the shape as people write it, such as <c>640×480 RGB</c>.</summary>
     public override string ToString() => $"{Width}×{Height} {(Channels == 1 ? "gray" : "RGB")}";
 }

@@ -23,10 +23,11 @@ internal struct ImageSketch : IEquatable<ImageSketch>
     public static ImageSketch Compute(ReadOnlySpan<byte> pixels, ImageShape shape)
     {
         Span<double> cells = stackalloc double[Side * Side];
+        (int top, int left) = shape.KeepsProportions ? MeasurePadding(pixels, shape) : default;
         double total = 0;
         for (int cell = 0; cell < cells.Length; cell++)
         {
-            cells[cell] = Average(pixels, shape, FindRange(cell / Side, shape.Height), FindRange(cell % Side, shape.Width));
+            cells[cell] = Average(pixels, shape, FindRange(cell / Side, shape.Height, top), FindRange(cell % Side, shape.Width, left));
             total += cells[cell];
         }
 
@@ -70,11 +71,23 @@ internal struct ImageSketch : IEquatable<ImageSketch>
 
     public override readonly int GetHashCode() => MemoryMarshal.Read<int>(MemoryMarshal.AsBytes<sbyte>(this));
 
-    // In an image with fewer pixels than cells, neighboring cells share a pixel.
-    private static (int Start, int End) FindRange(int cell, int pixels)
+    // Their padding would make all narrow images look alike.
+    private static (int Top, int Left) MeasurePadding(ReadOnlySpan<byte> pixels, ImageShape shape)
     {
+        int corner = Math.Max(0, pixels.IndexOfAnyExcept(InputCanvas.Padding)) / shape.Channels;
+        (int top, int left) = Math.DivRem(corner, shape.Width);
+        return (Widen(top, shape.Height), Widen(left, shape.Width));
+
+        // The far side may have one more pixel of it.
+        static int Widen(int margin, int side) => margin > 0 && 2 * (margin + 1) < side ? margin + 1 : 0;
+    }
+
+    // In an image with fewer pixels than cells, neighboring cells share a pixel.
+    private static (int Start, int End) FindRange(int cell, int side, int margin)
+    {
+        int pixels = side - (2 * margin);
         int start = cell * pixels / Side;
-        return (start, Math.Max(start + 1, (cell + 1) * pixels / Side));
+        return (margin + start, margin + Math.Max(start + 1, (cell + 1) * pixels / Side));
     }
 
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]

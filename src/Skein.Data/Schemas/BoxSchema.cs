@@ -11,7 +11,7 @@ internal static class BoxSchema
     public static DataSchema Describe(ImageShape shape, IReadOnlyList<string> labels) => new()
     {
         Target = new("boxes", ColumnType.Category) { Values = labels },
-        Image = shape with { WhiteLevel = 0, Range = shape.Mapping },
+        Image = shape with { WhiteLevel = 0, Range = shape.Mapping, KeepsProportions = false },
         HasBoxes = true,
     };
 

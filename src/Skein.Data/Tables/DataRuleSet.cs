@@ -136,6 +136,7 @@ internal sealed record DataRuleSet(int Version)
     public bool MirrorsBoxesOnlyOnRequest => Since(3);
     public bool ChecksumsBoxLabels => Since(3);
     public bool WeighsBoxOrientation => Since(3);
+    public bool PadsDetectorImages => Since(7);
     public bool StreamsLargeImageSets => Since(5);
     public bool KeepsScanGeometry => Since(7);
     public bool FitsBlackLevel => Since(6);

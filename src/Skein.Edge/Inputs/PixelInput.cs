@@ -4,7 +4,7 @@ using static Skein.Data.Images.RgbaPixels;
 
 namespace Skein.Edge.Inputs;
 
-/// <summary>The input of an exported image model, to which images of any size are stretched as the training images were.</summary>
+/// <summary>The input of an exported image model, to which images of any size are resized as the training images were.</summary>
 /// <param name="Height">The model's number of rows.</param>
 /// <param name="Width">Its number of columns.</param>
 /// <param name="Channels">1 for gray, 3 for RGB.</param>
@@ -20,6 +20,11 @@ internal sealed record PixelInput(int Height, int Width, int Channels)
 
     /// <summary>The model's range, or null.</summary>
     public PixelRange? Range { get; init; }
+
+    /// <summary>Whether an image of another shape is padded. Otherwise it is stretched.</summary>
+    public bool KeepsProportions { get; init; }
+
+    public InputCanvas Canvas => new(Height, Width, KeepsProportions);
 
     private bool MapsBytes => Range is { IncludesBytes: true };
 
@@ -52,7 +57,7 @@ internal sealed record PixelInput(int Height, int Width, int Channels)
             pixels = opaque.AsSpan(0, pixels.Length);
         }
 
-        BilinearResize.Fit(pixels, height, width, Range, fitted, Height, Width);
+        Canvas.Draw(pixels, (height, width), Range, fitted);
         if (opaque is not null) ArrayPool<byte>.Shared.Return(opaque);
         return fitted;
     }

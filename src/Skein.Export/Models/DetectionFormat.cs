@@ -24,6 +24,10 @@ internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
     // Below every logit, and its sigmoid is 0.
     private const float Suppressed = -1e30f;
 
+    private static readonly string PaddedResize =
+        $"resize the image to fit the input with its proportions, center it, and pad it with the value {InputCanvas.Padding}; use "
+        + "antialiased bilinear filtering: Pillow's BILINEAR, or PyTorch's antialias=True";
+
     private readonly DetectorSpec spec = DetectionTask.SpecOf(description);
     private ModelProto? captured;
     private DetectionImages? data;
@@ -77,7 +81,7 @@ internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
         graph.Output(Candidates, candidates, ModelGraph.BatchAxis, Cells, width);
         metadata["labels"] = JsonSerializer.Serialize(spec.Labels);
         metadata[ThresholdKey] = JsonSerializer.Serialize(LeastScore);
-        metadata[ModelGraph.ImageResizeKey] = ModelGraph.ImageResize;
+        metadata[ModelGraph.ImageResizeKey] = Shape.KeepsProportions ? PaddedResize : ModelGraph.ImageResize;
         return graph.Build(metadata);
     }
 
@@ -190,7 +194,9 @@ internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
             throw new InvalidDataException($"{export.Name} lacks the '{Candidates}' that its metadata describes: export it again");
         }
 
-        return (candidates, [.. EdgeDetector.ReadBoxes(export.Name, outputs, count, spec.Labels, 1, 1).Select(static found => found.Select(
+        // An image of one pixel that fills the input leaves the boxes in fractions of it.
+        var objects = EdgeDetector.ReadBoxes(export.Name, outputs, count, spec.Labels, new(1, 1, KeepsProportions: false), size: (1, 1));
+        return (candidates, [.. objects.Select(static found => found.Select(
             static box => new Box(box.Label, box.X, box.Y, box.X + box.Width, box.Y + box.Height, box.Score)).ToArray())]);
     }
 }

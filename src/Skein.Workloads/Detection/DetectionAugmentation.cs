@@ -1,4 +1,5 @@
 using Skein.Data.Detection;
+using Skein.Data.Images;
 using Skein.Training;
 using static TorchSharp.torch;
 
@@ -10,6 +11,10 @@ internal sealed class DetectionAugmentation
     // The largest changes: shifts are shares of the side, zoom, stretch and contrast are logarithms of factors, and brightness and tint
     // are in standard deviations.
     private const float MostShift = 0.125f, MostStillShift = 0.015f, MostStretch = 0.05f;
+
+    // A portrait frame shrinks to fit a landscape input. Where the zoom does not reach that scale, this share of the images gets it.
+    private const double ShrunkShare = 0.2;
+    private const float LeastScale = 0.5f;
 
     /// <summary>
     /// Datasets differ in whether they annotate an object that the border cuts. An object that augmentation cuts is therefore neither
@@ -66,17 +71,26 @@ internal sealed class DetectionAugmentation
     }
 
     // Stored runs depend on the order of the draws.
-    public Change Draw(SplitMix64 random, bool mayMirror)
+    public Change Draw(SplitMix64 random, bool mayMirror, InputCanvas canvas)
     {
         float zoom = Within(MostZoom), stretch = Within(MostStretch);
         int mirror = mayMirror && random.Next(2) == 1 ? -1 : 1;
         float shiftX = Within(MostShift), shiftY = Within(MostShift);
         float contrast = MathF.Exp(Within(MostLight)), brightness = Within(MostLight);
         float[] offsets = [brightness + Within(MostTint), brightness + Within(MostTint), brightness + Within(MostTint)];
-        if (random.NextDouble() < StillShare) return new(mirror, 1, Within(MostStillShift), Within(MostStillShift), contrast, offsets);
+        double kind = random.NextDouble();
+        if (kind < StillShare) return new(mirror, 1, Within(MostStillShift), Within(MostStillShift), contrast, offsets);
+        float turnedZoom = ComputeTurnedZoom(canvas);
+        if (turnedZoom < -MostZoom && kind < StillShare + ShrunkShare) zoom = turnedZoom + (zoom / 2);
         return new(mirror * MathF.Exp(zoom + stretch), MathF.Exp(zoom - stretch), shiftX, shiftY, contrast, offsets);
 
         float Within(float limit) => limit * (float)((2 * random.NextDouble()) - 1);
+    }
+
+    private static float ComputeTurnedZoom(InputCanvas canvas)
+    {
+        float scale = (float)Math.Min(canvas.Height, canvas.Width) / Math.Max(canvas.Height, canvas.Width);
+        return canvas.KeepsProportions ? MathF.Log(Math.Max(LeastScale, scale)) : 0;
     }
 
     /// <summary>Scales an image about its center, where a negative scale mirrors it; shifts it; and changes each channel's light.</summary>

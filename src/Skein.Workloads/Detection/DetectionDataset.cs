@@ -57,12 +57,13 @@ internal sealed class DetectionDataset(
         Tensor pixels = empty([count, shape.Height, shape.Width, shape.Channels], uint8);
         Tensor targets = empty([count, rows * columns, DetectionLoss.Targets], float32);
         ReadPixels(samples.ToArray(), borrowed, pixels.bytes);
+        bool mayMirror = augmentation == ImageAugmentation.Flip;
         var changes = new DetectionAugmentation.Change[count];
         for (int i = 0, length = rows * columns * DetectionLoss.Targets; i < count; i++)
         {
-            AnnotatedImage image = images[samples[i]];
-            if (epochSeed is { } seed) changes[i] = all.Changes.Draw(new(seed, samples[i]), augmentation == ImageAugmentation.Flip);
-            IReadOnlyList<Box> boxes = epochSeed is null ? image.Boxes : all.Changes.Apply(changes[i], image.Boxes);
+            Box[] placed = images[samples[i]].PlaceBoxes(shape.Canvas);
+            if (epochSeed is { } seed) changes[i] = all.Changes.Draw(new(seed, samples[i]), mayMirror, shape.Canvas);
+            IReadOnlyList<Box> boxes = epochSeed is null ? placed : all.Changes.Apply(changes[i], placed);
             loss.Assign(boxes, rows, columns, MemoryMarshal.Cast<byte, float>(targets.bytes).Slice(i * length, length));
         }
 

@@ -101,6 +101,7 @@ internal sealed class DetectionTask : LearningTask
         var footprint = new ImageFootprint(shape, images.Training.Length, images.Validation.Length + images.Test.Length)
         {
             IsDivided = images.IsLarge,
+            AnnotationBytes = images.EstimateAnnotationBytes(),
             CacheBytes = ImageFootprint.ReadCacheBytes(),
         };
         Workload network = outline with
@@ -211,14 +212,15 @@ internal sealed class DetectionTask : LearningTask
         bool divides = options.Resolved.Choose("divides-images", true, earlier: false);
         if (divides) settings = settings with { Large = (ImageClassificationTask.LargeImages, ImageClassificationTask.LargeBytes) };
         int objectPixels =
-            options.Resolved.Choose("object-pixels", PreparedDetection.ClearObjectPixels, earlier: PreparedDetection.SmallObjectPixels);
-        var images = new PreparedDetection(options.Data, settings, initial, objectPixels);
+            options.Resolved.Choose("object-pixels", DetectorSizing.ClearObjectPixels, earlier: DetectorSizing.SmallObjectPixels);
+        var sizing = new DetectorSizing(objectPixels, options.Rules.PadsDetectorImages);
+        var images = new PreparedDetection(options.Data, settings, initial, sizing);
         if (!settings.OrientsBoxesBySize) return images;
 
         // Release 331e1596 never oriented boxes by size. Only the checksum tells its runs from earlier ones with the same data rules.
         uint? resumed = options.ReadResumedChecksum?.Invoke();
         if (resumed is null || resumed == ChecksumOf(images.Training, withLabels: false)) return images;
-        return new(options.Data, settings with { OrientsBoxesBySize = false }, initial, objectPixels);
+        return new(options.Data, settings with { OrientsBoxesBySize = false }, initial, sizing);
     }
 
     private static uint ChecksumOf(AnnotatedImage[] images, bool withLabels) => images

@@ -26,6 +26,9 @@ internal sealed record ImageFootprint(ImageShape Shape, int Training, int HeldOu
     /// <summary>Whether each worker keeps only its share of the images, if the strategy allows it.</summary>
     public bool IsDivided { get; init; }
 
+    /// <summary>The memory of the images' boxes on each worker.</summary>
+    public double AnnotationBytes { get; init; }
+
     /// <summary>Null unless the set is streamed.</summary>
     public StreamedMemory? Streamed { get; init; }
 
@@ -44,7 +47,7 @@ internal sealed record ImageFootprint(ImageShape Shape, int Training, int HeldOu
         double images = Streamed is null ? EstimatePrepared(shares) : EstimateStreamed(Streamed, shares);
         var input = new NetworkSize(0, Shape.Length);
         var fit = new NetworkMemory(input + size, Training);
-        return MemoryNeed.Perhaps(images) + fit.Estimate(use);
+        return MemoryNeed.Perhaps(images + AnnotationBytes) + fit.Estimate(use);
     }
 
     // Every rank lists all images. It keeps the pixels of its own, unless they would exceed the cache in color.

@@ -46,6 +46,7 @@ public sealed class FederatedBoxTests : IDisposable
         float? threshold = ChooseThreshold(shared.RunDirectory, "own0/val", "own1/val", "own2/val");
         Assert.Equal([threshold, threshold], [ReadThreshold(shared.RunDirectory), ReadThreshold(sites[2].RunDirectory)]);
         Assert.Equal(60, shared.TestRows);
+        Assert.True(DetectionTask.SpecOf(ModelFolder.Describe(sites[2].RunDirectory)).Input.Shape.KeepsProportions);
         Assert.Contains(sites[2].Notices, static notice => notice.Code == "missing-labels");
         Assert.DoesNotContain("NaN", File.ReadAllText($"{sites[2].RunDirectory}/summary.json"));
         Assert.Empty(ModelFolder.Describe(shared.RunDirectory).Preprocessing!["baseline_boxes"]!.AsArray());

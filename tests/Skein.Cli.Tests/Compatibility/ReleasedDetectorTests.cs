@@ -1,4 +1,5 @@
 using Skein.Data.Schemas;
+using Skein.Edge;
 using Skein.Export;
 using Skein.TestKit;
 using Skein.Workloads;
@@ -6,7 +7,7 @@ using Skein.Workloads.Detection;
 
 namespace Skein.Cli.Tests.Compatibility;
 
-/// <summary>A released detector has GroupNorm, and keeps it wherever it is used.</summary>
+/// <summary>A released detector has GroupNorm and stretches images, wherever it is used.</summary>
 [Trait("Tier", "Full")]
 public sealed class ReleasedDetectorTests : IDisposable
 {
@@ -27,6 +28,8 @@ public sealed class ReleasedDetectorTests : IDisposable
 
         Assert.Equal(1, result.Metrics.Export["map_50"], 0.01);
         Assert.InRange(result.Bytes, 0, result.OriginalBytes / 3);
+        using var edge = EdgeDetector.Open(result.Files[0]);
+        Assert.Equal((false, true), (edge.Distorts(500, 500), edge.Distorts(1920, 1080)));
     }
 
     [Fact]
@@ -51,5 +54,6 @@ public sealed class ReleasedDetectorTests : IDisposable
 
         using var trained = TrainedModel.LoadPredictor(shared.RunDirectory);
         Assert.Equal(1, trained.Score(Images).Metrics["map_50"], 0.01);
+        Assert.False(DetectionTask.SpecOf(ModelFolder.Describe(shared.RunDirectory)).Input.Shape.KeepsProportions);
     }
 }

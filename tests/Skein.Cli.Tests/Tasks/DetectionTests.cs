@@ -1,6 +1,7 @@
 using System.Globalization;
 using System.Text.Json;
 using Skein.Data.Detection;
+using Skein.Data.Images;
 using Skein.Edge;
 using Skein.Export;
 using Skein.Workloads.Detection;
@@ -41,7 +42,7 @@ public sealed class DetectionTests : IDisposable
         string run = Path.Combine(folder, "run"), onnx = $"{run}.onnx", photo = Path.Combine(folder, "photo.png");
         TrainSummary summary = await NewTaskTests.TrainAsync(
             new() { Workload = WriteSquares(folder, 120), Task = "detection", ImageSize = 32, Epochs = 20, RunDirectory = run });
-        using SKBitmap large = Draw(160, 96, SKRectI.Create(70, 12, 60, 36), isRed: false, new Random(2));
+        using SKBitmap large = Draw(160, 96, SKRectI.Create(70, 12, 60, 60), isRed: false, new Random(2));
         Save(photo, large.Copy());
         await NewTaskTests.JsonAsync("predict", run, photo, "--output", $"{photo}.csv");
         await NewTaskTests.JsonAsync("export", run, "--output", onnx);
@@ -53,10 +54,11 @@ public sealed class DetectionTests : IDisposable
         string[] lines = File.ReadAllLines($"{photo}.csv"), row = Assert.Single(lines[1..]).Split(',');
         Assert.Equal(("path,label,score,x,y,width,height", photo, "blue"), (lines[0], row[0], row[1]));
         float[] values = [.. row[2..].Select(static cell => float.Parse(cell, CultureInfo.InvariantCulture))];
-        Assert.Equal([70, 12, 60, 36], values[1..], static (a, b) => Math.Abs(a - b) < 10);
+        Assert.Equal([70, 12, 60, 60], values[1..], static (a, b) => Math.Abs(a - b) < 10);
         byte[] rgb = [.. large.Pixels.SelectMany(static color => new[] { color.Red, color.Green, color.Blue })];
         DetectedObject found = Assert.Single(edge.Detect(rgb, 96, 160));
         Assert.Equal("blue", found.Label);
+        Assert.False(edge.Distorts(96, 160));
         Assert.Equal(values, [found.Score, found.X, found.Y, found.Width, found.Height], static (a, b) => Math.Abs(a - b) < 1e-2);
 
         JsonElement evaluated = await NewTaskTests.JsonAsync("evaluate", onnx, Path.Combine(folder, "squares"));
@@ -129,6 +131,45 @@ public sealed class DetectionTests : IDisposable
         using TaskData data = new DetectionTask().Prepare(new() { Data = folder, Resolved = resolved });
 
         Assert.Equal(expected, data.Describe("cnn").Input!.Shape[2]);
+    }
+
+    [Theory]
+    [InlineData(1, 64)]
+    [InlineData(4, 128)]
+    public void Training_pads_portrait_images_and_keeps_their_boxes_on_their_objects(int portraits, int height)
+    {
+        for (int image = 0; image < 12; image++)
+        {
+            (int across, int down) = image < portraits ? (64, 128) : (128, 64);
+            Save($"{folder}/{image}.png", Draw(across, down, SKRectI.Create(8, 16, 32, 32), isRed: true, new Random(image)));
+            File.WriteAllText(
+                $"{folder}/{image}.txt", FormattableString.Invariant($"0 {24.0 / across} {32.0 / down} {32.0 / across} {32.0 / down}"));
+        }
+
+        var data = new PreparedDetection(folder, new(), initial: null);
+        AnnotatedImage portrait = data.Training.Concat(data.Validation).First(static image => image.Size.Width == 64);
+        using var scope = NewDisposeScope();
+        (Tensor features, Tensor targets) = new DetectionDataset(new(data.Spec.Input), [portrait], new(data.Spec, [])).Gather([0], CPU);
+
+        Assert.Equal([1, 3, height, 128], features.shape);
+        Tensor red = features[0, 0].gt(1).nonzero().flip(1);   // [pixels, x and y]
+        float[] drawn = [.. cat([red.amin([0]), red.amax([0]) + 1]).to(float32).data<float>()];
+        float[] box = [.. targets[0].amax([0]).data<float>()];
+        Assert.Equal(height == 64 ? [52, 8, 68, 24] : [40, 16, 72, 48], drawn);
+        Assert.Equal([box[0] * 128, box[1] * height, box[2] * 128, box[3] * height], drawn);
+    }
+
+    [Theory]
+    [InlineData(224, true, 0.58)]
+    [InlineData(288, true, 0.78)]
+    [InlineData(224, false, 0.78)]
+    public void Augmentation_reaches_the_scale_of_a_portrait_frame(int height, bool keepsProportions, double firstDecile)
+    {
+        var canvas = new InputCanvas(height, 384, keepsProportions);
+
+        var scales = Enumerable.Range(0, 1000).Select(sample => DetectionAugmentation.Usual.Draw(new(1, sample), false, canvas).ScaleY);
+
+        Assert.Equal(firstDecile, scales.Order().ElementAt(100), 0.05);
     }
 
     [Theory]

@@ -22,8 +22,7 @@ public sealed class ClipPredictionTests : IDisposable
 
     private readonly TestClips clips = new();
     private readonly List<Notice> notices = [];
-    private readonly DetectionPredictor detector = new(
-        new(new(new(Side, Side, 3), [], []), ["spot"], []), static (pixels, _, _) => [.. pixels.Chunk(Side * Side * 3).Select(FindSpot)]);
+    private readonly DetectionPredictor detector = CreateDetector(keepsProportions: true);
 
     private readonly ImagePredictor classifier = new(
         new(Side, Side, 1), new("label") { Labels = ["a", "b"] }, static pixels => [.. pixels.Chunk(Side * Side).SelectMany(Checksum)]);
@@ -91,6 +90,36 @@ public sealed class ClipPredictionTests : IDisposable
     }
 
     [Fact]
+    public void A_detector_that_stretches_warns_of_images_clips_and_drawings_of_another_shape()
+    {
+        using DetectionPredictor stretching = CreateDetector(keepsProportions: false);
+        string clip = clips.Make("a.mp4", Uneven);
+        string image = clips.Make("a.png", "-i a.mp4 -frames:v 1");
+
+        Assert.Equal(["64", "8", "32", "24"], Predict(detector, image, Options)[1][3..]);
+        Assert.Empty(notices);
+        Assert.Equal(["64", "8", "32", "24"], Predict(stretching, image, Options)[1][3..]);
+        Assert.Equal(["64", "8", "32", "24"], Predict(stretching, clip, Options)[1][5..]);
+        stretching.Predict(clip, clips.PathOf("drawn.mp4"), Options);
+
+        Assert.Equal(3, notices.Count(static notice => notice.Kind == NoticeCode.ImageGeometry));
+    }
+
+    [Theory]
+    [InlineData(1, null, 20, "1 image")]
+    [InlineData(3, null, 3, "1 clip")]
+    [InlineData(3, 1.0, 2, "3 images")]
+    public void Of_clips_and_images_in_one_folder_the_unread_kind_is_named(int images, double? rate, int rows, string unread)
+    {
+        clips.Make("all/a.mp4");
+        clips.Make("all/%d.png", $"-i all/a.mp4 -frames:v {images}");
+
+        Assert.Equal(rows, classifier.Predict(clips.PathOf("all"), clips.PathOf("out.csv"), Options with { FramesPerSecond = rate }));
+
+        Assert.Contains(notices, notice => notice.Kind == NoticeCode.UnusedFile && notice.Text.Contains(unread, StringComparison.Ordinal));
+    }
+
+    [Fact]
     public void Ranks_divide_a_folder_of_clips()
     {
         File.Copy(clips.Make("all/2.mp4"), clips.PathOf("all/10.MP4"));
@@ -139,6 +168,10 @@ public sealed class ClipPredictionTests : IDisposable
         Assert.Contains(ClipNames.Advice, Assert.Throws<InvalidDataException>(() => Table.Open(clip)).Message);
         Assert.Contains(ClipNames.Advice, Assert.Throws<FileNotFoundException>(() => Table.Open(clips.PathOf(""))).Message);
     }
+
+    private static DetectionPredictor CreateDetector(bool keepsProportions) => new(
+        new(new(new(Side, Side, 3) { KeepsProportions = keepsProportions }, [], []), ["spot"], []),
+        static (pixels, _, _) => [.. pixels.Chunk(Side * Side * 3).Select(FindSpot)]);
 
     private static Box[] FindSpot(byte[] pixels)
     {

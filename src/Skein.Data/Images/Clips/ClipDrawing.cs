@@ -14,10 +14,10 @@ internal static class ClipDrawing
     /// <param name="options">The caller's options.</param>
     /// <param name="shape">The model's input.</param>
     /// <param name="labels">Its classes.</param>
-    /// <param name="predict">Maps one image to its results, best first. Must be thread-safe.</param>
+    /// <param name="predict">Maps the model's input and the frame's size to the results, best first. Must be thread-safe.</param>
     public static long Write(
         string data, string output, PredictionOptions options, ImageShape shape, IReadOnlyList<string> labels,
-        Func<byte[], FrameMark[]> predict)
+        Func<byte[], (int Height, int Width), FrameMark[]> predict)
     {
         if (ClipSet.Find(data, options) is not { Files: [var file] } clips)
         {
@@ -52,7 +52,7 @@ internal static class ClipDrawing
             ClipSet.Fit(frame, shape, pixels);
             byte[] rgba = ArrayPool<byte>.Shared.Rent(frame.Format.Height * frame.Format.Width * RgbaPixels.Rgba);
             RgbaPixels.Expand(frame.Pixels, RgbaPixels.Rgb, rgba);
-            return () => (1, (frame, rgba, predict(pixels)));
+            return () => (1, (frame, rgba, predict(pixels, frame.Format.Size)));
         }
     }
 

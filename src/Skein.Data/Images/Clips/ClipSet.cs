@@ -1,5 +1,4 @@
 using System.Collections.Concurrent;
-using Skein.Collectives.Files;
 using Skein.Core.Video;
 using Skein.Data.Prediction;
 
@@ -27,16 +26,16 @@ internal sealed class ClipSet
 
     public IReadOnlyList<string> Files => files;
 
-    /// <summary>Opens a clip, or a folder or pattern that has clips and no images. Returns null for other data. Collective.</summary>
+    /// <summary>Opens the clips that <see cref="ClipListing"/> finds. Returns null for other data. Collective.</summary>
     /// <exception cref="ArgumentException">An option does not suit the data.</exception>
     public static ClipSet? Find(string data, PredictionOptions options)
     {
         ReadingGroup group = options.Group;
-        string[] files = group.Together(() => List(data));
+        string[] files = group.Together(() => ClipListing.List(data, options));
         if (group.Total(files.Length) == 0)
         {
             if (options.FramesPerSecond is null) return null;
-            throw new ArgumentException($"--fps needs a clip, or a folder of clips without images, but the data is {data}");
+            throw new ArgumentException($"--fps needs a clip or a folder of clips, but the data is {data}");
         }
 
         if (options.FramesPerSecond is not (null or (> 0 and < double.PositiveInfinity)))
@@ -64,7 +63,7 @@ internal sealed class ClipSet
 
     /// <summary>Converts a frame to a model's input.</summary>
     public static void Fit(DecodedFrame frame, ImageShape shape, Span<byte> pixels) =>
-        BilinearResize.Fit(frame.Pixels, frame.Format.Height, frame.Format.Width, shape.Range, pixels, shape.Height, shape.Width);
+        shape.Canvas.Draw(frame.Pixels, frame.Format.Size, shape.Range, pixels);
 
     /// <summary>Decodes this rank's clips, and returns the work for each batch of frames.</summary>
     /// <param name="shape">The model's input.</param>
@@ -120,31 +119,6 @@ internal sealed class ClipSet
         {
             options.Notify(NoticeCode.BadRows, damage);
         }
-    }
-
-    private static string[] List(string data)
-    {
-        if (LocalPath.SchemeOf(data) is { } scheme)
-        {
-            if (!ClipNames.IsClip(data)) return [];
-            throw new ArgumentException(
-                $"a clip must be a local file, but this is a {scheme}:// URL: download it, or read a camera with Skein.Edge.VideoSource");
-        }
-
-        bool isPattern = !Path.Exists(data) && data.AsSpan().ContainsAny('*', '?');
-        if (!isPattern && !Directory.Exists(data)) return ClipNames.IsClip(data) ? [data] : [];
-        string root = LocalFiles.SplitPattern(data).Root;
-        if (root != "" && !Directory.Exists(root)) return [];
-        List<string> names = [];
-        foreach (string name in LocalFiles.Enumerate(data, ImageSet.IsHidden))
-        {
-            if (ImageSet.IsListed(name)) return [];
-            if (ClipNames.IsClip(name)) names.Add(name);
-        }
-
-        // DICOM files need no extension.
-        if (names.Count == 0 || ImageSet.Holds(data)) return [];
-        return [.. LocalFiles.InNaturalOrder(names).Select(name => LocalFiles.Join(root, name))];
     }
 
     // Damage fails the job when it is found, not at the end of a long clip.

@@ -29,7 +29,7 @@ internal sealed class SchemaFederation : FederatedTask
     {
         (this.sites, Options) = (sites, sites?.ApplyTo(options) ?? options);
         Schema = Usage.OfData(() => DataSchema.Parse(json, source));
-        DataSchema read = SharedPixelRange.Apply(Schema, sites);
+        DataSchema read = SharedProportions.Apply(SharedPixelRange.Apply(Schema, sites), sites);
         (task, recipe) = PretrainedChoice.Opening(() => TaskRegistry.All
             .Select(one => (one, Recipe: one.Federate(read, Options)!)).First(static offer => offer.Recipe is not null));
         Plan = recipe.PoolsStatistics ? ColumnPooling.PlanOf(Schema) : null;
@@ -127,6 +127,7 @@ internal sealed class SchemaFederation : FederatedTask
         var sites = SiteSettings.Of(job);
         if (schema.Image is not null && options.Rules.TrainsFederatedImagesLikePooled) sites = sites.WithImageDefaults(options.Resolved);
         sites = SharedPixelRange.Choose(sites, job, options.Resolved);
+        sites = SharedProportions.Choose(sites, job, options);
         var task = new SchemaFederation(schema.ToJson(), "the schema", options, sites);
         task.CheckWeights(job);
         if (task.Learner is null) return task;

@@ -42,6 +42,10 @@ internal sealed record SiteSettings(
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public ModelArchitecture? Architecture { get; init; }
 
+    /// <summary>Whether a detector keeps the proportions of images. Sites of earlier releases stretch theirs.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
+    public bool PadsImages { get; init; }
+
     /// <summary>The pixel range of all sites, if it is not the schema's; otherwise null.</summary>
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public string? PixelRange { get; init; }

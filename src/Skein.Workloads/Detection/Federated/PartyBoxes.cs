@@ -52,6 +52,7 @@ internal sealed class PartyBoxes(DataSchema schema, ImageShape shape, DetectionL
         AnnotatedImage[] images = AnnotatedImage.Scan(listed, new(shape, keep, file.Options.SkipBadRows, ReadingGroup.Alone), notices);
         if (images is []) throw new InvalidDataException($"{file.Path} has only bad images or annotations");
         if (DeepRange.Compare(ListEntries(images), shape, file.Path, ReadingGroup.Alone) is { } misfit) notices.Add(misfit);
+        ShapeCheck.Run(images, shape, notices.Add);
         if (!AnnotatedImage.HasObjects(images))
         {
             notices.Add(NoticeCode.MissingLabels, $"{file.Path} has no box, so all its images count as empty: remove any not labeled yet");

@@ -1,0 +1,72 @@
+using System.Numerics;
+using System.Text.Json;
+using System.Text.Json.Nodes;
+
+namespace Skein.Data.Images;
+
+/// <summary>A network's input of a fixed size. It takes images of any size there, and their boxes there and back.</summary>
+/// <param name="Height">Its number of rows.</param>
+/// <param name="Width">Its number of columns.</param>
+/// <param name="KeepsProportions">Whether an image of another shape is padded. Otherwise it is stretched.</param>
+/// <remarks>A box is its left, top, right and bottom edge, in fractions of the image or the canvas.</remarks>
+internal readonly record struct InputCanvas(int Height, int Width, bool KeepsProportions)
+{
+    /// <summary>The field of the preprocessing in <c>model.json</c> that holds <see cref="KeepsProportions"/>.</summary>
+    public const string Field = "keeps_proportions";
+
+    /// <summary>The shade of the padding, which is near the mean of photos.</summary>
+    public const byte Padding = 114;
+
+    // Rounding the input's sides has already stretched the training images a little.
+    private const float HarmlessDistortion = 1.25f;
+
+    /// <summary>Reads the <see cref="Field"/>, which the models of earlier releases lack.</summary>
+    /// <exception cref="InvalidDataException">It is not a Boolean.</exception>
+    public static bool ReadKeepsProportions(JsonNode? preprocessing) => preprocessing?[Field]?.GetValueKind() switch
+    {
+        null or JsonValueKind.False => false,
+        JsonValueKind.True => true,
+        _ => throw new InvalidDataException($"model.json is damaged: '{Field}' must be true or false"),
+    };
+
+    public Letterbox Place((int Height, int Width) image) =>
+        KeepsProportions ? Letterbox.Fit(image, (Height, Width)) : Letterbox.Stretch(image, (Height, Width));
+
+    /// <summary>Returns whether an image is stretched so much that its objects may be missed.</summary>
+    public bool Distorts((int Height, int Width) image) => !KeepsProportions && Place(image).Distortion > HarmlessDistortion;
+
+    /// <summary>Resizes an image as <see cref="BilinearResize.Fit"/> does, and pads it.</summary>
+    public void Draw(ReadOnlySpan<byte> pixels, (int Height, int Width) image, PixelRange? range, Span<byte> canvas)
+    {
+        Letterbox place = Place(image);
+        (int height, int width) = place.Content;
+        int channels = canvas.Length / (Height * Width);
+        BilinearResize.Fit(pixels, image.Height, image.Width, range, canvas[..(height * width * channels)], height, width);
+        place.Pad(canvas, Padding);
+    }
+
+    /// <summary>Maps a box of an image to the canvas.</summary>
+    public Vector4 ToCanvas(Vector4 box, (int Height, int Width) image)
+    {
+        (Vector4 start, Vector4 size) = LocateContent(image);
+        return start + (box * size);
+    }
+
+    /// <summary>Maps a box of the canvas to the image, and clips it. Returns null if it lies in the padding.</summary>
+    public Vector4? ToImage(Vector4 box, (int Height, int Width) image)
+    {
+        (Vector4 start, Vector4 size) = LocateContent(image);
+        if (size == Vector4.One) return box;
+        var clipped = Vector4.Clamp((box - start) / size, Vector4.Zero, Vector4.One);
+        return clipped.X < clipped.Z && clipped.Y < clipped.W ? clipped : null;
+    }
+
+    // In fractions, so that the boxes of an image that fills the canvas keep their bits.
+    private (Vector4 Start, Vector4 Size) LocateContent((int Height, int Width) image)
+    {
+        Letterbox place = Place(image);
+        (int height, int width) = place.Content;
+        var sides = new Vector4(Width, Height, Width, Height);
+        return (new Vector4(place.Left, place.Top, place.Left, place.Top) / sides, new Vector4(width, height, width, height) / sides);
+    }
+}

@@ -1,0 +1,50 @@
+using Skein.Collectives.Files;
+using Skein.Core.Video;
+using Skein.Data.Prediction;
+
+namespace Skein.Data.Images;
+
+/// <summary>Finds the clips in a predictor's data. Frames have other columns than images, so only one kind is read.</summary>
+internal static class ClipListing
+{
+    /// <summary>Returns the clips to read; none if images outnumber them and there is no <c>--fps</c>. Notes the kind left out.</summary>
+    /// <exception cref="ArgumentException">The data is a remote clip.</exception>
+    public static string[] List(string data, PredictionOptions options)
+    {
+        if (LocalPath.SchemeOf(data) is { } scheme)
+        {
+            if (!ClipNames.IsClip(data)) return [];
+            throw new ArgumentException(
+                $"a clip must be a local file, but this is a {scheme}:// URL: download it, or read a camera with Skein.Edge.VideoSource");
+        }
+
+        bool isPattern = !Path.Exists(data) && data.AsSpan().ContainsAny('*', '?');
+        if (!isPattern && !Directory.Exists(data)) return ClipNames.IsClip(data) ? [data] : [];
+        string root = LocalFiles.SplitPattern(data).Root;
+        if (root != "" && !Directory.Exists(root)) return [];
+        string[] clips = Find(ClipNames.IsClip);
+        if (clips is []) return [];
+
+        string[] images = Find(ImageSet.IsListed);
+        // DICOM files need no extension.
+        bool hasMoreImages = images.Length > clips.Length || images.Any(TarShard.IsShard) || (images is [] && ImageSet.Holds(data));
+        if (hasMoreImages && options.FramesPerSecond is null)
+        {
+            NoteUnread(clips, "clip", "images");
+            return [];
+        }
+
+        if (images is not []) NoteUnread(images, "image", "clips");
+        return clips;
+
+        string[] Find(Func<string, bool> isWanted)
+        {
+            IEnumerable<string> names = LocalFiles.Enumerate(data, ImageSet.IsHidden).Where(isWanted);
+            return [.. LocalFiles.InNaturalOrder(names).Select(name => LocalFiles.Join(root, name))];
+        }
+
+        void NoteUnread(string[] files, string kind, string read) => options.Notify(NoticeCode.UnusedFile,
+            $"read the {read} of {data}, and left out {Plural.Count(files.Length, kind)}, such as {files[0]}: "
+            + $"for those, pass a pattern that ends in *{Path.GetExtension(files[0])}");
+    }
+}
