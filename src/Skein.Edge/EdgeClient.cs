@@ -135,7 +135,7 @@ public sealed partial class EdgeClient : IDisposable
         served.Run = run.Run;
         data.Words = JobSchema.Find(run)?.FindWords();
         bool holdsOut = run.EdgeHoldsOut && options.TestData is null;
-        data.HoldOut = holdsOut && JobSchema.Find(run) is { } schema ? new(schema, () => device.Client!.Value) : null;
+        data.HoldOut = holdsOut && JobSchema.Find(run) is { } schema ? new(schema, () => device.Client!.Value, data) : null;
         await CheckFilesAsync(run, cancellationToken).ConfigureAwait(false);
         TrainingPackage package = await DownloadPackageAsync(data, cancellationToken).ConfigureAwait(false);
         SampleEncoder current = await CreateEncoderAsync(package, data, cancellationToken).ConfigureAwait(false);
