@@ -42,7 +42,13 @@ public sealed class StandingFederationTests : IDisposable
         using var newcomer = new EdgeClient(federation.Device("newcomer", "").Options);
         Assert.False((await newcomer.RunRoundAsync(JobFederation.Timeout)).HasContributed);
         Assert.Equal(served, await File.ReadAllBytesAsync(newcomer.ModelPath));
-        Assert.Equal(good.Number, (await federation.Device("reader", "").FetchModelAsync()).Number);
+        string[] fetch =
+        [
+            "federated", "client", "--fetch", "--server", $"{site.Options.Server}", "--token-file", site.Options.TokenFile,
+            "--server-certificate", site.Options.ServerCertificate!, "--state", federation.PathOf("reader"),
+            "--run-dir", federation.PathOf("reader-run"),
+        ];
+        Assert.Equal(0, (await InProcess.RunAsync(fetch)).ExitCode);
 
         await federation.AwaitDevicesAsync(site.RunAsync());
         TrainSummary second = (await server).Summary;

@@ -87,6 +87,9 @@ internal static class ClientCommand
             throw new UsageException($"{useless.Name} partitions the workload's data and cannot be used with {Data.Name}");
         }
 
+        bool fetches = parsed.GetValue(Fetch);
+        if (fetches && parsed.GetValue(Compare)) throw new UsageException($"{Fetch.Name} reads no data, so remove {Compare.Name}");
+        bool hasPartition = fetches ? parsed.IsWritten(Part) : data is null;
         bool isVerbose = parsed.GetValue(CommonOptions.Verbose);
         var options = new FederatedClientOptions
         {
@@ -96,7 +99,8 @@ internal static class ClientCommand
             ServerCertificate = certificate,
             CertificateAuthority = parsed.GetValue(Authority),
             StateDirectory = parsed.GetValue(State) ?? UsualState(certificate ?? tokenFile, address, data ?? part),
-            Client = data is null ? client % clients : null,
+            Client = hasPartition ? client % clients : null,
+            Schema = fetches ? parsed.GetValue(Schema) : null,
             Members = parsed.GetValue(Members),
             AcceptedSites = parsed.GetValue(AcceptedSites),
             Policy = PrivacyPolicySyntax.Read(parsed),
