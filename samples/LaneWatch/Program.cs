@@ -35,7 +35,7 @@ try
     {
         if (!hasWarned && detector.Distorts(frame.Height, frame.Width))
         {
-            Console.Error.WriteLine("warning: this detector stretches the frames, and may miss vehicles: train it again");
+            Console.Error.WriteLine("warning: the detector may miss vehicles in frames of this shape: train it on such frames");
             hasWarned = true;
         }
 

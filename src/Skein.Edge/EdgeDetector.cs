@@ -65,8 +65,8 @@ public sealed class EdgeDetector : IDisposable
     }
 
     /// <summary>
-    /// Returns whether images of this size are stretched by over a quarter, so that their objects may be missed. Only a detector of Skein
-    /// 0.3.0 or earlier does that; later ones keep proportions.
+    /// Returns whether images of this size differ so much in shape from the training images that objects may be missed. A portrait
+    /// frame shrinks to fit a landscape input, and a detector of Skein 0.3.0 or earlier stretches it.
     /// </summary>
     /// <exception cref="ArgumentOutOfRangeException">A side is below 1.</exception>
     public bool Distorts(int height, int width)

@@ -20,6 +20,9 @@ internal readonly record struct InputCanvas(int Height, int Width, bool KeepsPro
     // Rounding the input's sides has already stretched the training images a little.
     private const float HarmlessDistortion = 1.25f;
 
+    // An image whose longer side gets less of the input's has smaller objects than most training images.
+    private const float HarmlessScale = 0.7f;
+
     /// <summary>Reads the <see cref="Field"/>, which the models of earlier releases lack.</summary>
     /// <exception cref="InvalidDataException">It is not a Boolean.</exception>
     public static bool ReadKeepsProportions(JsonNode? preprocessing) => preprocessing?[Field]?.GetValueKind() switch
@@ -32,8 +35,13 @@ internal readonly record struct InputCanvas(int Height, int Width, bool KeepsPro
     public Letterbox Place((int Height, int Width) image) =>
         KeepsProportions ? Letterbox.Fit(image, (Height, Width)) : Letterbox.Stretch(image, (Height, Width));
 
-    /// <summary>Returns whether an image is stretched so much that its objects may be missed.</summary>
-    public bool Distorts((int Height, int Width) image) => !KeepsProportions && Place(image).Distortion > HarmlessDistortion;
+    /// <summary>Returns whether an image is stretched or shrunk so much that its objects may be missed.</summary>
+    public bool Distorts((int Height, int Width) image)
+    {
+        Letterbox place = Place(image);
+        if (!KeepsProportions) return place.Distortion > HarmlessDistortion;
+        return Math.Max(place.Content.Height, place.Content.Width) < HarmlessScale * Math.Max(Height, Width);
+    }
 
     /// <summary>Resizes an image as <see cref="BilinearResize.Fit"/> does, and pads it.</summary>
     public void Draw(ReadOnlySpan<byte> pixels, (int Height, int Width) image, PixelRange? range, Span<byte> canvas)

@@ -151,6 +151,7 @@ public sealed class DetectionTests : IDisposable
         using var scope = NewDisposeScope();
         (Tensor features, Tensor targets) = new DetectionDataset(new(data.Spec.Input), [portrait], new(data.Spec, [])).Gather([0], CPU);
 
+        Assert.Equal(height == 64, data.Notices.Any(static notice => notice.Code == "image-geometry"));
         Assert.Equal([1, 3, height, 128], features.shape);
         Tensor red = features[0, 0].gt(1).nonzero().flip(1);   // [pixels, x and y]
         float[] drawn = [.. cat([red.amin([0]), red.amax([0]) + 1]).to(float32).data<float>()];
