@@ -80,7 +80,7 @@ def measure_framing(skein: list[str], data: Path) -> None:
     for seed in range(20):
         write_ct(data / ("ct" if seed < 14 else "new"), seed, 128, 16)
     model = str(data / "run")
-    run([*skein, "train", str(data / "ct"), "--task", "segmentation", "--epochs", "12", "--run-dir", model, "--json"])
+    run([*skein, "train", str(data / "ct"), "--task", "segmentation", "--run-dir", model, "--json"])
     for framing in ("whole", "cropped", "widened", "resampled"):
         for kind, outside in zip(KINDS, (AIR, 0), strict=True):
             for file in (data / "new" / kind).iterdir():
