@@ -1,5 +1,6 @@
 using System.Text.Json;
 using Skein.Data.Csv;
+using Skein.Data.Images;
 
 namespace Skein.Data.Schemas;
 
@@ -103,14 +104,14 @@ internal sealed record SchemaTerms(
         int? width = fields.Integer("width", 1, int.MaxValue);
         int channels = fields.Integer("channels", 1, 3) ?? 3;
         // These change how the images look, but not what a site discloses.
-        fields.End(Images.PixelRange.Field, Images.SliceGrid.TurnField);
+        fields.End(PixelRange.Field, SliceGrid.TurnField);
         return (height, width, channels);
     }
 
     private static string ReadMasks(SchemaFields fields)
     {
         string values = $"{string.Join(',', fields.Texts("values") ?? [])};{fields.Text("threshold")};{fields.Text("ignored")}";
-        fields.End(Images.SliceStack.Field, Images.SliceGrid.PlaneField, Images.SliceGrid.ScaleField, Images.SliceGrid.SpacingField, "patch");
+        fields.End(SliceStack.Field, SliceGrid.PlaneField, SliceGrid.ScaleField, SliceGrid.SpacingField, "patch");
         return values;
     }
 

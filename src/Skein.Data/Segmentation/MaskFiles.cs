@@ -14,6 +14,9 @@ internal sealed class MaskFiles
     private readonly ImageVolume view, stored;
     private readonly ImageVolume[] files;
 
+    // The image, if the mask has no positions of its own, and so follows the order of its frames.
+    private readonly DicomVolume? frames;
+
     /// <exception cref="InvalidDataException">The mask is damaged, or has another size.</exception>
     public MaskFiles(MaskedImage image, ImageVolume view)
     {
@@ -21,6 +24,7 @@ internal sealed class MaskFiles
         // The mask of a DICOM slice has that file's rows and columns.
         stored = (view as TurnedVolume)?.Stored ?? view;
         files = Array.ConvertAll(image.Masks, file => file.OpenMask(stored));
+        if (image is { Grid.KeepsScale: true, Image.Parts: null } && files is [{ Geometry: null }]) frames = stored as DicomVolume;
         string expected = DescribeSize(stored, stored.Slices / files.Length);
         if (Array.Find(files, mask => DescribeSize(mask, mask.Slices) != expected) is not { } other) return;
         bool hasGaps = stored.Flaws.HasFlag(ScanFlaws.MissingSlices);
@@ -53,7 +57,7 @@ internal sealed class MaskFiles
         void ReadStored(int slice, Span<int> target)
         {
             current = files[slice / current.Slices];
-            current.ReadLabels(slice % current.Slices, target);
+            current.ReadLabels(frames?.FindFrame(slice) ?? (slice % current.Slices), target);
         }
     }
 

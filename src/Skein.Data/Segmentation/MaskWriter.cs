@@ -47,7 +47,8 @@ internal sealed class MaskWriter(MaskFolder input, string folder)
         if (volume is NiftiVolume nifti)
         {
             string path = NameMask(image);
-            Save(path, file => nifti.WriteMask(file, mask, classes.Values, compress: path.EndsWith(".gz", StringComparison.OrdinalIgnoreCase)));
+            bool compress = path.EndsWith(".gz", StringComparison.OrdinalIgnoreCase);
+            Save(path, file => nifti.WriteMask(file, mask, classes.Values, compress));
             return 1;
         }
 

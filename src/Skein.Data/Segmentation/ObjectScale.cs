@@ -101,7 +101,9 @@ internal sealed class ObjectScale(MaskedImage[] images, double thinnest, double 
         var runs = new long[pixels.Length];
         for (int at = width; at < mask.Length; at++)
         {
-            if (mask[at] == 0) continue;
+            int background = mask.AsSpan(at).IndexOfAnyExcept((byte)0);
+            if (background < 0) break;
+            at += background;
             pixels[mask[at]]++;
             if (mask[at] != mask[at - 1]) runs[mask[at]]++;
             if (mask[at] != mask[at - width]) runs[mask[at]]++;

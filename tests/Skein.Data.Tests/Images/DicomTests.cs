@@ -1,6 +1,7 @@
 using System.Formats.Tar;
 using Skein.Data.Detection;
 using Skein.Data.Images;
+using Skein.Data.Segmentation;
 using Skein.TestKit;
 using static Skein.Data.Tests.Images.ScanFolder;
 using static Skein.TestKit.TestDicom;
@@ -147,6 +148,17 @@ public sealed class DicomTests : IDisposable
     {
         var slice = new TestDicom(1, 2, 5, -6) { [0x0028_0102] = 0 };
         Assert.Equal([5, -6], ReadValues([.. new TestDicom().Encode(Implicit), .. slice.EncodeBare(Explicit)]));
+    }
+
+    [Fact]
+    public void A_mask_without_positions_follows_the_frames_of_its_file()
+    {
+        ImageEntry mask = ToEntry(new TestDicom(1, 1, 1, 2, 3) { [Frames] = "3" }.Encode());
+        var image = new MaskedImage(ToEntry(CreateEnhanced().Encode()), [mask]) { Grid = new(SlicePlane.None, KeepsScale: true) };
+
+        (float[] values, MaskRun[] runs) = CaseReader.Read(image, static reader => (ReadValues(reader.Volume), reader.Runs));
+
+        Assert.Equal([(1f, 1), (20f, 2), (300f, 3)], values.Zip(runs, static (value, run) => (value, run.Value)).Order());
     }
 
     [Fact]

@@ -1,4 +1,5 @@
 using System.Buffers.Binary;
+using System.Runtime.CompilerServices;
 
 namespace Skein.Data.Images;
 
@@ -49,6 +50,7 @@ internal sealed record DicomPixels(string Photometric, int SampleBytes, int Bits
     }
 
     /// <summary>Writes a frame's gray or RGB values. MONOCHROME1 is inverted within its bits, so that higher is always brighter.</summary>
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     public void Convert(ReadOnlySpan<byte> frame, double slope, double intercept, Span<float> values)
     {
         if (Channels > 1)
@@ -97,6 +99,7 @@ internal sealed record DicomPixels(string Photometric, int SampleBytes, int Bits
         }
     }
 
+    [MethodImpl(MethodImplOptions.AggressiveInlining)]
     private long ReadSample(ReadOnlySpan<byte> frame, int index)
     {
         long word = SampleBytes switch

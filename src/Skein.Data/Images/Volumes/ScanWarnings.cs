@@ -72,8 +72,8 @@ internal static class ScanWarnings
             ScanFlaws.MissingSlices => new(NoticeCode.ImageGeometry,
                 $"slices are missing or unevenly spaced in {images}, so the model takes distant ones for neighbors: export whole series"),
             ScanFlaws.MisplacedMask => new(NoticeCode.ImageGeometry,
-                $"the masks of {images} have another origin or spacing than their images, but are matched voxel by voxel: check that "
-                + "they belong to them, and save them with the images' affine"),
+                $"the masks of {images} have another origin, spacing or orientation than their images, but are matched voxel by voxel: "
+                + "check that they belong to them, and save them with the images' affine"),
             ScanFlaws.Unturned => new(NoticeCode.ImageGeometry,
                 $"this model reads DICOM as it is stored, so it may swap left and right in the unusual orientation of {images}: convert "
                 + $"them to NIfTI, {Retrain}"),

@@ -30,6 +30,7 @@ internal sealed class SchemaFederation : FederatedTask
         (this.sites, Options) = (sites, sites?.ApplyTo(options) ?? options);
         Schema = Usage.OfData(() => DataSchema.Parse(json, source));
         DataSchema read = SharedProportions.Apply(SharedPixelRange.Apply(Schema, sites), sites);
+        Options = Options with { ImageProgress = static line => Messages.Inform(line) };
         (task, recipe) = PretrainedChoice.Opening(() => TaskRegistry.All
             .Select(one => (one, Recipe: one.Federate(read, Options)!)).First(static offer => offer.Recipe is not null));
         Plan = recipe.PoolsStatistics ? ColumnPooling.PlanOf(Schema) : null;

@@ -13,7 +13,8 @@ namespace Skein.Workloads.Segmentation;
 /// <param name="spec">The schema's input and classes.</param>
 /// <param name="augmentation">The random changes to training slices.</param>
 /// <param name="patchSide">The longest side of a training patch.</param>
-internal sealed class PartyMasks(SegmenterSpec spec, ImageAugmentation augmentation, int patchSide)
+/// <param name="report">Takes lines about the progress of a long check; or null.</param>
+internal sealed class PartyMasks(SegmenterSpec spec, ImageAugmentation augmentation, int patchSide, Action<string>? report)
 {
     /// <inheritdoc cref="FederatedRecipe.ListImages"/>
     public PartyListing List(string path, ImageTask task, List<Notice> notices)
@@ -54,7 +55,8 @@ internal sealed class PartyMasks(SegmenterSpec spec, ImageAugmentation augmentat
         file.RefuseSourceColumn("quantity:ALPHA");
         List<Notice> notices = [];
         ImageShape shape = spec.Input.Shape;
-        var scan = MaskScan.Run(SlicePlanes.Assign(listed, spec.Grid), shape, new() { SkipBadImages = file.Options.SkipBadRows }, notices);
+        var task = new ImageTask { SkipBadImages = file.Options.SkipBadRows, Progress = report };
+        var scan = MaskScan.Run(SlicePlanes.Assign(listed, spec.Grid), shape, task, notices);
         MaskedImage[] images = scan.Images;
         if (images is []) throw new InvalidDataException($"{file.Path} has only bad images or masks");
         CheckValues(scan);

@@ -27,7 +27,8 @@ internal static class SegmentationFederation
         SegmentationTask.CheckGroupColumn(options.GroupColumn);
         var spec = new SegmenterSpec(ImageFederation.ScaleByConstants(shape), masks.Classes, masks.Neighbors) { Grid = masks.Grid };
         int patch = masks.Patch ?? int.MaxValue;
-        var party = new PartyMasks(spec, Enum.Parse<ImageAugmentation>(options.Augment ?? "none", ignoreCase: true), patch);
+        var augmentation = Enum.Parse<ImageAugmentation>(options.Augment ?? "none", ignoreCase: true);
+        var party = new PartyMasks(spec, augmentation, patch, options.ImageProgress);
         return new(UNet.Model, SegmentationLoss.Of, party.ReadScored, _ => SegmentationTask.Describe(spec))
         {
             Defaults = masks.Neighbors > 0 ? OfVolumes : OfPhotos,
