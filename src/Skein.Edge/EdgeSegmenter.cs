@@ -15,7 +15,7 @@ public sealed class EdgeSegmenter : IDisposable
 
     private readonly OnnxModel model;
     private readonly PixelInput input;
-    private readonly int neighbors;
+    private readonly int neighbors, modalities;
     private readonly SliceGrid grid;
 
     internal EdgeSegmenter(OnnxModel model)
@@ -24,8 +24,9 @@ public sealed class EdgeSegmenter : IDisposable
         Labels = model.ReadLabels();
         (neighbors, MaskValues) = model.ReadMetadata(OnnxModel.DescriptionKey, ReadSettings);
         grid = model.ReadMetadata(OnnxModel.DescriptionKey, ReadGrid);
+        modalities = model.ReadMetadata(OnnxModel.DescriptionKey, CountModalities);
         bool isDescribed = Labels.Count is > 1 and <= byte.MaxValue && MaskValues.Count == Labels.Count
-            && neighbors is >= 0 and <= SliceStack.MostNeighbors;
+            && neighbors is >= 0 and <= SliceStack.MostNeighbors && modalities is > 0 and <= SliceStack.MostModalities;
         if (!isDescribed || PixelInput.Of(model, Depth) is not { } image)
         {
             throw new InvalidDataException(
@@ -44,7 +45,7 @@ public sealed class EdgeSegmenter : IDisposable
     /// <summary>The bytes of one slice with its neighbors.</summary>
     internal int StackLength => SliceLength * Depth;
 
-    private int Depth => (2 * neighbors) + 1;
+    private int Depth => modalities * ((2 * neighbors) + 1);
 
     private int SliceLength => input.Height * input.Width * input.Channels;
 
@@ -69,14 +70,14 @@ public sealed class EdgeSegmenter : IDisposable
     /// <param name="width">The number of columns.</param>
     /// <exception cref="ArgumentException">The bytes are not a volume of this size.</exception>
     public byte[] Segment(ReadOnlySpan<byte> pixels, int slices, int height, int width) =>
-        Run(input, pixels, [width, height, slices], axes: null);
+        Run(pixels, [width, height, slices], axes: null);
 
     /// <summary>Returns the mask of an 8-bit DICOM series of any orientation and spacing, in the order of its pixels.</summary>
     /// <exception cref="ArgumentException">The bytes are not a volume of this size, or its spacing is implausible.</exception>
     public byte[] Segment(ReadOnlySpan<byte> pixels, int slices, int height, int width, ScanAxes axes)
     {
         ArgumentNullException.ThrowIfNull(axes);
-        return Run(input, pixels, [width, height, slices], axes);
+        return Run(pixels, [width, height, slices], axes);
     }
 
     /// <summary>Returns the mask of a gray scan: each value's index in <see cref="Labels"/>, in the same order.</summary>
@@ -84,6 +85,7 @@ public sealed class EdgeSegmenter : IDisposable
     /// <param name="values">
     /// The whole scan as [slices, height, width], after its file's rescaling, as to Hounsfield units. The model's pixel range is applied
     /// here. Axial slices are ordered as in DICOM: columns towards the patient's left, rows towards the back, and slices towards the head.
+    /// A model of several channels takes their volumes one after another.
     /// </param>
     /// <param name="slices">The number of slices; 1 for an X-ray or a 16-bit image.</param>
     /// <param name="height">The number of rows.</param>
@@ -119,6 +121,9 @@ public sealed class EdgeSegmenter : IDisposable
         return ((int?)preprocessing?[SliceStack.Field] ?? 0, [.. values.Select(static value => (int?)value & RgbBits).OfType<int>()]);
     }
 
+    private static int CountModalities(JsonNode? description) =>
+        description?["preprocessing"]?[SliceStack.ModalitiesField]?.AsArray().Count ?? 1;
+
     private static double CountVoxels(int[] lengths) => lengths.Min() < 1 ? double.NaN : (double)lengths[0] * lengths[1] * lengths[2];
 
     private static string Describe(int[] lengths) =>
@@ -130,19 +135,37 @@ public sealed class EdgeSegmenter : IDisposable
 
     private byte[] Run(ReadOnlySpan<float> values, int[] lengths, ScanAxes? axes)
     {
-        if (CountVoxels(lengths) != values.Length) throw new ArgumentException($"{values.Length} values are not {Describe(lengths)}");
-        byte[] shades = (input.Range ?? PixelRange.OwnPercentiles).ToPixels(values);
-        return Run(input with { Range = null }, shades, lengths, axes);
+        if (modalities * CountVoxels(lengths) != values.Length)
+        {
+            string channels = modalities > 1 ? $"{modalities} channels, each of " : "";
+            throw new ArgumentException($"{values.Length} values are not {channels}{Describe(lengths)}");
+        }
+
+        ScanTransform transform = Plan(lengths, axes?.Geometry);
+        var canvases = new byte[modalities][];
+        for (int at = 0, length = values.Length / modalities; at < modalities; at++)
+        {
+            PixelRange range = SliceStack.ChooseRange(input.Range, at) ?? PixelRange.OwnPercentiles;
+            canvases[at] = Paint(input with { Range = null }, range.ToPixels(values.Slice(at * length, length)), transform);
+        }
+
+        return transform.Segment(SliceStack.Interleave(canvases), neighbors, batchSize: 1, ComputeLogits);
     }
 
-    private byte[] Run(PixelInput target, ReadOnlySpan<byte> pixels, int[] lengths, ScanAxes? axes)
+    private byte[] Run(ReadOnlySpan<byte> pixels, int[] lengths, ScanAxes? axes)
     {
+        if (modalities > 1) throw new ArgumentException($"the model reads scans of {modalities} channels: pass their values as floats");
         if (pixels.Length / CountVoxels(lengths) is not (RgbaPixels.Gray or RgbaPixels.Rgb or RgbaPixels.Rgba))
         {
             throw new ArgumentException($"{pixels.Length} bytes are not {Describe(lengths)} with 1, 3 or 4 channels");
         }
 
         ScanTransform transform = Plan(lengths, axes?.Geometry);
+        return transform.Segment(Paint(input, pixels, transform), neighbors, batchSize: 1, ComputeLogits);
+    }
+
+    private static byte[] Paint(PixelInput target, ReadOnlySpan<byte> pixels, ScanTransform transform)
+    {
         (int slices, int height, int width) = transform.Order.Size;
         PixelInput content = target with { Height = transform.Box.Content.Height, Width = transform.Box.Content.Width };
         byte[] turned = transform.Order.IsStored ? [] : new byte[pixels.Length / slices];
@@ -153,8 +176,7 @@ public sealed class EdgeSegmenter : IDisposable
             resized[slice] = content.Fit(turned is [] ? pixels.Slice(slice * length, length) : turned, height, width);
         }
 
-        byte[] canvases = transform.Paint((slice, canvas) => resized[slice].CopyTo(canvas), input.Channels);
-        return transform.Segment(canvases, neighbors, batchSize: 1, ComputeLogits);
+        return transform.Paint((slice, canvas) => resized[slice].CopyTo(canvas), target.Channels);
     }
 
     private ScanTransform Plan(int[] lengths, VolumeGeometry? geometry)

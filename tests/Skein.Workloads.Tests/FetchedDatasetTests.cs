@@ -158,7 +158,7 @@ public sealed class FetchedDatasetTests
 
         internal override Division? Division => division;
 
-        public override string FindPath(long sample) => $"{sample}.png";
+        public override ImageEntry FindEntry(long sample) => new($"{sample}.png", label: null);
 
         protected override void Read(long[] samples, Span<byte> pixels, long[] labels)
         {

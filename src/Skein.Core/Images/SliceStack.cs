@@ -6,10 +6,31 @@ internal static class SliceStack
     /// <summary>The field of the preprocessing in <c>model.json</c> that holds the number of neighbors on each side.</summary>
     public const string Field = "neighbor_slices";
 
-    public const int MostNeighbors = 8;
+    /// <summary>The field that names the channels of a scan, if it has several.</summary>
+    public const string ModalitiesField = "modalities";
+
+    public const int MostNeighbors = 8, MostModalities = 16;
+
+    /// <summary>Returns the range of one channel of a scan. Fixed values suit only the first, as for CT beside PET.</summary>
+    public static PixelRange? ChooseRange(PixelRange? model, int modality) =>
+        modality == 0 || model is { IsRelative: true } ? model : PixelRange.OwnPercentiles;
+
+    /// <summary>Joins the gray volumes of a scan's channels: [slices, height, width, modalities].</summary>
+    public static byte[] Interleave(byte[][] modalities)
+    {
+        if (modalities is [var only]) return only;
+        var joined = new byte[checked(modalities.Length * modalities[0].Length)];
+        for (int modality = 0; modality < modalities.Length; modality++)
+        {
+            byte[] source = modalities[modality];
+            for (int at = 0; at < source.Length; at++) joined[(at * modalities.Length) + modality] = source[at];
+        }
+
+        return joined;
+    }
 
     /// <summary>Writes the input. The first and the last slice stand in for those beyond the volume.</summary>
-    /// <param name="volume">Consecutive slices, which are gray if there are neighbors.</param>
+    /// <param name="volume">Consecutive slices [height, width, channels].</param>
     /// <param name="sliceLength">The bytes of a slice.</param>
     /// <param name="slice">The index of the slice to segment.</param>
     /// <param name="neighbors">The number of slices to add on each side.</param>

@@ -110,9 +110,10 @@ internal sealed record SchemaTerms(
 
     private static string ReadMasks(SchemaFields fields)
     {
+        string modalities = string.Join(',', fields.Texts(SliceStack.ModalitiesField) ?? []);
         string values = $"{string.Join(',', fields.Texts("values") ?? [])};{fields.Text("threshold")};{fields.Text("ignored")}";
         fields.End(SliceStack.Field, SliceGrid.PlaneField, SliceGrid.ScaleField, SliceGrid.SpacingField, "patch");
-        return values;
+        return $"{values};{modalities}";
     }
 
     private string DescribeTarget() => Target is null ? "no target" : $"the {Target.Type} target '{Target.Name}'";

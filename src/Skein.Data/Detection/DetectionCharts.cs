@@ -23,6 +23,7 @@ internal static class DetectionCharts
             Classes = precision.ByClass.Select(static one => new { one.Label, Boxes = one.Objects, AveragePrecision = one.Precision }),
             Threshold = threshold,
             Samples = Enumerable.Range(0, count).Select(sample => withObjects[sample * withObjects.Length / count])
+                .Where(index => !ArchiveExport.MayShowText(images[index].Entry))
                 .Select(index => Sample(images[index], found[index].Where(box => box.Score > threshold), spec.Input.Shape.Mapping)),
         };
         return JsonSerializer.SerializeToNode(new { Detection = detection }, Json)!.AsObject();

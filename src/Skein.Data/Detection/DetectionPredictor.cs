@@ -111,6 +111,7 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
         if (ClipSet.Find(data, options) is { } clips) return TabulateClips(clips, most, options);
         var rows = new BoxRows("image", most, Shape.Canvas, options);
         IReadOnlyList<ImageEntry> listed = group.Together(() => List(data, options));
+        if (!AnnotatedFolder.IsDatasetFile(data)) listed = ArchiveExport.RemoveExtras(listed, data, group, options.Notify);
         ImageEntry[] images = ImageShares.ShareOf(listed, ChunkImages, data, group);
         if (options.Table.SkipBadRows) images = ImageShares.SkipBad(images, needsLabels: false, group, options.Notify);
         if (group.Rank == 0 && DeepRange.Compare(listed, Shape, data, ReadingGroup.Alone) is { } unlike) options.Notify(unlike);
@@ -177,7 +178,7 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
     private static IReadOnlyList<ImageEntry> List(string data, PredictionOptions options) => AnnotatedFolder.IsDatasetFile(data)
         ? [.. AnnotatedImages.Open(data, options.Table.SkipBadRows, options.Notify).Select(static image => image.Entry)
             .DistinctBy(static image => image.Path)]
-        : ImageSet.Open(data);
+        : ImageSet.Open(data, groupColumn: null, notify: options.Notify);
 
     private static string Some(string[] labels) => string.Join(", ", labels.Take(MostNames).Select(static label => $"'{label}'"))
         + (labels.Length > MostNames ? $" and {labels.Length - MostNames} more classes" : "");

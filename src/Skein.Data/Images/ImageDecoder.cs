@@ -55,6 +55,7 @@ public static unsafe class ImageDecoder
             {
                 MeasureSlice(scan);
                 ImageVolume slice = ScanFormats.Open(scan)!;
+                if (slice.Modalities.Length > 1) throw new InvalidDataException("it has several channels, which only a segmenter reads");
                 if (shape.TurnsScans) slice = slice.Reslice(SlicePlane.None);
                 slice.Decode(0, shape, pixels);
                 return;

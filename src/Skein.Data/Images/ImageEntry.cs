@@ -43,6 +43,24 @@ public sealed class ImageEntry
     /// <summary>The files of a <see cref="DicomSeries"/>, in the order of their positions; null for any other image.</summary>
     internal ImageEntry[]? Parts { get; init; }
 
+    /// <summary>The files of a volume's other channels, if this is its first.</summary>
+    internal ImageEntry[] FurtherChannels { get; set; } = [];
+
+    /// <summary>All files that <see cref="OpenVolume"/> reads.</summary>
+    internal ImageEntry[] Files => Parts ?? [this, .. FurtherChannels];
+
+    /// <summary>The patient or series whose row in a table labels it; null if it has a label of its own.</summary>
+    internal string? Case { get; init; }
+
+    /// <summary>Null unless <see cref="ArchiveExport.Identify"/> has read its DICOM header.</summary>
+    internal DicomIdentity? Identity { get; set; }
+
+    /// <summary>Whether the user has given this very file a row or a mask, so that it is used even if it is a scout.</summary>
+    internal bool IsChosen { get; set; }
+
+    /// <summary>Whether its set has DICOM files.</summary>
+    internal bool IsInArchive { get; set; }
+
     /// <summary>Whether it counts as damaged if it is a scan; see <see cref="ReleasedScanSkipping"/>.</summary>
     internal bool RefusesScan { get; set; }
 
@@ -155,6 +173,7 @@ public sealed class ImageEntry
         ImageVolume volume = Parts is null
             ? Read(file => ScanFormats.Open(file, masked) ?? new PictureVolume(ReadPicture(file)))
             : DicomSeries.Open(Parts);
+        volume = FurtherChannels.Aggregate(volume, NiftiVolume.AddChannel);
         volume.Source = this;
         return volume;
     }

@@ -14,6 +14,8 @@ internal static class ImageGroups
     /// <summary>The patient in the header of a DICOM file, which is the default for such files.</summary>
     public const string Patient = "patient";
 
+    private const string Case = "case";
+
     // A few images that stray into a subfolder hardly change a score.
     private const double NotableShare = 0.05;
 
@@ -32,11 +34,12 @@ internal static class ImageGroups
     public static string? AssignPatients(
         IReadOnlyList<ImageEntry> images, string? column, Action<Notice> notify, ReadingGroup? owners = null)
     {
-        if (!NeedsPatients(images, column)) return column;
-        var patients = new ulong[images.Count];
-        if (owners is null) ImageShares.InParallel(images.Count, at => patients[at] = ReadPatient(images[at]));
-        else patients = ImageShares.Map(images, owners, at => ReadPatient(images[at]));
+        bool hasCases = column is null && images is [{ Case: not null }, ..];
+        if (!hasCases && !NeedsPatients(images, column)) return column;
+        ArchiveExport.Identify(images, owners);
+        ulong[] patients = [.. images.Select(static image => image.Identity?.Patient ?? CellKeys.Missing)];
         int count = patients.Except([CellKeys.Missing]).Count();
+        if (hasCases) return AssignCases(images, count < 2 ? null : patients, notify);
         if (column is null && count < 2)
         {
             notify.Invoke(NoticeCode.GroupLeakage,
@@ -71,8 +74,9 @@ internal static class ImageGroups
     {
         var counts = images.Where(static image => image.IsDicom).CountBy(static image => image.Group);
         if (counts.All(static files => files.Value <= MostViews)) return;
+        string use = images.First().Case is null ? "learned and scored" : "learned";
         notify.Invoke(NoticeCode.ScoreCaveat,
-            "each DICOM file is learned and scored by itself, not as part of a series, so each slice must show its class");
+            $"each DICOM file is {use} by itself, not as part of a series, so each slice must show its class");
     }
 
     /// <summary>Returns the error for folders or shards in which no image has a group.</summary>
@@ -111,16 +115,27 @@ internal static class ImageGroups
             heldOut.Groups[at] != CellKeys.Missing && trainedInFolder[at] > 0 && trainedInFolder[at] < trainedInClass[at];
     }
 
-    private static ulong ReadPatient(ImageEntry image)
+    // A patient may have several cases. A case seems to have several patients if only the IDs of its studies are left.
+    private static string AssignCases(IReadOnlyList<ImageEntry> images, ulong[]? patients, Action<Notice> notify)
     {
-        try
+        ulong[] cases = [.. images.Select(static image => CellKeys.Hash(image.Case ?? image.Path))];
+        Dictionary<ulong, ulong> parents = [];
+        foreach ((ulong one, ulong patient) in cases.Zip(patients ?? []).Distinct())
         {
-            return image.IsDicom ? (image.Parts?[0] ?? image).Read(DicomFile.ReadHeader).Patient : CellKeys.Missing;
+            if (patient != CellKeys.Missing && FindRoot(one) != FindRoot(patient)) parents[FindRoot(one)] = FindRoot(patient);
         }
-        catch (InvalidDataException)
+
+        foreach ((ImageEntry image, ulong one) in images.Zip(cases)) image.Group = FindRoot(one);
+        string kept = $"the table labels {Plural.Count(cases.Distinct().Count(), Case)}, whose images stay on one side of the split";
+        notify.Invoke(NoticeCode.OptionEffect, patients is null
+            ? $"{kept}; if a patient has several cases, name the column of patients with --group-column"
+            : $"{kept}, as do all cases of a patient");
+        return patients is null ? Case : Patient;
+
+        ulong FindRoot(ulong group)
         {
-            // Decoding reports it.
-            return CellKeys.Missing;
+            while (parents.TryGetValue(group, out ulong parent)) group = parent;
+            return group;
         }
     }
 }

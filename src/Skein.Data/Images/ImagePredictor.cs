@@ -6,7 +6,8 @@ namespace Skein.Data.Images;
 
 /// <summary>
 /// Applies a classifier to the images that <see cref="ImageSet.Open(string)"/> or a table of paths lists. The output's first column
-/// is <c>path</c>. For clips, each frame has a row, with <c>frame</c> and <c>seconds</c>.
+/// is <c>path</c>. For clips, each frame has a row, with <c>frame</c> and <c>seconds</c>. For a table of patients or series,
+/// each of them has one.
 /// </summary>
 /// <param name="shape">The model's input.</param>
 /// <param name="target">The model's classes.</param>
@@ -31,6 +32,8 @@ public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[],
 
     private protected override bool OpensClips => true;
 
+    private int ChunkImages => Math.Clamp(ChunkBytes / shape.Length, 1, MostChunkImages);
+
     /// <summary>Classifies one image.</summary>
     /// <param name="encoded">The content of a PNG, JPEG or DICOM file.</param>
     /// <exception cref="InvalidDataException">The image cannot be decoded.</exception>
@@ -46,26 +49,29 @@ public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[],
     {
         ArgumentNullException.ThrowIfNull(options);
         if (options.CopyColumns.Count > 0) throw new ArgumentException("images have no columns to copy; the output has each one's path");
-        (ReadingGroup group, int chunkImages) = (options.Group, Math.Clamp(ChunkBytes / shape.Length, 1, MostChunkImages));
+        ReadingGroup group = options.Group;
         if (!withTarget && ClipSet.Find(data, options) is { } clips)
         {
-            return new(clips.Files, ClipSet.Columns, clips.ReadBatches(shape, chunkImages, Classify)) { Conclude = clips.Conclude };
+            return new(clips.Files, ClipSet.Columns, clips.ReadBatches(shape, ChunkImages, Classify)) { Conclude = clips.Conclude };
         }
 
-        Csv.TableReading? trained = Reading?.Knowing(target.Name, target.Labels);
-        IReadOnlyList<ImageEntry> listed = group.Together(() => ImageTable.IsOne(data)
-            ? new ImageTable(options.Table, withTarget ? target.Name : null).Read(data, trained, options.Notify).Images
-            : ImageSet.Open(data));
-        if (withTarget) listed = ImageSplits.ChooseScored(listed, options.Notify);
-        ImageEntry[] share = ImageShares.ShareOf(listed, chunkImages, data, group), images = options.Table.SkipBadRows
-            ? ImageShares.SkipBad(share, withTarget, group, options.Notify)
-            : group.Together(() => Array.Find(share, one => withTarget && one.Label is null) is { } bare ? throw bare.Unlabeled() : share);
+        ImageEntry[] listed = List(data, options, withTarget);
+        bool hasCases = group.Total(listed.Count(static image => image.Case is not null)) > 0;
+        ImageEntry[] images = hasCases ? ShareCases(listed, data, group) : ImageShares.ShareOf(listed, ChunkImages, data, group);
+        if (options.Table.SkipBadRows) images = ImageShares.SkipBad(images, withTarget, group, options.Notify);
+        else if (withTarget) group.Together(() => RefuseUnlabeled(images));
         if (DeepRange.CompareShare(images, shape, data, group) is { } unlike) options.Notify(unlike);
         foreach (Notice unturned in ScanWarnings.DescribeUnturned(images, shape, group)) options.Notify(unturned);
+
         TargetReader? labels = withTarget ? new(target) : null;
-        return new(
-            [.. listed.Select(static image => image.File).Distinct()], [new("path", ColumnKind.Text)],
-            images.Chunk(chunkImages).Select(chunk => (Func<PredictedRows>)(() => Run(chunk, labels))));
+        CaseScore? cases = hasCases && withTarget ? new() : null;
+        IEnumerable<ImageEntry[]> chunks =
+            hasCases ? images.GroupBy(static image => image.Case, static (_, one) => one.ToArray()) : images.Chunk(ChunkImages);
+        string[] files = [.. listed.Select(static image => image.File).Distinct()];
+        return new(files, [new("path", ColumnKind.Text)], chunks.Select(chunk => (Func<PredictedRows>)(() => Run(chunk, labels, cases))))
+        {
+            EvaluateCases = cases is null ? null : deciding => cases.Finish(deciding, group),
+        };
     }
 
     private protected override long DrawClip(string data, string output, PredictionOptions options)
@@ -83,14 +89,47 @@ public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[],
         });
     }
 
+    private static ImageEntry[] ShareCases(ImageEntry[] listed, string data, ReadingGroup group)
+    {
+        ILookup<string?, ImageEntry> cases = listed.ToLookup(static image => image.Case);
+        ImageEntry[] firsts = ImageShares.ShareOf([.. cases.Select(static images => images.First())], chunk: 1, data, group);
+        return [.. firsts.SelectMany(first => cases[first.Case])];
+    }
+
+    private static void RefuseUnlabeled(ImageEntry[] images)
+    {
+        if (Array.Find(images, static image => image.Label is null) is { } bare) throw bare.Unlabeled();
+    }
+
     private PredictedRows Classify(ClipFrame[] frames, byte[] pixels) => new(predict(pixels), [], ClipSet.Describe(frames));
 
-    private PredictedRows Run(ImageEntry[] images, TargetReader? labels)
+    private ImageEntry[] List(string data, PredictionOptions options, bool withTarget)
+    {
+        TableReading? trained = Reading?.Knowing(target.Name, target.Labels);
+        IReadOnlyList<ImageEntry> listed = options.Group.Together(() => ImageTable.IsOne(data)
+            ? new ImageTable(options.Table, withTarget ? target.Name : null).Read(data, trained, options.Notify).Images
+            : ImageSet.Open(data, groupColumn: null, notify: options.Notify));
+        if (withTarget) listed = ImageSplits.ChooseScored(listed, options.Notify);
+        return ArchiveExport.RemoveExtras(listed, data, options.Group, options.Notify);
+    }
+
+    private PredictedRows Run(ImageEntry[] images, TargetReader? labels, CaseScore? cases)
+    {
+        float[] probabilities = [.. images.Chunk(ChunkImages).Select(Decode).SelectMany(predict)];
+        if (labels is null && images[0].Case is { } name)
+        {
+            return new(CaseScore.Average(probabilities, target.Width), [], [Column.FromTexts("path", [name])]);
+        }
+
+        double[] truth = labels is null ? [] : Array.ConvertAll(images, image => (double)labels.ClassOf(image.Label!));
+        cases?.Add(images, probabilities, truth);
+        return new(probabilities, truth, [Column.FromTexts("path", [.. images.Select(static image => image.Path)])]);
+    }
+
+    private byte[] Decode(ImageEntry[] images)
     {
         var pixels = new byte[images.Length * shape.Length];
         for (int i = 0; i < images.Length; i++) images[i].Decode(shape, pixels.AsSpan(i * shape.Length, shape.Length));
-        return new(
-            predict(pixels), labels is null ? [] : [.. images.Select(image => (double)labels.ClassOf(image.Label!))],
-            [Column.FromTexts("path", [.. images.Select(static image => image.Path)])]);
+        return pixels;
     }
 }

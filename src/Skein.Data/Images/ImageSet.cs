@@ -49,14 +49,15 @@ public static partial class ImageSet
     /// <exception cref="InvalidDataException">A shard is truncated or damaged.</exception>
     public static IReadOnlyList<ImageEntry> Open(string path) => Open(path, groupColumn: null);
 
-    /// <summary>Lists images with their <see cref="ImageEntry.Group"/>.</summary>
-    internal static IReadOnlyList<ImageEntry> Open(string path, string? groupColumn, DataRuleSet? rules = null)
+    /// <summary>Lists images with their <see cref="ImageEntry.Group"/>, and counts the other files.</summary>
+    internal static IReadOnlyList<ImageEntry> Open(
+        string path, string? groupColumn, DataRuleSet? rules = null, Action<Notice>? notify = null)
     {
         ArgumentNullException.ThrowIfNull(path);
         var images = new List<ImageEntry>();
         var unpacked = new StrongBox<long>();
         bool readsScans = rules is not { ListsScansAmongImages: false };
-        foreach (ImageEntry file in ListFiles(path, groupColumn, rules))
+        foreach (ImageEntry file in ListFiles(path, groupColumn, rules, notify))
         {
             if (TarShard.IsShard(file.File)) images.AddRange(TarShard.Read(file, unpacked, groupColumn, readsScans));
             else images.Add(file);
@@ -96,8 +97,10 @@ public static partial class ImageSet
     }
 
     /// <summary>Lists the files of a path in order, with their splits. A shard is one entry, and is not opened.</summary>
-    internal static IEnumerable<ImageEntry> ListFiles(string path, string? groupColumn = null, DataRuleSet? rules = null) =>
-        Expand(path).Select(part => List(part, rules)).SelectMany(part => ListFiles(part.Remote, part.Root, part.Names, groupColumn));
+    internal static IEnumerable<ImageEntry> ListFiles(
+        string path, string? groupColumn = null, DataRuleSet? rules = null, Action<Notice>? notify = null) =>
+        Expand(path).Select(part => List(part, rules, notify))
+            .SelectMany(part => ListFiles(part.Remote, part.Root, part.Names, groupColumn));
 
     /// <summary>Returns the same for the result of <see cref="List"/>.</summary>
     internal static IEnumerable<ImageEntry> ListFiles(RemoteFiles? remote, string root, string[] names, string? groupColumn = null)
@@ -152,14 +155,24 @@ public static partial class ImageSet
         return images + bare.Count >= needed && ScanNames.FindBareDicom(remote, root, probed).Any();
     }
 
-    internal static (RemoteFiles? Remote, string Root, string[] Names) List(string path, DataRuleSet? rules = null)
+    internal static (RemoteFiles? Remote, string Root, string[] Names) List(
+        string path, DataRuleSet? rules = null, Action<Notice>? notify = null)
+    {
+        (RemoteFiles? remote, string root, string[] images, string[] others) = ListAll(path, rules);
+        UnusedFiles.Note(others.Select(name => Join(remote, root, name)), UnusedFiles.NoImages, images is [] ? null : notify);
+        return (remote, root, images);
+    }
+
+    /// <summary>Returns the relative names of the images and shards of a path, and those of its other files.</summary>
+    internal static (RemoteFiles? Remote, string Root, string[] Images, string[] Others) ListAll(string path, DataRuleSet? rules = null)
     {
         var remote = RemoteFiles.Of(path);
         (string root, string[] names) = remote?.List(IsHidden) ?? (File.Exists(path) ? (path, [""]) : LocalFiles.List(path, IsHidden));
         if (names is not [""]) names = PinnedFiles.List(PinKind, path, () => names);
         HashSet<string> bare = [.. ScanNames.FindBareDicom(remote, root, names)];
         string[] listed = Array.FindAll(names, name => bare.Contains(name) || IsListed(name == "" ? root : name));
-        return (remote, root, [.. ReleasedImageNames.Filter(listed, rules)]);
+        string[] images = [.. ReleasedImageNames.Filter(listed, rules)];
+        return (remote, root, images, images.Length == names.Length ? [] : [.. names.Except(images)]);
     }
 
     /// <summary>Returns whether <see cref="List"/> would keep to the names that an earlier part of the job has found.</summary>

@@ -31,11 +31,23 @@ internal static class ImageShares
         return [.. listed.Take((int)(chunks * rank / count * chunk)..(int)(chunks * (rank + 1) / count * chunk))];
     }
 
-    /// <summary>Returns the images of a rank's share that can be decoded, and counts the others of all ranks in a notice.</summary>
+    /// <summary>Returns the images of a rank's share that are single pictures, and counts the others of all ranks in a notice.</summary>
     public static ImageEntry[] SkipBad(ImageEntry[] share, bool needsLabels, ReadingGroup group, Action<Notice> notify)
     {
+        return SkipBad(share, Check, group, notify);
+
+        void Check(ImageEntry image)
+        {
+            if (needsLabels && image.Label is null) throw image.Unlabeled();
+            image.Decode(new(1, 1, 1), stackalloc byte[1]);
+        }
+    }
+
+    /// <summary>The same, with a check that throws <see cref="InvalidDataException"/> for a bad image.</summary>
+    public static ImageEntry[] SkipBad(ImageEntry[] share, Action<ImageEntry> check, ReadingGroup group, Action<Notice> notify)
+    {
         var isGood = new bool[share.Length];
-        group.Together(() => InParallel(share.Length, at => isGood[at] = !(needsLabels && share[at].Label is null) && Decodes(share[at])));
+        group.Together(() => InParallel(share.Length, at => isGood[at] = Passes(share[at])));
         ImageEntry[] good = [.. share.Where((_, at) => isGood[at])];
         if (group.Total(share.Length - good.Length) is > 0 and var skipped)
         {
@@ -45,11 +57,11 @@ internal static class ImageShares
 
         return good;
 
-        static bool Decodes(ImageEntry image)
+        bool Passes(ImageEntry image)
         {
             try
             {
-                image.Decode(new(1, 1, 1), stackalloc byte[1]);
+                check(image);
                 return true;
             }
             catch (InvalidDataException)
@@ -132,14 +144,18 @@ internal static class ImageShares
             $"{image.Label}/{image.Group}/".Aggregate(sum, static (next, letter) => BitOperations.Crc32C(next, letter));
     }
 
-    private sealed record Host(int Ranks, string[] Paths, string?[] Labels, ulong[] Groups, ulong[] Origins)
+    private sealed record Host(
+        int Ranks, string[] Paths, string?[] Labels, ulong[] Groups, ulong[] Origins, string?[] Cases, bool[] AreChosen)
     {
         public static Host Describe(int ranks, ImageEntry[] images) => new(
             ranks, Array.ConvertAll(images, static image => image.Path), Array.ConvertAll(images, static image => image.Label),
-            Array.ConvertAll(images, static image => image.Group), Array.ConvertAll(images, static image => image.Origin));
+            Array.ConvertAll(images, static image => image.Group), Array.ConvertAll(images, static image => image.Origin),
+            Array.ConvertAll(images, static image => image.Case), Array.ConvertAll(images, static image => image.IsChosen));
 
-        public ImageEntry[] ToEntries() =>
-            [.. Paths.Select((path, at) => new ImageEntry(path, Labels[at], Refuse) { Group = Groups[at], Origin = Origins[at] })];
+        public ImageEntry[] ToEntries() => [.. Paths.Select(ToEntry)];
+
+        private ImageEntry ToEntry(string path, int at) =>
+            new(path, Labels[at], Refuse) { Group = Groups[at], Origin = Origins[at], Case = Cases[at], IsChosen = AreChosen[at] };
 
         private static byte[] Refuse() => throw new InvalidOperationException("the image is on another host");
     }

@@ -43,7 +43,7 @@ internal sealed partial class ImageSplits
         {
             if (task.Table is not { } table || !ImageTable.IsOne(data))
             {
-                IReadOnlyList<ImageEntry> files = ImageSet.Open(data, task.GroupColumn, task.Rules);
+                IReadOnlyList<ImageEntry> files = ImageSet.Open(data, task.GroupColumn, task.Rules, notices.Add);
                 ReleasedScanSkipping.Mark(files, task);
                 return RemoveSources(files, notices.Add);
             }
@@ -75,6 +75,16 @@ internal sealed partial class ImageSplits
         Training = ImageShares.Assign(Training, Name, task.Group);
         Validation = ImageShares.Assign(Validation, "the validation split", task.Group);
         Test = ImageShares.Assign(Test, task.TestData ?? "the test split", task.Group);
+    }
+
+    /// <summary>Leaves out the scouts, screens and reports of an archive's export. Collective, after <see cref="Assign"/>.</summary>
+    public void RemoveExtras(ImageTask task, Action<Notice> notify)
+    {
+        ArchiveExport.Identify([.. Training, .. Validation, .. Test], task.Group);
+        if (!task.Rules.LeavesOutScouts) return;
+        Training = ArchiveExport.RemoveExtras(Training, notify, task.Group);
+        Validation = ArchiveExport.RemoveExtras(Validation, notify, task.Group);
+        Test = ArchiveExport.RemoveExtras(Test, notify, task.Group);
     }
 
     /// <summary>Returns a warning if the classes seem to be splits, or null.</summary>

@@ -1,13 +1,14 @@
+using System.Text.RegularExpressions;
 using Skein.Data.Csv;
 using Skein.Data.Preprocessing;
 
 namespace Skein.Data.Images;
 
-/// <summary>How a local table lists images: one column has their paths, and another their labels.</summary>
+/// <summary>How a local table lists images: one column has their paths or their <see cref="CaseFiles">cases</see>.</summary>
 /// <param name="Reading">How the table is read.</param>
 /// <param name="Target">The column of labels; null to read none.</param>
 /// <param name="Column">The column of paths; null for that of the training data, or else the first one that names images.</param>
-internal sealed record ImageTable(TableOptions Reading, string? Target, string? Column = null)
+internal sealed partial record ImageTable(TableOptions Reading, string? Target, string? Column = null)
 {
     private const int Probed = 20;
 
@@ -34,7 +35,9 @@ internal sealed record ImageTable(TableOptions Reading, string? Target, string? 
         {
             var table = Table.Open(path, Reading);
             string[] inputs = [.. Inputs(table)], named = Array.FindAll(inputs, static name => !TypeRules.KeyName().IsMatch(name));
-            return named.Length <= 1 && (named.Length == 1 ? FindPaths(table, named) : FindColumn(table, path)) is not null;
+            if (named is []) return FindColumn(table, path) is not null;
+            if (named.Length == 1 && FindPaths(table, named) is not null) return true;
+            return named.All(CaseName().IsMatch) && FindCaseColumn(table, path) is not null;
         }
         catch (Exception error) when (error is InvalidDataException or IOException or UnauthorizedAccessException)
         {
@@ -65,7 +68,7 @@ internal sealed record ImageTable(TableOptions Reading, string? Target, string? 
         List<Notice> notices = [];
         string[] groupColumns = FindGroupColumns(table);
         string[] read = [column, .. Target is null ? [] : (string[])[Target], .. groupColumns];
-        var rows = new List<(string File, string? Label, ulong Group)>();
+        var rows = new List<ImageRow>();
         foreach (TableBatch batch in table.Read([.. read.Select(static name => new ColumnSpec(name, ColumnKind.Text))]))
         {
             skipped += batch.SkippedRows;
@@ -73,8 +76,7 @@ internal sealed record ImageTable(TableOptions Reading, string? Target, string? 
             for (int row = 0; row < batch.RowCount; row++)
             {
                 string? label = Target is null ? null : batch[1].Texts[row];
-                // Tables that were made on Windows have backslashes.
-                if (batch[0].Texts[row] is { } file) rows.Add((file.Replace('\\', '/'), label, CellKeys.HashGroup(groups, row)));
+                if (batch[0].Texts[row] is { } file) rows.Add(new(ToSlashes(file), label, CellKeys.HashGroup(groups, row)));
                 else if (Reading.SkipBadRows) skipped++;
                 else throw BatchConverter.BadRow($"{batch.Locate(row)}: the path '{column}' is missing; correct it");
             }
@@ -95,10 +97,9 @@ internal sealed record ImageTable(TableOptions Reading, string? Target, string? 
                 + $"{Plural.Choose(unused.Length, "is", "are")} not used: the model sees only the images");
         }
 
-        string folder = FindFolder(path, [.. rows.Take(Probed).Select(static row => row.File)]);
         ColumnReading[] columns = [new(column), .. Target is null ? [] : (ColumnReading[])[new(table.GetColumn(Target))]];
         return (
-            rows.ConvertAll(row => new ImageEntry(Locate(folder, row.File), row.Label) { Group = row.Group }),
+            ListImages(path, rows, notice),
             table.RecordReading(columns) with { Columns = columns, Target = columns.ElementAtOrDefault(1)?.Name });
     }
 
@@ -116,12 +117,15 @@ internal sealed record ImageTable(TableOptions Reading, string? Target, string? 
         return ImageSet.IsImage(file) ? path : Endings.Select(ending => path + ending).FirstOrDefault(File.Exists) ?? path;
     }
 
+    // Tables that were made on Windows have backslashes.
+    private static string ToSlashes(string path) => path.Replace('\\', '/');
+
     private static string HomeOf(string table) => Path.GetDirectoryName(table) ?? "";
 
     private static string[] Beside(string table) => Directory.GetDirectories(HomeOf(table) is "" ? "." : HomeOf(table));
 
     // Paths start at the table or at the working directory. Bare names are often those of a folder beside it: train.csv, train_images/.
-    private static string FindFolder(string table, string[] files)
+    private static string? FindFolder(string table, string[] files, Func<string, bool> exists)
     {
         if (HasFiles(HomeOf(table))) return HomeOf(table);
         if (HasFiles("")) return "";
@@ -131,23 +135,76 @@ internal sealed record ImageTable(TableOptions Reading, string? Target, string? 
         return (named.Length > 0 ? named : beside) switch
         {
             [var only] => only,
-            [] => throw new InvalidDataException(
-                $"{table} lists the image {files[0]}, which does not exist: write the paths relative to the table's folder"),
+            [] => null,
             var several => throw new InvalidDataException(
                 $"{table} lists the image {files[0]}, which both {several[0]} and {several[1]} have: put the folder into the paths"),
         };
 
-        bool HasFiles(string folder) => files.Any(file => File.Exists(Locate(folder, file)));
+        bool HasFiles(string folder) => files.Any(file => exists(Locate(folder, file)));
 
         bool IsNamedAlike(string folder) => folder.StartsWith(stem, StringComparison.OrdinalIgnoreCase)
             || (SplitNames.LastIn(stem) is { } split && SplitNames.LastIn(folder) == split);
     }
 
+    private List<ImageEntry> ListImages(string table, List<ImageRow> rows, Action<Notice>? notice)
+    {
+        string[] probed = [.. rows.Take(Probed).Select(static row => row.Name)];
+
+        // Case 7 is the folder 7, and not the slice 7.png of any case.
+        bool areFolders = probed.All(name => Directory.Exists(Locate(HomeOf(table), name)));
+        string? folder = areFolders ? null : FindFolder(table, probed, File.Exists);
+        string? start = FindCaseFolder(table, probed, folder);
+        if (folder is not null && start is null)
+        {
+            return rows.ConvertAll(row => new ImageEntry(Locate(folder, row.Name), row.Label) { Group = row.Group, IsChosen = true });
+        }
+
+        if (start is null && !AreIdentifiers(table, probed))
+        {
+            throw new InvalidDataException(
+                $"{table} lists the image {probed[0]}, which does not exist: write the paths relative to the table's folder");
+        }
+
+        CaseFiles cases = start is null
+            ? CaseFiles.ListByIdentifier(HomeOf(Path.GetFullPath(table)))
+            : CaseFiles.ListByPath(start, rows.Select(static row => row.Name));
+        return cases.Label(table, rows, Reading.SkipBadRows, notice);
+    }
+
+    // P7 names the folder images/P7 rather than its mask, masks/P7.nii.gz.
+    private static string? FindCaseFolder(string table, string[] names, string? ofFiles) =>
+        ofFiles is null || ScanNames.IsNifti(Locate(ofFiles, names[0])) ? FindFolder(table, names, Directory.Exists) : null;
+
+    private static bool AreIdentifiers(string table, string[] names) =>
+        !names.Any(ImageSet.IsImage) && CaseFiles.HasAny(HomeOf(Path.GetFullPath(table)), names);
+
+    private string? FindColumn(Table table, string path) =>
+        FindPaths(table, [.. Inputs(table)]) ?? FindFileColumn(table, path) ?? FindCaseColumn(table, path);
+
     // Without an extension, only the files can show that a column of identifiers names images.
-    private string? FindColumn(Table table, string path) => FindPaths(table, [.. Inputs(table)]) ?? First(
+    private string? FindFileColumn(Table table, string path) => First(
         table, [.. Inputs(table).Where(static name => TypeRules.KeyName().IsMatch(name))],
         ids => ids.Distinct().Count() == ids.Length && Beside(path).Prepend(HomeOf(path))
             .Any(folder => ids.All(id => IsImageFile(Locate(folder, id)))));
+
+    // A row that names a patient and a series labels the series.
+    private string? FindCaseColumn(Table table, string path)
+    {
+        IEnumerable<string> columns = Inputs(table).Concat(table.ColumnsIn(Group).Select(table.FindColumn).OfType<string>())
+            .Where(static name => CaseName().IsMatch(name) || TypeRules.KeyName().IsMatch(name))
+            .OrderByDescending(static name => name.Contains("series", StringComparison.OrdinalIgnoreCase))
+            .ThenByDescending(static name => name.Contains("study", StringComparison.OrdinalIgnoreCase));
+        return columns.FirstOrDefault(column => First(table, [column], names => NameCases(names, CaseName().IsMatch(column))) is not null);
+
+        // Only a column that is named for cases justifies a search of the table's whole folder.
+        bool NameCases(string[] cells, bool maySearch)
+        {
+            string[] names = Array.ConvertAll(cells, ToSlashes);
+            if (2 * names.Distinct().Count() <= names.Length) return false;
+            if (FindFolder(path, names, Directory.Exists) is not { } start) return maySearch && AreIdentifiers(path, names);
+            return names.Select(name => Path.Combine(start, name)).Any(ImageSet.Holds);
+        }
+    }
 
     private static bool IsImageFile(string path) => (ImageSet.IsImage(path) && File.Exists(path)) || ScanNames.IsBareDicomFile(path);
 
@@ -163,4 +220,15 @@ internal sealed record ImageTable(TableOptions Reading, string? Target, string? 
 
     private IEnumerable<string> Inputs(Table table) => table.ColumnNames.Except(
         [.. Ignored.Concat(table.ColumnsIn(Group)).Append(Target ?? "").Select(table.FindColumn).OfType<string>()]);
+
+    [GeneratedRegex(
+        @"^(patient|subject|case|study|exam|series|scan|folder|dir|directory|path)[\W_]?(instance)?[\W_]?(u?id|folder|dir|path)?$",
+        RegexOptions.IgnoreCase)]
+    private static partial Regex CaseName();
 }
+
+/// <summary>A row of an <see cref="ImageTable"/>.</summary>
+/// <param name="Name">Its image or case.</param>
+/// <param name="Label">Its label, or null.</param>
+/// <param name="Group">See <see cref="ImageEntry.Group"/>.</param>
+internal readonly record struct ImageRow(string Name, string? Label, ulong Group);

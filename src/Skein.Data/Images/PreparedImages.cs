@@ -25,8 +25,10 @@ public sealed class PreparedImages
         ReadingGroup group = task.Group;
         ImageSplits splits = group.Together(() => new ImageSplits(path, task, notices));
         splits.Assign(task);
+        splits.RemoveExtras(task, notices.Add);
         (Name, ImageEntry[] listed) = (splits.Name, [.. splits.Training, .. splits.Validation, .. splits.Test]);
         task = task with { GroupColumn = ImageGroups.AssignPatients(listed, task.GroupColumn, notices.Add, group) };
+        GroupColumn = task.GroupColumn;
         ImageGroups.NoteSlices(splits.Training, notices.Add);
         if (ImageSplits.WarnOfClasses(splits.Training) is { } warning) notices.Add(NoticeCode.SuspectLabels, warning);
         ImageShape shape = ImageInput.ChooseShape(splits.Training, [.. splits.Validation, .. splits.Test], Name, task, notices);
@@ -98,6 +100,9 @@ public sealed class PreparedImages
 
     /// <summary>Whether the data came with its own validation split.</summary>
     internal bool HasValidationFiles { get; }
+
+    /// <summary>The name of the groups that stay together, or null.</summary>
+    internal string? GroupColumn { get; }
 
     /// <summary>The test images, or null.</summary>
     public LabeledImages? Test { get; }

@@ -29,7 +29,7 @@ internal static class TarShard
     public static bool IsCompressed(string path) =>
         path.EndsWith(".tar.gz", StringComparison.OrdinalIgnoreCase) || path.EndsWith(".tgz", StringComparison.OrdinalIgnoreCase);
 
-    /// <summary>Lists the images of a shard from <see cref="ImageSet.ListFiles(string, string, DataRuleSet)"/>.</summary>
+    /// <summary>Lists the images of a shard from <see cref="ImageSet.DescribeFile"/>.</summary>
     /// <exception cref="InvalidDataException">The shard is truncated or damaged.</exception>
     public static List<ImageEntry> Read(ImageEntry shard, StrongBox<long> unpacked, string? groupColumn, bool readsScans)
     {

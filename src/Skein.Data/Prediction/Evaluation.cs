@@ -43,6 +43,9 @@ public sealed class Evaluation
     /// <summary>The same rows, kept for the metrics' confidence intervals; null if they were not.</summary>
     internal MetricIntervals? Intervals { get; init; }
 
+    /// <summary>The evaluation of the patients or series that the rows belong to, or null.</summary>
+    internal Evaluation? OfCases { get; set; }
+
     /// <summary>Adds a batch.</summary>
     /// <param name="predictions">For each row, the probability of every class, or the predicted number.</param>
     /// <param name="truth">For each row, the index of its class (-1 if unknown) or its number; NaN if the target is missing.</param>

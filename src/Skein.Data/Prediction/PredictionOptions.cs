@@ -143,6 +143,9 @@ public sealed record PredictionInput(
 {
     /// <summary>Raises the notices that count the rows of all ranks, after the last row. Collective; null in a single process.</summary>
     internal Action? Conclude { get; init; }
+
+    /// <summary>Returns <see cref="Evaluation.OfCases"/> after the last row. Collective; null if the rows form no cases.</summary>
+    internal Func<Target, Evaluation>? EvaluateCases { get; init; }
 }
 
 /// <summary>The predictions for consecutive rows.</summary>

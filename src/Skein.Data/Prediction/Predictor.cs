@@ -95,6 +95,7 @@ public abstract class Predictor : IDisposable
         });
         input.Conclude?.Invoke();
         if (options.Group.Size > 1) evaluation.Merge(options.Group);
+        evaluation.OfCases = input.EvaluateCases?.Invoke(evaluation.Target);
         long unknown = evaluation.RowsWithUnknownLabel;
         if (unknown > 0)
         {

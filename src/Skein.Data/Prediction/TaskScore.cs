@@ -12,19 +12,20 @@ public sealed class TaskScore
     {
         (Evaluation, Target, Intervals) = (evaluation, evaluation.Target.Name, evaluation.Intervals?.Around(Metrics));
         (Baseline, BaselineMetrics) = (MetricTable.BaselineOf(Metrics), evaluation.BaselineMetrics());
+        if (evaluation.OfCases is { } cases) AddCases(cases);
     }
 
     /// <summary>The number of rows or images that were scored.</summary>
     public long Rows { get; }
 
     /// <summary>The model's metrics by name, such as <c>accuracy</c> or <c>ndcg_at_10</c>.</summary>
-    public IReadOnlyDictionary<string, double> Metrics { get; }
+    public IReadOnlyDictionary<string, double> Metrics { get; private set; }
 
     /// <summary>The name of the baseline, such as <c>popularity</c>; null if there is none.</summary>
     public string? Baseline { get; internal init; }
 
     /// <summary>The baseline's metrics on the same data; null if there is none.</summary>
-    public IReadOnlyDictionary<string, double>? BaselineMetrics { get; internal init; }
+    public IReadOnlyDictionary<string, double>? BaselineMetrics { get; internal set; }
 
     /// <summary>The low and the high end of each metric's 95 % confidence interval; null if they were not estimated.</summary>
     public IReadOnlyDictionary<string, double[]>? Intervals { get; internal init; }
@@ -69,4 +70,16 @@ public sealed class TaskScore
 
     /// <summary>The data of the task's own charts in the report, or null.</summary>
     internal JsonObject? Charts { get; set; }
+
+    /// <summary>Adds the metrics of the patients or series that a classifier's images belong to.</summary>
+    internal void AddCases(Evaluation cases)
+    {
+        Metrics = Join(Metrics, cases.Metrics());
+        BaselineMetrics = Join(BaselineMetrics!, cases.BaselineMetrics());
+        string note = $"the case_ metrics score {Plural.Count(cases.Rows, "whole case")}, each by the mean probabilities of its images";
+        Note = Note is null ? note : $"{Note}; {note}";
+
+        static OrderedDictionary<string, double> Join(IReadOnlyDictionary<string, double> own, IReadOnlyDictionary<string, double> added) =>
+            new(own.Concat(added.Select(static metric => KeyValuePair.Create($"case_{metric.Key}", metric.Value))));
+    }
 }

@@ -16,6 +16,8 @@ internal sealed record MaskSchema(MaskClasses Classes, int Neighbors, int? Patch
     /// <inheritdoc cref="SegmenterSpec.Grid"/>
     public SliceGrid Grid { get; init; }
 
+    public ScanModalities Modalities { get; init; } = ScanModalities.One;
+
     /// <exception cref="InvalidDataException">A field is invalid, or does not suit the rest of the schema.</exception>
     public static MaskSchema Read(SchemaFields root, DataSchema schema, string source)
     {
@@ -30,6 +32,7 @@ internal sealed record MaskSchema(MaskClasses Classes, int Neighbors, int? Patch
         var masks = new MaskSchema(classes, neighbors, fields.Integer("patch", SegmenterSpec.SideStep, ImagePreprocessing.MaxSide))
         {
             Grid = SliceGrid.Parse(fields.Text, Invalid),
+            Modalities = ScanModalities.FromNames(fields.Texts(SliceStack.ModalitiesField)),
         };
         fields.End();
         if (schema.PositiveLabel is not null) throw Invalid($"{Task} has no 'positive' label");
@@ -46,7 +49,7 @@ internal sealed record MaskSchema(MaskClasses Classes, int Neighbors, int? Patch
     {
         Target = new("mask", ColumnType.Category) { Values = spec.Classes.Labels },
         Image = spec.Input.Shape,
-        Masks = new(spec.Classes, spec.Neighbors, patch) { Grid = spec.Grid },
+        Masks = new(spec.Classes, spec.Neighbors, patch) { Grid = spec.Grid, Modalities = spec.Modalities },
     };
 
     /// <summary>Returns the fields that a trained model fixes. Absent ones are null.</summary>
@@ -56,6 +59,7 @@ internal sealed record MaskSchema(MaskClasses Classes, int Neighbors, int? Patch
         ("threshold", Classes.Threshold),
         ("ignored", Classes.IgnoredValue is { } ignored ? FormatValue(ignored) : null),
         (SliceStack.Field, Neighbors),
+        (SliceStack.ModalitiesField, Modalities.ToJson()),
         .. Grid.ListFields(),
     ];
 
@@ -78,6 +82,7 @@ internal sealed record MaskSchema(MaskClasses Classes, int Neighbors, int? Patch
 
         bool areReachable = Classes.Values.Index().All(one => Classes.FindIndex(one.Item) == one.Index);
         if (!areReachable) return "the 'values' of 'masks' must differ from each other and from 'ignored'; a 'threshold' needs 0 and 255";
+        if (Modalities.FindDefect(image) is { } defect) return defect;
         int[] sides = [image.Height, image.Width, Patch ?? 0];
         bool areEven = Array.TrueForAll(sides, static side => side % SegmenterSpec.SideStep == 0);
         return areEven ? null : $"a segmenter's 'height', 'width' and 'patch' must be multiples of {SegmenterSpec.SideStep}";

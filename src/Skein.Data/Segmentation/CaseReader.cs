@@ -52,13 +52,20 @@ internal sealed class CaseReader
     {
         // The check of a fixed range follows, and would otherwise open the scan again.
         if (cache.IsUsed && input.Range is { IsRelative: false }) ValueSummary.OfDeep(new(size, image.Image), () => Stored);
-        return ScannedImage.Of(image.Image, MaskScan.DecodePreview(Volume, input), MaskScan.Preview, keep: false).Statistics;
+        IEnumerable<byte[]> previews = Volume.Modalities.Select(
+            (modality, at) => MaskScan.DecodePreview(modality, input with { Range = SliceStack.ChooseRange(input.Range, at) }));
+        ImageStatistics[] all = [.. previews.Select(one => ScannedImage.Of(image.Image, one, MaskScan.Preview, keep: false).Statistics)];
+        return all[0] with { Hash = all.Aggregate(0L, static (hash, next) => long.RotateLeft(hash, 1) ^ next.Hash) };
     });
+
+    /// <summary>Refuses an image without its <see cref="MaskedImage.Modalities"/>.</summary>
+    public void CheckModalities() => image.Modalities?.CheckCount(Outline.Modalities, image.Image);
 
     /// <inheritdoc cref="SegmenterSpec.Decode"/>
     public byte[] Decode(SegmenterSpec spec)
     {
         ImageShape input = spec.Input.Shape;
+        spec.Modalities.CheckCount(Outline.Modalities, image.Image);
         Letterbox box = spec.Plan(Outline).Box;
         return cache.GetArray(Name($"pixels {box.Content} {box.Canvas} {input.Channels} {input.Mapping}"), () => spec.Decode(Volume));
     }

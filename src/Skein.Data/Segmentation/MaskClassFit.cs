@@ -8,7 +8,9 @@ namespace Skein.Data.Segmentation;
 /// <param name="notices">Takes the assumptions.</param>
 internal sealed class MaskClassFit(MaskScan masks, IReadOnlyDictionary<int, string> names, List<Notice> notices)
 {
-    private const string Background = "background", Ignore = "ignore";
+    public const string Background = "background";
+
+    private const string Ignore = "ignore";
     private const int White = byte.MaxValue, Middle = 128, JpegNoise = 16, FewestShades = 8;
 
     // Pascal VOC's palette shows the index 255 in this color.
@@ -92,10 +94,11 @@ internal sealed class MaskClassFit(MaskScan masks, IReadOnlyDictionary<int, stri
     {
         int background = FindNamed(Background) ?? (classes[0] == 0 ? 0 : classes.MaxBy(value => masks.Pixels[value]));
         int[] objects = Array.FindAll(classes, value => value != background);
-        if (DatasetJson.NamesPaletteIndices(names, objects))
+        if (MaskNames.ArePaletteIndices(names, objects))
         {
             notices.Add(NoticeCode.AdjustedAnnotations,
-                $"dataset.json names numbers, but these masks are read as colors: name them like \"{MaskClasses.Format(objects[^1])}\"");
+                "the dataset names numbers, but these masks are read as colors: in dataset.json, name them "
+                + $"like \"{MaskClasses.Format(objects[^1])}\"");
         }
 
         return Check(new([names.GetValueOrDefault(background, Background), .. objects.Select(NameValue)], [background, .. objects]));

@@ -19,6 +19,7 @@ internal sealed class MaskGallery(SegmentationPredictor predictor, SegmenterSpec
     {
         // An image that is rightly left empty has a perfect score, but nothing to show.
         int[] ranked = [.. Enumerable.Range(0, images.Length).Where(at => results[at].ByClass.Any()).OrderBy(at => results[at].Dice)];
+        ranked = peers.Together(() => Array.FindAll(ranked, at => !ArchiveExport.MayShowText(images[at].Image)));
         int[] worst = ranked[..Math.Min(MostOfKind, (ranked.Length + 1) / 2)];
         int[] chosen = [.. worst, .. ranked.Skip(worst.Length).Reverse().Take(MostOfKind)];
         ShownMask[] local = peers.Together(

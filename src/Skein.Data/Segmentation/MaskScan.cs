@@ -102,6 +102,7 @@ internal sealed record MaskScan(MaskedImage[] Images, Dictionary<int, long> Pixe
     private static MaskedFacts Inspect(CaseReader reader, ImageShape input, Dictionary<int, long> total)
     {
         ImageStatistics statistics = reader.MeasurePreview(input);
+        reader.CheckModalities();
         Dictionary<int, long> pixels = [];
         uint checksum = 0;
         foreach ((int value, int length) in reader.Runs)

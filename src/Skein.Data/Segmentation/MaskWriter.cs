@@ -32,7 +32,7 @@ internal sealed class MaskWriter(MaskFolder input, string folder)
 
             if (!File.Exists(mask)) continue;
             bool isInput = read.Contains(LocalPath.Resolve(mask));
-            if (!isInput && FindSubject(mask) != FindSubject(file.Path)) continue;
+            if (!isInput && !MaskLayout.MayBelong(FindSubject(mask), FindSubject(file.Path))) continue;
             string role = isInput ? "is part of the input" : $"may be the true mask of {file.Path}";
             throw new ArgumentException($"the output would replace {mask}, which {role}: choose another folder");
         }
@@ -79,6 +79,6 @@ internal sealed class MaskWriter(MaskFolder input, string folder)
         string name = input.GetName(file);
         string stem = ImageSet.RemoveExtension(name);
         bool isNifti = name.AsSpan(stem.Length).StartsWith(".nii", StringComparison.OrdinalIgnoreCase);
-        return LocalFiles.Join(folder, isNifti ? name : $"{stem}.png");
+        return LocalFiles.Join(folder, isNifti ? input.GetCaseName(file) + name[stem.Length..] : $"{stem}.png");
     }
 }

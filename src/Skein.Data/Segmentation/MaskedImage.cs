@@ -13,6 +13,12 @@ internal sealed record MaskedImage(ImageEntry Image, ImageEntry[] Masks)
     /// <summary>Decides how it is turned and sliced.</summary>
     public SliceGrid Grid { get; init; }
 
+    /// <summary>The files that name the classes of its set. All its images share the array.</summary>
+    public MaskNames[] Names { get; init; } = [];
+
+    /// <summary>The channels that it must have; null for any.</summary>
+    public ScanModalities? Modalities { get; init; }
+
     public ScannedImage Scanned => new(Image, Pixels: null, Facts.Statistics);
 
     /// <inheritdoc cref="CaseReader.ReadClasses"/>

@@ -1,3 +1,4 @@
+using Skein.Data.Detection;
 using Skein.Data.Images;
 using Skein.Data.Preprocessing;
 
@@ -6,15 +7,19 @@ namespace Skein.Data.Segmentation;
 /// <summary>Lists the images and masks of a job, by split. It calls no other rank.</summary>
 internal static class MaskedImages
 {
-    private const string Layouts = "put images/ beside masks/, imagesTr/ beside labelsTr/, or NAME_mask.png beside NAME.png";
+    private const string Layouts =
+        "put images/ beside masks/ or a COCO file, imagesTr/ beside labelsTr/, or NAME_mask.png beside NAME.png";
 
     /// <summary>Returns the images of each split, and the name of their groups or null.</summary>
     /// <exception cref="FileNotFoundException">A path matches no image.</exception>
-    /// <exception cref="InvalidDataException">An image has no mask.</exception>
-    public static (SplitSides<MaskedImage> Sides, string? GroupColumn) List(string path, ImageTask task, List<Notice> notices)
+    /// <exception cref="InvalidDataException">An image has no mask, or the classes or channels contradict the model.</exception>
+    public static (SplitSides<MaskedImage> Sides, string? GroupColumn) List(
+        string path, ImageTask task, List<Notice> notices, SegmenterSpec? model = null)
     {
-        MaskedImage[] listed = Open(path, task.SkipBadImages, notices.Add);
-        MaskedImage[]? testData = task.TestData is null ? null : ListScored(task.TestData, task.SkipBadImages, notices.Add);
+        var request = new MaskRequest(notices.Add) { Rules = task.Rules, SkipBad = task.SkipBadImages, Model = model };
+        MaskedImage[] listed = Open(path, request);
+        request = request with { Names = request.Names.UnionBy(MaskNames.Merge(listed), static name => name.Key).ToDictionary() };
+        MaskedImage[]? testData = task.TestData is null ? null : ListScored(task.TestData, request);
         SplitSides<MaskedImage> sides = CreateSources(notices.Add).Choose(listed, testData, task.ValidationSplit);
         if (sides.Training is []) throw new InvalidDataException($"{path} has no training split with masks: name the folder to train on");
         ImageEntry[] all = ListEntries([.. sides.Training, .. sides.Validation, .. sides.Test]);
@@ -23,8 +28,8 @@ internal static class MaskedImages
 
     /// <summary>Returns the images to score of a set that may have splits.</summary>
     /// <inheritdoc cref="List" path="/exception"/>
-    public static MaskedImage[] ListScored(string path, bool skipBad, Action<Notice> notify) =>
-        CreateSources(notify).ChooseScored(Open(path, skipBad, notify));
+    public static MaskedImage[] ListScored(string path, bool skipBad, Action<Notice> notify, SegmenterSpec? model = null) =>
+        ListScored(path, new(notify) { SkipBad = skipBad, Model = model });
 
     /// <summary>Gives listed images the groups of <c>--group-column</c> or the default ones, and returns their name or null.</summary>
     public static string? AssignGroups(ImageEntry[] images, string? column, Action<Notice> notify)
@@ -36,40 +41,56 @@ internal static class MaskedImages
 
     public static ImageEntry[] ListEntries(MaskedImage[] images) => Array.ConvertAll(images, static image => image.Image);
 
-    private static MaskedImage[] Open(string path, bool skipBad, Action<Notice> notify)
+    private static MaskedImage[] ListScored(string path, MaskRequest request) =>
+        CreateSources(request.Notify).ChooseScored(Open(path, request));
+
+    private static MaskedImage[] Open(string path, MaskRequest request)
     {
-        var folder = new MaskFolder(path);
-        MaskedImage[] masked = Array.FindAll(folder.Images, HasMask);
-        if (masked is [])
+        MaskFolder? folder = AnnotatedFolder.IsDatasetFile(path) ? null : new(path, request);
+        bool mayBeCoco = folder?.Others.Names.Any(static name => name.EndsWith(".json", StringComparison.OrdinalIgnoreCase)) != false;
+        MaskedImage[] images = [];
+        if (folder?.Images.Any(HasMask) == true) images = ListFolder(folder, request);
+        else if (mayBeCoco) images = CocoMasks.List(path, request);
+        if (images is [])
         {
-            string first = folder.FindUnmasked(folder.Images[0].Image).Path;
-            throw new InvalidDataException($"no image in {path}, such as {first}, has a mask: {Layouts}, and pass the folder with both");
+            string example = folder is null ? "" : $", such as {folder.FindUnmasked(folder.Images[0].Image).Path},";
+            throw new InvalidDataException($"no image in {path}{example} has a mask: {Layouts}, and pass the folder with both");
         }
 
-        if (masked.GroupBy(static image => image.Masks[0]).FirstOrDefault(static users => users.Count() > 1) is { } shared)
-        {
-            throw new InvalidDataException(
-                $"the mask {shared.Key.Path} fits both {shared.First().Image.Path} and {shared.Last().Image.Path}: give each its own");
-        }
+        foreach (MaskNames file in MaskNames.Collect(images)) file.Check(request.Names, "the model");
+        ScanModalities? modalities = request.Model?.Modalities ?? (request.Rules.ReadsMaskLayouts ? null : ScanModalities.One);
+        return modalities?.Require(images) ?? images;
+    }
 
+    private static MaskedImage[] ListFolder(MaskFolder folder, MaskRequest request)
+    {
         foreach (ImageEntry image in ListEntries(folder.Images))
         {
             image.Split = MaskLayout.FindSplit(folder.GetName(image));
             image.Group = CellKeys.Hash(MaskLayout.FindSubfolder(folder.GetName(image)));
         }
 
-        foreach (IGrouping<RowRole?, MaskedImage> split in folder.Images.GroupBy(static image => image.Image.Split))
+        Action<Notice> notify = request.Notify;
+        MaskedImage[] images = folder.Images;
+        if (request.Rules.ReadsMaskLayouts) images = MaskLists.Apply(SeriesMasks.RemoveOthers(images, notify), folder, request);
+        MaskedImage[] masked = Array.FindAll(images, HasMask);
+        if (masked.GroupBy(static image => image.Masks[0]).FirstOrDefault(static users => users.Count() > 1) is { } shared)
+        {
+            string remedy = shared.First().Image.Parts is null ? "give each its own" : "name it after the folder of its series";
+            throw new InvalidDataException(
+                $"the mask {shared.Key.Path} fits both {shared.First().Image.Path} and {shared.Last().Image.Path}: {remedy}");
+        }
+
+        foreach (IGrouping<RowRole?, MaskedImage> split in images.GroupBy(static image => image.Image.Split))
         {
             if (split.Key == RowRole.Test && !split.Any(HasMask)) notify(SplitNames.NoteUnused(Describe([.. split]), "it has no masks"));
-            else ReportMissing([.. split.Where(static image => !HasMask(image))], folder, skipBad, notify);
+            else ReportMissing([.. split.Where(static image => !HasMask(image))], folder, request.SkipBad, notify);
         }
 
-        if (folder.UnpairedMasks is [var unpaired, ..] all)
-        {
-            notify(SplitNames.NoteUnused(SplitNames.Describe(unpaired.Path, all.Length, "mask"), "no image has that name"));
-        }
-
-        return masked;
+        UnusedFiles.Note(folder.UnpairedMasks, "named like masks, but no image has that name", notify);
+        MaskNames[] names = MaskNames.Read(folder.Others, request.Rules);
+        folder.Others.NoteUnused(notify);
+        return Array.ConvertAll(masked, image => image with { Names = names });
     }
 
     private static void ReportMissing(MaskedImage[] unmasked, MaskFolder folder, bool skipBad, Action<Notice> notify)
@@ -83,9 +104,8 @@ internal static class MaskedImages
         }
 
         string others = unmasked.Length > 1 ? $", like {Plural.Count(unmasked.Length - 1, "other image")}" : "";
-        string modality = first.Contains("_0001.nii", StringComparison.Ordinal) ? "; a model reads only one modality of a case" : "";
         throw new InvalidDataException(
-            $"{first} has no mask{others}: add one of the same name (all zeros if it shows nothing), or pass --skip-bad-rows{modality}");
+            $"{first} has no mask{others}: add one of the same name (all zeros if it shows nothing), or pass --skip-bad-rows");
     }
 
     private static bool HasMask(MaskedImage image) => image.Masks.Length > 0;

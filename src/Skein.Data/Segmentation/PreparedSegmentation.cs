@@ -34,7 +34,7 @@ internal sealed record PreparedSegmentation(SegmenterSpec Spec, SplitSides<Maske
     public static PreparedSegmentation Open(string path, ImageTask task, SegmenterSpec? initial)
     {
         List<Notice> notices = [];
-        (SplitSides<MaskedImage> listed, string? groupColumn) = task.Group.Together(() => MaskedImages.List(path, task, notices));
+        (SplitSides<MaskedImage> listed, string? groupColumn) = task.Group.Together(() => MaskedImages.List(path, task, notices, initial));
         task = task with { GroupColumn = groupColumn };
         ImageEntry[] entries = MaskedImages.ListEntries([.. listed.Training, .. listed.Validation, .. listed.Test]);
         ImageShares.Assign(entries, path, task.Group);
@@ -42,22 +42,26 @@ internal sealed record PreparedSegmentation(SegmenterSpec Spec, SplitSides<Maske
         ImageShape shape = initial?.Input.Shape ?? DeepRange.FitUnchecked(fitted, MaskScan.Preview, task, notices);
 
         (MaskScan training, SliceGrid grid) = ScanTraining(listed.Training, shape, task, initial?.Grid, notices);
-        var validation = MaskScan.Run(SlicePlanes.Assign(listed.Validation, grid), shape, task, notices);
-        var test = MaskScan.Run(SlicePlanes.Assign(listed.Test, grid), shape, task, notices);
+        ScanModalities modalities = initial?.Modalities ?? ScanModalities.FindUsual(training.Images);
+        bool areMixed = training.Images.Any(image => image.Facts.Outline.Modalities != modalities.Count);
+        if (areMixed) training = MaskScan.Run(modalities.Require(training.Images), shape, task, notices);
+        var validation = MaskScan.Run(SlicePlanes.Assign(modalities.Require(listed.Validation), grid), shape, task, notices);
+        var test = MaskScan.Run(SlicePlanes.Assign(modalities.Require(listed.Test), grid), shape, task, notices);
         if (DeepRange.CompareFitted(fitted, shape, task.Group) is { } outside) notices.Add(outside);
         if (DeepRange.Compare(entries[fitted.Length..], shape, task.TestData ?? path, task.Group) is { } unlike) notices.Add(unlike);
         if (task.TestData is not null && test.Images is []) throw new InvalidDataException($"{task.TestData} has only bad images or masks");
         SplitSides<MaskedImage> sides = Split(path, new(training.Images, validation.Images, test.Images), task.PlanSplit(notices));
 
-        Dictionary<int, string> names = task.Group.Together(() => DatasetJson.ReadNames(path));
-        if (initial is not null) task.Group.Together(() => DatasetJson.CheckNames(path, initial.Classes));
+        // Earlier rules took no names from the test data.
+        MaskedImage[] naming = task.Rules.ReadsMaskLayouts ? [.. listed.Training, .. listed.Validation, .. listed.Test] : listed.Training;
+        Dictionary<int, string> names = MaskNames.Merge(naming);
         var fit = new MaskClassFit(MaskScan.Join(training, validation, test), names, notices);
         MaskClasses classes = initial is null ? fit.Fit() : fit.Extend(initial.Classes);
         var scale = ObjectScale.Measure(sides.Training, classes, task.Group);
         ImagePreprocessing input = initial?.Input ?? FitInput(sides.Training, scale.Resize(shape, task.CheckSize(), notices), task);
         int neighbors = initial?.Neighbors ?? (scale.AreVolumes && input.Shape.Channels == 1 ? SegmenterSpec.UsualNeighbors : 0);
         if (initial is null) grid = grid with { Spacing = scale.ChooseSpacing(input.Shape) };
-        var spec = new SegmenterSpec(input, classes, neighbors) { Grid = grid };
+        var spec = new SegmenterSpec(input, classes, neighbors) { Grid = grid, Modalities = modalities };
         notices.AddRange(spec.DescribeFlaws([.. training.Images, .. validation.Images, .. test.Images]));
 
         bool hasValidationFiles = validation.Images is not [];

@@ -70,17 +70,19 @@ internal sealed class SegmentationPredictor(SegmenterSpec spec, Func<byte[], flo
     private protected override long CreateFiles(string data, string folder, PredictionOptions options)
     {
         ReadingGroup group = Checked(options).Group;
-        MaskFolder input = group.Together(() => new MaskFolder(data));
-        // A name alone does not make a mask, as photos of face masks show.
-        ImageEntry[] listed = [.. MaskedImages.ListEntries(input.Images), .. DicomSeries.Join(input.UnpairedMasks)];
+        MaskFolder input = group.Together(() => new MaskFolder(data, new(options.Notify) { Model = spec }));
+        ImageEntry[] listed = group.Together(input.ListInputs);
         var writer = new MaskWriter(input, LocalPath.Checked(folder, "a segmenter's --output"));
         // No rank may write before all have looked at the folder.
         group.Together(() => writer.Check(listed));
         ImageEntry[] share = ImageShares.ShareOf(listed, chunk: 1, data, group);
-        if (options.Table.SkipBadRows) share = ImageShares.SkipBad(share, needsLabels: false, group, options.Notify);
+        if (options.Table.SkipBadRows) share = ImageShares.SkipBad(share, Check, group, options.Notify);
         if (DeepRange.CompareShare(share, Shape, data, group) is { } unlike) options.Notify(unlike);
         long written = RunEach(Array.ConvertAll(share, static image => new MaskedImage(image, [])), options, warns: true, WriteOne).Sum();
-        return group.Total(written);
+        written = group.Total(written);
+        return written > 0 ? written : throw new InvalidDataException($"{data} has only bad images: omit --skip-bad-rows to see why");
+
+        void Check(ImageEntry image) => CaseReader.Read(new(image, []) { Grid = spec.Grid }, reader => spec.Decode(reader.Volume));
 
         (long, VolumeOutline) WriteOne(CaseReader reader)
         {
@@ -96,8 +98,7 @@ internal sealed class SegmentationPredictor(SegmenterSpec spec, Func<byte[], flo
         if (group.HasLocalData) throw new ArgumentException("a segmenter cannot be scored with --local-data: give every host all images");
         List<Notice> notices = [];
         bool skipBad = options.Table.SkipBadRows;
-        MaskedImage[] images = group.Together(() => MaskedImages.ListScored(data, skipBad, notices.Add));
-        group.Together(() => DatasetJson.CheckNames(data, spec.Classes));
+        MaskedImage[] images = group.Together(() => MaskedImages.ListScored(data, skipBad, notices.Add, spec));
         ImageEntry[] entries = ImageShares.Assign(MaskedImages.ListEntries(images), data, group);
         images = SlicePlanes.Assign(images, spec.Grid);
         if (skipBad) images = MaskScan.Run(images, Shape, new() { Group = group, SkipBadImages = true }, notices).Images;

@@ -24,8 +24,10 @@ internal sealed record SegmenterSpec(ImagePreprocessing Input, MaskClasses Class
     /// <summary>The plane and the scale of the slices that it learns.</summary>
     public SliceGrid Grid { get; init; }
 
+    public ScanModalities Modalities { get; init; } = ScanModalities.One;
+
     /// <summary>The shape of a slice with its neighbors, which the network takes.</summary>
-    public ImageShape Stack => Input.Shape with { Channels = Input.Shape.Channels * ((2 * Neighbors) + 1) };
+    public ImageShape Stack => Input.Shape with { Channels = Input.Shape.Channels * Modalities.Count * ((2 * Neighbors) + 1) };
 
     /// <summary>Reads the <c>preprocessing</c> object of <c>model.json</c>.</summary>
     /// <exception cref="InvalidDataException">A field is missing or out of range.</exception>
@@ -42,6 +44,7 @@ internal sealed record SegmenterSpec(ImagePreprocessing Input, MaskClasses Class
             var spec = new SegmenterSpec(input, classes, json[SliceStack.Field].Deserialize<int>())
             {
                 Grid = SliceGrid.Parse(name => json[name]?.ToString(), static problem => new JsonException(problem)),
+                Modalities = ScanModalities.FromNames(json[SliceStack.ModalitiesField].Deserialize<string[]>()),
             };
             return spec.FindDefect() is { } defect ? throw new JsonException(defect) : spec;
         }
@@ -60,6 +63,7 @@ internal sealed record SegmenterSpec(ImagePreprocessing Input, MaskClasses Class
         JsonObject json = Input.ToJson();
         json[SliceStack.Field] = Neighbors;
         foreach ((string name, JsonNode? value) in Grid.ListFields().Where(static one => one.Value is not null)) json[name] = value;
+        if (Modalities.ToJson() is { } modalities) json[SliceStack.ModalitiesField] = modalities;
         json[ValuesField] = JsonSerializer.SerializeToNode(Classes.Values);
         if (Classes.Threshold is { } threshold) json[ThresholdField] = threshold;
         if (Classes.IgnoredValue is { } ignored) json[IgnoredField] = ignored;
@@ -76,9 +80,16 @@ internal sealed record SegmenterSpec(ImagePreprocessing Input, MaskClasses Class
     /// <summary>Returns all slices on their canvases: [slices, height, width, channels].</summary>
     public byte[] Decode(ImageVolume view)
     {
+        Modalities.CheckCount(view.Modalities.Length, view.Source);
         ScanTransform transform = Plan(view);
         ImageShape content = Input.Shape with { Height = transform.Box.Content.Height, Width = transform.Box.Content.Width };
-        return transform.Paint((slice, pixels) => view.Decode(slice, content, pixels), content.Channels);
+        return SliceStack.Interleave([.. view.Modalities.Select(Paint)]);
+
+        byte[] Paint(ImageVolume modality, int at)
+        {
+            ImageShape shape = content with { Range = SliceStack.ChooseRange(content.Range, at) };
+            return transform.Paint((slice, pixels) => modality.Decode(slice, shape, pixels), shape.Channels);
+        }
     }
 
     /// <summary>Returns the warnings about the geometry of scanned images.</summary>
@@ -101,6 +112,7 @@ internal sealed record SegmenterSpec(ImagePreprocessing Input, MaskClasses Class
         if (shape.Height % SideStep != 0 || shape.Width % SideStep != 0) return $"a segmenter's sides must be multiples of {SideStep}";
         int most = shape.Channels == 1 ? SliceStack.MostNeighbors : 0;
         if (Neighbors < 0 || Neighbors > most) return $"'{SliceStack.Field}' must be from 0 to {most}";
+        if (Modalities.FindDefect(shape) is { } defect) return defect;
         bool hasClasses = Classes.Count is > 1 and <= MaskClasses.Most && Classes.Count == Classes.Labels.Count;
         return hasClasses ? null : $"a segmenter needs 2 to {MaskClasses.Most} labels, and as many '{ValuesField}'";
     }

@@ -139,6 +139,8 @@ internal sealed record DataRuleSet(int Version)
     public bool PadsDetectorImages => Since(7);
     public bool StreamsLargeImageSets => Since(5);
     public bool KeepsScanGeometry => Since(7);
+    public bool LeavesOutScouts => Since(7);
+    public bool ReadsMaskLayouts => Since(7);
     public bool FitsBlackLevel => Since(6);
     public bool ListsScansAmongImages => Since(6);
 

@@ -46,6 +46,7 @@ internal sealed class ImageFormat(ModelDescription description, ImagePreprocessi
         IReadOnlyList<ImageEntry> all = ImageTable.IsOne(data)
             ? new ImageTable(new(), Description.ReadTarget().Name).Read(data, preprocessing.Reading, notice: null).Images
             : ImageSet.Open(data);
+        all = ArchiveExport.RemoveExtras(all, notify: null);
         TargetReader? labels = ModelGraph.TargetOf(Description) is { IsClassification: true } target
             && all.All(static image => image.Label is not null) ? new(target) : null;
         List<Batch> batches = [];

@@ -75,7 +75,7 @@ internal sealed class SegmentationFormat(ModelDescription description) : TaskFor
 
     private (MaskedImage[] Images, string? Notice) FindImages(TrainedModel model, string? given)
     {
-        if (given is not null) return (MaskedImages.ListScored(given, skipBad: false, static _ => { }), null);
+        if (given is not null) return (MaskedImages.ListScored(given, skipBad: false, static _ => { }, spec), null);
         try
         {
             var run = TaskOptions.OfRun(model.Folder);

@@ -87,7 +87,13 @@ internal sealed class ImageClassificationTask : LearningTask
     {
         if (context is not { Purpose: ScorePurpose.Test, Rows: ImageDataset images }) return base.Score(context);
         var mistakes = new WorstMistakes(images);
-        TaskScore score = TargetScore.Of(context, mistakes.Add);
+        CaseScore? cases = images.HasCases ? new() : null;
+        TaskScore score = TargetScore.Of(context, (batch, target) =>
+        {
+            mistakes.Add(batch, target);
+            cases?.Add(Array.ConvertAll(batch.Rows, images.FindEntry), batch.Predictions, batch.Truth);
+        });
+        if (cases is not null) score.AddCases(cases.Finish(score.Evaluation!.Target, context.Peers));
         score.Charts = mistakes.Draw(context.Splits.Target!.Labels, context.Peers);
         return score;
     }

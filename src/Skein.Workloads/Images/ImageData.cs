@@ -30,6 +30,9 @@ internal sealed record ImageData(string Name, Target Target, ImagePreprocessing 
     /// <inheritdoc cref="PreparedImages.Audit"/>
     public required SplitAudit Audit { get; init; }
 
+    /// <summary>The name of the groups that were drawn for the score, which no option need declare; or null.</summary>
+    public string? DrawnGroups { get; init; }
+
     /// <summary>Null unless the set is streamed.</summary>
     public StreamedMemory? Streamed { get; init; }
 
@@ -95,6 +98,7 @@ internal sealed record ImageData(string Name, Target Target, ImagePreprocessing 
             Validation = new PreparedImageDataset(images, images.Validation),
             Test = images.Test is null ? null : new PreparedImageDataset(images, images.Test),
             HasValidationFiles = images.HasValidationFiles,
+            DrawnGroups = images is { Test: null, HasValidationFiles: false } ? images.GroupColumn : null,
             IsDivided = images.IsLarge,
             ShareDifference = images.ShareDifference,
             Audit = images.Audit,

@@ -24,6 +24,9 @@ internal abstract class ImageDataset(ImagePreprocessing preprocessing) : Dataset
     /// <summary>The model's input.</summary>
     public ImageShape Shape => shape;
 
+    /// <summary>Whether each image has an <see cref="ImageEntry.Case"/>.</summary>
+    public virtual bool HasCases => false;
+
     /// <summary>Turns bytes [n, height, width, channels] into the model's input, in channels-last memory format.</summary>
     public static Tensor Standardize(Tensor pixels, ImagePreprocessing preprocessing)
     {
@@ -44,8 +47,8 @@ internal abstract class ImageDataset(ImagePreprocessing preprocessing) : Dataset
         return ModelScoring.Run(module, features, microBatch).cpu().contiguous().data<float>().ToArray();
     }
 
-    /// <summary>Returns the path of an image that this rank owns.</summary>
-    public abstract string FindPath(long sample);
+    /// <summary>Returns the file of an image that this rank owns.</summary>
+    public abstract ImageEntry FindEntry(long sample);
 
     /// <summary>Returns its pixels, without augmentation.</summary>
     public byte[] ReadPixels(long sample)

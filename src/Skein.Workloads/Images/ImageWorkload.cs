@@ -119,6 +119,7 @@ public static class ImageWorkload
         {
             Validation = new(images.Validation) { Patience = 3 + (epochs / 3), KeepBest = true },
             HasValidationFiles = images.HasValidationFiles,
+            HeldOut = images.DrawnGroups is { } groups ? HeldOutRows.Of(new() { GroupColumn = groups }, hasTestData: false) : null,
             CrossFitsDividedRows = images.Streamed is not null,
             Audit = images.Audit,
             Target = target,

@@ -21,7 +21,7 @@ internal sealed class PartyImages(DataSchema schema, ImageShape agreedShape, Ima
     {
         file.RefuseSourceColumn("dirichlet:ALPHA");
         var labels = new TargetReader(schema.ToTarget());
-        ImageEntry[] images = file.Images ?? ImageSplits.ChooseScored(ImageSet.Open(file.Path, file.Roles?.Group), file.Notice);
+        ImageEntry[] images = file.Images ?? ListScored(file);
         if (images.FirstOrDefault(image => image.Label is null || labels.ClassOf(image.Label) < 0) is { } stray)
         {
             throw new InvalidDataException(stray.Label is null
@@ -86,6 +86,12 @@ internal sealed class PartyImages(DataSchema schema, ImageShape agreedShape, Ima
 
             StoredImages Augment(InMemoryDataset rows) => new(rows, scaling) { Augmentation = augmentation };
         }
+    }
+
+    private static ImageEntry[] ListScored(PartyFile file)
+    {
+        IReadOnlyList<ImageEntry> listed = ImageSet.Open(file.Path, file.Roles?.Group, notify: file.Notice);
+        return ArchiveExport.RemoveExtras(ImageSplits.ChooseScored(listed, file.Notice), file.Notice);
     }
 
     private static string? AssignGroups(ImageEntry[] images, PartyFile file)

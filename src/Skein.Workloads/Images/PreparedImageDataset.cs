@@ -13,7 +13,9 @@ internal sealed class PreparedImageDataset(PreparedImages all, LabeledImages ima
         ? Division.OfOwners(images.Scanned.Select(static image => image.Entry.Owner), ranks.Rank, ranks.Size)
         : null;
 
-    public override string FindPath(long sample) => images.Scanned[(int)sample].Entry.Path;
+    public override bool HasCases => images.Scanned is [{ Entry.Case: not null }, ..];
+
+    public override ImageEntry FindEntry(long sample) => images.Scanned[(int)sample].Entry;
 
     // Blocks of one image, since images are read at random anyway.
     protected internal override EpochOrder? Shuffle(long seed, int epoch) =>

@@ -12,7 +12,7 @@ internal sealed class StoredImages(InMemoryDataset rows, ImagePreprocessing prep
     public override int Count => rows.Count;
 
     // A site's samples are kept without their files' names.
-    public override string FindPath(long sample) => $"image {sample + 1}";
+    public override ImageEntry FindEntry(long sample) => new($"image {sample + 1}", label: null, static () => []);
 
     protected override void Read(long[] samples, Span<byte> pixels, long[] labels)
     {

@@ -17,7 +17,7 @@ internal sealed class StreamedImageDataset(StreamedImages all, StreamedSplit spl
 
     internal override Exception? DeferredError => split.Damaged?.Error;
 
-    public override string FindPath(long sample) => split.Images.Local[sample - split.Images.First].FindPath();
+    public override ImageEntry FindEntry(long sample) => split.Images.Local[sample - split.Images.First].ToEntry();
 
     protected internal override EpochOrder Shuffle(long seed, int epoch) =>
         BlockShuffle.OfStreams(Count, all.Layout.BlockImages, all.Layout.IsSequential, seed, epoch, split.Expect);

@@ -42,9 +42,10 @@ internal sealed class WorstMistakes(ImageDataset images)
         Mistake[] chosen = SelectWorst(peers.Concat(worst));
         ShownImage?[] local = peers.Together(() => Array.ConvertAll(chosen, one => worst.Contains(one) ? Show(one, labels) : null));
         ShownImage?[][] ofRanks = peers.AllGather(local);
-        ShownImage[] shown = [.. chosen.Select((_, at) => ofRanks.Select(ofRank => ofRank[at]).OfType<ShownImage>().First())];
+        ShownImage[] shown = [.. chosen.SelectMany((_, at) => ofRanks.Select(ofRank => ofRank[at]).OfType<ShownImage>().Take(1))];
         long total = peers.Total(count);
-        return JsonSerializer.SerializeToNode(new { Mistakes = new { Count = total, Worst = shown } }, Json)!.AsObject();
+        var card = new { Count = total, Worst = shown, Withheld = chosen.Length - shown.Length };
+        return JsonSerializer.SerializeToNode(new { Mistakes = card }, Json)!.AsObject();
     }
 
     // A model that has diverged has no order of mistakes, and JSON has no NaN.
@@ -54,9 +55,11 @@ internal sealed class WorstMistakes(ImageDataset images)
             .OrderBy(static one => one.OfTruth).ThenBy(static one => one.Row).Take(MostShown),
     ];
 
-    private ShownImage Show(Mistake mistake, IReadOnlyList<string> labels)
+    private ShownImage? Show(Mistake mistake, IReadOnlyList<string> labels)
     {
-        string name = string.Join('/', images.FindPath(mistake.Row).Split('/', Path.DirectorySeparatorChar).TakeLast(NameParts));
+        ImageEntry image = images.FindEntry(mistake.Row);
+        if (ArchiveExport.MayShowText(image)) return null;
+        string name = string.Join('/', image.Path.Split('/', Path.DirectorySeparatorChar).TakeLast(NameParts));
         byte[] jpeg = Thumbnail.Encode(images.ReadPixels(mistake.Row), images.Shape, LongerSide, JpegQuality);
         return new(name, labels[mistake.Truth], labels[mistake.Predicted], Math.Round(mistake.OfPredicted, Digits), jpeg);
     }

@@ -44,11 +44,13 @@ internal sealed class SegmentationData(PreparedSegmentation images, TaskOptions 
         string slices = images.Scale.AreVolumes ? $"{Slices:N0} training slices of " : "";
         string patches = Patch == Spec.Stack ? "" : $", learned in patches of {Patch.Width}×{Patch.Height}";
         string spacing = Spec.Grid.Spacing is { } millimeters ? $" at {millimeters} mm" : "";
+        string[] channels = Spec.Modalities.Count > 1 ? [$"  {"channels",-11} {Spec.Modalities}"] : [];
         string[] lines =
         [
             $"{options.Data}: {training.Length:N0} training and {validation.Length:N0} validation {unit}{tested}",
             $"  {"classes",-11} {DataReport.Some(classes, DataReport.MostLabels)}",
             $"  {"input",-11} {slices}{Spec.Input.Shape}{spacing}{patches}",
+            .. channels,
         ];
         return new(lines, DataReport.NotesFirst([.. images.Notices, .. Mirroring.Check(augmentation, Spec.Classes.Labels)]));
     }

@@ -263,7 +263,7 @@ public sealed class ImageGroupTests : IDisposable
     private static ImageData Open(string path, ImageTask task) => ImageData.Open(path, task, ImageAugmentation.None);
 
     private static string[] ListPaths(ImageDataset images) =>
-        [.. Enumerable.Range(images.Owned.First, images.Owned.Count).Select(image => images.FindPath(image))];
+        [.. Enumerable.Range(images.Owned.First, images.Owned.Count).Select(image => images.FindEntry(image).Path)];
 
     private static Notice[] ListWarnings(ImageData data) => [.. data.Findings.Where(static notice => notice.Level == NoticeLevel.Warning)];
 }

@@ -98,7 +98,7 @@ public sealed class ImageSourceTests : IDisposable
             var images = ImageData.Open(data, task, ImageAugmentation.None);
             yield return Array.ConvertAll(
                 [images.Training, images.Validation, images.Test],
-                static side => Enumerable.Range(0, side?.Count ?? 0).Select(at => side!.FindPath(at)).Order().ToArray());
+                static side => Enumerable.Range(0, side?.Count ?? 0).Select(at => side!.FindEntry(at).Path).Order().ToArray());
         }
 
         var simulation = new SimulationJob { Schema = Schema, Data = data, TestData = testData };

@@ -233,19 +233,6 @@ public sealed class SegmentationTests : IDisposable
         Assert.Equal((0.75 * Math.Log(3)) + 1 - (((1 / 3.0) + (0.04 / 1.04)) / 2), loss, 1e-6);
     }
 
-    private static byte[] EncodeNifti(int[] sides, IEnumerable<byte> voxels)
-    {
-        Span<byte> header = new byte[NiftiHeader];
-        BinaryPrimitives.WriteInt32LittleEndian(header, 348);
-        foreach ((int axis, int side) in sides.Prepend(3).Index()) header[40 + (2 * axis)] = (byte)side;
-        header[70] = 2;
-        header[72] = 8;
-        for (int axis = 0; axis < 4; axis++) BinaryPrimitives.WriteSingleLittleEndian(header[(76 + (4 * axis))..], 1 + (0.1f * axis));
-        BinaryPrimitives.WriteSingleLittleEndian(header[108..], NiftiHeader);
-        "n+1"u8.CopyTo(header[344..]);
-        return [.. header, .. voxels];
-    }
-
     private string PathOf(string name) => Path.Combine(folder, name);
 
     /// <summary>Writes six slices of its own width, with a bright box whose label is 3.</summary>
@@ -260,7 +247,7 @@ public sealed class SegmentationTests : IDisposable
             from x in Enumerable.Range(0, sides[0])
             select (byte)(z < 4 && box.Contains(x, y) ? 3 : 0);
         IEnumerable<byte> values = labels.Select(label => (byte)((50 * label) + random.Next(80)));
-        TestImages.Save(PathOf($"data/images{split}/{number}.nii"), EncodeNifti(sides, values));
-        TestImages.Save(PathOf($"data/labels{split}/{number}.nii"), EncodeNifti(sides, labels));
+        TestImages.Save(PathOf($"data/images{split}/{number}.nii"), TestNifti.Encode(sides, values));
+        TestImages.Save(PathOf($"data/labels{split}/{number}.nii"), TestNifti.Encode(sides, labels));
     }
 }

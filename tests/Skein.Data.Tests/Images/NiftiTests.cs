@@ -96,7 +96,7 @@ public sealed class NiftiTests
     [Theory]
     [InlineData(30_000, 1, "limits")]
     [InlineData(400, 1, "truncated")]
-    [InlineData(2, 3, "2×2×2×3")]
+    [InlineData(2, 17, "2×2×2×17")]
     [InlineData(-1, 1, "dim")]
     public void A_header_allocates_nothing_that_the_file_cannot_hold(short side, short times, string problem)
     {

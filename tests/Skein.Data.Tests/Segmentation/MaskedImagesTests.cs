@@ -89,7 +89,7 @@ public sealed class MaskedImagesTests : IDisposable
         File.Delete(PathOf("masks/5.png"));
         TestImages.Save(PathOf("masks/5.jpg"), jpeg.ToArray());
 
-        byte[] classes = new MaskFolder(folder).Images[5].ReadClasses(Prepare().Spec.Classes);
+        byte[] classes = new MaskFolder(folder, new(static _ => { })).Images[5].ReadClasses(Prepare().Spec.Classes);
 
         Assert.Equal(disc.Pixels.Select(static color => (byte)(color.Red / 255)), classes);
     }

@@ -64,6 +64,9 @@ internal sealed partial class AnnotatedFolder
 
     public string[] Images { get; }
 
+    /// <summary>The files that are not <see cref="Images"/>.</summary>
+    public IEnumerable<string> Others => names.Except(Images);
+
     public static InvalidDataException NoAnnotations(string path) => new(
         $"{path} has no annotations: pass a folder of images with COCO .json, Pascal VOC .xml or YOLO .txt files"
         + ClipNames.AdviseOn(path));
@@ -100,18 +103,23 @@ internal sealed partial class AnnotatedFolder
     public Stream Open(string name) => remote?.Describe(name).Open() ?? BoundedFile.Open(PathOf(name));
 
     /// <exception cref="InvalidDataException">The file is too large to be read whole.</exception>
-    public byte[] Read(string name) => remote?.Describe(name) switch
+    public byte[] Read(string name) => Read(remote, root, name);
+
+    /// <inheritdoc cref="Read(string)"/>
+    public static byte[] Read(RemoteFiles? remote, string root, string name) => remote?.Describe(name) switch
     {
-        null => BoundedFile.ReadAllBytes(PathOf(name)),
+        null => BoundedFile.ReadAllBytes(LocalFiles.Join(root, name)),
         { Length: > BoundedFile.DefaultLimit } file =>
             throw new InvalidDataException($"{file.Name} has {file.Length} bytes, and the limit is {BoundedFile.DefaultLimit}"),
         var file => ReadAll(file),
     };
 
     /// <summary>Returns the lines of a text file, in UTF-8 or else Windows-1252 unless it starts with a byte order mark.</summary>
-    public string[] ReadLines(string name)
+    public string[] ReadLines(string name) => SplitLines(Read(name));
+
+    /// <inheritdoc cref="ReadLines"/>
+    public static string[] SplitLines(byte[] bytes)
     {
-        byte[] bytes = Read(name);
         // Replacing the invalid bytes would merge classes whose names differ only in them.
         Encoding encoding = Utf8.IsValid(bytes) ? Encoding.UTF8 : CodePagesEncodingProvider.Instance.GetEncoding(1252)!;
         using var reader = new StreamReader(new MemoryStream(bytes), encoding);

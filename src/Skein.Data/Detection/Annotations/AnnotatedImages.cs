@@ -37,6 +37,9 @@ internal static class AnnotatedImages
                 NoticeCode.UnusedFile, $"read the {kind} annotations, and ignored [file] of another format", folder.PathOf(other));
         }
 
+        IEnumerable<string> unread = folder.Others.Except(folder.With(".json", ".xml", ".txt", ".yaml", ".yml", ".names", ".labels"));
+        UnusedFiles.Note(unread.Where(folder.IsChosen).Select(folder.PathOf), UnusedFiles.NoImages, notice);
+
         Dictionary<string, RowRole> listed = all.Any(static one => one.Split is not null) ? [] : SplitLists.Read(folder);
         bool listsAll = listed.ContainsValue(RowRole.Training);
         Annotation[] chosen =

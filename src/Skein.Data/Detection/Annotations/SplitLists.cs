@@ -5,6 +5,9 @@ namespace Skein.Data.Detection;
 /// <summary>Reads the splits that a dataset states in files: in lists such as <c>ImageSets/Main/val.txt</c>, or in its YAML file.</summary>
 internal static class SplitLists
 {
+    /// <summary>The folder below <c>ImageSets</c> with the lists for detection.</summary>
+    public const string MainTask = "Main";
+
     // A later split overrides an earlier one, so no held-out image is trained on.
     private static readonly (string Field, RowRole Split)[] Fields =
         [("train", RowRole.Training), ("val", RowRole.Validation), ("test", RowRole.Test)];
@@ -13,7 +16,7 @@ internal static class SplitLists
     public static Dictionary<string, RowRole> Read(AnnotatedFolder folder)
     {
         Dictionary<string, RowRole> splits = [];
-        string[] lists = [.. folder.With(".txt").Where(file => !folder.HasImageNamedLike(file) && !IsOfAnotherTask(file))];
+        string[] lists = [.. folder.With(".txt").Where(file => !folder.HasImageNamedLike(file) && !IsOfAnotherTask(file, MainTask))];
         DatasetYaml? yaml = DatasetYaml.In(folder).FirstOrDefault();
         HashSet<string> stated = [];
         foreach ((string field, RowRole split) in Fields)
@@ -52,9 +55,24 @@ internal static class SplitLists
         }
     }
 
+    /// <summary>Returns the lists among some files, in the order in which they apply.</summary>
+    /// <param name="files">Relative names.</param>
+    /// <param name="task">The folder below <c>ImageSets</c> whose lists count.</param>
+    public static (string File, RowRole Split)[] Find(string[] files, string task)
+    {
+        string[] lists =
+            [.. files.Where(file => file.EndsWith(".txt", StringComparison.OrdinalIgnoreCase) && !IsOfAnotherTask(file, task))];
+        return [.. from one in Fields from file in lists where FindSplit(file) == one.Split select (file, one.Split)];
+
+        // CVAT lists the images without a subset there.
+        RowRole? FindSplit(string file) =>
+            file.EndsWith($"{task}/default.txt", StringComparison.Ordinal) ? RowRole.Training : SplitOf(file);
+    }
+
     private static string[] PartsOf(string path) => [.. path.Split('/', '\\').Where(static part => part is not ("" or "." or ".."))];
 
-    private static bool IsOfAnotherTask(string file) => AnnotatedFolder.FolderOf(file).Split('/') is [.., "ImageSets", not "Main"];
+    private static bool IsOfAnotherTask(string file, string task) =>
+        AnnotatedFolder.FolderOf(file).Split('/') is [.., "ImageSets", var other] && other != task;
 
     // Lists such as cat_train.txt say which images have one class.
     private static RowRole? SplitOf(string file) => AnnotatedFolder.StemOf(file) is var stem && stem == "trainval"

@@ -13,7 +13,7 @@ internal sealed record ImageIndex(ImageShare Training, ImageShare Validation, Im
     // Batch norm's statistics hardly reveal the labels of a batch with so many classes, or with nearly as many as the whole set has.
     private const double EnoughClasses = 8, EnoughShareOfClasses = 0.75;
 
-    /// <summary>Deals the parts and indexes them; returns null if some images may be masks, or need their headers for groups.</summary>
+    /// <summary>Deals the parts and indexes them; returns null if some images may be masks, or their headers are needed.</summary>
     /// <exception cref="InvalidDataException">A shard is truncated or damaged.</exception>
     public static ImageIndex? Build(ListedSplits splits, ImageTask task, List<Notice> notices)
     {
@@ -88,7 +88,8 @@ internal sealed record ImageIndex(ImageShare Training, ImageShare Validation, Im
         int suspects = task.Rules.SharesHoldOut
             ? parts.Sum(static ofSplit => ofSplit.Count(static part => part.HasMaskNames))
             : parts[0].Count(static part => part.HasMaskSuffixes);
-        if (task.GroupColumn is null or ImageGroups.Patient) suspects += parts[0].Count(static part => part.HasScans);
+        bool mayHaveScouts = task.Rules.LeavesOutScouts && splits.Training.Listing is FolderListing;
+        if (mayHaveScouts || task.GroupColumn is null or ImageGroups.Patient) suspects += parts[0].Count(static part => part.HasScans);
         bool needsAllNames = owners.Total(suspects) > 0;
         return needsAllNames ? null : new(shares[0], shares[1], shares[2], access);
     }

@@ -12,7 +12,7 @@ internal abstract class ImageListing(string path)
 
     /// <summary>Lists a path; returns null if it has no images, or both shards and image files.</summary>
     /// <exception cref="FileNotFoundException">The path does not exist.</exception>
-    public static ImageListing? Open(string path, StreamedSize size, DataRuleSet rules)
+    public static ImageListing? Open(string path, StreamedSize size, DataRuleSet rules, Action<Notice>? notify = null)
     {
         if (ImageSet.Expand(path).ToArray() is not [var only] || only != path || File.Exists(path) || TarShard.IsShard(path))
         {
@@ -27,10 +27,12 @@ internal abstract class ImageListing(string path)
             string top = LocalFiles.SplitPattern(path).Root;
             HashSet<string> bare = [.. ScanNames.FindBareDicom(null, top, local)];
             IEnumerable<string> listed = local.Where(name => ImageSet.IsListed(name) || bare.Contains(name));
+            IEnumerable<string> others = local.Where(name => !ImageSet.IsListed(name) && !bare.Contains(name));
+            UnusedFiles.Note(others.Select(name => LocalFiles.Join(top, name)), UnusedFiles.NoImages, notify);
             return FolderListing.Of(path, null, top, ReleasedImageNames.Filter(listed, rules));
         }
 
-        (RemoteFiles? remote, string root, string[] names) = ImageSet.List(path, rules);
+        (RemoteFiles? remote, string root, string[] names) = ImageSet.List(path, rules, notify);
         return names.Any(TarShard.IsShard)
             ? ShardListing.Of(path, ImageSet.ListFiles(remote, root, names))
             : FolderListing.Of(path, remote, root, names);

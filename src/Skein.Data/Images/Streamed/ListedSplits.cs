@@ -15,8 +15,8 @@ internal sealed record ListedSplits(ListedSplit Training, ListedSplit Validation
     /// <exception cref="FileNotFoundException">A path does not exist.</exception>
     public static ListedSplits? Open(string path, ImageTask task, StreamedSize size, List<Notice> notices)
     {
-        if (ImageListing.Open(path, size, task.Rules) is not { } listing || !listing.Reaches(size)) return null;
-        ImageListing? other = task.TestData is null ? listing : ImageListing.Open(task.TestData, size, task.Rules);
+        if (ImageListing.Open(path, size, task.Rules, notices.Add) is not { } listing || !listing.Reaches(size)) return null;
+        ImageListing? other = task.TestData is null ? listing : ImageListing.Open(task.TestData, size, task.Rules, notices.Add);
         if (other is null) return null;
         RowRole?[]? tested = task.TestData is null ? null : CreateSources(other, notices).ChooseScored(ListSplits(other));
         SplitSides<RowRole?> sides = CreateSources(listing, notices).Choose(ListSplits(listing), tested, task.ValidationSplit);

@@ -36,6 +36,21 @@ internal sealed class DicomFile : IDisposable
         return dicom.header;
     }
 
+    /// <summary>Like <see cref="ReadHeader"/>, but also accepts a report or another document without pixels.</summary>
+    public static DicomHeader ReadAnyHeader(Stream file)
+    {
+        using var dicom = new DicomFile(file, ReadSyntax(file));
+        try
+        {
+            dicom.ReadUntilPixels();
+            return dicom.header;
+        }
+        catch (InvalidDataException) when (DicomIdentity.IsDocument(dicom.header))
+        {
+            return dicom.header;
+        }
+    }
+
     /// <summary>Returns the frames, in the order of their positions if they have any.</summary>
     /// <exception cref="InvalidDataException">The file is damaged, unsupported or too large.</exception>
     public static DicomFrame[] ReadFrames(Stream file)

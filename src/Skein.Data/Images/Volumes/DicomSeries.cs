@@ -85,6 +85,8 @@ internal static class DicomSeries
         Split = parts[0].Split,
         SplitFolder = parts[0].SplitFolder,
         Group = parts[0].Group,
+        IsChosen = parts[0].IsChosen,
+        Identity = parts[0].Identity,
     };
 
     private sealed record Slice(ImageEntry File, DicomHeader Header, Vector3 Normal)

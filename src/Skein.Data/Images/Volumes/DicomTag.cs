@@ -4,7 +4,10 @@ namespace Skein.Data.Images;
 internal enum DicomTag : uint
 {
     TransferSyntax = 0x0002_0010,
+    ImageType = 0x0008_0008,
+    SopClass = 0x0008_0016,
     Modality = 0x0008_0060,
+    SeriesDescription = 0x0008_103E,
     PatientId = 0x0010_0020,
     StudyInstanceUid = 0x0020_000D,
     SeriesInstanceUid = 0x0020_000E,
@@ -23,6 +26,7 @@ internal enum DicomTag : uint
     BitsStored = 0x0028_0101,
     HighBit = 0x0028_0102,
     PixelRepresentation = 0x0028_0103,
+    BurnedInAnnotation = 0x0028_0301,
     RescaleIntercept = 0x0028_1052,
     RescaleSlope = 0x0028_1053,
     ModalityLutSequence = 0x0028_3000,

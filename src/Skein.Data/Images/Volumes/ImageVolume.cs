@@ -21,6 +21,9 @@ internal abstract class ImageVolume((int Slices, int Height, int Width) size)
     /// <summary>The number of values of a pixel: 1 or 3.</summary>
     public abstract int Channels { get; }
 
+    /// <summary>Its channels as volumes in the same view, such as the sequences of an MRI. This volume is the first.</summary>
+    public virtual ImageVolume[] Modalities => [this];
+
     public abstract ValueScale Scale { get; }
 
     /// <summary>Null if the file does not say where it lies in the patient.</summary>

@@ -52,6 +52,9 @@ internal sealed class NiftiHeader
     /// <summary>The voxels along the three stored axes.</summary>
     public int[] Lengths { get; }
 
+    /// <summary>The volumes along the fourth axis, or along the fifth, where ITK stores channels.</summary>
+    public int Modalities => (int)dimensions[..((int)dimensions[0] + 1)].Skip(4).Aggregate(1.0, static (all, length) => all * length);
+
     /// <summary>Of the stored axes: by the sform, else the qform, else the spacings alone.</summary>
     public VolumeGeometry Geometry { get; }
 
@@ -71,7 +74,7 @@ internal sealed class NiftiHeader
     };
 
     /// <summary>Reads a file up to its first voxel.</summary>
-    /// <exception cref="InvalidDataException">The header is damaged, or describes several volumes.</exception>
+    /// <exception cref="InvalidDataException">The header is damaged, or describes too many volumes.</exception>
     public static NiftiHeader Read(ScanBytes file)
     {
         byte[] start = file.Read(sizeof(int));
@@ -90,7 +93,7 @@ internal sealed class NiftiHeader
     {
         var bytes = new byte[Version1Bytes + sizeof(int)];
         Write<int>(0, Version1Bytes);
-        Write<short>(Dim.First, dimensions);
+        Write<short>(Dim.First, Modalities == 1 ? dimensions : [3, .. dimensions[1..4], 1, 1, 1, 1]);
         Write<short>(DataType.First, (int)(labelBytes == 1 ? NiftiType.UInt8 : NiftiType.UInt16));
         Write<short>(BitPix.First, 8 * labelBytes);
         Write<float>(PixDim.First, spacings);
@@ -130,11 +133,11 @@ internal sealed class NiftiHeader
         if (dimensions[0] is < 2 or > 7) throw Damaged("dim");
         double[] used = dimensions[1..((int)dimensions[0] + 1)];
         if (used.Any(static length => length is < 1 or > short.MaxValue)) throw Damaged("dim");
-        if (used.Skip(3).Any(static length => length > 1))
+        if (Modalities > SliceStack.MostModalities)
         {
             throw new InvalidDataException(
-                $"it has {string.Join('×', used)} voxels, which are several times or modalities, and a model reads one: "
-                + "take one volume, as in `fslroi IN OUT 0 1`");
+                $"it has {string.Join('×', used)} voxels, and a model reads at most {SliceStack.MostModalities} channels: "
+                + "take some volumes, as in `fslroi IN OUT 0 1`");
         }
 
         return [.. used.Append(1).Take(3).Select(static length => (int)length)];

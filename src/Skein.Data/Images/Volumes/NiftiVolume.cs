@@ -29,6 +29,10 @@ internal sealed class NiftiVolume : ImageVolume
 
     public override VoxelOrder Order { get; }
 
+    public override ImageVolume[] Modalities => [this, .. Further];
+
+    private NiftiVolume[] Further { get; init; } = [];
+
     public static NiftiHeader ReadHeader(Stream file)
     {
         using GZipStream? unzipped = Unzip(file);
@@ -51,18 +55,41 @@ internal sealed class NiftiVolume : ImageVolume
         var content = new ScanBytes(unzipped ?? file, file.Length);
         var header = NiftiHeader.Read(content);
         VolumeAxis[] axes = masked is null ? header.Geometry.ChooseView(header.Lengths) : AlignMask(header, masked);
-        byte[] voxels = content.Read(ScanBytes.CheckSize(Measure(header, axes), header.VoxelBytes));
+        if (masked is not null && header.Modalities > 1)
+        {
+            throw new InvalidDataException($"it has {header.Modalities} volumes, but a mask is one, with a value for each class");
+        }
+
+        int length = ScanBytes.CheckSize(Measure(header, axes), header.VoxelBytes * header.Modalities) / header.Modalities;
+        var volumes = new NiftiVolume[header.Modalities];
+        for (int at = 0; at < volumes.Length; at++)
+        {
+            byte[] voxels = content.Read(length);
+            if (header.IsBigEndian) ScanBytes.SwapBytes(voxels, header.VoxelBytes);
+            volumes[at] = new(header, axes, voxels);
+        }
 
         // Reading past the end verifies gzip's checksum.
         content.TryFill(stackalloc byte[1]);
-        if (header.IsBigEndian) ScanBytes.SwapBytes(voxels, header.VoxelBytes);
-        return new(header, axes, voxels);
+        return new(header, axes, volumes[0].voxels) { Further = volumes[1..] };
+    }
+
+    /// <summary>Returns a scan with the volume of another file as its last channel.</summary>
+    /// <exception cref="InvalidDataException">That file is damaged, or their voxels do not coincide.</exception>
+    public static ImageVolume AddChannel(ImageVolume scan, ImageEntry file)
+    {
+        if (scan is NiftiVolume first && file.OpenVolume() is NiftiVolume { Further: [] } added && first.HasGridOf(added))
+        {
+            return new NiftiVolume(first.header, first.Order.Axes, first.voxels) { Further = [.. first.Further, added] };
+        }
+
+        throw file.Undecodable(new InvalidDataException("it is not one volume with the size and the affine of its case's first channel"));
     }
 
     public override ImageVolume Reslice(SlicePlane plane)
     {
         if (plane == SlicePlane.None || Plane == SlicePlane.None) return this;
-        return new NiftiVolume(header, header.Geometry.ChooseView(header.Lengths, plane).Axes, voxels) { Source = Source };
+        return Turn(header.Geometry.ChooseView(header.Lengths, plane).Axes);
     }
 
     public override void ReadValues(int slice, Span<float> values)
@@ -127,6 +154,12 @@ internal sealed class NiftiVolume : ImageVolume
         if (aligned.SequenceEqual(ofImage) || mask.Geometry.Coincides(geometry)) return aligned;
         throw new InvalidDataException("the mask has another orientation and position than its image: save it with the image's affine");
     }
+
+    private NiftiVolume Turn(VolumeAxis[] axes) =>
+        new(header, axes, voxels) { Source = Source, Further = Array.ConvertAll(Further, channel => channel.Turn(axes)) };
+
+    private bool HasGridOf(NiftiVolume other) => header.Lengths.SequenceEqual(other.header.Lengths)
+        && Order.Axes.SequenceEqual(other.Order.Axes) && header.Geometry.HasGridOf(other.header.Geometry);
 
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     private void Rescale<T>(int slice, Span<float> values)

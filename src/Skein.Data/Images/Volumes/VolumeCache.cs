@@ -21,14 +21,14 @@ internal sealed class VolumeCache
     public VolumeCache(VolumeSize size, params ImageEntry[] sources)
     {
         if (size.Voxels < FewestVoxels) return;
-        ImageEntry[] entries = [.. sources.SelectMany(static source => source.Parts ?? [source])];
+        ImageEntry[] entries = [.. sources.SelectMany(static source => source.Files)];
         DataFile[] files = Array.ConvertAll(entries, static entry => entry.DescribeFile());
         if (files.Any(static file => file.Version == "" || file.Length == 0)) return;
         identity = string.Join('\n', entries.Zip(files, Identify).Prepend(Build));
 
         // A local version includes the full path, however the user has spelled it.
         static string Identify(ImageEntry entry, DataFile file) =>
-            $"{(entry.Stored is null && entry.Path == entry.File ? "" : entry.Path)} {file.Length} {file.Version}";
+            $"{(entry.Stored is null && entry.Path == entry.File ? "" : entry.Path)} {entry.Label} {file.Length} {file.Version}";
     }
 
     public bool IsUsed => identity is not null;

@@ -12,7 +12,9 @@ internal readonly record struct VolumeSize(long Voxels, int VoxelBytes)
     {
         if (image.Parts is { } parts) return parts[0].Read(file => MeasureDicom(file, parts.Length));
         bool mayBeLarge = ScanNames.IsNifti(image.Path) || (image.IsDicom && image.DescribeFile().Length > SmallFileBytes);
-        return mayBeLarge ? image.Read(MeasureFile) : default;
+        if (!mayBeLarge) return default;
+        VolumeSize[] channels = Array.ConvertAll(image.Files, static file => file.Read(MeasureFile));
+        return channels[0] with { VoxelBytes = channels.Sum(static channel => channel.VoxelBytes) };
     }
 
     private static VolumeSize MeasureFile(Stream file)
@@ -21,7 +23,7 @@ internal readonly record struct VolumeSize(long Voxels, int VoxelBytes)
         if (!ScanFormats.IsScan(head)) return default;
         if (ScanFormats.IsDicom(head)) return MeasureDicom(file, files: 1);
         NiftiHeader header = NiftiVolume.ReadHeader(file);
-        return new((long)header.Lengths[0] * header.Lengths[1] * header.Lengths[2], header.VoxelBytes);
+        return new((long)header.Lengths[0] * header.Lengths[1] * header.Lengths[2], header.VoxelBytes * header.Modalities);
     }
 
     private static VolumeSize MeasureDicom(Stream file, long files)

@@ -47,6 +47,7 @@ internal sealed record SiteSources(SchemaFederation Task, OwnFiles Files, TableO
         IReadOnlyList<ImageEntry> listed = Usage.OfData(() => ImageSet.Open(Files.Train, groupColumn: null, Rules));
         listed = ImageSplits.RemoveSources(listed, notify: static _ => { });
         ImageEntry[] training = [.. listed.Where(static image => image.Split is null or RowRole.Training)];
+        if (Rules.LeavesOutScouts) training = ArchiveExport.RemoveExtras(training, notify: null);
         return ImageGroups.AssignPatients(training, column: null, notify: static _ => { });
     }
 
@@ -171,6 +172,7 @@ internal sealed record SiteSources(SchemaFederation Task, OwnFiles Files, TableO
         if (!Rules.SharesHoldOut) return ReleasedSiteSplit.ListImages(Files, PlanImages(groupColumn));
         List<Notice> notices = [];
         var splits = new ImageSplits(Named.Data, PlanImages(groupColumn), notices);
+        splits.RemoveExtras(PlanImages(groupColumn), notices.Add);
         return Settle(new SplitSides<ImageEntry>(splits.Training, splits.Validation, splits.Test), notices);
     }
 

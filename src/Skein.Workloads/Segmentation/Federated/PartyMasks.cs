@@ -20,8 +20,7 @@ internal sealed class PartyMasks(SegmenterSpec spec, ImageAugmentation augmentat
     public PartyListing List(string path, ImageTask task, List<Notice> notices)
     {
         SegmentationTask.CheckGroupColumn(task.GroupColumn);
-        DatasetJson.CheckNames(path, spec.Classes);
-        (SplitSides<MaskedImage> sides, string? groups) = MaskedImages.List(path, task, notices);
+        (SplitSides<MaskedImage> sides, string? groups) = MaskedImages.List(path, task, notices, spec);
         return PartyListing.Create(path, sides, static image => image.Image, groups, Read) with
         {
             FindUnit = () => groups ?? (MaskedImages.ListEntries(sides.Training).Any(HasSlices) ? "volume" : null),
@@ -31,8 +30,7 @@ internal sealed class PartyMasks(SegmenterSpec spec, ImageAugmentation augmentat
     /// <summary>Reads the images that <c>skein evaluate</c> would score.</summary>
     public PartySamples ReadScored(PartyFile file)
     {
-        DatasetJson.CheckNames(file.Path, spec.Classes);
-        MaskedImage[] images = MaskedImages.ListScored(file.Path, file.Options.SkipBadRows, file.Notice);
+        MaskedImage[] images = MaskedImages.ListScored(file.Path, file.Options.SkipBadRows, file.Notice, spec);
         string? groups = MaskedImages.AssignGroups(MaskedImages.ListEntries(images), file.Roles?.Group, file.Notice);
         return Read(images, groups, file);
     }

@@ -25,7 +25,11 @@ internal static class SegmentationFederation
 
         ImageFederation.CheckRules(options, ModelTasks.Segmentation);
         SegmentationTask.CheckGroupColumn(options.GroupColumn);
-        var spec = new SegmenterSpec(ImageFederation.ScaleByConstants(shape), masks.Classes, masks.Neighbors) { Grid = masks.Grid };
+        var spec = new SegmenterSpec(ImageFederation.ScaleByConstants(shape), masks.Classes, masks.Neighbors)
+        {
+            Grid = masks.Grid,
+            Modalities = masks.Modalities,
+        };
         int patch = masks.Patch ?? int.MaxValue;
         var augmentation = Enum.Parse<ImageAugmentation>(options.Augment ?? "none", ignoreCase: true);
         var party = new PartyMasks(spec, augmentation, patch, options.ImageProgress);
@@ -47,7 +51,7 @@ internal static class SegmentationFederation
     {
         var images = PreparedSegmentation.Open(options.Data, SegmentationTask.SettingsOf(options), initial: null);
         foreach (Notice notice in images.Notices.Where(ImageFederation.ConcernsSchema)) notify(notice);
-        SegmenterSpec spec = images.Spec with { Classes = AddNamedClasses(images.Spec.Classes, DatasetJson.ReadNames(options.Data)) };
+        SegmenterSpec spec = images.Spec with { Classes = AddNamedClasses(images.Spec.Classes, MaskNames.Merge(images.Sides.Training)) };
         return MaskSchema.Describe(spec, images.Scale.ChoosePatch(spec.Input.Shape));
     }
 
@@ -55,7 +59,7 @@ internal static class SegmentationFederation
     private static MaskClasses AddNamedClasses(MaskClasses found, Dictionary<int, string> names)
     {
         int[] added = [.. names.Keys.Where(value => found.FindIndex(value) < 0)];
-        if (added is [] || DatasetJson.NamesPaletteIndices(names, found.Values)) return found;
+        if (added is [] || MaskNames.ArePaletteIndices(names, found.Values)) return found;
         int[] values = [found.Values[0], .. found.Values.Skip(1).Concat(added).Order()];
         string[] labels = Array.ConvertAll(values, value => added.Contains(value) ? names[value] : found.Labels[found.FindIndex(value)]);
         return found with { Labels = labels, Values = values };

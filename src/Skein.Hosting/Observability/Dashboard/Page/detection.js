@@ -26,7 +26,8 @@ export function detectionCards({ classes, threshold, samples }) {
   images.classList.add('wide');
   const rows = classes.toSorted((one, other) => one.average_precision - other.average_precision)
     .map(one => [one.label, numberText(one.boxes), one.average_precision.toFixed(3)]);
-  return [images, cardNode('Classes', 'The weakest class is first.', tableNode(['Class', 'Boxes', 'Average precision'], rows))];
+  const table = cardNode('Classes', 'The weakest class is first.', tableNode(['Class', 'Boxes', 'Average precision'], rows));
+  return samples.length > 0 ? [images, table] : [table];
 }
 
 /**

@@ -10,6 +10,9 @@ namespace Skein.Data.Segmentation;
 /// </summary>
 internal sealed partial class MaskLayout
 {
+    /// <summary>Ends the subject of a case's first channel in nnU-Net's layout, but not that of its mask.</summary>
+    public const string FirstModality = " 0000";
+
     private readonly Func<string, bool>? isMask;
 
     /// <param name="names">The files relative to the set's folder, joined by '/'.</param>
@@ -27,12 +30,18 @@ internal sealed partial class MaskLayout
         return string.Join('/', stem.Split('/').Select(RemoveKind).Where(static part => part != "")).ToLowerInvariant();
     }
 
+    /// <summary>Returns whether a mask may belong to an image, given their subjects.</summary>
+    public static bool MayBelong(string mask, string image) => image == mask || image == mask + FirstModality;
+
     /// <summary>Returns the split that one of a file's folders names, or null.</summary>
     public static RowRole? FindSplit(string name) => ListFolders(name).Select(ParseSplit).FirstOrDefault(static split => split is not null);
 
     /// <summary>Returns the first folder of a file that may name a group, or null.</summary>
     public static string? FindSubfolder(string name) =>
         Array.Find(ListFolders(name), static folder => RemoveKind(folder) != "" && ParseSplit(folder) is null);
+
+    /// <summary>Returns whether a file is one of Pascal VOC's masks that number the objects.</summary>
+    public static bool MarksInstances(string name) => ListFolders(name).Contains("SegmentationObject");
 
     public bool IsMask(string name) => isMask?.Invoke(name) == true;
 
