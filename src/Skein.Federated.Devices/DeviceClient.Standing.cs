@@ -9,7 +9,8 @@ public sealed partial class DeviceClient
     /// <returns>Whether the training has ended.</returns>
     internal async Task<bool> FetchPublishedAsync(CancellationToken cancellationToken)
     {
-        if (Client is null)
+        // A later training may publish a model of columns that the device has not accepted, and that its app cannot supply.
+        if (Client is null || options.Schema is not null)
         {
             Schema.Check(FederationInfo.Of(await coordinator.DescribeAsync(null, [], cancellationToken).ConfigureAwait(false)));
             await coordinator.EnrolAsync(cancellationToken).ConfigureAwait(false);

@@ -75,6 +75,23 @@ public sealed class CompactScoreTests : IDisposable
         Assert.InRange(site.Epsilon!.Value, 0.9 * summary.Epsilon!.Value, summary.Epsilon.Value);
     }
 
+    [Theory]
+    [InlineData(null)]
+    [InlineData(1)]
+    public async Task A_run_that_ends_at_its_budget_gets_the_score_that_it_has_paid_for(int? publishEvery)
+    {
+        PrivacySettings privacy = new() { Scope = PrivacyScope.Samples, NoiseMultiplier = 2, TargetEpsilon = 3, DeviceSamples = 200 };
+        CoordinatorJob job = JobOf(Three, sites: 1) with { Privacy = privacy, Rounds = 100, PublishEvery = publishEvery };
+        Task<FederatedResult> server = await federation.StartAsync(job);
+        await federation.AwaitDevicesAsync((federation.Device("site", Write(0, 200)) with { TestData = Write(2000, 1000) }).RunAsync());
+        TrainSummary summary = (await server).Summary;
+
+        Assert.InRange(summary.Rounds!.Value, 1, 10);
+        Assert.InRange(summary.Epsilon!.Value, 2, 3);
+        await AssertScoreAsync(summary, summary.RunDirectory, ["accuracy"], 0.08);
+        if (publishEvery is not null) Assert.Contains("accuracy", File.ReadLines(federation.PathOf("run/published.jsonl")).Last());
+    }
+
     [Fact]
     public async Task A_private_simulation_pays_for_a_threshold_that_finds_the_rare_class()
     {

@@ -65,6 +65,9 @@ internal sealed record ScoringState(string Model)
         return isTrained && Done < ScoringStage.Score ? Done + 1 : null;
     }
 
+    /// <summary>Returns the state in which the best model is calibrated and scored again.</summary>
+    public ScoringState Reopen() => this with { Done = ScoringStage.Comparison };
+
     /// <summary>Returns the state after the query for a round's running statistics.</summary>
     public ScoringState AfterNormalization(int round) => this with { MeasuredRound = round, Queries = Queries + 1, Open = null };
 

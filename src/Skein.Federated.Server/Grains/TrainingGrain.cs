@@ -52,9 +52,11 @@ internal sealed partial class TrainingGrain(
 
     private DateTimeOffset? NextRound => state.Opened + options.RoundInterval;
 
+    // Devices hear of a change only through a new version, also of the queries that follow a spent budget.
+    private long EndedSteps => state.Completed + (state.Scoring?.Queries ?? 0) + (state.Review?.Count ?? 0) + (state.IsSpent ? 1 : 0);
+
     private TrainingView View => new(
-        (2L * (state.Completed + (state.Scoring?.Queries ?? 0) + (state.Review?.Count ?? 0))) + (Open is null && !state.IsSpent ? 0 : 1),
-        IsFinished ? BestModel : state.Model, state.Open, state.Completed, IsFinished)
+        (2 * EndedSteps) + (Open is null ? 0 : 1), IsFinished ? BestModel : state.Model, state.Open, state.Completed, IsFinished)
     {
         IsTrained = IsTrained && IsRefitting == options.Refits,
         Settled = IsSettled ? state.Completed : state.Completed - 1,
@@ -231,7 +233,9 @@ internal sealed partial class TrainingGrain(
         int[] clients = await GatherAsync();
         if (await planning.PlanAsync(state, clients) is not { } round)
         {
-            await ReplaceAsync(state with { IsSpent = true });
+            // The last model may have been published as an early one, without the budget that was kept for the final score.
+            ScoringState? scoring = state.Review!.IsFinal ? state.Scoring : state.Scoring?.Reopen();
+            await ReplaceAsync(state with { IsSpent = true, Scoring = scoring });
             change.Set();
             return;
         }

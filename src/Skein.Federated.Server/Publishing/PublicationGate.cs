@@ -16,7 +16,8 @@ internal static class PublicationGate
     /// <param name="candidate">The new one.</param>
     /// <param name="isFinal">Whether the candidate's training has ended.</param>
     /// <param name="isChosen">Whether devices have preferred it to its training's earlier models, on the same validation rows.</param>
-    public static string? FindObjection(Publication served, Publication candidate, bool isFinal, bool isChosen)
+    /// <param name="isStanding">Whether most devices may be absent, so that even a final model can lack its score and threshold.</param>
+    public static string? FindObjection(Publication served, Publication candidate, bool isFinal, bool isChosen, bool isStanding)
     {
         bool isSameTraining = served.Model.Training == candidate.Model.Training;
         bool isSameModel = isSameTraining && served.Hash == candidate.Hash;
@@ -24,9 +25,15 @@ internal static class PublicationGate
         string? metric = Array.Find(Metrics, name => before.ContainsKey(name) && after.ContainsKey(name));
         if (metric is null || served.Subject != candidate.Subject)
         {
-            bool isTrusted = (isFinal && !isSameModel) || (isSameTraining && !Metrics.Any(before.ContainsKey));
+            bool wasScored = Metrics.Any(before.ContainsKey);
+            bool needsScore = isSameModel || (isStanding && wasScored && served.Subject == candidate.Subject);
+            bool isTrusted = (isFinal && !needsScore) || (isSameTraining && !wasScored);
             return isTrusted ? null : $"it has no score that compares with that of model {served.Model.Number}";
         }
+
+        // Neither the loss nor the AUC shows that too few rows were there to tune the threshold.
+        bool findsNothing = after.GetValueOrDefault("f1", double.NaN) == 0 && before.GetValueOrDefault("f1") > 0;
+        if (findsNothing) return $"it finds none of the positive test rows, unlike model {served.Model.Number}";
 
         if (isSameModel || (isSameTraining && isChosen)) return null;
         double error = ToError(metric, after[metric]);

@@ -22,7 +22,8 @@ internal sealed class Publisher(IGrainFactory grains, CoordinatorStore store, Mo
         if (slot.Value.Personal is not null) return null;
         Publication? served = await ReadLatestAsync();
         double[] settings = state.Scoring?.Settings ?? [];
-        if (served?.Model.Training == options.Run + 1 && served.Hash == hash && served.Settings.SequenceEqual(settings)) return null;
+        bool isServed = served?.Model.Training == options.Run + 1 && served.Hash == hash && served.Settings.SequenceEqual(settings);
+        if (isServed && served!.Model.Metrics.Count > 0) return null;
         bool isGuarded = served is not null && await IsGuardedAsync(served);
         if (state.ModelBefore is null) return isGuarded ? "no round has changed it" : null;
 
@@ -31,16 +32,18 @@ internal sealed class Publisher(IGrainFactory grains, CoordinatorStore store, Mo
         HeldOutSums? heldOut = state.Scoring is { } scoring ? await HeldOutSums.ReadAsync(scoring, store) : null;
         var candidate = new Candidate(slot.Value.Global.Module, heldOut, await grains.GetGrain<IPopulationGrain>(0).HasOwnDataAsync());
         CandidateScore score = await Task.Run(() => Score(candidate, state));
+        if (isServed && score.Metrics.Count == 0) return null;
 
         int round = state.Scoring is { RefitEnd: null } ? state.Scoring.Best.Round : state.Completed;
         var model = new PublishedModel((served?.Model.Number ?? 0) + 1, options.Run + 1, round, score.Metrics);
-        bool hasFolder = options.Publishing is not null && options.PublishEvery is not null;
+        bool isStanding = options.PublishEvery is not null;
+        bool hasFolder = options.Publishing is not null && isStanding;
         var next = new Publication(model, hash, settings, options.Publishing?.Subject, hasFolder)
         {
             Limits = PublicationGate.FindLimits(score, isGuarded && served!.Model.Training == model.Training ? served : null),
         };
         bool isChosen = state.Scoring?.Best is { Excuses: > 0 };
-        if (isGuarded && PublicationGate.FindObjection(served!, next, isFinal, isChosen) is { } objection) return objection;
+        if (isGuarded && PublicationGate.FindObjection(served!, next, isFinal, isChosen, isStanding) is { } objection) return objection;
 
         await StoreAsync(next, parameters, candidate);
         if (served is null) return null;

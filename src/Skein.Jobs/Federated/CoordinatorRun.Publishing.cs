@@ -25,6 +25,9 @@ internal sealed partial class CoordinatorRun
             task.Name, task.Model, job.Strategy, job.Seed, local, candidate.Module, rounds: [], evaluations: [], TimeSpan.Zero, directory: "");
         TrainSummary scored = AddScore(empty, sums);
         if (scored.TestMetrics is not { } metrics) return null;
+
+        // On rows of one class, a model that finds nothing has an accuracy that no later one could match.
+        if (sums.State.Compact is { Classes: 2 } && !metrics.ContainsKey("auc")) return null;
         var intervals = scored.TestIntervals?.ToDictionary(static metric => metric.Key, static metric => metric.Value.ToArray());
         return new(new(metrics) { ["loss"] = scored.TestLoss }, intervals ?? []);
     }
