@@ -22,7 +22,8 @@ internal sealed partial class CoordinatorRun
     {
         if (candidate.HeldOut is not { } sums || !task.PoolsScore) return null;
         TrainSummary empty = FederatedSummary.Of(
-            task.Name, task.Model, job.Strategy, job.Seed, local, candidate.Module, rounds: [], evaluations: [], TimeSpan.Zero, directory: "");
+            task.Name, task.Model, job.Strategy, job.Seed, local, candidate.Module, rounds: [], evaluations: [], TimeSpan.Zero,
+            directory: "");
         TrainSummary scored = AddScore(empty, sums);
         if (scored.TestMetrics is not { } metrics) return null;
 

@@ -72,7 +72,8 @@ internal static class TableRecipes
 
     private static int CountRounds(FederatedJob job) => job.Spec.Rounds ?? ChooseRounds(job.Privacy);
 
-    private static int ChoosePrivateBatch(FederationSize size) => (int)Math.Max(1, Math.Ceiling((size.Samples ?? 1) / PrivateStepsPerEpoch));
+    private static int ChoosePrivateBatch(FederationSize size) =>
+        (int)Math.Max(1, Math.Ceiling((size.Samples ?? 1) / PrivateStepsPerEpoch));
 
     private static double EstimateSignal(FederatedJob job, FederationSize size)
     {
