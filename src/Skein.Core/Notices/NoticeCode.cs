@@ -124,6 +124,7 @@ internal enum NoticeCode
     [Warning(IsOperational = true, IsPublishable = true)] SlowSecureSum,
     [Warning(IsOperational = true, IsPublishable = true)] SeededNoise,
     [Warning(IsOperational = true, IsPublishable = true)] ExactSampleCount,
+    [Warning(IsOperational = true, IsPublishable = true)] AssumedSampleCount,
     [Warning(IsOperational = true, IsPublishable = true)] OutsideGuarantee,
     [Warning(IsOperational = true, IsPublishable = true)] LargeDelta,
     [Warning(IsOperational = true, IsPublishable = true)] LargeNoise,

@@ -44,7 +44,7 @@ public sealed record PrivacySettings
 
     /// <summary>
     /// A public estimate of the samples per client, or of its groups if it has any, for <see cref="PrivacyScope.Samples"/>. A coordinator
-    /// requires it, as does a simulation of your own data. Without differential privacy, it chooses the recipe of a table.
+    /// requires it, and a simulation of your own data assumes 1,000. Without differential privacy, it chooses the recipe of a table.
     /// </summary>
     public int? DeviceSamples { get; init; }
 

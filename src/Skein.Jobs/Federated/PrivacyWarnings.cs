@@ -28,7 +28,13 @@ internal static class PrivacyWarnings
                 $"the noise follows from --seed {seed}: anyone who knows the seed can subtract it, so epsilon is not a guarantee");
         }
 
-        if (protection is { Scope: PrivacyScope.Samples, DeviceSamples: null })
+        if (job.AssumedSamples is { } assumed)
+        {
+            yield return new(NoticeCode.AssumedSampleCount,
+                $"the number of samples is private, so the sampling rate assumes {assumed} per client, which may cost accuracy: pass a "
+                + "public estimate as --device-samples");
+        }
+        else if (protection is { Scope: PrivacyScope.Samples, DeviceSamples: null })
         {
             yield return new(NoticeCode.ExactSampleCount,
                 "the sampling rate follows from the exact number of samples, which epsilon therefore does not cover: pass a "

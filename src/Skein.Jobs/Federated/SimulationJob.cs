@@ -89,6 +89,9 @@ public sealed record SimulationJob : FederatedJob
 
     internal override FederationSize DeclaredSize => new(Clients, Privacy.DeviceSamples);
 
+    /// <summary>The default of <c>--device-samples</c> for private files, whose exact size would reveal a sample; otherwise null.</summary>
+    internal int? AssumedSamples => Data is not null && Privacy is { Scope: PrivacyScope.Samples, DeviceSamples: null } ? 1000 : null;
+
     /// <summary>Checks the settings as <see cref="RunAsync"/> does, without loading data or LibTorch.</summary>
     /// <exception cref="UsageException">A setting is invalid.</exception>
     public void Validate() =>
@@ -153,7 +156,7 @@ public sealed record SimulationJob : FederatedJob
     {
         int clients = data.Clients.Count;
         FederatedStrategy strategy = StrategyFor(clients);
-        double samples = Privacy.DeviceSamples ?? Math.Max(1, data.UnitsPerClient);
+        double samples = Privacy.DeviceSamples ?? AssumedSamples ?? Math.Max(1, data.UnitsPerClient);
         var shape = new RunShape(Rounds, Fraction, strategy.Configure(local), task.Plan is not null);
         bool tunesThreshold = Privacy.Scope is not null && Threshold is null && ChooseCompactTarget(task, strategy) is { Width: 2 };
         if (tunesThreshold) shape = shape with { ScoreSums = 1 };

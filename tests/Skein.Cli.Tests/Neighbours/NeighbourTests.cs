@@ -1,6 +1,7 @@
 using Skein.Data;
 using Skein.Data.Schemas;
 using Skein.Data.Tests.Images;
+using Skein.Federated;
 using Skein.Federated.Privacy;
 using Skein.TestKit;
 using Skein.Workloads.Tasks;
@@ -107,13 +108,22 @@ public sealed class NeighbourTests : IDisposable
     }
 
     [Fact]
-    public void The_rows_decide_neither_the_sampling_rate_nor_a_listed_set_of_clients()
+    public async Task The_rows_do_not_decide_the_sampling_rate()
+    {
+        SimulationJob job = WriteTask("TableNetworkTask") with { Model = "linear", Rounds = 1, BatchSize = 250 };
+
+        TrainSummary summary = (await (job with { Privacy = job.Privacy with { DeviceSamples = null } }).RunAsync()).Summary;
+
+        Assert.Equal(0.25, RoundLedger.Verify(federation.PathOf("run/ledger.jsonl"), out _)[0].Privacy!.SamplingRate);
+        Assert.Contains(summary.Notices, static notice => notice.Code == "assumed-sample-count");
+    }
+
+    [Fact]
+    public void The_rows_do_not_extend_a_listed_set_of_clients()
     {
         SimulationJob job = WriteTask("TableNetworkTask") with { Partition = "column:ward", Clients = null };
-        SimulationJob uncounted = job with { Privacy = job.Privacy with { DeviceSamples = null } };
         File.AppendAllLines(job.Data!, ["1,1,a,p99,w9"]);
 
-        Assert.Contains("--device-samples", Assert.Throws<UsageException>(() => units.List(uncounted)).Message);
         Assert.Contains("the client 'w9'", Assert.Throws<UsageException>(() => units.List(job)).Message);
     }
 

@@ -25,13 +25,6 @@ internal sealed class OwnSimulationData(SchemaFederation task, SiteSplit sides, 
     /// <exception cref="UsageException">The data is bad, or cannot be split as asked.</exception>
     public static OwnSimulationData Read(SimulationJob job, SchemaFederation task, ClientSplit split)
     {
-        if (job.Privacy is { Scope: PrivacyScope.Samples, DeviceSamples: null })
-        {
-            throw new UsageException(
-                "--privacy samples needs --device-samples, a public estimate of the samples per client: a sampling rate from their exact "
-                + "number would reveal whether one is present");
-        }
-
         var lottery = PrivateClients.Of(job, task, split);
         var sides = SiteSplit.Read(job, task, split.Column);
         // A detector without test data is scored on the rows of its threshold.
