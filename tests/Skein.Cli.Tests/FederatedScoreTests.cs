@@ -78,6 +78,7 @@ public sealed class FederatedScoreTests : IDisposable
         {
             Model = "linear",
             Rounds = 1,
+            Clients = 3,
             Privacy = new() { Scope = PrivacyScope.Updates, TargetEpsilon = 1 },
         };
         (TrainSummary summary, DeviceResult[] sites) = await FederateAsync(job, "three", rows: 200, compares: true);

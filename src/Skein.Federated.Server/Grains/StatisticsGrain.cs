@@ -42,6 +42,7 @@ internal sealed class StatisticsGrain(
     public override async Task OnActivateAsync(CancellationToken cancellationToken)
     {
         state = stored.State;
+        deadline.ExpectsAbsence = options.RoundInterval is not null;
         for (int query = 0; query < state.Completed; query++)
         {
             Apply(await store.ReadAsync(SumName(query))

@@ -20,7 +20,7 @@ internal sealed partial class CoordinatorRun(CoordinatorJob job, FederatedTask t
 
     private SiteScoring Scoring => field ??= task.CreateScoring(agreed)!;
 
-    private CompactScoring Compact => field ??= CompactScoring.Create(task, agreed!)!;
+    private CompactScoring Compact => field ??= task.CreateCompactScoring(agreed!)!;
 
     public async Task<FederatedServer> StartAsync(FederatedServerOptions options, CancellationToken cancellationToken)
     {
@@ -205,7 +205,8 @@ internal sealed partial class CoordinatorRun(CoordinatorJob job, FederatedTask t
 
     private void ReportScore(TrainSummary summary, HeldOutSums? heldOut, List<RoundRecord> rounds)
     {
-        if (heldOut is { State.Compact: null }) Scoring.ReportFewGroups(heldOut.Calibration);
+        if (heldOut?.State.Compact is { } query) Compact.ReportRareClasses(query, heldOut.Calibration);
+        else if (heldOut is not null) Scoring.ReportFewGroups(heldOut.Calibration);
         int[] absent = [.. rounds.SelectMany(static record => record.Round.Members).Except(heldOut?.State.Answered ?? []).Order()];
         if (summary.TestMetrics is null)
         {

@@ -327,9 +327,8 @@ public abstract record FederatedJob
     /// <summary>Returns the target if the run may have a <see cref="CompactScoring"/>, and records that choice; otherwise null.</summary>
     private protected Target? ChooseCompactTarget(FederatedTask task, FederatedStrategy strategy)
     {
-        if (OnlyScores || strategy.Personalization is not null || !CompactScoring.Suits(task)) return null;
-        bool usual = ((SchemaFederation)task).Rules.PoolsCompactScores;
-        return Usage.Of(() => OpenFederation().Choose("compact-score", usual, earlier: false)) ? Schema!.ToTarget() : null;
+        if (OnlyScores || strategy.Personalization is not null || !task.ScoresCompactly) return null;
+        return Usage.Of(() => OpenFederation().Choose("compact-score", true, earlier: false)) ? Schema!.ToTarget() : null;
     }
 
     private static CompressionSpec? CodecOf(string option, string? text, params string[] known)

@@ -26,14 +26,6 @@ internal sealed class CompactScoring(SchemaFederation task, ModelDescription agr
     private readonly PooledScoring pooled = new(task, agreed);
     private readonly Target target = agreed.ReadTarget();
 
-    /// <summary>Returns whether the task's network gives one class or one number for each sample.</summary>
-    public static bool Suits(FederatedTask task) => task is SchemaFederation { OwnScore: null, Calibration: null, Learner: null } own
-        && own.Schema.ToTarget().Width <= CompactQuery.MostBins;
-
-    /// <summary>Returns null for a task that it does not suit.</summary>
-    public static CompactScoring? Create(FederatedTask task, ModelDescription agreed) =>
-        Suits(task) ? new((SchemaFederation)task, agreed) : null;
-
     /// <summary>Returns the log-odds from which the positive class is predicted.</summary>
     public static float FindDecisionEdge(Target target) =>
         target.Threshold is { } threshold ? Math.Clamp(MathF.Log(threshold / (1 - threshold)), -100, 100) : 0;
@@ -70,6 +62,18 @@ internal sealed class CompactScoring(SchemaFederation task, ModelDescription agr
         Target calibrated = Describe(settings).ReadTarget();
         if (total is [] || CompactTotal.Of(query, total, devices).Score(calibrated) is not { } score) return summary;
         return summary.With(score) with { DecisionThreshold = calibrated.Threshold, TestRows = query.Noise is null ? score.Rows : null };
+    }
+
+    /// <summary>Warns of a class that an exact calibration shows in fewer rows than <c>min_count</c>.</summary>
+    public void ReportRareClasses(CompactQuery query, long[] calibration)
+    {
+        var sums = CompactTotal.Of(query, calibration, devices: 1);
+        IEnumerable<string> rare =
+            from label in target.Labels.Index()
+            let rows = sums.ListCounts(areHits: label.Index == query.Positive).Sum()
+            where rows > 0 && rows < task.MinimumGroups
+            select label.Item;
+        pooled.ReportRareClasses([.. rare]);
     }
 
     /// <summary>Returns a site's answer without noise.</summary>

@@ -1,6 +1,7 @@
 using Skein.Data.Prediction;
 using Skein.Federated.Devices;
 using Skein.Federated.Privacy.Noise;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 
@@ -30,7 +31,12 @@ internal sealed record CompactTotal(CompactQuery Query, double[] Sums, double De
         if (!HasSignal()) return null;
         if (Query is { Noise: null, Classes: <= 2 })
         {
-            return new(Evaluate(target)) { Intervals = Query.Classes == 0 ? null : Resample(target) };
+            Evaluation exact = Evaluate(target);
+            return new(exact)
+            {
+                Intervals = Query.Classes == 0 ? null : Resample(target),
+                Doubts = [.. TargetScore.Scarcity(exact, "add devices").Select(static text => new Notice(NoticeCode.FewHeldOut, text))],
+            };
         }
 
         (IReadOnlyDictionary<string, double> metrics, IReadOnlyDictionary<string, double> baseline) = Measure(target);

@@ -69,7 +69,7 @@ internal abstract class SiteScoring(int minimumGroups)
     /// <summary>Returns warnings if the shared model contradicts a site's labels. It sends nothing.</summary>
     public abstract IEnumerable<Notice> CheckModel(nn.Module<Tensor, Tensor> model, SiteRows rows);
 
-    protected void ReportRareClasses(string[] rare)
+    public void ReportRareClasses(string[] rare)
     {
         if (rare is []) return;
         NoticeLog.Raise(NoticeCode.RareClass,

@@ -25,7 +25,7 @@ internal sealed class DeviceRun(DeviceJob job, FederatedTask task, DeviceData da
     {
         // Whatever the coordinator asks later, a run that it has announced as private gets no exact sums.
         SiteScoring? scoring = task.Privacy is null ? task.CreateScoring(data.Description) : null;
-        var compact = CompactScoring.Create(task, data.Description);
+        CompactScoring? compact = task.CreateCompactScoring(data.Description);
         FederatedClientOptions options = job.Options with { Subscriber = published };
         using var client = new FederatedClient(data.Model, task.Loss, data.Train, options, data.Samples)
         {

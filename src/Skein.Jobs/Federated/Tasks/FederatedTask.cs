@@ -164,6 +164,12 @@ internal abstract class FederatedTask
     /// <summary>Returns the sums that calibrate and score the agreed model; null if the sites hold no rows out.</summary>
     public virtual SiteScoring? CreateScoring(ModelDescription? agreed) => null;
 
+    /// <summary>Whether its network gives one class or one number for each sample, as a <see cref="CompactScoring"/> needs.</summary>
+    public virtual bool ScoresCompactly => false;
+
+    /// <summary>Returns null unless it <see cref="ScoresCompactly"/>.</summary>
+    public virtual CompactScoring? CreateCompactScoring(ModelDescription agreed) => null;
+
     /// <summary>Adds the shared model's score on a device's own rows, and any comparison, and raises the warnings about it.</summary>
     public virtual Task<DeviceResult> JudgeAsync(DeviceResult result, DeviceJob job, DeviceData data, CancellationToken stopping) =>
         Task.FromResult(result);

@@ -5,6 +5,7 @@ using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 using Skein.Data.Schemas;
 using Skein.Federated;
+using Skein.Federated.Devices;
 using Skein.Federated.Privacy;
 using Skein.Federated.Statistics;
 using Skein.Training;
@@ -89,6 +90,9 @@ internal sealed class SchemaFederation : FederatedTask
     public Func<string, ImageTask, List<Notice>, PartyListing>? ListImages => recipe.ListImages;
 
     public override bool PoolsScore => Calibration is null;
+
+    public override bool ScoresCompactly => Rules.PoolsCompactScores
+        && recipe is { Score: null, Calibration: null, Learner: null } && Schema.ToTarget().Width <= CompactQuery.MostBins;
 
     public override bool ChoosesRound => PoolsScore && !recipe.KeepsLastRound;
 
@@ -266,6 +270,8 @@ internal sealed class SchemaFederation : FederatedTask
 
     public override SiteScoring CreateScoring(ModelDescription? agreed) =>
         OwnScore is { } sums && Calibration is null ? new TaskScoring(this, sums, agreed!) : new PooledScoring(this, agreed!);
+
+    public override CompactScoring? CreateCompactScoring(ModelDescription agreed) => ScoresCompactly ? new(this, agreed) : null;
 
     public override async Task<DeviceResult> JudgeAsync(DeviceResult result, DeviceJob job, DeviceData data, CancellationToken stopping)
     {
