@@ -98,7 +98,10 @@ internal sealed record DeviceData(
         SiteHistory history = Usage.OfData(() => SiteHistory.Read(job.Options.StateDirectory));
         int run = job.Options.Run ?? 0;
         var split = SiteSplit.Read(job, task, files, history.FindRules(run));
-        SiteSplit? hashed = HashedTestRows.Divide(job, task, split);
+
+        // An earlier release may have begun this training on all rows.
+        bool hasFittedAll = run == history.Run && history.Sides is [_, 0, 0];
+        SiteSplit? hashed = hasFittedAll ? null : HashedTestRows.Divide(job, task, split);
         split = hashed ?? split;
 
         // A restart must find the same split, so only the first process of a training looks for changed rows.
