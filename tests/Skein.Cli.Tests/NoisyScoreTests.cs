@@ -47,6 +47,18 @@ public sealed class NoisyScoreTests
     [Fact]
     public void Overwhelming_noise_gives_neither_a_threshold_nor_a_score() => Assert.Equal((null, null), Estimate(1000, distance: 1.2f));
 
+    [Fact]
+    public void One_lucky_positive_row_gives_a_wide_interval()
+    {
+        CompactQuery query = scoring.Begin(hasNoise: false);
+        long[] total = query.Sum([new(3, 1), .. Enumerable.Repeat(new ScoredRow(-3, 0), 100)]);
+
+        TaskScore score = CompactTotal.Of(query, total, devices: 1).Score(scoring.Describe([]).ReadTarget())!;
+
+        Assert.Equal(1, score.Metrics["auc"]);
+        Assert.InRange(score.Intervals!["auc"][0], 0, 0.5);
+    }
+
     private (float? Threshold, TaskScore? Score) Estimate(double multiplier, float distance)
     {
         CompactQuery first = scoring.Begin(hasNoise: true) with { Noise = new(PrivacyScope.Clients, multiplier, IsSecure: false) };

@@ -11,7 +11,7 @@ namespace Skein.Jobs;
 /// <param name="Deviation">The standard deviation of the noise on each sum.</param>
 internal sealed record CompactTotal(CompactQuery Query, double[] Sums, double Deviation)
 {
-    private const int Resamples = 200, Tail = 5;
+    private const int Resamples = 200, Tail = 5, FewUnits = 30;
 
     // A total of fewer standard deviations of its noise may be no rows at all.
     private const double LeastSignal = 2;
@@ -129,7 +129,20 @@ internal sealed record CompactTotal(CompactQuery Query, double[] Sums, double De
         {
             double[] sorted = [.. values.Where(one => one.Key == metric.Key).Append(metric).Select(static one => one.Value).Order()];
             int tail = Tail * sorted.Length / Resamples;
-            return new[] { Math.Min(metric.Value, sorted[tail]), Math.Max(metric.Value, sorted[^(tail + 1)]) };
+            double[] ends = [metric.Value, sorted[tail], sorted[^(tail + 1)], .. BoundFewUnits(metric.Key, metric.Value)];
+            return new[] { ends.Min(), ends.Max() };
         });
+    }
+
+    // Resampling a few rows never fills the bins that others might have reached, so Wilson's interval of a proportion widens the result.
+    private double[] BoundFewUnits(string metric, double value)
+    {
+        const double Z = 1.96;
+        double rarest = Math.Min(ListCounts(areHits: true).Sum(), ListCounts(areHits: false).Sum());
+        if (Query.Classes == 0 || rarest >= FewUnits) return [];
+        double units = Math.Max(1, metric == "accuracy" ? Sums.Sum() : rarest);
+        double centre = (value * units) + (Z * Z / 2);
+        double radius = Z * Math.Sqrt((value * (1 - value) * units) + (Z * Z / 4));
+        return [Math.Max(0, (centre - radius) / (units + (Z * Z))), Math.Min(1, (centre + radius) / (units + (Z * Z)))];
     }
 }
