@@ -97,7 +97,7 @@ internal sealed class UpdateReceiver(
 
     private async Task<UpdateReply> ReadAsync(int client, IAsyncStreamReader<UploadPart> parts, CancellationToken cancellationToken)
     {
-        bool isEmpty = !await parts.MoveNext(cancellationToken).ConfigureAwait(false);
+        bool isEmpty = !await MoveNextAsync(parts, cancellationToken).ConfigureAwait(false);
         if (isEmpty || parts.Current.Update is not { } update)
         {
             throw Refusal("the first part of an upload must describe the update");
@@ -122,12 +122,25 @@ internal sealed class UpdateReceiver(
             await file.WriteAsync(content, cancellationToken).ConfigureAwait(false);
             await progress.ReportAsync(file.Length).ConfigureAwait(false);
         }
-        while (await parts.MoveNext(cancellationToken).ConfigureAwait(false));
+        while (await MoveNextAsync(parts, cancellationToken).ConfigureAwait(false));
         if (file.Length == update.Bytes) return await AcceptAsync(client, update, file).ConfigureAwait(false);
 
         // A piece may take too little time for a periodic report.
         await Training.ProgressAsync(transfer, file.Length).ConfigureAwait(false);
         return new UpdateReply { Offset = file.Length };
+    }
+
+    // A device that leaves during its upload must not be reported as a failure of the storage.
+    private static async Task<bool> MoveNextAsync(IAsyncStreamReader<UploadPart> parts, CancellationToken cancellationToken)
+    {
+        try
+        {
+            return await parts.MoveNext(cancellationToken).ConfigureAwait(false);
+        }
+        catch (IOException)
+        {
+            throw new RpcException(new Status(StatusCode.Unavailable, "the upload was interrupted"));
+        }
     }
 
     /// <summary>Checks what has come, and brings it to the disk before anybody counts on it.</summary>
