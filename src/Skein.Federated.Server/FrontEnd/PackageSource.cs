@@ -4,7 +4,6 @@ using Grpc.Core;
 using Microsoft.Extensions.Logging;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Privacy;
-using Skein.Federated.Server.Grains;
 using Skein.Federated.Server.Publishing;
 using Skein.Federated.Server.Storage;
 
@@ -65,9 +64,9 @@ internal sealed class PackageSource(CoordinatorStore store, ModelSlot model, Fed
         byte[] content, string hash, PackageRequest request, IServerStreamWriter<PackagePart> parts, CancellationToken cancellationToken)
     {
         await parts.WriteAsync(new PackagePart { Hash = hash, Bytes = content.Length }, cancellationToken).ConfigureAwait(false);
-        for (long start = request.Hash == hash ? Math.Max(0, request.Offset) : 0; start < content.Length; start += RoundDeadline.PartBytes)
+        for (long start = request.Hash == hash ? Math.Max(0, request.Offset) : 0; start < content.Length; start += SharedVectors.PartBytes)
         {
-            ReadOnlyMemory<byte> part = content.AsMemory((int)start, (int)Math.Min(RoundDeadline.PartBytes, content.Length - start));
+            ReadOnlyMemory<byte> part = content.AsMemory((int)start, (int)Math.Min(SharedVectors.PartBytes, content.Length - start));
             await parts.WriteAsync(new PackagePart { Content = UnsafeByteOperations.UnsafeWrap(part) }, cancellationToken)
                 .ConfigureAwait(false);
         }

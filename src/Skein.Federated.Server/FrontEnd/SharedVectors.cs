@@ -5,6 +5,9 @@ namespace Skein.Federated.Server.FrontEnd;
 /// <summary>Holds one copy of each stored vector for as long as any device downloads it. Thread-safe.</summary>
 internal sealed class SharedVectors(CoordinatorStore store)
 {
+    /// <summary>The size of a download's parts. One of 64 KiB with its header would take a buffer on the large object heap.</summary>
+    public const int PartBytes = 16_000;
+
     private readonly Dictionary<string, (Task<byte[]?> Content, int Readers)> vectors = [];
     private readonly Lock access = new();
 

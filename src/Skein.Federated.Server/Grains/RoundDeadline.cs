@@ -6,7 +6,7 @@ namespace Skein.Federated.Server.Grains;
 /// <param name="now">The clock.</param>
 internal sealed class RoundDeadline(TimeSpan roundTime, Func<TimeSpan> now)
 {
-    /// <summary>The size of the parts that vectors travel in.</summary>
+    /// <summary>The progress of a transfer that extends a round.</summary>
     public const int PartBytes = 64 << 10;
 
     /// <summary>The time that a disconnected client has to come back, for example by restarting its process.</summary>
