@@ -91,7 +91,7 @@ internal sealed partial record MaskNames(string File, IReadOnlyDictionary<int, s
         return new(path, names);
     }
 
-    [GeneratedRegex("""^"?\s*(?<value>[0-9]{1,5})(\.0+)?\s*"?\s*[,;|\t]\s*"?(?<name>.+?)"?$""")]
+    [GeneratedRegex("""^"?\s*(?<value>[0-9]{1,5})(\.0+)?\s*"?\s*(?<mark>[,;|\t])\s*("(?<name>.+?)"|(?<name>.+?))(\k<mark>|$)""")]
     private static partial Regex TableRow();
 
     [GeneratedRegex(@"^(?<name>.+?):\s*((?<value>[0-9]{1,3})\s*,\s*){2}(?<value>[0-9]{1,3})\s*(:|$)")]
