@@ -22,8 +22,8 @@ import numpy
 import pydicom
 from pydicom.pixel_data_handlers import util
 
-# JPEG leaves the rounding of its transform and of its colors to the decoder.
-JPEG_TOLERANCE = 3
+# Lossy formats leave the rounding of their transforms and colors to the decoder.
+TOLERANCES = {pydicom.uid.JPEGBaseline8Bit: 3, pydicom.uid.JPEG2000: 1}
 
 
 def read_dicom(path: Path) -> tuple[Any, float]:
@@ -32,11 +32,11 @@ def read_dicom(path: Path) -> tuple[Any, float]:
     # pydicom 2 keeps the bits above BitsStored, so it misses the sign of a 13-bit value.
     unused = data.BitsAllocated - data.BitsStored
     values = data.pixel_array << unused >> unused
-    if data.PhotometricInterpretation.startswith("YBR"):
+    if data.PhotometricInterpretation.startswith("YBR_FULL"):
         values = util.convert_color_space(values, "YBR_FULL", "RGB")
     if data.PhotometricInterpretation == "MONOCHROME1":
         values = (-1 if data.PixelRepresentation else 2**data.BitsStored - 1) - values.astype(numpy.int64)
-    return util.apply_modality_lut(values, data), JPEG_TOLERANCE if data.file_meta.TransferSyntaxUID.is_compressed else 0
+    return util.apply_modality_lut(values, data), TOLERANCES.get(data.file_meta.TransferSyntaxUID, 0)
 
 
 def read_nifti(path: Path) -> tuple[Any, float]:

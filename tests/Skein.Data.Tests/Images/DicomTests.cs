@@ -48,9 +48,9 @@ public sealed class DicomTests : IDisposable
     public void Jpeg_frames_may_span_fragments() => Assert.Equal([40, 40, 200, 200], ReadValues(CreateJpeg()));
 
     [Theory]
-    [InlineData(Implicit + ".4.90", "JPEG 2000 (1.2.840.10008.1.2.4.90)")]
-    [InlineData(Implicit + ".4.70", "JPEG Lossless")]
-    [InlineData(Implicit + ".5", "RLE")]
+    [InlineData(Implicit + ".4.201", "High-Throughput JPEG 2000 (1.2.840.10008.1.2.4.201)")]
+    [InlineData(Implicit + ".4.51", "JPEG Extended")]
+    [InlineData(Implicit + ".4.80", "JPEG-LS")]
     [InlineData("planted", "a private one")]
     public void A_syntax_without_a_codec_is_refused_with_its_converter(string syntax, string name) =>
         MessageAssert.Names($"{name}…gdcmconv --raw", Refuse(CreateSlice().Encode(syntax)));

@@ -2,11 +2,11 @@ using System.IO.Compression;
 
 namespace Skein.Data.Images;
 
-/// <summary>Reads a DICOM file by its transfer syntax. The only codecs are .NET's deflate and Skia's baseline JPEG.</summary>
+/// <summary>Reads a DICOM file by its transfer syntax. A <see cref="DicomCodec"/> decodes compressed frames.</summary>
 internal sealed class DicomFile : IDisposable
 {
     private const string Implicit = "1.2.840.10008.1.2", Explicit = Implicit + ".1", Deflated = Explicit + ".99";
-    private const string BigEndian = Implicit + ".2", BaselineJpeg = Implicit + ".4.50";
+    private const string BigEndian = Implicit + ".2";
     private const int MetaGroup = 2;
 
     private readonly string syntax;
@@ -23,9 +23,6 @@ internal sealed class DicomFile : IDisposable
         header = new(isBigEndian: syntax == BigEndian);
         parser = new(content, header.IsBigEndian);
     }
-
-    // Adobe's marker tells a JPEG decoder that the components are red, green and blue.
-    private static ReadOnlySpan<byte> RgbMarker => [0xFF, 0xEE, 0, 14, 0x41, 0x64, 0x6F, 0x62, 0x65, 0, 100, 0, 0, 0, 0, 0];
 
     /// <exception cref="InvalidDataException">The file is damaged or too large, or has no pixels.</exception>
     public static DicomHeader ReadHeader(Stream file)
@@ -57,7 +54,6 @@ internal sealed class DicomFile : IDisposable
     {
         using var dicom = new DicomFile(file, ReadSyntax(file));
         DicomElement pixels = dicom.ReadUntilPixels();
-        dicom.CheckCodec();
         return dicom.ReadFrames(pixels);
     }
 
@@ -86,32 +82,15 @@ internal sealed class DicomFile : IDisposable
 
     private DicomElement ReadUntilPixels() => parser.ReadUntilPixels(header, hasTypes: syntax != Implicit);
 
-    private void CheckCodec()
-    {
-        if (syntax is Implicit or Explicit or Deflated or BigEndian or BaselineJpeg) return;
-        bool isStandard = syntax.StartsWith(Implicit, StringComparison.Ordinal) && !syntax.AsSpan().ContainsAnyExceptInRange('.', '9');
-        string name = !isStandard ? "a private one" : syntax[Implicit.Length..] switch
-        {
-            ".4.51" => $"JPEG Extended ({syntax})",
-            ".4.57" or ".4.70" => $"JPEG Lossless ({syntax})",
-            ".4.80" or ".4.81" => $"JPEG-LS ({syntax})",
-            ".4.90" or ".4.91" => $"JPEG 2000 ({syntax})",
-            ".4.201" or ".4.202" or ".4.203" => $"High-Throughput JPEG 2000 ({syntax})",
-            ".5" => $"RLE Lossless ({syntax})",
-            _ => syntax,
-        };
-        throw new InvalidDataException(
-            $"its DICOM transfer syntax is {name}, for which Skein has no codec: convert it with GDCM's `gdcmconv --raw IN OUT`");
-    }
-
     private DicomFrame[] ReadFrames(DicomElement pixels)
     {
-        var format = DicomPixels.Describe(header, isDecoded: syntax == BaselineJpeg);
+        DicomCodec? codec = syntax is Implicit or Explicit or Deflated or BigEndian ? null : DicomCodec.Find(syntax);
+        var format = DicomPixels.Describe(header, codec);
         int count = header.Size.Slices;
         bool hasOtherCount = header.Frames.Count > 0 && header.Frames.Count != count;
         if (hasOtherCount || count > ushort.MaxValue) throw DicomHeader.Invalid(DicomTag.NumberOfFrames);
         int length = ScanBytes.CheckSize(header.Size, format.PixelBytes);
-        byte[] bytes = syntax == BaselineJpeg ? DecodeJpeg(format, length) : ReadNative(pixels, format, length);
+        byte[] bytes = codec?.DecodeFrames(parser, header, format) ?? ReadNative(pixels, format, length);
         var frames = new DicomFrame[count];
         int frameBytes = length / count;
         for (int at = 0; at < count; at++)
@@ -137,27 +116,5 @@ internal sealed class DicomFile : IDisposable
         byte[] bytes = content.Read(length + (length % 2));
         ScanBytes.SwapBytes(bytes, Math.Max(format.SampleBytes, pixels.Type is ('O', 'W') ? 2 : 1));
         return bytes;
-    }
-
-    private byte[] DecodeJpeg(DicomPixels format, int length)
-    {
-        List<byte[]> frames = parser.ReadJpegFrames();
-        var shape = new ImageShape(header.Size.Height, header.Size.Width, format.Channels);
-        if (frames.Count != header.Size.Slices || format.SampleBytes != 1 || !frames.TrueForAll(Fits))
-        {
-            throw new InvalidDataException("its JPEG frames are damaged, or do not match its header");
-        }
-
-        bool isRgb = header.ReadText(DicomTag.PhotometricInterpretation) == "RGB";
-        byte[] bytes = GC.AllocateUninitializedArray<byte>(length);
-        foreach ((int at, byte[] frame) in frames.Index())
-        {
-            byte[] jpeg = isRgb ? [.. frame.AsSpan(0, 2), .. RgbMarker, .. frame.AsSpan(2)] : frame;
-            ImageDecoder.Decode(jpeg, shape, bytes.AsSpan(at * shape.Length, shape.Length));
-        }
-
-        return bytes;
-
-        bool Fits(byte[] frame) => frame is [0xFF, 0xD8, ..] && ImageDecoder.Measure(frame) == (shape.Height, shape.Width);
     }
 }

@@ -52,21 +52,32 @@ internal sealed class DicomParser(ScanBytes content, bool isBigEndian)
         else throw DicomHeader.Invalid(element.Tag);
     }
 
-    /// <summary>Reads the JPEG file of each frame from the fragments of the pixel data.</summary>
-    public List<byte[]> ReadJpegFrames()
+    /// <summary>
+    /// Joins the fragments of the pixel data into frames. A frame begins with each fragment that starts like the first, so the table of
+    /// offsets, which may be empty or stale, is not needed.
+    /// </summary>
+    /// <param name="signatureBytes">The number of bytes to compare.</param>
+    /// <param name="mostBytes">The limit for one frame.</param>
+    public IEnumerable<byte[]> ReadCompressedFrames(int signatureBytes, long mostBytes)
     {
-        List<List<byte>> frames = [];
         DicomElement offsets = ReadItem() ?? throw Damaged();
         content.Skip(offsets.Length);
+        List<byte> frame = [];
         while (ReadItem() is { } item)
         {
-            if (content.Position + item.Length > ImageDecoder.MaxBytes || frames.Count > MostFrames) throw Damaged();
+            if (item.Length > mostBytes) throw Damaged();
             byte[] fragment = content.Read((int)item.Length);
-            if (frames is [] || fragment is [0xFF, 0xD8, ..]) frames.Add([]);
-            frames[^1].AddRange(fragment);
+            if (frame.Count >= signatureBytes && fragment.Take(signatureBytes).SequenceEqual(frame.Take(signatureBytes)))
+            {
+                yield return [.. frame];
+                frame.Clear();
+            }
+
+            if (frame.Count + fragment.Length > mostBytes) throw Damaged();
+            frame.AddRange(fragment);
         }
 
-        return frames.ConvertAll(static frame => frame.ToArray());
+        if (frame.Count > 0) yield return [.. frame];
     }
 
     private static InvalidDataException Damaged() => new("its DICOM elements are damaged or too large");

@@ -12,16 +12,18 @@ namespace Skein.Data.Images;
 /// <param name="IsPlanar">Whether each color is stored as a whole plane.</param>
 internal sealed record DicomPixels(string Photometric, int SampleBytes, int Bits, int HighBit, bool IsSigned, bool IsPlanar)
 {
-    private const string Inverted = "MONOCHROME1", Gray = "MONOCHROME2", Rgb = "RGB", Ybr = "YBR_FULL", HalvedYbr = "YBR_FULL_422";
+    public const string Rgb = "RGB", Ybr = "YBR_FULL", HalvedYbr = "YBR_FULL_422";
+
+    private const string Inverted = "MONOCHROME1", Gray = "MONOCHROME2";
 
     public int Channels => Photometric is Inverted or Gray ? 1 : 3;
 
     public int PixelBytes => Photometric == HalvedYbr ? 2 : Channels * SampleBytes;
 
     /// <param name="header">The file's header.</param>
-    /// <param name="isDecoded">Whether a codec produces the samples, whose colors are then interleaved RGB.</param>
+    /// <param name="codec">The codec that produces the samples, or null if they are uncompressed.</param>
     /// <exception cref="InvalidDataException">The layout is invalid or unsupported.</exception>
-    public static DicomPixels Describe(DicomHeader header, bool isDecoded)
+    public static DicomPixels Describe(DicomHeader header, DicomCodec? codec)
     {
         string photometric = header.ReadText(DicomTag.PhotometricInterpretation);
         if (photometric == "PALETTE COLOR")
@@ -29,15 +31,15 @@ internal sealed record DicomPixels(string Photometric, int SampleBytes, int Bits
             throw new InvalidDataException("its pixels are PALETTE COLOR: convert it with GDCM's `gdcmconv --raw --apply-lut IN OUT`");
         }
 
+        if (codec is not null) photometric = codec.DescribeColors(photometric);
         if (photometric is not (Inverted or Gray or Rgb or Ybr or HalvedYbr)) throw DicomHeader.Invalid(DicomTag.PhotometricInterpretation);
         if (header.Has(DicomTag.LutDescriptor)) throw new InvalidDataException("its values need a Modality LUT: export it as a 16-bit PNG");
-        if (isDecoded && photometric is Ybr or HalvedYbr) photometric = Rgb;
         int allocated = header.ReadInteger(DicomTag.BitsAllocated);
         int bits = header.ReadInteger(DicomTag.BitsStored, allocated);
         var format = new DicomPixels(
             photometric, allocated / 8, bits, HighBit: Math.Max(bits - 1, header.ReadInteger(DicomTag.HighBit, 0)),
             IsSigned: header.ReadInteger(DicomTag.PixelRepresentation, 0) == 1,
-            IsPlanar: !isDecoded && header.ReadInteger(DicomTag.PlanarConfiguration, 0) == 1);
+            IsPlanar: codec is null && header.ReadInteger(DicomTag.PlanarConfiguration, 0) == 1);
         if (allocated is not (8 or 16 or 32) || (allocated > 8 && photometric is Ybr or HalvedYbr))
         {
             throw new InvalidDataException($"it has {allocated}-bit {photometric} samples, which Skein does not read: export it as a PNG");
