@@ -8,6 +8,7 @@ internal static class ReleasedScanSkipping
     /// <summary>Makes the scans among some images unreadable, if the task skips them. They stay listed, as samples count them.</summary>
     public static void Mark(IReadOnlyList<ImageEntry> images, ImageTask task)
     {
+        ReleasedCodecSkipping.Mark(images, task);
         if (!Applies(images, task)) return;
         foreach (ImageEntry image in images) image.RefusesScan = true;
     }
@@ -15,6 +16,7 @@ internal static class ReleasedScanSkipping
     /// <summary>Returns a detector's images without the scans, if the task skips them.</summary>
     public static AnnotatedImage[] Remove(AnnotatedImage[] images, ImageTask task, List<Notice> notices)
     {
+        ReleasedCodecSkipping.Mark(images.Select(static image => image.Entry), task);
         AnnotatedImage[] scans = Array.FindAll(images, static image => image.Entry.IsDicom);
         if (scans is [] || !Applies(images.Select(static image => image.Entry), task)) return images;
         notices.Add(NoticeCode.BadRows, $"skipped {Plural.Count(scans.Length, "bad image")}, such as {scans[0].Entry.Path}");

@@ -64,6 +64,9 @@ public sealed class ImageEntry
     /// <summary>Whether it counts as damaged if it is a scan; see <see cref="ReleasedScanSkipping"/>.</summary>
     internal bool RefusesScan { get; set; }
 
+    /// <summary>Whether <see cref="ReleasedCodecSkipping"/> applies to it.</summary>
+    internal bool RefusesNewCodecs { get; set; }
+
     /// <summary>Whether it is named like a DICOM file, or is a series.</summary>
     internal bool IsDicom => !RefusesScan && (Parts is not null || ScanNames.IsDicom(Path));
 
@@ -78,6 +81,7 @@ public sealed class ImageEntry
     /// <exception cref="InvalidDataException">The file is unreadable, damaged or too large; the message names it.</exception>
     public void Decode(ImageShape shape, Span<byte> pixels)
     {
+        ReleasedCodecSkipping.Refuse(this);
         try
         {
             ImageDecoder.Decode(ReadBytes(), shape, pixels);
@@ -170,6 +174,7 @@ public sealed class ImageEntry
 
     private ImageVolume Open(ImageVolume? masked)
     {
+        ReleasedCodecSkipping.Refuse(this);
         ImageVolume volume = Parts is null
             ? Read(file => ScanFormats.Open(file, masked) ?? new PictureVolume(ReadPicture(file)))
             : DicomSeries.Open(Parts);

@@ -23,6 +23,7 @@ internal static class MaskedImages
         SplitSides<MaskedImage> sides = CreateSources(notices.Add).Choose(listed, testData, task.ValidationSplit);
         if (sides.Training is []) throw new InvalidDataException($"{path} has no training split with masks: name the folder to train on");
         ImageEntry[] all = ListEntries([.. sides.Training, .. sides.Validation, .. sides.Test]);
+        ReleasedCodecSkipping.Mark(all, task);
         return (sides, AssignGroups(all, task.GroupColumn, notices.Add));
     }
 

@@ -143,6 +143,7 @@ internal sealed record DataRuleSet(int Version)
     public bool ReadsMaskLayouts => Since(7);
     public bool FitsBlackLevel => Since(6);
     public bool ListsScansAmongImages => Since(6);
+    public bool DecodesCompressedDicom => Since(7);
 
     // Language models
     public bool PretrainsLlama => Since(6);

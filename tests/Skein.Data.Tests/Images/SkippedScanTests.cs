@@ -65,6 +65,22 @@ public sealed class SkippedScanTests : IDisposable
         Assert.Equal(Pictures, images.Training.Verify(skipsDamaged: true, []).Images.Count + images.Validation.Images.Count);
     }
 
+    [Theory]
+    [InlineData(6, 1)]
+    [InlineData(7, 0)]
+    public void Rules_6_skip_a_compressed_scan(int rules, int skipped)
+    {
+        byte[][] frames = [[1, 0, 0, 0, 64, .. new byte[59], 0xFD, 100]];
+        var scan = new TestDicom(2, 2) { [TestDicom.BitsAllocated] = 8, [TestDicom.Pixels] = frames };
+        folder.Save($"set/images/0/{Pictures}.dcm", scan.Encode(TestDicom.Implicit + ".5"));
+
+        var classified = new PreparedImages(PathOf("set/images"), Skipping(rules));
+        var detected = new PreparedDetection(PathOf("set"), Skipping(rules), initial: null);
+
+        Assert.Equal(Pictures + Scans - skipped, classified.Training.Classes.Count + classified.Validation.Classes.Count);
+        Assert.Equal(Pictures + Scans - skipped, detected.Training.Length + detected.Validation.Length);
+    }
+
     private static ImageTask Skipping(int rules) => new() { Rules = new(rules), SkipBadImages = true };
 
     private string PathOf(string name) => Path.Combine(folder.Root, name);

@@ -25,6 +25,9 @@ internal sealed class ImageAccess(bool bypassesCache, long heldBytes, long spool
     /// <summary>False to follow <see cref="ReleasedImageNames"/> and <see cref="ReleasedScanSkipping"/>.</summary>
     public bool ReadsScans { get; private init; }
 
+    /// <summary>True to follow <see cref="ReleasedCodecSkipping"/>.</summary>
+    public bool RefusesNewCodecs { get; private init; }
+
     public ImageSpool Spool { get; } = new(spooledBytes);
 
     /// <summary>The bytes that this rank's compressed shards have unpacked to.</summary>
@@ -40,6 +43,7 @@ internal sealed class ImageAccess(bool bypassesCache, long heldBytes, long spool
         return new(exceedsCache, task.EncodedBytes, spooledBytes: exceedsCache ? room : 0)
         {
             ReadsScans = task.Rules.ListsScansAmongImages,
+            RefusesNewCodecs = ReleasedCodecSkipping.Applies(task),
         };
     }
 

@@ -40,5 +40,9 @@ internal sealed class IndexedImage(ImagePart part, int number, long offset, int 
     public string FindPath() => part.FindPath(this);
 
     /// <summary>Returns it in the form whose errors name it, optionally with another way to read it.</summary>
-    public ImageEntry ToEntry(Func<byte[]>? read = null) => new(FindPath(), Label, read ?? Read) { RefusesScan = !part.Access.ReadsScans };
+    public ImageEntry ToEntry(Func<byte[]>? read = null) => new(FindPath(), Label, read ?? Read)
+    {
+        RefusesScan = !part.Access.ReadsScans,
+        RefusesNewCodecs = part.Access.RefusesNewCodecs,
+    };
 }

@@ -115,6 +115,7 @@ internal sealed class StreamedSplit(
         {
             encoded ??= image.Read();
             if (!access.ReadsScans) ReleasedScanSkipping.Refuse(encoded);
+            if (access.RefusesNewCodecs) ReleasedCodecSkipping.Refuse(image.ToEntry(encoded.ToArray));
             ImageDecoder.Decode(encoded, shape, pixels);
         }
         catch (Exception error) when (ImageEntry.IsDamage(error))

@@ -59,7 +59,8 @@ internal sealed class DicomFile : IDisposable
 
     public void Dispose() => inflated?.Dispose();
 
-    private static string ReadSyntax(Stream file)
+    /// <summary>Returns the transfer syntax, and leaves the stream at the data set.</summary>
+    public static string ReadSyntax(Stream file)
     {
         if (ScanFormats.HasPreamble(ScanFormats.ReadHead(file))) file.Position = ScanFormats.HeadBytes;
         var meta = new DicomHeader(isBigEndian: false);
