@@ -11,6 +11,13 @@ internal static class NewerVectors
     extension(Vector)
     {
         public static Vector<T> Create<T>(T value) => new(value);
+
+        public static Vector<ulong> CreateSequence(ulong start, ulong step)
+        {
+            Span<ulong> lanes = stackalloc ulong[Vector<ulong>.Count];
+            for (int i = 0; i < lanes.Length; i++) lanes[i] = unchecked(start + ((ulong)i * step));
+            return new(lanes);
+        }
     }
 
     extension(Vector128)
