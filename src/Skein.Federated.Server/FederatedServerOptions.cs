@@ -213,6 +213,9 @@ public sealed record FederatedServerOptions
     /// <summary>Whether such sites are refused. Otherwise they are named in a warning, because 8-bit images need no range.</summary>
     internal bool RequiresPixelRange { get; init; }
 
+    /// <summary>Whether the model is a detector that pads its images, which sites of release 0.3.0 stretch.</summary>
+    internal bool PadsImages { get; init; }
+
     /// <summary>Whether to start another training for the enrolled devices, instead of resuming the state's.</summary>
     internal bool StartsNewRun { get; init; }
 

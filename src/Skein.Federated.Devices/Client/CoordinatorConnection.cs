@@ -18,7 +18,7 @@ internal sealed partial class CoordinatorConnection : IDisposable
     public const string RevisionHeader = "skein-revision", RunHeader = "skein-run";
 
     /// <summary>The value of <see cref="RevisionHeader"/>.</summary>
-    public const int Revision = 4;
+    public const int Revision = 5;
 
     /// <summary>The header with <see cref="FederatedClientOptions.HasGroups"/>.</summary>
     public const string GroupsHeader = "skein-groups";

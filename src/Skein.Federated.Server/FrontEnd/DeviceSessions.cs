@@ -19,13 +19,13 @@ internal sealed class DeviceSessions(
     /// <summary>The header with the ID of a session.</summary>
     public const string SessionHeader = "skein-session";
 
-    private const int PixelRangeRevision = 3, PersonalRevision = 4;
+    private const int PixelRangeRevision = 3, PersonalRevision = 4, PaddingRevision = 5;
 
     // The time for this process to start training after another has seen the column statistics complete.
     private static readonly TimeSpan StartTime = TimeSpan.FromSeconds(15);
 
     private readonly FederatedStrategy strategy = options.CreateStrategy();
-    private readonly ConcurrentDictionary<int, bool> earlierSites = new(), sitesWithOwnRange = new();
+    private readonly ConcurrentDictionary<int, bool> earlierSites = new(), sitesWithOwnRange = new(), stretchingSites = new();
     private int hasReportedOldDevice;
 
     private string Optimizer => strategy.Configure(options.Local).Optimizer;
@@ -132,6 +132,7 @@ internal sealed class DeviceSessions(
         CheckRevision(context);
         await NameEarlierSiteAsync(client, context).ConfigureAwait(false);
         await NameSiteWithOwnRangeAsync(client, context).ConfigureAwait(false);
+        await NameStretchingSiteAsync(client, context).ConfigureAwait(false);
         await groups.CheckAsync(client, context).ConfigureAwait(false);
         return client;
     }
@@ -192,6 +193,16 @@ internal sealed class DeviceSessions(
             client,
             $"runs an older version of Skein, which ignores the pixel range {options.PixelRange}. 8-bit images are not affected, but it "
             + "scales 16-bit images differently from the shared model: if the site has any, ask it to upgrade")
+            .ConfigureAwait(false);
+    }
+
+    private async Task NameStretchingSiteAsync(int client, ServerCallContext context)
+    {
+        if (!options.PadsImages || RunGuard.RevisionOf(context) >= PaddingRevision || !stretchingSites.TryAdd(client, true)) return;
+        await WarnAsync(
+            client,
+            "runs an older version of Skein, which stretches the images that this detector pads. If they have other proportions than "
+            + "the schema's, it learns and scores distorted objects: ask the site to upgrade")
             .ConfigureAwait(false);
     }
 

@@ -326,6 +326,7 @@ public sealed record CoordinatorJob : FederatedJob
             Refits = Refit,
             OptionOfCurrentSites = Refit ? "--refit" : GrowsTrees && InitFrom is not null ? "--init-from" : null,
             OptionOfLatestSites = OnlyScores ? "--rounds 0" : null,
+            PadsImages = task.PadsImages,
             PixelRange = task.PixelRange?.Bounds,
             RequiresPixelRange = Schema?.Image?.Range is not null || task.PixelRange is { IncludesBytes: true },
             // Every release that has trees or anomaly detectors also has logarithmic scales.

@@ -70,6 +70,9 @@ internal abstract class FederatedTask
     /// <summary>The range by which all parties read their images, or null.</summary>
     public virtual Skein.Data.Images.PixelRange? PixelRange => null;
 
+    /// <inheritdoc cref="SiteSettings.PadsImages"/>
+    public virtual bool PadsImages => false;
+
     /// <inheritdoc cref="FederatedRecipe.Learner"/>
     public virtual IFederatedLearner? Learner => null;
 

@@ -103,6 +103,8 @@ internal sealed class SchemaFederation : FederatedTask
 
     public override PixelRange? PixelRange => SharedPixelRange.Apply(Schema, sites).Image?.Range;
 
+    public override bool PadsImages => sites is { PadsImages: true };
+
     public override bool SuitsEdgeDevices => !IsPretrained && OwnScore is null && !MapsBytes;
 
     protected override PublishedTask Published =>
