@@ -81,6 +81,32 @@ public sealed class SkippedScanTests : IDisposable
         Assert.Equal(Pictures + Scans - skipped, detected.Training.Length + detected.Validation.Length);
     }
 
+    [Fact]
+    public void A_clip_and_its_thumbnail_hide_no_scans_without_an_extension()
+    {
+        folder.Save("study/cine.mp4", []);
+        folder.Save("study/cine.jpg", []);
+        folder.Save("study/IM1", new TestDicom(1, 1, 0).Encode());
+        List<string> notes = [];
+
+        Assert.Empty(ClipListing.List(PathOf("study"), new()));
+        Assert.Single(ClipListing.List(PathOf("study"), new() { FramesPerSecond = 1, Notice = notes.Add }));
+        Assert.Contains("left out 2 images", Assert.Single(notes));
+    }
+
+    [Fact]
+    public void Rules_6_take_nothing_from_the_cache_about_a_scan_that_they_may_skip()
+    {
+        folder.Save("large.dcm", new TestDicom(1, 1, 0).Encode());
+        var scan = new ImageEntry(PathOf("large.dcm"), label: null);
+        var size = new VolumeSize(Voxels: 1 << 24, VoxelBytes: 2);
+        Assert.True(new VolumeCache(size, scan).IsUsed);
+
+        ReleasedCodecSkipping.Mark([scan], Skipping(6));
+
+        Assert.False(new VolumeCache(size, scan).IsUsed);
+    }
+
     private static ImageTask Skipping(int rules) => new() { Rules = new(rules), SkipBadImages = true };
 
     private string PathOf(string name) => Path.Combine(folder.Root, name);

@@ -22,12 +22,12 @@ internal static class ClipListing
         if (!isPattern && !Directory.Exists(data)) return ClipNames.IsClip(data) ? [data] : [];
         string root = LocalFiles.SplitPattern(data).Root;
         if (root != "" && !Directory.Exists(root)) return [];
-        string[] clips = Find(ClipNames.IsClip);
+        IEnumerable<string> names = LocalFiles.Enumerate(data, ImageSet.IsHidden);
+        string[] clips = Locate(names.Where(ClipNames.IsClip));
         if (clips is []) return [];
 
-        string[] images = Find(ImageSet.IsListed);
-        // DICOM files need no extension.
-        bool hasMoreImages = images.Length > clips.Length || images.Any(TarShard.IsShard) || (images is [] && ImageSet.Holds(data));
+        string[] images = Locate(names.Where(ImageSet.IsListed).Union(ScanNames.FindBareDicom(remote: null, root, names)));
+        bool hasMoreImages = images.Length > clips.Length || images.Any(TarShard.IsShard);
         if (hasMoreImages && options.FramesPerSecond is null)
         {
             NoteUnread(clips, "clip", "images");
@@ -37,14 +37,10 @@ internal static class ClipListing
         if (images is not []) NoteUnread(images, "image", "clips");
         return clips;
 
-        string[] Find(Func<string, bool> isWanted)
-        {
-            IEnumerable<string> names = LocalFiles.Enumerate(data, ImageSet.IsHidden).Where(isWanted);
-            return [.. LocalFiles.InNaturalOrder(names).Select(name => LocalFiles.Join(root, name))];
-        }
+        string[] Locate(IEnumerable<string> found) => [.. LocalFiles.InNaturalOrder(found).Select(name => LocalFiles.Join(root, name))];
 
         void NoteUnread(string[] files, string kind, string read) => options.Notify(NoticeCode.UnusedFile,
             $"read the {read} of {data}, and left out {Plural.Count(files.Length, kind)}, such as {files[0]}: "
-            + $"for those, pass a pattern that ends in *{Path.GetExtension(files[0])}");
+            + "for those, pass a pattern that matches only them");
     }
 }

@@ -20,6 +20,8 @@ internal sealed class VolumeCache
     /// <param name="sources">The images on which the results depend.</param>
     public VolumeCache(VolumeSize size, params ImageEntry[] sources)
     {
+        // A newer run may have stored results about a scan that this one must skip.
+        if (sources.Any(static source => source is { RefusesNewCodecs: true, IsDicom: true })) return;
         if (size.Voxels < FewestVoxels) return;
         ImageEntry[] entries = [.. sources.SelectMany(static source => source.Files)];
         DataFile[] files = Array.ConvertAll(entries, static entry => entry.DescribeFile());
