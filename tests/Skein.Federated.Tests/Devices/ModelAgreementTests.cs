@@ -1,3 +1,4 @@
+using System.Reflection;
 using System.Security.Cryptography.X509Certificates;
 using Grpc.Core;
 using Grpc.Net.Client;
@@ -92,6 +93,29 @@ public sealed class ModelAgreementTests : IDisposable
         if (isFrozen) Assert.Equal(StatusCode.FailedPrecondition, (await Assert.ThrowsAsync<RpcException>(() => asking)).StatusCode);
         else Assert.Equal(1, (await asking).Training.Round);
         await federation.LoggedAsync("client 0 (old?[2J)");
+    }
+
+    [Fact]
+    public async Task Only_a_site_that_would_stretch_a_padded_detectors_images_is_named()
+    {
+        FederatedServerOptions options = federation.Options(1, 2);
+        typeof(FederatedServerOptions).GetProperty("PadsImages", BindingFlags.Instance | BindingFlags.NonPublic)!.SetValue(options, true);
+        await using FederatedServer server = await FederatedServer.StartAsync(Model(), SquaredError, options);
+        FederatedClientOptions device = federation.DeviceOptions(server, 0);
+        using var channel = new CoordinatorChannel(device);
+        var calls = new Federation.FederationClient(channel.Grpc);
+        string token = (await File.ReadAllTextAsync(device.TokenFile)).Trim();
+
+        foreach (int revision in (int[])[CoordinatorConnection.Revision, 4])
+        {
+            string secret = Guid.NewGuid().ToString("N");
+            int client = (await calls.EnrolAsync(new() { EnrolmentToken = token, Secret = secret })).Client;
+            Metadata headers =
+                [new("authorization", $"Bearer {client}.{secret}"), new(CoordinatorConnection.RevisionHeader, $"{revision}")];
+            await calls.DescribeAsync(new(), headers);
+        }
+
+        Assert.StartsWith("client 1", await federation.LoggedAsync("stretches the images"), StringComparison.Ordinal);
     }
 
     [Theory]
