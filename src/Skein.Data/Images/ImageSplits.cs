@@ -82,6 +82,7 @@ internal sealed partial class ImageSplits
     {
         ArchiveExport.Identify([.. Training, .. Validation, .. Test], task.Group);
         if (!task.Rules.LeavesOutScouts) return;
+        if (task.IsolatesImages) Array.ForEach([Training, Validation, Test], ArchiveExport.CheckIsolation);
         Training = ArchiveExport.RemoveExtras(Training, notify, task.Group);
         Validation = ArchiveExport.RemoveExtras(Validation, notify, task.Group);
         Test = ArchiveExport.RemoveExtras(Test, notify, task.Group);

@@ -16,7 +16,13 @@ internal static class MaskedImages
     public static (SplitSides<MaskedImage> Sides, string? GroupColumn) List(
         string path, ImageTask task, List<Notice> notices, SegmenterSpec? model = null)
     {
-        var request = new MaskRequest(notices.Add) { Rules = task.Rules, SkipBad = task.SkipBadImages, Model = model };
+        var request = new MaskRequest(notices.Add)
+        {
+            Rules = task.Rules,
+            SkipBad = task.SkipBadImages,
+            IsolatesImages = task.IsolatesImages,
+            Model = model,
+        };
         MaskedImage[] listed = Open(path, request);
         request = request with { Names = request.Names.UnionBy(MaskNames.Merge(listed), static name => name.Key).ToDictionary() };
         MaskedImage[]? testData = task.TestData is null ? null : ListScored(task.TestData, request);

@@ -106,6 +106,34 @@ public sealed class ArchiveExportTests : IDisposable
         Assert.Equal([mayShow, false, true, true], images.Select(ArchiveExport.MayShowText));
     }
 
+    [Theory]
+    [InlineData("", "is a secondary capture")]
+    [InlineData("237", "would displace all scouts")]
+    [InlineData("7", null)]
+    public void No_private_file_decides_whether_another_is_an_extra(string removedSeries, string? refusal)
+    {
+        TestArchive.Write(Export, patients: 1);
+        foreach (char series in removedSeries) Directory.Delete($"{Export}/PAT0/ST1/SE{series}", recursive: true);
+        var task = new ImageTask { Rules = DataRuleSet.Latest, IsolatesImages = true };
+        var splits = new ImageSplits(Export, task, []);
+
+        Exception? error = Record.Exception(() => splits.RemoveExtras(task, static _ => { }));
+
+        if (refusal is null) Assert.Equal(5, splits.Training.Length);
+        else Assert.Contains(refusal, error?.Message);
+    }
+
+    [Fact]
+    public void No_preview_or_colored_rendering_is_shown_even_if_extras_are_kept()
+    {
+        var rendering = new TestDicom(1, 1, 0, 0, 0) { [TestDicom.Photometric] = "RGB", [TestDicom.Samples] = 3 };
+        ImageEntry[] images = [ScanFolder.ToEntry(rendering.Encode()), new("preview.jpg", label: null)];
+
+        ArchiveExport.Identify(images);
+
+        Assert.Equal([true, true], images.Select(ArchiveExport.MayShowText));
+    }
+
     [Fact]
     public void A_case_is_scored_and_predicted_by_the_mean_of_its_images()
     {

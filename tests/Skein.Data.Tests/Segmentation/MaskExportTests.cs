@@ -126,6 +126,40 @@ public sealed class MaskExportTests : IDisposable
             Assert.Equal([1, 2, 2, 1, 0], image.ReadClasses(data.Spec.Classes)[..5]));
     }
 
+    [Fact]
+    public void Lists_split_a_coco_file()
+    {
+        foreach (char name in "abc") SaveImage($"{name}.png");
+        string images = JsonSerializer.Serialize("abc".Select(static name => new { id = name, file_name = $"{name}.png" }));
+        SaveText("instances.json", $$"""{"categories": [], "images": {{images}}}""");
+        SaveText("train.txt", "a.png");
+        SaveText("val.txt", "b.png");
+        List<Notice> notices = [];
+
+        var sides = MaskedImages.List(folder.Root, new() { Rules = DataRuleSet.Latest }, notices).Sides.EnsureScored();
+
+        Assert.Equal(("a", "b", 1), (JoinNames(sides.Training), JoinNames(sides.Test), ArchiveExportTests.CountUnused(notices)));
+    }
+
+    [Theory]
+    [InlineData("a", "ends like several images")]
+    [InlineData("absent", "is missing")]
+    public void No_private_image_decides_what_a_list_means_for_another(string line, string refusal)
+    {
+        foreach (string name in (string[])["a", "more/a"])
+        {
+            SaveImage($"images/{name}.png");
+            SaveMask($"masks/{name}.png", 1);
+        }
+
+        SaveText("train.txt", line);
+        var task = new ImageTask { Rules = DataRuleSet.Latest };
+        Assert.NotEmpty(MaskedImages.List(folder.Root, task, []).Sides.Training);
+
+        var error = Assert.Throws<InvalidDataException>(() => MaskedImages.List(folder.Root, task with { IsolatesImages = true }, []));
+        Assert.Contains(refusal, error.Message);
+    }
+
     [Theory]
     [InlineData("[]", "annotation 7 has no polygon")]
     [InlineData("[[0, 0, 1e9, 0, 5, 5]]", "annotation 7 is invalid")]

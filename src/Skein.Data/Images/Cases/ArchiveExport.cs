@@ -1,3 +1,5 @@
+using Skein.Data.Csv;
+
 namespace Skein.Data.Images;
 
 /// <summary>Separates the images of an archive's export from the scouts, screens and reports that come with them.</summary>
@@ -10,6 +12,7 @@ internal static class ArchiveExport
     {
         ImageEntry[] files = [.. images.Where(static image => image.IsDicom)];
         if (files is []) return;
+        foreach (ImageEntry image in images) image.IsInArchive = true;
         var found = new DicomIdentity[files.Length];
         if (owners is null) ImageShares.InParallel(files.Length, at => found[at] = Read(files[at]));
         else found = ImageShares.Map(files, owners, at => Read(files[at]));
@@ -24,7 +27,6 @@ internal static class ArchiveExport
     {
         if (!images.Any(static image => image.IsDicom)) return [.. images];
         Identify(images, owners);
-        foreach (ImageEntry image in images) image.IsInArchive = true;
         DicomIdentity[] all = [.. images.Select(static image => image.Identity).OfType<DicomIdentity>()];
         var studies = all.Where(static one => one.Kind == DicomKind.Image).Select(static one => (one.Patient, one.Study)).ToHashSet();
         bool hasImages = all.Any(static one => one.Kind is DicomKind.Image or DicomKind.Secondary);
@@ -57,6 +59,22 @@ internal static class ArchiveExport
         return divides
             ? RemoveExtras(ImageShares.Assign([.. images], name, group), notify, group)
             : group.Together(() => RemoveExtras(images, notify));
+    }
+
+    /// <summary>Requires of private images that each file's own header decides whether it is an extra.</summary>
+    /// <exception cref="InvalidDataException">A file is kept or left out because of the others.</exception>
+    public static void CheckIsolation(ImageEntry[] images)
+    {
+        ImageEntry[] kept = RemoveExtras(images, notify: null);
+        if (Array.Find(kept, static one => one is { IsChosen: false, Identity.Kind: DicomKind.Scout or DicomKind.Screen }) is { } scout)
+        {
+            throw RowIsolation.Refuse($"one ordinary scan would displace all scouts and screens, such as {scout.Path}", "save them as PNG");
+        }
+
+        if (images.Except(kept).FirstOrDefault(static one => one.Identity is { Kind: DicomKind.Secondary }) is { } capture)
+        {
+            throw RowIsolation.Refuse($"{capture.Path} is a secondary capture beside its study's images", "move such files away");
+        }
     }
 
     /// <summary>Returns whether a report must not show an image, because a patient's name may be burned into its pixels.</summary>

@@ -61,8 +61,8 @@ internal readonly partial record struct DicomIdentity(DicomKind Kind, ulong Pati
         _ => false,
     };
 
-    private static bool IsRendered(DicomHeader header) =>
-        header.ReadText(DicomTag.ImageType).StartsWith(@"DERIVED\SECONDARY", StringComparison.OrdinalIgnoreCase);
+    private static bool IsRendered(DicomHeader header) => header.ReadInteger(DicomTag.SamplesPerPixel, 1) > 1
+        || header.ReadText(DicomTag.ImageType).StartsWith(@"DERIVED\SECONDARY", StringComparison.OrdinalIgnoreCase);
 
     private static string ReadStorageClass(DicomHeader header)
     {

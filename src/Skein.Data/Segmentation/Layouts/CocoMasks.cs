@@ -1,6 +1,7 @@
 using System.Text.Json;
 using Skein.Data.Detection;
 using Skein.Data.Images;
+using Skein.Data.Preprocessing;
 
 namespace Skein.Data.Segmentation;
 
@@ -30,13 +31,19 @@ internal sealed class CocoMasks
         CocoFile[] files = CocoFile.Find(folder);
         if (files is []) return [];
         var reader = new CocoMasks(folder, request);
-        MaskedImage[] images = [.. files.SelectMany(reader.Read)];
+        Dictionary<string, RowRole> splits = files.Any(static file => file.Split is not null) ? [] : SplitLists.Read(folder);
+        MaskedImage[] images = [.. files.SelectMany(file => reader.Read(file, splits))];
         foreach (Notice notice in folder.Findings.Notices) request.Notify(notice);
         IEnumerable<string> unlisted = folder.Images.Select(folder.PathOf).Except(images.Select(static one => one.Image.Path));
         UnusedFiles.Note(unlisted, "without COCO annotations", request.Notify);
         IEnumerable<string> others = folder.Others.Except(files.Select(static file => file.Name));
+        if (splits.Count > 0) others = others.Except(SplitLists.Find([.. others], SplitLists.MainTask).Select(static list => list.File));
         UnusedFiles.Note(others.Select(folder.PathOf), UnusedFiles.NoImages, request.Notify);
-        return images;
+        if (!splits.ContainsValue(RowRole.Training)) return images;
+
+        MaskedImage[] omitted = Array.FindAll(images, static one => one.Image.Split is null);
+        UnusedFiles.Note(MaskedImages.ListEntries(omitted), "in no split's list", request.Notify);
+        return Array.FindAll(images, static one => one.Image.Split is not null);
     }
 
     private static Extent Locate(JsonItem annotation) => annotation.Field(Field) switch
@@ -62,7 +69,7 @@ internal sealed class CocoMasks
         }
     }
 
-    private IEnumerable<MaskedImage> Read(CocoFile file)
+    private IEnumerable<MaskedImage> Read(CocoFile file, Dictionary<string, RowRole> splits)
     {
         CocoContents<Extent> contents = file.Read(Locate);
         foreach (string label in contents.Labels.Where(label => !values.ContainsKey(label)))
@@ -86,7 +93,7 @@ internal sealed class CocoMasks
             }
 
             ImageEntry image = folder.EntryOf(name);
-            image.Split = file.Split ?? folder.SplitOf(name);
+            image.Split = splits.TryGetValue(name, out RowRole split) ? split : file.Split ?? folder.SplitOf(name);
             var mask = new ImageEntry($"{source.Path} ({name})", numbering, () => Draw(file, listed, image))
             {
                 File = source.File,

@@ -75,6 +75,7 @@ internal sealed class MaskFolder
     private ImageEntry[] JoinCases(ImageEntry[] files)
     {
         foreach (ImageEntry file in files) file.IsChosen = masks.Contains(FindSubject(file));
+        if (request is { IsolatesImages: true, Rules.LeavesOutScouts: true }) ArchiveExport.CheckIsolation(files);
         if (request.Rules.LeavesOutScouts) files = ArchiveExport.RemoveExtras(files, request.Notify);
         bool mayHaveChannels = request.Rules.ReadsMaskLayouts || request.Model is { Modalities.Count: > 1 };
         if (mayHaveChannels) JoinChannels(files.Where(static file => !file.IsChosen));

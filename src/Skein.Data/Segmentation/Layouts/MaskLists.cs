@@ -1,3 +1,4 @@
+using Skein.Data.Csv;
 using Skein.Data.Detection;
 using Skein.Data.Images;
 using Skein.Data.Preprocessing;
@@ -26,7 +27,7 @@ internal sealed class MaskLists
         if (lists is []) return images;
 
         var reader = new MaskLists(images, folder);
-        var findings = new AnnotationFindings(request.SkipBad);
+        var findings = new AnnotationFindings(request.SkipBad) { IsolatesImages = request.IsolatesImages };
         bool listsAll = false;
         foreach ((string file, RowRole split) in lists)
         {
@@ -55,9 +56,9 @@ internal sealed class MaskLists
     private List<ImageEntry> Read(string file, AnnotationFindings findings)
     {
         string[] lines = [.. folder.Others.ReadLines(file).Select(static line => line.Trim()).Where(static line => line is [not '#', ..])];
-        ImageEntry[][] found = Array.ConvertAll(lines, line => Find(line, file));
+        ImageEntry[][] found = Array.ConvertAll(lines, line => Find(line, file, findings.IsolatesImages));
         bool isUnrelated = !file.Contains("ImageSets/", StringComparison.Ordinal) && found.All(static images => images is []);
-        if (isUnrelated) return [];
+        if (isUnrelated && !findings.IsolatesImages) return [];
 
         folder.Others.MarkUsed(file);
         string path = folder.Others.Locate(file);
@@ -73,12 +74,17 @@ internal sealed class MaskLists
     }
 
     // A line may have the path of another machine, or go on with the name of the mask.
-    private ImageEntry[] Find(string line, string file)
+    private ImageEntry[] Find(string line, string file, bool isolates)
     {
         string[] readings = [line.Trim('"'), line.Split(' ', '\t', ',')[0]];
-        string? ending = readings.SelectMany(static name => ListEndings(name).Concat(ListEndings(ImageSet.RemoveExtension(name))))
-            .FirstOrDefault(byEnding.Contains);
-        if (ending is null) return [];
+        IEnumerable<string> endings = readings.SelectMany(static name => new[] { name, ImageSet.RemoveExtension(name) })
+            .SelectMany(ListEndings);
+        if (isolates && endings.SelectMany(one => byEnding[one]).Distinct().Skip(1).Any())
+        {
+            throw RowIsolation.Refuse($"{line} in {folder.Others.Locate(file)} ends like several images", "give each its own name");
+        }
+
+        if (endings.FirstOrDefault(byEnding.Contains) is not { } ending) return [];
         return [.. byEnding[ending].GroupBy(MeasureNearness).MaxBy(static equals => equals.Key)!];
 
         (int SharedFolders, int Shallowness) MeasureNearness(ImageEntry image)

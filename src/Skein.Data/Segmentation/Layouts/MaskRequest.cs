@@ -9,6 +9,9 @@ internal sealed record MaskRequest(Action<Notice> Notify)
     /// <summary>Whether to skip and count the images that are missing or lack a mask.</summary>
     public bool SkipBad { get; init; }
 
+    /// <inheritdoc cref="Images.ImageTask.IsolatesImages"/>
+    public bool IsolatesImages { get; init; }
+
     /// <summary>The model or schema that the images must suit, or null.</summary>
     public SegmenterSpec? Model { get; init; }
 
