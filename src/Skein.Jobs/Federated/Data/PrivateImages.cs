@@ -26,7 +26,10 @@ internal static class PrivateImages
         int scans = samples.Images!.Count(static image => image.Entry.IsDicom);
         if (scans > 0 && scans < samples.Images!.Length) throw RowIsolation.Refuse($"{path} mixes DICOM files with others", Remedy);
         if (samples.HasGroups) return;
-        if (scans > 0) throw RowIsolation.Refuse($"the DICOM headers of {path} do not tell patients apart", Remedy);
+
+        // With one named patient, a file of a second would regroup all volumes. With none, no single file can.
+        bool namesPatient = samples.Images!.Any(static image => image.Entry.Identity?.Patient is not (null or CellKeys.Missing));
+        if (namesPatient) throw RowIsolation.Refuse($"the DICOM headers of {path} do not tell patients apart", Remedy);
         if (samples.Sizes?.Contains(1) == true) throw RowIsolation.Refuse($"{path} mixes volumes with single images", Remedy);
     }
 }
