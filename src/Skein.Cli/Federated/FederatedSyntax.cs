@@ -13,7 +13,7 @@ internal static class FederatedSyntax
 
     private static readonly Option<string?> Algorithm = NewOption.Text(
         "--strategy", "S",
-        $"Aggregation algorithm: {FederatedJob.StrategyNames} [default: fedavg; fedavgm to segment; fedadam for a table on a fleet]");
+        $"Aggregation algorithm: {FederatedJob.StrategyNames} [default: fedavg; fedavgm to segment; fedadam or fednorm for fleets]");
 
     /// <summary>Returns the flags of every option that simulations or coordinators accept. They count rounds, not epochs.</summary>
     public static IEnumerable<Option> Flags(Strategies accepting)

@@ -51,7 +51,7 @@ internal static class PrivacyTerms
         {
             logger.LogWarning(
                 "only {Present} of {Population} devices (--clients) are connected, so a round has less signal for the same noise. Only "
-                + "fedadam, fedyogi and fedadagrad keep the size of their steps: use one, or set --clients to the number usually online",
+                + "strategies such as fedadam and fednorm keep their step size: use one, or set --clients to the number usually online",
                 present, population);
         }
 

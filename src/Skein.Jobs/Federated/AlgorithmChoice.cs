@@ -18,6 +18,7 @@ internal static class AlgorithmChoice
         new("fedadagrad", static (rate, _) => new FedAdagrad(rate), "RATE", 0.1),
         new("fedadam", static (rate, _) => new FedAdam(rate), "RATE", 0.01),
         new("fedyogi", static (rate, _) => new FedYogi(rate), "RATE", 0.01),
+        new("fednorm", static (rate, _) => new FedNorm(rate), "RATE", 0.01),
         new("fednova", static (_, _) => new FedNova()),
         new("feddyn", static (weight, clients) => new FedDyn(weight, clients), "ALPHA", 0.1),
         new("fedbuff", static (updates, _) => new FedBuff(Whole(updates, "buffered updates")), "UPDATES", 5),

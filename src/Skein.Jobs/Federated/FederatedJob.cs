@@ -48,8 +48,8 @@ public abstract record FederatedJob
     public LoraOptions? Lora { get; init; }
 
     /// <summary>
-    /// The algorithm, such as <c>fedprox:0.1</c>. Default: <c>fedavg</c>, but <c>fedavgm</c> for boxes or masks, and <c>fedadam</c> for a
-    /// table on small devices or with noise on updates. The summary's <see cref="TrainingPlan"/> has the defaults that a run took.
+    /// The algorithm, such as <c>fedprox:0.1</c>. Default: <c>fedavg</c>, but <c>fedavgm</c> for boxes or masks, and <c>fedadam</c> or
+    /// <c>fednorm</c> for a table on small devices or with noise on updates. The summary's <see cref="TrainingPlan"/> has a run's values.
     /// </summary>
     public string Strategy { get => givenStrategy ?? Defaults.Strategy; init => givenStrategy = value; }
 

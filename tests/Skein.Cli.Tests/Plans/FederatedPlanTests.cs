@@ -31,7 +31,7 @@ public sealed class FederatedPlanTests : IDisposable
 
     [Theory]
     [InlineData(null, "mlp", "fedadam")]
-    [InlineData(PrivacyScope.Clients, "linear", "fedadam")]
+    [InlineData(PrivacyScope.Clients, "linear", "fednorm")]
     [InlineData(PrivacyScope.Samples, "linear", "fedavg")]
     public async Task Small_devices_learn_a_rare_class_by_default(PrivacyScope? scope, string model, string strategy)
     {
@@ -96,7 +96,7 @@ public sealed class FederatedPlanTests : IDisposable
         await foreach (Task party in Task.WhenEach((Task)edge.RunAsync(), site.RunAsync(), server)) await party;
 
         TrainSummary run = (await server).Summary;
-        Assert.Equal(("fedadam", 2 * 8L), (run.Strategy, run.Steps));
+        Assert.Equal(("fednorm", 2 * 8L), (run.Strategy, run.Steps));
         Assert.InRange(run.TestMetrics!["auc"], 0.9, 1);
     }
 

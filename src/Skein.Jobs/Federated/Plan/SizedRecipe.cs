@@ -36,8 +36,8 @@ internal sealed record SizedRecipe(string Model, Hyperparameters Local, Federati
     public static string? FindClassicOption(FederatedJob job)
     {
         bool takesLocalSteps = job.Privacy.Scope == PrivacyScope.Samples;
-        string strategy = takesLocalSteps ? FederatedJob.DefaultStrategy : TableRecipes.ServerOptimizer;
-        if (job.GivenStrategy is { } given && given.Split(':')[0] != strategy) return "--strategy";
+        string[] suited = takesLocalSteps ? [FederatedJob.DefaultStrategy] : [TableRecipes.NetworkStrategy, TableRecipes.LinearStrategy];
+        if (job.GivenStrategy is { } given && !suited.Contains(given.Split(':')[0])) return "--strategy";
         if (job.Lora is not null) return "--lora";
         string[] ofSteps = takesLocalSteps ? [] : ["--local-epochs", "--batch-size"];
         return Array.Find(["--optimizer", "--learning-rate", .. ofSteps], job.Spec.Has);

@@ -7,22 +7,22 @@ namespace Skein.Jobs;
 /// <summary>The <see cref="SizedRecipe"/>s, as pure functions of a job's options and sizes. Every device can run their plain SGD.</summary>
 internal static class TableRecipes
 {
-    public const string ServerOptimizer = "fedadam";
+    public const string NetworkStrategy = "fedadam", LinearStrategy = "fednorm";
 
     // Stands for all rows of a client.
     private const int FullBatch = 1 << 16;
 
     private const int GradientRounds = 100;
-    private const double NetworkServerRate = 0.01, LinearServerRate = 0.06;
+    private const double NetworkServerRate = 0.01, LinearServerRate = 0.015;
 
     // Below this signal-to-noise ratio, a network gains too little for hundreds of times the traffic of a linear model.
     private const double NetworkSignal = 2500;
 
-    // The best rate falls only slowly with the signal, since Adam already divides by the noise.
+    // A network's rate falls only slowly with the signal, since Adam already divides by the noise.
     private const double SignalExponent = 1 / 6.0;
 
     // The norm at which a client's gradient is clipped, if --clip is 1.
-    private const double GradientNorm = 0.25;
+    private const double GradientNorm = 0.5;
 
     private const int PrivateStepsPerEpoch = 16;
     private const double PrivateDistance = 4;
@@ -45,12 +45,13 @@ internal static class TableRecipes
     {
         bool isPrivate = job.Privacy.Scope is not null;
         double rate = isLinear ? LinearServerRate : NetworkServerRate;
-        if (isPrivate) rate *= Math.Min(1, Math.Pow(EstimateSignal(job, job.Size) / NetworkSignal, SignalExponent));
-        // The noise of the steps adds up with the square root of their number.
-        rate *= Math.Sqrt((double)GradientRounds / Math.Max(GradientRounds, CountRounds(job)));
+        if (isPrivate && !isLinear) rate *= Math.Min(1, Math.Pow(EstimateSignal(job, job.Size) / NetworkSignal, SignalExponent));
+        // The noise of the steps adds up with the square root of their number. Only a linear model bears a higher rate in a short run.
+        int fewestRounds = isLinear ? FederationDefaults.Usual.Rounds : GradientRounds;
+        rate *= Math.Sqrt((double)GradientRounds / Math.Max(fewestRounds, CountRounds(job)));
 
         var local = new Hyperparameters(Epochs: 1, FullBatch, LocalTraining.Sgd, isPrivate ? 1 / GradientNorm : 1);
-        var defaults = new FederationDefaults(ChooseRounds(job.Privacy), ServerOptimizer, AdjustRate(job, rate));
+        var defaults = new FederationDefaults(ChooseRounds(job.Privacy), isLinear ? LinearStrategy : NetworkStrategy, AdjustRate(job, rate));
         string assumption = job.Size.Samples is null ? " (assumed without --device-samples)" : "";
         return new(model, local, defaults, isPrivate ? "the private recipe" : $"the recipe for small devices{assumption}");
     }
