@@ -49,6 +49,20 @@ public sealed class NiftiTests
         Assert.Equal((4, 2, 3), ToEntry(sagittal).MeasureVolume());
     }
 
+    [Theory]
+    [InlineData(1, 0.5f, 0.75f, 0.5f)]
+    [InlineData(1, 0, 1, 1)]
+    [InlineData(3, 0.5f, 1, 1)]
+    public void An_sform_of_unit_steps_leaves_the_spacing_to_pixdim(float sliceStep, float firstPixDim, float width, float height)
+    {
+        const int SliceStep = SRow + 40;
+        byte[] file = Encode("102");
+        Write(file, SliceStep, sliceStep);
+        Write<float>(file, PixDim, 1, firstPixDim, 0.75f, 10);
+        ImageVolume volume = ToEntry(file).OpenVolume();
+        Assert.Equal((width, height), (volume.Spacing.X, volume.Spacing.Y));
+    }
+
     [Fact]
     public void A_mask_with_an_identity_matrix_is_refused_instead_of_mirrored()
     {

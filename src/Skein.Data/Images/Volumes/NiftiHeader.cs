@@ -88,6 +88,18 @@ internal sealed class NiftiHeader
         return header;
     }
 
+    /// <summary>Returns the width and height of a view's pixels in millimeters; zero if they are unknown.</summary>
+    public Vector2 MeasurePixel(VolumeAxis[] view)
+    {
+        const float Rounding = 1e-4f;
+
+        // Some writers put only directions into the sform, and leave the spacing to pixdim.
+        bool hasUnitSteps = Array.TrueForAll(Geometry.Steps, static step => Math.Abs(step.Length() - 1) < Rounding);
+        var declared = new Vector2((float)spacings[1 + view[0].Stored], (float)spacings[1 + view[1].Stored]);
+        bool isDeclared = float.IsNormal(declared.X * declared.Y);
+        return Unit * (hasUnitSteps && isDeclared ? Vector2.Abs(declared) : Geometry.Turn(view).Spacing);
+    }
+
     /// <summary>Returns a NIfTI-1 header with this geometry, for unsigned labels of one or two bytes.</summary>
     public byte[] EncodeForMask(int labelBytes)
     {

@@ -25,7 +25,7 @@ internal sealed class NiftiVolume : ImageVolume
 
     public override VolumeGeometry? Geometry => header.IsOriented ? header.Geometry.Turn(Order.Axes) : null;
 
-    public override Vector2 Spacing => header.Unit * header.Geometry.Turn(Order.Axes).Spacing;
+    public override Vector2 Spacing => header.MeasurePixel(Order.Axes);
 
     public override VoxelOrder Order { get; }
 
