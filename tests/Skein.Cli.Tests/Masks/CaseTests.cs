@@ -44,6 +44,11 @@ public sealed class CaseTests : IDisposable
         await InProcess.RefusesAsync("…case3_0000.nii has 1 channel, but the model reads 2…", "evaluate", Run, $"{folder}/apart");
         File.WriteAllText($"{folder}/apart/dataset.json", """{"channel_names": {"1": "T2", "0": "ADC"}}""");
         await InProcess.RefusesAsync("…has the channels ADC, T2, but the model reads T2, ADC…", "evaluate", Run, $"{folder}/apart");
+        foreach (string input in new[] { "imagesTr", "imagesTr/", "imagesTr/case1_*", "imagesTr/case1_0000.nii" })
+        {
+            string path = $"{folder}/apart/{input}";
+            await InProcess.RefusesAsync("…has the channels ADC, T2…", "predict", Run, path, "--output", $"{folder}/c");
+        }
     }
 
     [Fact]

@@ -62,7 +62,7 @@ internal sealed class MaskFolder
     /// <exception cref="InvalidDataException">A <c>dataset.json</c> has the model's channels in another order.</exception>
     public ImageEntry[] ListInputs()
     {
-        if (request.Model is { Modalities.Count: > 1 } model) model.Modalities.CheckOrder(MaskNames.Read(Others, request.Rules));
+        if (request.Model is { Modalities.Count: > 1 } model) model.Modalities.CheckOrder(ReadChannelNames());
         UnusedFiles.Note(Images.SelectMany(static image => image.Masks).Distinct(), "the masks of other images", request.Notify);
         Others.NoteUnused(request.Notify);
 
@@ -71,6 +71,13 @@ internal sealed class MaskFolder
     }
 
     private string FindSubject(ImageEntry image) => MaskLayout.FindSubject(GetName(image));
+
+    // The usual input is imagesTs, whose dataset.json lies beside it.
+    private MaskNames[] ReadChannelNames()
+    {
+        SideFiles? above = Others.Names.Contains(DatasetJson.FileName) ? null : Others.FindAbove(DatasetJson.FileName);
+        return MaskNames.Read(above ?? Others, request.Rules);
+    }
 
     private ImageEntry[] JoinCases(ImageEntry[] files)
     {

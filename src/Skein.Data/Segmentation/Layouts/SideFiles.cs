@@ -18,6 +18,15 @@ internal sealed class SideFiles(RemoteFiles? remote, string root, string[] names
     /// <inheritdoc cref="AnnotatedFolder.ReadLines"/>
     public string[] ReadLines(string name) => AnnotatedFolder.SplitLines(AnnotatedFolder.Read(remote, root, name));
 
+    /// <summary>Returns the file of this name beside a local folder, or beside the folder of a single image; or null.</summary>
+    public SideFiles? FindAbove(string name)
+    {
+        if (remote is not null) return null;
+        string start = Path.TrimEndingDirectorySeparator(Path.GetFullPath(root == "" ? "." : root));
+        string? parent = Path.GetDirectoryName(File.Exists(start) ? Path.GetDirectoryName(start) : start);
+        return parent is not null && File.Exists(Path.Join(parent, name)) ? new SideFiles(remote: null, parent, [name]) : null;
+    }
+
     public void MarkUsed(string name) => used.Add(name);
 
     public void NoteUnused(Action<Notice> notify) => UnusedFiles.Note(names.Except(used).Select(Locate), UnusedFiles.NoImages, notify);
