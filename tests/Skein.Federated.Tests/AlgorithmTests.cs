@@ -49,6 +49,17 @@ public sealed class AlgorithmTests
         }
     }
 
+    [Theory]
+    [InlineData(1)]
+    [InlineData(50)]
+    public void FedNorm_steps_alike_at_any_scale_and_after_a_restart(float scale)
+    {
+        var strategy = new FedNorm(0.1);
+        Assert.Equal(0.1, Move(strategy, scale), 1e-5);
+        var restarted = new FedNorm(0.1) { Memory = strategy.Memory };
+        Assert.Equal(0.1 * (0.09 + 0.05) / Math.Sqrt(0.0099 + 0.0025), Move(restarted, scale / 2), 1e-5);
+    }
+
     [Fact]
     public void Robust_strategies_choose_as_by_hand()
     {
