@@ -21,6 +21,9 @@ internal readonly record struct SliceGrid(SlicePlane Plane, bool KeepsScale = fa
     // Beyond these multiples of the input's side, a header's spacing is more likely wrong than right.
     private const double LeastExtent = 0.1, MostExtent = 4;
 
+    // The scans of one protocol rarely differ more in their field of view.
+    private const double UsualExtentFactor = 1.5;
+
     private static readonly string?[] PlaneNames = [null, "sagittal", "coronal", "axial"];
 
     /// <summary>Reads the fields of a model or a schema.</summary>
@@ -57,6 +60,15 @@ internal readonly record struct SliceGrid(SlicePlane Plane, bool KeepsScale = fa
         (int Height, int Width) content = (Round(extent.Y / pixel, input.Height), Round(extent.X / pixel, input.Width));
         (int, int) canvas = (Math.Max(content.Height, input.Height), Math.Max(content.Width, input.Width));
         return new(order, new((height, width), content, canvas), input) { GuessesScale = Spacing is not null && !isPlausible };
+    }
+
+    /// <summary>Returns whether an image has an unusual extent at exactly 1 mm, which writers store for an unknown spacing.</summary>
+    public bool DoubtsSpacing(Vector2 spacing, ScanTransform transform)
+    {
+        if (Spacing is null || spacing != Vector2.One) return false;
+        (int height, int width) = transform.Box.Content;
+        double extent = (double)Math.Max(height, width) / Math.Max(transform.Input.Height, transform.Input.Width);
+        return extent is > UsualExtentFactor or < 1 / UsualExtentFactor;
     }
 
     private static int Round(double side, int ofInput) =>

@@ -103,6 +103,7 @@ internal sealed record SegmenterSpec(ImagePreprocessing Input, MaskClasses Class
         if (SlicePlanes.Differ(view.Plane, Grid.Plane)) flaws |= ScanFlaws.OtherPlane;
         if (!Grid.KeepsScale && transform.Box.Distortion > MostDistortion) flaws |= ScanFlaws.Stretched;
         if (transform.GuessesScale) flaws |= ScanFlaws.GuessedScale;
+        if (Grid.DoubtsSpacing(view.Spacing, transform)) flaws |= ScanFlaws.DefaultSpacing;
         return flaws;
     }
 

@@ -113,6 +113,18 @@ public sealed class ScanGeometryTests : IDisposable
     }
 
     [Theory]
+    [InlineData(768, 1, true)]
+    [InlineData(192, 1, true)]
+    [InlineData(400, 1, false)]
+    [InlineData(192, 0.9f, false)]
+    public void One_millimeter_is_doubted_if_it_gives_an_unusual_size(int side, float millimeters, bool isDoubted)
+    {
+        var grid = new SliceGrid(SlicePlane.Axial, KeepsScale: true, Spacing: 3);
+        var spacing = new Vector2(millimeters);
+        Assert.Equal(isDoubted, grid.DoubtsSpacing(spacing, grid.Plan(new([side, side, 1]), spacing, (128, 128))));
+    }
+
+    [Theory]
     [InlineData(6, "missing…2|orientation…3|stretches…4")]
     [InlineData(7, "missing…2")]
     public void Training_and_prediction_name_the_scans_that_a_model_distorts(int rules, string expected)

@@ -221,7 +221,10 @@ public sealed class AnnotatedImagesTests : IDisposable
 
         var data = new PreparedDetection(root, new(), new(ImagePreprocessing.ForImageNet(new(32, 32, 3)), ["dog", "cat"], []));
 
-        Assert.Contains("'dog', so", Assert.Single(data.Notices.Texts(NoticeLevel.Warning)), StringComparison.Ordinal);
+        Assert.Collection(
+            data.Notices.Texts(NoticeLevel.Warning),
+            static warning => Assert.Contains("stretches 5 of 5 images", warning, StringComparison.Ordinal),
+            static warning => Assert.Contains("'dog', so", warning, StringComparison.Ordinal));
     }
 
     [Fact]

@@ -11,6 +11,7 @@ internal enum ScanFlaws
     OtherPlane = 8,
     Stretched = 16,
     GuessedScale = 32,
+    DefaultSpacing = 64,
 }
 
 /// <summary>Names the images that have <see cref="ScanFlaws"/>.</summary>
@@ -79,6 +80,9 @@ internal static class ScanWarnings
                 + $"them to NIfTI, {Retrain}"),
             ScanFlaws.Stretched => new(NoticeCode.ImageGeometry,
                 $"this model stretches images to one shape, which distorts {images}: frame them like its training images, {Retrain}"),
+            ScanFlaws.DefaultSpacing => new(NoticeCode.ImageGeometry,
+                $"the pixels of {images} measure exactly 1 mm, which gives them an unusual size for this model: if they were saved with "
+                + "an identity matrix, save them with their true spacing"),
             _ => new(NoticeCode.ImageGeometry,
                 $"the pixel spacing of {images} is absent or implausible, so they are taken to be as wide as the model's usual scan: "
                 + "save them with their spacing in millimeters"),
