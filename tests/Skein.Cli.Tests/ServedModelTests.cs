@@ -50,6 +50,17 @@ public sealed class ServedModelTests : IDisposable
         Assert.Contains("ward", error.Message);
     }
 
+    [Fact]
+    public async Task A_site_fetches_nothing_from_a_training_beyond_its_schema()
+    {
+        await federation.StartAsync(Job);
+        DeviceJob site = federation.Device("site", "") with { Schema = Schema with { Columns = [Schema.Columns[0]] } };
+
+        var error = await Assert.ThrowsAsync<UsageException>(() => site.FetchModelAsync());
+
+        Assert.Contains("ward", error.Message);
+    }
+
     /// <returns>The warning that the final model is withheld, or null.</returns>
     private async Task<string?> TrainAsync(CoordinatorJob job, IEnumerable<string> testRows)
     {

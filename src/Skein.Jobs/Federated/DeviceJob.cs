@@ -100,7 +100,7 @@ public sealed record DeviceJob
     });
 
     /// <summary>Enrols if necessary, and saves the latest published model in <see cref="RunDirectory"/>. It reads no data.</summary>
-    /// <exception cref="UsageException">There is no <see cref="RunDirectory"/>.</exception>
+    /// <exception cref="UsageException">There is no <see cref="RunDirectory"/>, or the job exceeds <see cref="Schema"/>.</exception>
     /// <exception cref="FederatedException">The coordinator has published no model folder, refuses, or is unreachable.</exception>
     public Task<PublishedModel> FetchModelAsync(CancellationToken cancellationToken = default) => Boundary.RunAsync(_ =>
     {
@@ -112,7 +112,15 @@ public sealed record DeviceJob
     private async Task<PublishedModel> FetchIntoAsync(string run, CancellationToken cancellationToken)
     {
         var folder = new PublishedFolder(run);
-        using var device = new DeviceClient(Options with { Subscriber = folder });
+        FederatedClientOptions options = Options with { Subscriber = folder, Sent = Options.Sent ?? new(Options) };
+        if (Schema is not null)
+        {
+            FederationInfo info = await FederationInfo.FetchAsync(options, cancellationToken: cancellationToken);
+            string? asked = JobSchema.FindText(info);
+            CheckSchema(asked is null ? null : Usage.OfData(() => DataSchema.Parse(asked, "the coordinator's schema")));
+        }
+
+        using var device = new DeviceClient(options);
         await device.FetchPublishedAsync(cancellationToken);
         return folder.Current ?? throw new FederatedException(
             $"the coordinator at {Options.Server} has published no model for sites yet: it needs --publish-every, and that many rounds");
@@ -130,6 +138,16 @@ public sealed record DeviceJob
             Schema = Options.Schema is { } path ? SchemaFiles.Load(path) : Schema,
         };
         return await RunFollower.RepeatAsync(() => job.JoinLatestRunAsync(files, cancellationToken), Options.Logger);
+    }
+
+    /// <exception cref="UsageException">The coordinator's schema is missing, or exceeds this site's <see cref="Schema"/>.</exception>
+    internal void CheckSchema(DataSchema? asked)
+    {
+        if (Schema is not { } accepted) return;
+        if (asked is null) throw new UsageException("this site accepts only jobs within its --schema, and this job has no schema");
+        if (Usage.OfData(() => SchemaLimits.FindExcess(asked, accepted)) is not { } excess) return;
+        throw new UsageException(
+            $"the coordinator's job is not within this site's --schema, because {excess}: agree on one schema. No data was sent");
     }
 
     /// <exception cref="UsageException">The coordinator's option names a column that this site keeps to itself.</exception>

@@ -243,7 +243,7 @@ internal sealed class WorkloadTask(Workload? workload, string? model) : Federate
     {
         job.RefuseColumnOptions();
         if (job.Compare) throw new UsageException("--compare needs --data, and a coordinator with a schema");
-        if (job.Schema is not null) throw new UsageException("this site accepts only jobs within its --schema, and this job has no schema");
+        job.CheckSchema(asked: null);
         return job.Model is null ? this : new WorkloadTask(Workload, job.Model).With(Lora);
     }
 

@@ -236,9 +236,8 @@ internal sealed class SchemaFederation : FederatedTask
 
         if (job.GroupColumn is null) job.CheckSplit("--group-column", Options.GroupColumn);
         if (job.TimeColumn is null) job.CheckSplit("--time-column", Options.TimeColumn);
-        if (job.Schema is null || Usage.OfData(() => SchemaLimits.FindExcess(Schema, job.Schema)) is not { } excess) return this;
-        throw new UsageException(
-            $"the coordinator's job is not within this site's --schema, because {excess}: agree on one schema. No data was sent");
+        job.CheckSchema(Schema);
+        return this;
     }
 
     public override void StartFrom(InitialModel initial)
