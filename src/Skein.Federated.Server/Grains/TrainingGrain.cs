@@ -191,6 +191,14 @@ internal sealed partial class TrainingGrain(
         }
     }
 
+    /// <summary>Returns the number of updates that the connected devices must be able to supply before a round opens.</summary>
+    internal static int CountUpdatesToOpen(FederatedServerOptions settings)
+    {
+        // Its devices arrive one by one, so a round would open just before it has enough of them for a secure sum.
+        bool isStanding = settings.RoundInterval is not null || settings.PublishEvery is not null;
+        return isStanding ? FewestInSum(settings) : settings.MinimumClients;
+    }
+
     private async Task ReplaceAsync(TrainingState next)
     {
         await stored.ReplaceAsync(next);
@@ -266,11 +274,11 @@ internal sealed partial class TrainingGrain(
     private async Task<int[]> GatherAsync()
     {
         attendance.BeginWait();
+        int fewest = CountUpdatesToOpen(options);
         for (int reported = -1; ; await arrival.WaitAsync(Pause, end.Token))
         {
             int[] clients = attendance.Available(state.Working);
-            bool areEnough = clients.Length > 0
-                && FederatedSimulation.ClientsOf(clients.Length, options.Fraction) >= options.MinimumClients;
+            bool areEnough = clients.Length > 0 && FederatedSimulation.ClientsOf(clients.Length, options.Fraction) >= fewest;
             bool isDue = options.RoundInterval is { } interval && (state.Completed > 0 || attendance.Waited >= interval);
             if (areEnough && (isDue || attendance.IsComplete(clients.Length, state.Expected, options.Clients))) return clients;
             if (state.Expected is null || attendance.Waited < TimeToReturn || clients.Length == reported) continue;
@@ -279,7 +287,7 @@ internal sealed partial class TrainingGrain(
             reported = clients.Length;
             options.Logger.LogWarning(
                 "round {Round} is waiting for clients: {Connected} connected, {Reason}", state.Completed + 1, reported,
-                areEnough ? $"{state.Expected} expected" : $"too few for the minimum of {options.MinimumClients} updates");
+                areEnough ? $"{state.Expected} expected" : $"too few for the minimum of {fewest} updates");
         }
     }
 

@@ -58,6 +58,18 @@ public sealed class WaitingTests
         Assert.Equal(end, FirstSecond(() => deadline.IsOver([0, 1], static client => client == 0, minimum: 2)));
     }
 
+    [Theory]
+    [InlineData(false, 2, 2)]
+    [InlineData(true, 2, 3)]
+    [InlineData(true, 5, 5)]
+    public void A_standing_round_waits_for_the_devices_that_its_sum_needs(bool isSecure, int minimum, int awaited)
+    {
+        using var federation = new LocalFederation();
+        var options = federation.Options(rounds: 1, clients: 5) with { MinimumClients = minimum, SecureAggregation = isSecure };
+        Assert.Equal(awaited, TrainingGrain.CountUpdatesToOpen(options with { RoundInterval = RoundTime }));
+        Assert.Equal(awaited, TrainingGrain.CountUpdatesToOpen(options with { PublishEvery = 1 }));
+    }
+
     [Fact]
     public void A_withdrawn_client_can_return_and_a_revoked_one_cannot()
     {
