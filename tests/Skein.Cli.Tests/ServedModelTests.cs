@@ -61,6 +61,23 @@ public sealed class ServedModelTests : IDisposable
         Assert.Contains("ward", error.Message);
     }
 
+    [Fact]
+    public async Task A_site_keeps_its_summary_only_beside_the_model_that_it_describes()
+    {
+        CoordinatorJob job = Job with { ServeFor = TimeSpan.Zero };
+        await federation.RunAsync(job, _ => federation.Site("site", ListVisits(0, 40)));
+        await federation.StartAsync(job with { NewRun = true, AlwaysPublish = true, ServeFor = JobFederation.Timeout });
+        DeviceJob site = federation.Device("site", "");
+        await site.FetchModelAsync();
+        string summary = await File.ReadAllTextAsync(federation.PathOf("site-run/summary.json"));
+        await federation.AwaitDevicesAsync(federation.Site("other", ListVisits(1, 40)).RunAsync());
+
+        await site.FetchModelAsync();
+
+        Assert.False(File.Exists(federation.PathOf("site-run/summary.json")));
+        Assert.Equal(summary, await File.ReadAllTextAsync(federation.PathOf("site-run/replaced-summary.json")));
+    }
+
     /// <returns>The warning that the final model is withheld, or null.</returns>
     private async Task<string?> TrainAsync(CoordinatorJob job, IEnumerable<string> testRows)
     {

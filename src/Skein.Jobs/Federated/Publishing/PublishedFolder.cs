@@ -15,6 +15,8 @@ internal sealed class PublishedFolder(string run) : ModelSubscriber
     /// <summary>The folder of a final model that was not published.</summary>
     public const string WithheldName = "withheld-model";
 
+    private const string ReplacedSummary = "replaced-summary.json";
+
     private readonly string log = Path.Combine(run, "published.jsonl");
     private PublishedModel? current;
 
@@ -26,11 +28,19 @@ internal sealed class PublishedFolder(string run) : ModelSubscriber
     /// <summary>Replaces the model by a packed one.</summary>
     public void Install(PublishedModel model, byte[] package)
     {
+        string folder = Path.Combine(run, ModelFolder.Name);
+        string summary = Path.Combine(run, RunFiles.Summary);
+        bool hasResult = File.Exists(summary) && EarlierPersonalModel.HasWeights(folder);
+        string? described = hasResult ? EarlierPersonalModel.HashWeights(folder) : null;
         EarlierPersonalModel.Replace(run, () =>
         {
-            ModelFiles.Stage(Path.Combine(run, ModelFolder.Name), [], staged => ModelPackage.Unpack(package, staged));
+            ModelFiles.Stage(folder, [], staged => ModelPackage.Unpack(package, staged));
             PublishedResults.RemovePersonalModels(run);
         });
+
+        // A report would show that score and epsilon for the new weights.
+        bool isOutdated = hasResult && EarlierPersonalModel.HashWeights(folder) != described;
+        if (isOutdated) File.Move(summary, Path.Combine(run, ReplacedSummary), overwrite: true);
 
         // With that file, commands would take the model for the result of an earlier run.
         File.Delete(Path.Combine(run, RunFiles.PreviousSummary));

@@ -35,9 +35,9 @@ internal static class EarlierPersonalModel
         }
     }
 
-    private static bool HasWeights(string folder) => File.Exists(Path.Combine(folder, ModelFolder.WeightsFile));
+    public static bool HasWeights(string folder) => File.Exists(Path.Combine(folder, ModelFolder.WeightsFile));
 
-    private static string HashWeights(string folder)
+    public static string HashWeights(string folder)
     {
         using FileStream weights = File.OpenRead(Path.Combine(folder, ModelFolder.WeightsFile));
         return Convert.ToHexStringLower(SHA256.HashData(weights))[..12];
