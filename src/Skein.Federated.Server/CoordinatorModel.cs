@@ -1,4 +1,5 @@
 using System.Runtime.InteropServices;
+using Grpc.Core;
 using Skein.Federated.Devices;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Server.Grains;
@@ -81,6 +82,8 @@ internal sealed class CoordinatorModel : IDisposable
 /// <param name="run">See <see cref="FederatedServerOptions.Run"/>.</param>
 internal sealed class ModelSlot(Statistics.StatisticsPlan? plan, int run = 0)
 {
+    private static readonly TimeSpan StartTime = TimeSpan.FromSeconds(10);
+
     private readonly TaskCompletionSource filled = new(TaskCreationOptions.RunContinuationsAsynchronously);
 
     public Statistics.StatisticsPlan? Plan => plan;
@@ -114,6 +117,18 @@ internal sealed class ModelSlot(Statistics.StatisticsPlan? plan, int run = 0)
     {
         Preprocessing = preprocessing;
         filled.SetResult();
+    }
+
+    /// <summary>
+    /// Waits until <see cref="CurrentGrain"/> is right. A restarted process listens before it has rebuilt its model, and the grain of the
+    /// finished statistics would tell a device that it has no part in the open sum.
+    /// </summary>
+    /// <exception cref="RpcException">The process is still starting, and the device should retry.</exception>
+    public async Task AwaitPhaseAsync()
+    {
+        Task started = WasFinished.Task;
+        await started.WaitAsync(StartTime).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+        if (!started.IsCompleted) throw new RpcException(new Status(StatusCode.Unavailable, "the coordinator is starting"));
     }
 
     /// <summary>Returns the grain that devices are working for now.</summary>

@@ -17,6 +17,7 @@ internal sealed class AnswerReceiver(IGrainFactory grains, CoordinatorStore stor
         if (!await parts.MoveNext(cancellationToken).ConfigureAwait(false)) throw UpdateReceiver.Refusal("the answer is empty");
         AnswerPart first = parts.Current;
         var late = new UpdateReply { Outcome = Outcome.Late };
+        await model.AwaitPhaseAsync().ConfigureAwait(false);
         IRoundsGrain rounds = model.CurrentGrain(grains);
         if (await rounds.ExpectedBytesAsync(client, first.Round).ConfigureAwait(false) is not { } expected) return late;
         byte[] piece = await ReadPieceAsync(parts, expected, cancellationToken).ConfigureAwait(false);

@@ -281,6 +281,7 @@ internal sealed partial class FederationService(
     /// <summary>Returns the caller, and the grain that it works for: that of the column statistics until the model exists.</summary>
     private async Task<(int Client, IRoundsGrain Rounds)> IdentifyInPhaseAsync(ServerCallContext context)
     {
+        await model.AwaitPhaseAsync().ConfigureAwait(false);
         IRoundsGrain rounds = model.CurrentGrain(grains);
         Task<int> client = rounds is ITrainingGrain
             ? sessions.IdentifyAsync(context, mayPrecedeJoin: true)

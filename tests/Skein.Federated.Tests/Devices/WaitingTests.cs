@@ -1,3 +1,4 @@
+using Skein.Federated.Server;
 using Skein.Federated.Server.FrontEnd;
 using Skein.Federated.Server.Grains;
 
@@ -65,9 +66,21 @@ public sealed class WaitingTests
     public void A_standing_round_waits_for_the_devices_that_its_sum_needs(bool isSecure, int minimum, int awaited)
     {
         using var federation = new LocalFederation();
-        var options = federation.Options(rounds: 1, clients: 5) with { MinimumClients = minimum, SecureAggregation = isSecure };
+        FederatedServerOptions options = federation.Options(1, clients: 5) with { MinimumClients = minimum, SecureAggregation = isSecure };
         Assert.Equal(awaited, TrainingGrain.CountUpdatesToOpen(options with { RoundInterval = RoundTime }));
         Assert.Equal(awaited, TrainingGrain.CountUpdatesToOpen(options with { PublishEvery = 1 }));
+    }
+
+    [Fact]
+    public async Task A_message_of_a_sum_waits_until_a_restarted_coordinator_has_read_its_state()
+    {
+        var slot = new ModelSlot(plan: null);
+        Task message = slot.AwaitPhaseAsync();
+        Assert.False(message.IsCompleted);
+
+        slot.WasFinished.SetResult(false);
+
+        await message;
     }
 
     [Fact]
