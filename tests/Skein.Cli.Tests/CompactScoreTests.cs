@@ -93,6 +93,30 @@ public sealed class CompactScoreTests : IDisposable
     }
 
     [Fact]
+    public async Task A_site_whose_limit_forbids_the_score_is_not_awaited()
+    {
+        PrivacySettings privacy = new() { Scope = PrivacyScope.Samples, NoiseMultiplier = 2, DeviceSamples = 1000 };
+        CoordinatorJob job = JobOf(Three, sites: 1) with { Privacy = privacy, RoundTime = TimeSpan.FromHours(1) };
+
+        (TrainSummary scored, DeviceResult[] sites) = await RunAsync(limit: 100);
+        (TrainSummary unscored, _) = await RunAsync(limit: 0.999 * sites[0].Epsilon!.Value);
+
+        Assert.NotNull(scored.TestMetrics);
+        Assert.Null(unscored.TestMetrics);
+        Assert.Equal(2, unscored.Rounds);
+
+        async Task<(TrainSummary, DeviceResult[])> RunAsync(double limit)
+        {
+            using var fresh = new JobFederation();
+            return await fresh.RunAsync(job, _ =>
+            {
+                DeviceJob site = fresh.Device("site", Write(0, 1000)) with { TestData = Write(2000, 1000) };
+                return site with { Options = site.Options with { Policy = new() { MaximumEpsilon = limit } } };
+            });
+        }
+    }
+
+    [Fact]
     public async Task A_private_simulation_pays_for_a_threshold_that_finds_the_rare_class()
     {
         var job = new SimulationJob

@@ -100,7 +100,6 @@ internal static class ClientCommand
             CertificateAuthority = parsed.GetValue(Authority),
             StateDirectory = parsed.GetValue(State) ?? UsualState(certificate ?? tokenFile, address, data ?? part),
             Client = hasPartition ? client % clients : null,
-            Schema = fetches ? parsed.GetValue(Schema) : null,
             Members = parsed.GetValue(Members),
             AcceptedSites = parsed.GetValue(AcceptedSites),
             Policy = PrivacyPolicySyntax.Read(parsed),

@@ -15,6 +15,10 @@ internal sealed partial class FederationService
     public override async Task<TaskReply> NextTask(NextTaskRequest request, ServerCallContext context)
     {
         int client = await sessions.IdentifyAsync(context).ConfigureAwait(false);
+        // A device whose privacy budget forbids an answer says nothing, and just asks for its next task.
+        bool hasLeftOpenQuery = watch.Current.Scoring?.Open?.Round.Number == request.LeftQuery;
+        if (hasLeftOpenQuery) await Training.LeaveQueryAsync(client, request.LeftQuery).ConfigureAwait(false);
+
         var visit = Guid.NewGuid();
         TimeSpan stay = request.HasVisitMilliseconds ? TimeSpan.FromMilliseconds(request.VisitMilliseconds) : TimeSpan.MaxValue;
         bool isWaiting = false;

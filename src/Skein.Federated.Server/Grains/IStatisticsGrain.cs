@@ -11,6 +11,9 @@ internal interface IRoundsGrain : IGrainWithIntegerKey
     /// <summary>Notes that a waiting client has disconnected, unless it has checked in again.</summary>
     Task LeaveAsync(int client, Guid visit);
 
+    /// <summary>Stops waiting for a client in one query, which it has answered or declined.</summary>
+    Task LeaveQueryAsync(int client, int round);
+
     /// <summary>Stops waiting for a client that has withdrawn or was revoked.</summary>
     Task RemoveAsync(int client, bool isRevoked);
 

@@ -33,6 +33,14 @@ internal abstract partial class RoundsGrain
         return Task.FromResult(true);
     }
 
+    public Task LeaveQueryAsync(int client, int round)
+    {
+        if (!Awaits(client, round)) return Task.CompletedTask;
+        deadline.Abandon(client);
+        arrival.Set();
+        return Task.CompletedTask;
+    }
+
     protected static int FewestInSum(FederatedServerOptions options) =>
         Math.Max(options.MinimumClients, ProtectedSum.MinimumUpdates(null, options.SecureAggregation, 0));
 
