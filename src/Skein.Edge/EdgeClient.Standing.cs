@@ -39,6 +39,7 @@ public sealed partial class EdgeClient
     public async Task<PublishedModel?> FetchModelAsync(CancellationToken cancellationToken = default)
     {
         using var call = new ExclusiveCall(this);
+        served.SkipsOversized = false;
         await device.FetchPublishedAsync(cancellationToken).ConfigureAwait(false);
         return Published;
     }
@@ -60,6 +61,7 @@ public sealed partial class EdgeClient
     {
         var data = new LocalData(options.Data, records, connection.Logger);
         bool hasRows = HasRows(data);
+        served.SkipsOversized = hasRows;
 
         // A device with rows checks them before it enrols.
         if (Client is not null || !hasRows) visit.IsFinished = await device.FetchPublishedAsync(cancellationToken).ConfigureAwait(false);

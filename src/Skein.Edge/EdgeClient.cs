@@ -35,7 +35,7 @@ public sealed partial class EdgeClient : IDisposable
         ArgumentNullException.ThrowIfNull(connection);
         (this.connection, this.options) = (connection, options ??= new());
         foreach (string path in new[] { options.Data, options.TestData }.OfType<string>()) _ = Rows.ReadCsv(path, batchSize: 1).Any();
-        served = new DeviceModel(connection.StateDirectory, LargestDownload);
+        served = new DeviceModel(connection.StateDirectory, LargestDownload, connection.Logger);
         device = new DeviceClient(connection with { Subscriber = served, CheckRowPrivacy = OnnxTrainer.RefuseSamplePrivacy });
         try
         {
@@ -133,6 +133,7 @@ public sealed partial class EdgeClient : IDisposable
     {
         Use(null);
         served.Run = run.Run;
+        served.SkipsOversized = true;
         data.Words = JobSchema.Find(run)?.FindWords();
         bool holdsOut = run.EdgeHoldsOut && options.TestData is null;
         data.HoldOut = holdsOut && JobSchema.Find(run) is { } schema ? new(schema, () => device.Client!.Value, data) : null;

@@ -1,3 +1,4 @@
+using System.IO.Compression;
 using Skein.Edge;
 using Skein.Export;
 using Skein.Federated;
@@ -76,6 +77,40 @@ public sealed class ServedModelTests : IDisposable
 
         Assert.False(File.Exists(federation.PathOf("site-run/summary.json")));
         Assert.Equal(summary, await File.ReadAllTextAsync(federation.PathOf("site-run/replaced-summary.json")));
+    }
+
+    [Fact]
+    public async Task A_published_model_above_the_memory_limit_does_not_keep_a_device_out_of_a_smaller_training()
+    {
+        const int Limit = 1 << 20;
+        CoordinatorJob large = Job with
+        {
+            CreateTrainingPackage = static (model, loss, description) => Pad(TrainingGraph.CreatePackage(model, loss, description), Limit),
+        };
+        await TrainAsync(large, ListVisits(1, 40));
+        CoordinatorJob smaller = Job with { NewRun = true, AlwaysPublish = true, ServeFor = TimeSpan.Zero };
+        Task<FederatedResult> server = await federation.StartAsync(smaller);
+        DeviceJob site = federation.Site("watch", ListVisits(2, 40));
+        using var watch = new EdgeClient(site.Options, new() { Data = site.Data, MemoryLimit = Limit });
+
+        Assert.Contains($"{Limit}", (await Record.ExceptionAsync(() => watch.FetchModelAsync()))?.Message);
+        Assert.Equal(2, await watch.RunAsync().WaitAsync(JobFederation.Timeout));
+
+        await server;
+        Assert.Equal(2, watch.Published?.Training);
+    }
+
+    private static byte[] Pad(byte[] package, int bytes)
+    {
+        using var padded = new MemoryStream();
+        padded.Write(package);
+        using (var zip = new ZipArchive(padded, ZipArchiveMode.Update))
+        {
+            using Stream padding = zip.CreateEntry("padding", CompressionLevel.NoCompression).Open();
+            padding.Write(new byte[bytes]);
+        }
+
+        return padded.ToArray();
     }
 
     /// <returns>The warning that the final model is withheld, or null.</returns>

@@ -1,6 +1,7 @@
 using System.Runtime.InteropServices;
 using System.Text.Json;
 using System.Text.Json.Serialization;
+using Microsoft.Extensions.Logging;
 using Skein.Collectives.Files;
 using Skein.Federated;
 using Skein.Federated.Devices;
@@ -11,11 +12,13 @@ namespace Skein.Edge.Federation;
 /// <summary>The model that a device serves, and the record of where it came from. The caller holds the folder's lock.</summary>
 /// <param name="folder">The state directory.</param>
 /// <param name="largest">The size limit of a download.</param>
-internal sealed partial class DeviceModel(string folder, long largest) : ModelSubscriber
+/// <param name="logger">Receives warnings.</param>
+internal sealed partial class DeviceModel(string folder, long largest, ILogger logger) : ModelSubscriber
 {
     public const int LargestPackage = 1 << 30;
 
     private Origin origin = new();
+    private int skipped;
 
     public string ModelPath => Path.Combine(folder, "model.onnx");
 
@@ -25,6 +28,9 @@ internal sealed partial class DeviceModel(string folder, long largest) : ModelSu
 
     /// <summary>The <see cref="FederationInfo.Run"/> that the device trains for.</summary>
     public int Run { get; set; }
+
+    /// <summary>Whether a published model above the size limit is only a warning, as the current training's may be smaller.</summary>
+    public bool SkipsOversized { get; set; }
 
     private string OriginPath => Path.Combine(folder, "model-origin.json");
 
@@ -62,6 +68,20 @@ internal sealed partial class DeviceModel(string folder, long largest) : ModelSu
     }
 
     protected override async Task AdoptAsync(PublishedOffer offer, CoordinatorConnection coordinator, CancellationToken cancellationToken)
+    {
+        if (SkipsOversized && offer.Number == skipped) return;
+        try
+        {
+            await InstallAsync(offer, coordinator, cancellationToken).ConfigureAwait(false);
+        }
+        catch (Exception error) when (SkipsOversized && error.InnerException is SizeLimitException)
+        {
+            skipped = offer.Number;
+            logger.LogWarning("this device skips published model {Number}, which exceeds MemoryLimit: {Reason}", skipped, error.Message);
+        }
+    }
+
+    private async Task InstallAsync(PublishedOffer offer, CoordinatorConnection coordinator, CancellationToken cancellationToken)
     {
         byte[] known = ReadPackage();
         if (await DownloadAsync(known, PublishedFile.TrainingPackage).ConfigureAwait(false) is not { } archive) return;

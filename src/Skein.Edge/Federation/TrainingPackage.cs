@@ -6,6 +6,7 @@ using System.Text.Json;
 using System.Text.Json.Serialization;
 using Skein.Collectives.Files;
 using Skein.Edge.Runtime;
+using Skein.Federated.Devices;
 
 namespace Skein.Edge.Federation;
 
@@ -93,7 +94,9 @@ public sealed partial class TrainingPackage
         ZipArchiveEntry entry = zip.GetEntry(name) ?? throw new InvalidDataException($"{Name} lacks {name}");
         if (entry.Length > largest)
         {
-            throw new InvalidDataException($"{name} of {Name} has {entry.Length} bytes, more than this device's memory limit of {largest}");
+            throw new InvalidDataException(
+                $"{name} of {Name} has {entry.Length} bytes, more than this device's memory limit of {largest}",
+                new SizeLimitException());
         }
 
         var content = new byte[entry.Length];

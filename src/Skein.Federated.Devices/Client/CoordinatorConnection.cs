@@ -176,7 +176,9 @@ internal sealed partial class CoordinatorConnection : IDisposable
 
         byte[] Allocate(long bytes) => bytes >= 0 && bytes <= largest
             ? new byte[bytes]
-            : throw new FederatedException($"the training package of {options.Server} has {bytes} bytes, and the limit is {largest}");
+            : throw new FederatedException(
+                $"the training package of {options.Server} has {bytes} bytes, and the limit is {largest}",
+                new SizeLimitException());
     }
 
     /// <summary>Waits for a query of the column statistics, or for their end.</summary>
