@@ -16,6 +16,8 @@ namespace Skein.Federated.Devices;
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed partial class DeviceClient : IDisposable
 {
+    private static readonly TimeSpan ShortEvaluation = TimeSpan.FromSeconds(5);
+
     private readonly FederatedClientOptions options;
     private readonly DeviceState state;
     private readonly PolicyGuard policy;
@@ -225,7 +227,7 @@ public sealed partial class DeviceClient : IDisposable
                 Settings = [.. finished.Settings];
                 trainer.Finish(last);
                 Evaluation? evaluation =
-                    isPrivate ? null : await EvaluateAsync(trainer, Scored ?? last, cancellationToken).ConfigureAwait(false);
+                    isPrivate ? null : await EvaluateFinalAsync(trainer, Scored ?? last, cancellationToken).ConfigureAwait(false);
                 if (Scored is not null) trainer.Finish(last);
                 await coordinator.LeaveAsync(evaluation, cancellationToken).ConfigureAwait(false);
                 return accepted;
@@ -419,6 +421,15 @@ public sealed partial class DeviceClient : IDisposable
 
         long Compressed(string method) =>
             CompressedVector.LargestLength(CompressionSpec.Parse(method), trainer.Length, CountSharedStatistics(trainer));
+    }
+
+    // Behind a proxy, only calls show the coordinator that a long evaluation is worth waiting for.
+    private async Task<Evaluation?> EvaluateFinalAsync(ILocalTrainer trainer, float[] parameters, CancellationToken cancellationToken)
+    {
+        Task<Evaluation?> evaluation = EvaluateAsync(trainer, parameters, cancellationToken);
+        await Task.WhenAny(evaluation, Task.Delay(ShortEvaluation, CancellationToken.None)).ConfigureAwait(false);
+        await coordinator.AttendAsync(evaluation).ConfigureAwait(false);
+        return await evaluation.ConfigureAwait(false);
     }
 
     private static async Task<Evaluation?> EvaluateAsync(ILocalTrainer trainer, float[] parameters, CancellationToken cancellationToken)

@@ -1,5 +1,4 @@
 using System.Collections.ObjectModel;
-using System.Diagnostics;
 using System.Net;
 using System.Runtime.CompilerServices;
 using System.Security.Cryptography;
@@ -179,14 +178,7 @@ public sealed partial class FederatedServer : IAsyncDisposable
         float[] final = await AskAsync(() => store.ReadVectorAsync(host.Watch.Current.Model), cancellationToken).ConfigureAwait(false);
         model.Value.Global.Write(model.Value.AppendHead(final));
         await DeliverFinalModelAsync([.. members], cancellationToken).ConfigureAwait(false);
-        try
-        {
-            ClientEvaluations = await UnlessFailedAsync(training.EvaluationsAsync()).ConfigureAwait(false);
-        }
-        catch (Exception error) when (TrainingWatch.IsTakenOver(error))
-        {
-            // The devices' reports were lost with the silo that received them.
-        }
+        await ReadEvaluationsAsync().ConfigureAwait(false);
     }
 
     /// <summary>Returns the name and status of a device; null if no device has that number.</summary>
@@ -382,33 +374,6 @@ public sealed partial class FederatedServer : IAsyncDisposable
     {
         await Task.WhenAny(work, host.Failure).ConfigureAwait(false);
         return host.Failure.IsCompleted ? throw await host.Failure.ConfigureAwait(false) : await work.ConfigureAwait(false);
-    }
-
-    /// <summary>Waits for late devices, and for those <paramref name="members"/> of earlier rounds whose session is still open.</summary>
-    private async Task DeliverFinalModelAsync(int[] members, CancellationToken cancellationToken)
-    {
-        DeviceRecord?[] devices = await AskAsync(() => host.Grains.DescribeAsync(members), cancellationToken).ConfigureAwait(false);
-        FinalDelivery delivery = host.Delivery;
-        delivery.Begin([.. members.Where((_, index) => devices[index] is { Session: not null, IsRevoked: false })]);
-        if (WasFinished && options is { HasSchema: true, PublishEvery: null })
-        {
-            List<DeviceStatus> enrolled = await AskAsync(host.Grains.ListAsync, cancellationToken).ConfigureAwait(false);
-            delivery.Invite(enrolled.Where(static site => !site.IsRevoked).Select(static site => site.Client));
-        }
-
-        bool isReported = false;
-        for (var clock = Stopwatch.StartNew(); !delivery.IsOver() && !host.Failure.IsCompleted;)
-        {
-            await Task.Delay(Glance, cancellationToken).ConfigureAwait(false);
-            if (isReported || clock.Elapsed < FinalDelivery.Grace / 2) continue;
-            isReported = true;
-            options.Logger.LogWarning("training is complete; waiting for {Clients} to fetch the final model", List(delivery.Pending));
-        }
-
-        if (delivery.Pending is not [_, ..] pending || options.PublishEvery is not null) return;
-        options.Logger.LogWarning("{Clients} did not fetch the final model: restart this server to offer it again", List(pending));
-
-        static string List(int[] clients) => clients.Length > 10 ? $"{clients.Length} clients" : $"client {string.Join(", ", clients)}";
     }
 
     private async Task WriteDownAsync(RoundLedger ledger, RoundRecord round, CancellationToken cancellationToken)

@@ -8,7 +8,7 @@ using Skein.Workloads;
 
 namespace Skein.Cli.Tests;
 
-/// <summary>Devices of earlier releases that join once the preprocessing is agreed.</summary>
+/// <summary>Devices that join once the preprocessing is agreed, or are late for the final model.</summary>
 [Trait("Tier", "Full")]
 public sealed class FederatedLateDeviceTests : IDisposable
 {
@@ -17,6 +17,28 @@ public sealed class FederatedLateDeviceTests : IDisposable
     private readonly JobFederation federation = new();
 
     public void Dispose() => federation.Dispose();
+
+    [Fact]
+    public async Task The_results_are_stored_while_a_device_still_lacks_the_final_model()
+    {
+        Task<FederatedResult> server = await federation.StartAsync(new() { Schema = Schema, Rounds = 1, MinimumClients = 1 });
+        string[] rows = ["x,y", .. Enumerable.Range(0, 200).Select(static row => $"{row},{row % 7}")];
+        string file = TaskSamples.Lines(federation.PathOf(""), "rows.csv", rows);
+        DeviceJob late = federation.Device("late", file);
+        var task = SchemaFederation.Of(new SimulationJob { Schema = Schema });
+        using DeviceData data = await DeviceData.LoadAsync(late, task, new(file, null), default);
+        using var model = data.Model;
+        using var connection = new CoordinatorConnection(late.Options, DeviceState.Peek(late.Options.StateDirectory));
+        await connection.JoinAsync(ModuleSignature.Of(model), hasOwnData: true, default, OptimizerSupport.Named);
+
+        await federation.Device("prompt", file).RunAsync().WaitAsync(JobFederation.Timeout);
+        while (!server.IsCompleted && !File.Exists(federation.PathOf("run/summary.json"))) await Task.Delay(50);
+
+        Assert.False(server.IsCompleted);
+        Assert.Equal(JobFederation.ChecksumOf(federation.PathOf("prompt-run")), JobFederation.ChecksumOf(federation.PathOf("run")));
+        await connection.LeaveAsync(new Evaluation { Loss = 42, Samples = 10 }, default);
+        Assert.Contains(42, (await server).Summary.ClientLosses!);
+    }
 
     [Theory]
     [InlineData("x", false)]

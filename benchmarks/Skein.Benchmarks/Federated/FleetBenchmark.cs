@@ -61,6 +61,7 @@ internal sealed class FleetBenchmark(string folder, int port, double stay)
             await AwaitFileAsync("nginx.pid", proxy, end.Token);
             Task[] devices = [.. Enumerable.Range(0, count).Select(device => ComeAndGoAsync(device, end.Token))];
             await AwaitFileAsync("run/summary.json", server, end.Token);
+            await server.WaitForExitAsync(end.Token);
             await end.CancelAsync();
             await Task.WhenAll(devices).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
             Report(count);

@@ -147,12 +147,14 @@ internal sealed partial class FederationService(
         {
             if (content is null) throw new RpcException(new(StatusCode.NotFound, "the requested vector belongs to a round that has ended"));
             var progress = new TransferProgress(Training, new Transfer(client, request.Hash, IsUpload: false));
+            CancellationToken connection = DeviceSessions.ConnectionOf(context);
             for (long start = Math.Max(0, request.Offset); start < content.Length; start += SharedVectors.PartBytes)
             {
                 int length = (int)Math.Min(SharedVectors.PartBytes, content.Length - start);
                 var part = new Part { Content = UnsafeByteOperations.UnsafeWrap(content.AsMemory((int)start, length)) };
                 await responseStream.WriteAsync(part, context.CancellationToken).ConfigureAwait(false);
                 await progress.ReportAsync(start + length).ConfigureAwait(false);
+                delivery.See(client, connection);
                 if (watch.Current is { IsFinished: true } view && view.Model == request.Hash) delivery.Advance(client, start + length);
             }
         }

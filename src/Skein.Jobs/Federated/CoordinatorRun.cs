@@ -74,6 +74,8 @@ internal sealed partial class CoordinatorRun(CoordinatorJob job, FederatedTask t
         if (job.PublishEvery is not null) FollowPublished(server, run.FullPath);
         RoundClock clock = run.StartClock(server.HadRounds);
         var rounds = new List<RoundRecord>();
+        // Late devices must not hold the results back. Their reports are added afterwards.
+        server.OnDeliveryDelayed = () => ConcludeAsync(server, options, run, rounds, clock, cancellationToken);
         await foreach (RoundRecord measured in server.RoundsAsync(cancellationToken))
         {
             // The workload's test data say nothing about a task that the devices bring.
@@ -89,6 +91,15 @@ internal sealed partial class CoordinatorRun(CoordinatorJob job, FederatedTask t
                 + FederatedSummary.Describe(record.Evaluation));
         }
 
+        return await ConcludeAsync(server, options, run, rounds, clock, cancellationToken);
+    }
+
+    public void Dispose() => data?.Dispose();
+
+    private async Task<FederatedResult> ConcludeAsync(
+        FederatedServer server, FederatedServerOptions options, FederatedRun run, List<RoundRecord> rounds, RoundClock clock,
+        CancellationToken cancellationToken)
+    {
         RoundPrivacy? privacy = rounds[^1].Round.Privacy;
         if (privacy is not null && rounds.Count < job.Rounds)
         {
@@ -164,8 +175,6 @@ internal sealed partial class CoordinatorRun(CoordinatorJob job, FederatedTask t
 
         return await run.ConcludeAsync(outcome);
     }
-
-    public void Dispose() => data?.Dispose();
 
     private void AdoptCountsGroups(bool countsGroups)
     {

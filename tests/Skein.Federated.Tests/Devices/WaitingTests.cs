@@ -114,6 +114,40 @@ public sealed class WaitingTests
         }));
     }
 
+    [Theory]
+    [InlineData(0, 70)]
+    [InlineData(200, 270)]
+    public void A_connection_that_a_proxy_keeps_open_does_not_hide_a_departure(int lastCall, int end)
+    {
+        using var proxy = new CancellationTokenSource();
+        var delivery = new FinalDelivery(RoundTime, Now);
+        delivery.Join(0, proxy.Token);
+        delivery.Join(1, proxy.Token);
+        delivery.Release(1);
+        delivery.Begin([]);
+        Assert.Equal(end, FirstSecond(() =>
+        {
+            if (seconds <= lastCall && seconds % 20 == 0) delivery.See(0, proxy.Token);
+            return delivery.IsOver();
+        }));
+    }
+
+    [Fact]
+    public void Devices_that_keep_returning_do_not_prolong_the_final_wait()
+    {
+        var delivery = new FinalDelivery(RoundTime, Now);
+        for (int client = 0; client < 1000; client++) delivery.Join(client, new CancellationToken(canceled: true));
+        delivery.Begin([]);
+
+        // One returns each second, and needs three for the model.
+        Assert.Equal(13, FirstSecond(() =>
+        {
+            delivery.Join(seconds, CancellationToken.None);
+            if (seconds >= 3) delivery.Release(seconds - 3);
+            return delivery.IsOver();
+        }));
+    }
+
     private TimeSpan Now() => TimeSpan.FromSeconds(seconds);
 
     private RoundDeadline OpenRound(bool isResumed)
