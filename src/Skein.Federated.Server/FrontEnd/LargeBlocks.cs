@@ -1,4 +1,5 @@
 using System.Buffers;
+using System.Collections.Concurrent;
 using Microsoft.AspNetCore.Connections;
 
 namespace Skein.Federated.Server.FrontEnd;
@@ -7,20 +8,28 @@ namespace Skein.Federated.Server.FrontEnd;
 /// Memory for what comes over connections, in blocks of 64 KiB: with the web server's own, of 4 KiB, an update of a megabyte takes 256
 /// calls of the system, and as many pieces to put together. Thread-safe.
 /// </summary>
-/// <remarks>Even an idle connection holds several blocks, so a fleet's thousands get small ones once 64 MiB are in use.</remarks>
+/// <remarks>
+/// The blocks are kept for reuse. The shared pool keeps only a few dozen, so each burst of a fleet's calls would leave hundreds of
+/// megabytes of garbage. While all 64 MiB are in use, connections get small blocks from that pool.
+/// </remarks>
 internal sealed class LargeBlocks : MemoryPool<byte>, IMemoryPoolFactory<byte>
 {
     private const int BlockBytes = 64 << 10, MostBlocks = 1024;
 
-    private int rented;
+    private readonly ConcurrentQueue<byte[]> free = new();
+    private int created;
 
     public override int MaxBufferSize => Shared.MaxBufferSize;
 
     public override IMemoryOwner<byte> Rent(int minBufferSize = -1)
     {
-        if (Volatile.Read(ref rented) >= MostBlocks) return Shared.Rent(minBufferSize);
-        Interlocked.Increment(ref rented);
-        return new Block(this, ArrayPool<byte>.Shared.Rent(Math.Max(minBufferSize, BlockBytes)));
+        if (minBufferSize > BlockBytes) return Shared.Rent(minBufferSize);
+        if (free.TryDequeue(out byte[]? content)) return new Block(this, content);
+        if (Volatile.Read(ref created) >= MostBlocks) return Shared.Rent(minBufferSize);
+        Interlocked.Increment(ref created);
+
+        // The collector never copies a pinned block, so its unused pages stay untouched.
+        return new Block(this, GC.AllocateUninitializedArray<byte>(BlockBytes, pinned: true));
     }
 
     public MemoryPool<byte> Create(MemoryPoolOptions? options = null) => this;
@@ -33,9 +42,7 @@ internal sealed class LargeBlocks : MemoryPool<byte>, IMemoryPoolFactory<byte>
 
         public void Dispose()
         {
-            if (Interlocked.Exchange(ref content, null) is not { } returned) return;
-            ArrayPool<byte>.Shared.Return(returned);
-            Interlocked.Decrement(ref pool.rented);
+            if (Interlocked.Exchange(ref content, null) is { } returned) pool.free.Enqueue(returned);
         }
     }
 }
