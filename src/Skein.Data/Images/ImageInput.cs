@@ -54,7 +54,9 @@ internal static class ImageInput
                 $"images are resized to {shape.Width}×{shape.Height}{(task.Size is null ? "; --image-size changes that" : "")}");
         }
 
-        long scans = task.Group.Total(images.Count(static image => image.IsDicom || ScanNames.IsNifti(image.Path)));
+        // A stream's sample has nameless stand-ins for other ranks' images, which would pass for DICOM files without an extension.
+        IEnumerable<ImageEntry> named = images.Where(static image => image.Path != "");
+        long scans = task.Group.Total(named.Count(static image => image.IsDicom || ScanNames.IsNifti(image.Path)));
         shape = shape with { TurnsScans = scans > 0 && task.Rules.KeepsScanGeometry };
         return DeepRange.Fit(images, shape, task, notices);
     }
