@@ -16,6 +16,9 @@ public sealed class StoredFormat(string name, int version)
     /// <summary>The name of the JSON file that records a directory's storage format and version.</summary>
     public const string MarkerName = "format.json";
 
+    /// <summary>The name of the format of a coordinator's state. Its marker replaces that of a run directory in the same folder.</summary>
+    internal const string CoordinatorName = "skein-coordinator";
+
     /// <summary>The storage format of a run directory, which holds a run's configuration, summary, metrics and event logs.</summary>
     public static StoredFormat RunDirectory { get; } = new("skein-run", 1);
 
@@ -67,7 +70,10 @@ public sealed class StoredFormat(string name, int version)
             while (reader.Read() && reader.TokenType == JsonTokenType.PropertyName)
             {
                 bool isVersion = reader.ValueTextEquals("version"u8);
+                bool isName = reader.ValueTextEquals("format"u8);
                 reader.Skip();
+                bool isOfCoordinator = isName && reader.TokenType == JsonTokenType.String && reader.ValueTextEquals(CoordinatorName);
+                if (isOfCoordinator && name != CoordinatorName) return;
                 if (!isVersion) continue;
                 if (reader.TokenType == JsonTokenType.Number && reader.TryGetInt64(out long found)) Check(file, found);
                 return;

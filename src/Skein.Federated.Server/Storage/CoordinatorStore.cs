@@ -16,7 +16,7 @@ internal abstract class CoordinatorStore : IDisposable
         new() { NumberHandling = JsonNumberHandling.AllowNamedFloatingPointLiterals, IncludeFields = true };
 
     /// <summary>The format of the state as a whole. Version 2 has a <see cref="Grains.RoundHistory"/>.</summary>
-    protected static readonly StoredFormat Format = new("skein-coordinator", 2);
+    protected static readonly StoredFormat Format = new(StoredFormat.CoordinatorName, 2);
 
     /// <summary>The folder for what people and devices read: the certificate, and the enrolment token.</summary>
     public abstract string Folder { get; }
