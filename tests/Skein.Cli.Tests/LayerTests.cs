@@ -14,7 +14,9 @@ public sealed class LayerTests
         "Anomalies",
         "Prediction",
         "Images Texts",
-        "Detection Segmentation",
+        "Detection",
+        // Masks come in the detectors' annotation formats too.
+        "Segmentation",
         "Schemas");
 
     [Fact]

@@ -59,7 +59,8 @@ public sealed class SitePrivacyTests : IDisposable
 
         var agreed = TablePreprocessor.FromJson(ModelFolder.Describe(summary.RunDirectory).Preprocessing!);
         IEnumerable<string> learned = agreed.Columns.OfType<CategoryEncoder>().SelectMany(static column => column.Values);
-        Assert.Equal(["ward0", "ward1", "ward2"], learned.Except([""]));
+        // These trees split on the marker alone, and keep no value of a column that they do not read.
+        Assert.Equal(model == "trees" ? [] : ["ward0", "ward1", "ward2"], learned.Except([""]));
         IMessage[] received = [.. sent.SelectMany(static own => own)];
         Assert.All(received, static message => Assert.Equal(-1, message.ToByteArray().AsSpan().IndexOf("planted"u8)));
 

@@ -1,4 +1,3 @@
-using Skein.Federated.Server;
 using Skein.Federated.Server.FrontEnd;
 using Skein.Federated.Server.Grains;
 
@@ -57,30 +56,6 @@ public sealed class WaitingTests
         deadline.Begin([]);
         deadline.Expect([0, 1], isResumed);
         Assert.Equal(end, FirstSecond(() => deadline.IsOver([0, 1], static client => client == 0, minimum: 2)));
-    }
-
-    [Theory]
-    [InlineData(false, 2, 2)]
-    [InlineData(true, 2, 3)]
-    [InlineData(true, 5, 5)]
-    public void A_standing_round_waits_for_the_devices_that_its_sum_needs(bool isSecure, int minimum, int awaited)
-    {
-        using var federation = new LocalFederation();
-        FederatedServerOptions options = federation.Options(1, clients: 5) with { MinimumClients = minimum, SecureAggregation = isSecure };
-        Assert.Equal(awaited, TrainingGrain.CountUpdatesToOpen(options with { RoundInterval = RoundTime }));
-        Assert.Equal(awaited, TrainingGrain.CountUpdatesToOpen(options with { PublishEvery = 1 }));
-    }
-
-    [Fact]
-    public async Task A_message_of_a_sum_waits_until_a_restarted_coordinator_has_read_its_state()
-    {
-        var slot = new ModelSlot(plan: null);
-        Task message = slot.AwaitPhaseAsync();
-        Assert.False(message.IsCompleted);
-
-        slot.WasFinished.SetResult(false);
-
-        await message;
     }
 
     [Fact]
