@@ -51,7 +51,8 @@ internal static class TableRecipes
         rate *= Math.Sqrt((double)GradientRounds / Math.Max(fewestRounds, CountRounds(job)));
 
         var local = new Hyperparameters(Epochs: 1, FullBatch, LocalTraining.Sgd, isPrivate ? 1 / GradientNorm : 1);
-        var defaults = new FederationDefaults(ChooseRounds(job.Privacy), isLinear ? LinearStrategy : NetworkStrategy, AdjustRate(job, rate));
+        string strategy = isLinear ? LinearStrategy : NetworkStrategy;
+        var defaults = new FederationDefaults(ChooseRounds(job.Privacy), strategy, AdjustRate(job, rate));
         string assumption = job.Size.Samples is null ? " (assumed without --device-samples)" : "";
         return new(model, local, defaults, isPrivate ? "the private recipe" : $"the recipe for small devices{assumption}");
     }
