@@ -127,6 +127,21 @@ public sealed class NeighbourTests : IDisposable
         Assert.Contains("the client 'w9'", Assert.Throws<UsageException>(() => units.List(job)).Message);
     }
 
+    [Theory]
+    [InlineData(null, "w9")]
+    [InlineData("patient", "w0")]
+    public void One_unit_does_not_create_an_unlisted_client(string? group, string client)
+    {
+        SimulationJob job = WriteTask("TableNetworkTask") with { Partition = "column:ward", Clients = null };
+        job = job with { Schema = job.Schema! with { Columns = [.. job.Schema.Columns.SkipLast(1)] } };
+        Assert.NotEmpty(units.List(job));
+        File.AppendAllLines(job.Data!, ["1,1,a,p99,w9"]);
+
+        var error = Assert.Throws<UsageException>(() => units.List(job with { GroupColumn = group }));
+
+        Assert.Contains($"the client '{client}' in a single protected row or group", error.Message);
+    }
+
     [Fact]
     public void Without_a_seed_no_two_simulations_deal_alike()
     {

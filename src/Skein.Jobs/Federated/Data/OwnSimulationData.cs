@@ -45,7 +45,7 @@ internal sealed class OwnSimulationData(SchemaFederation task, SiteSplit sides, 
         }
 
         string[] names = [.. sides.Train.BySource().Select(static source => source.Key).Order(StringComparer.Ordinal)];
-        if (task.Privacy is not null) names = PrivateClients.ListNames(job.Schema!, split.Column, names);
+        if (task.Privacy is not null) names = PrivateClients.ListNames(job, split.Column, sides.Train, names);
         if (new Selection(all).BySource().Select(static source => source.Key).Except(names).ToArray() is [var first, ..] untrained)
         {
             NoticeLog.Raise(NoticeCode.HeldOutRows,

@@ -38,12 +38,14 @@ internal sealed class PrivateClients(ClientSplit split, long? seed)
     }
 
     /// <summary>Returns the clients of <c>--partition column:NAME</c>: those that the schema lists, or else those found.</summary>
-    /// <exception cref="UsageException">The schema's list lacks one that was found.</exception>
-    public static string[] ListNames(DataSchema schema, string column, string[] found)
+    /// <exception cref="UsageException">One protected sample or group decides whether a client exists.</exception>
+    public static string[] ListNames(SimulationJob job, string column, Selection train, string[] found)
     {
+        DataSchema schema = job.Schema!;
         int index = new NameLookup(schema.Columns.Select(static one => one.Name)).IndexOf(column);
         if (index < 0 || schema.Columns[index].Values is not [_, ..] listed)
         {
+            if (job.Privacy.Scope == PrivacyScope.Samples) RefuseLoneUnits(column, train);
             NoticeLog.Raise(NoticeCode.OutsideGuarantee,
                 $"the clients are the values of '{column}' in the data, so epsilon does not hide which of them exist: list them as that "
                 + "column's 'values' in the schema");
@@ -82,6 +84,19 @@ internal sealed class PrivateClients(ClientSplit split, long? seed)
         long[] labels = hasClasses ? data.Train.Labels.data<long>().ToArray() : new long[data.Train.Count];
         int last = Math.Max(0, classes - 1);
         return Deal(labels.Select((label, sample) => new Unit([sample], sample, (int)Math.Clamp(label, 0, last))), classes);
+    }
+
+    // Where every client has two protected units, neighbouring datasets have the same clients.
+    private static void RefuseLoneUnits(string column, Selection train)
+    {
+        int[]? groups = RowGroups.Number(train);
+        foreach (IGrouping<string, int> client in train.BySource())
+        {
+            if (client.DistinctBy(place => groups?[place] ?? place).Skip(1).Any()) continue;
+            throw new UsageException(
+                $"--partition column:{column} finds the client {CellText.Quote(client.Key)} in a single protected row or group, whose "
+                + "presence epsilon would not hide: list all clients as that column's 'values' in the schema");
+        }
     }
 
     private List<int>[] Deal(IEnumerable<Unit> units, int classes)
