@@ -49,7 +49,7 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
     private readonly bool isNew = plan.Model.Rounds == 0;
     private readonly Share training = new(), stopping = new();
     private TreeLoss? loss;
-    private LeafByLeaf? leafByLeaf;
+    private GuardedGrower? guarded;
     private double[]? firstScores;
     private OutputSample? sample;
     private float[] gradients = [], hessians = [];
@@ -61,8 +61,8 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
 
     private Target Target => plan.Model.Target;
 
-    // LeafByLeaf has its own boosters, but they do not measure the loss of LightGBM's objectives.
-    private bool NeedsHandle => leafByLeaf is null || loss is null;
+    // GuardedGrower has its own boosters, but they do not measure the loss of LightGBM's objectives.
+    private bool NeedsHandle => guarded is null || loss is null;
 
     // Row-wise histograms are about a tenth faster, and have the same bits if the gradients lie on a grid. They need a second copy of the
     // bins, which is small beside a narrow table's other bytes for each row.
@@ -77,8 +77,8 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
         SetWeights(training, null);
         if (plan.Stopping is { } held) SetWeights(stopping, held.TakesClassWeights ? plan.Settings.PositiveWeight(Imbalance) : null);
         ChooseLoss();
-        if (plan.Sites is { GrowsLeafByLeaf: true }) leafByLeaf = new(plan, network, training.Dataset);
-        leafByLeaf?.Load();
+        if (plan.Sites is { IsGuarded: true } && plan.Settings.RandomOption is null) guarded = new(plan, network, training.Dataset);
+        guarded?.Load();
         Start();
         if (loss is not null) (gradients, hessians) = (new float[training.Scores.Length], new float[training.Scores.Length]);
         return loss?.Measure(training.Labels, training.Scores, gradients, hessians, training.Weights);
@@ -90,7 +90,7 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
         // Even without a split, the first round carries the first scores.
         bool isFirst = isNew && rounds == 0;
         rounds++;
-        TreeText? text = leafByLeaf is null ? GrowAtOnce(isFirst) : GrowLeafByLeaf(leafByLeaf, isFirst);
+        TreeText? text = guarded is null ? GrowAtOnce(isFirst) : GrowGuarded(guarded, isFirst);
         Span<double> sums = [Measure(training, 0), Measure(stopping, 1)];
         network.Sum(sums);
         if (text is not null) text = text with { Trees = [.. text.Trees.Select(RemoveLocalCount)] };
@@ -108,7 +108,7 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
 
     public void Dispose()
     {
-        leafByLeaf?.Dispose();
+        guarded?.Dispose();
         _ = (LightGbm.FreeBooster(handle), LightGbm.FreeDataset(training.Dataset), LightGbm.FreeDataset(stopping.Dataset));
         handle = training.Dataset = stopping.Dataset = 0;
     }
@@ -124,7 +124,7 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
         string objective = loss is null ? "is_provide_training_metric=true" : "objective=custom metric=none";
         string layout = PrefersRowWise ? "force_col_wise=false force_row_wise=true" : "";
         string parameters = plan.Parameters($"{first} {objective} {layout} {network.Parameters}");
-        network.Federation?.Repeat(leafByLeaf?.StartSums);
+        network.Federation?.Repeat(guarded?.StartSums);
         network.Check(LightGbm.CreateBooster(training.Dataset, parameters, out handle));
         network.Federation?.Repeat(null);
         if (stopping.Dataset != 0) network.Check(LightGbm.AddValidation(handle, stopping.Dataset));
@@ -140,9 +140,11 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
         return plan.Training.Groups is null ? text : text with { Trees = Prune(text.Trees) };
     }
 
-    private TreeText? GrowLeafByLeaf(LeafByLeaf grower, bool isFirst)
+    private TreeText? GrowGuarded(GuardedGrower grower, bool isFirst)
     {
-        TreeText text = loss is null ? grower.GrowByObjective(training.Labels, training.Scores) : grower.Grow(gradients, hessians);
+        TreeText text = loss is null
+            ? grower.GrowByObjective(training.Labels, training.Weights, training.Scores)
+            : grower.Grow(gradients, hessians);
         if (text.Trees.All(static tree => tree.Splits.Count == 0) && !isFirst) return null;
         Tree[] kept = plan.Training.Groups is null ? [.. text.Trees] : LeafGroups.Enforce(text.Trees, plan, network);
         AddScores(training, plan.Training, kept);

@@ -129,6 +129,8 @@ internal sealed unsafe class TreeNetwork(IBoosterPeers? peers, SiteReduction? fe
             failure = ExceptionDispatchInfo.Capture(error);
         }
 
+        // After a failure, nothing checks that a site's new leaves have rows.
+        if (failure is not null && Federation is not null) SiteReduction.DiscardSplits(own);
         for (; failure is not null && !own.IsEmpty && output.Length >= own.Length; output = output[own.Length..]) own.CopyTo(output);
     }
 

@@ -1,3 +1,4 @@
+using System.Text.Json;
 using Skein.Collectives;
 using Skein.TestKit;
 using Skein.Workloads.Scheduling;
@@ -53,6 +54,10 @@ public sealed class SiteTreeTests : IDisposable
     [InlineData("num_leaves=7")]
     [InlineData("max_depth=3")]
     [InlineData("path_smooth=5")]
+    [InlineData("max_cat_threshold=600")]
+    [InlineData("force_row_wise=true")]
+    [InlineData("min_data_in_leaf=1")]
+    [InlineData("min_sum_hessian_in_leaf=0")]
     [InlineData("min_data_in_leaf=40")]
     [InlineData("min_gain_to_split=1e9")]
     public async Task Continuous_columns_give_the_same_trees_for_any_sites_and_after_resuming(string option)
@@ -154,7 +159,7 @@ public sealed class SiteTreeTests : IDisposable
         TaskData data, TreeSettings settings, Range[] sites, params SharedRound[] earlier) =>
         GrowAsync(data, settings, sites, groups: null, minimumGroups: null, earlier);
 
-    // Only the last site has rows to stop by. Every other site grows its trees leaf by leaf, which must change no message and no tree.
+    // Only the last site has rows to stop by. Every other site is unguarded like those of 0.3.0, which must change no message and no tree.
     private static async Task<(string Text, SharedRound[] Rounds)> GrowAsync(
         TaskData data, TreeSettings settings, Range[] sites, int[]? groups, int? minimumGroups, params SharedRound[] earlier)
     {
@@ -162,6 +167,7 @@ public sealed class SiteTreeTests : IDisposable
         var results = new (string Text, SharedRound[] Rounds)[sites.Length];
         await new ThreadSites(sites.Length, workers: 2).RunAsync(Grow, TestContext.Current.CancellationToken);
         Assert.Single(results.Select(static result => result.Text).Distinct());
+        Assert.Single(results.Select(static result => JsonSerializer.Serialize(result.Rounds)).Distinct());
         return results[0];
 
         void Grow(int site, Action<Memory<long>> sums)
@@ -169,8 +175,8 @@ public sealed class SiteTreeTests : IDisposable
             using var model = (TreeModel)data.CreateModel("trees");
             TreeRows training = new(data.Splits.Train, rows[sites[site]]) { Groups = groups, MinimumGroups = minimumGroups };
             TreeRows stopping = new(data.Splits.Test, site == sites.Length - 1 ? null : []);
-            bool isLikeWindows = sites.Length > 1 && site % 2 == 0;
-            SiteSums connection = isLikeWindows ? new(sums) { GrowsLeafByLeaf = true } : new(sums);
+            bool isLikeRelease = LocalBoosters.CanDivideRows && (sites.Length == 1 || site % 2 == 1);
+            SiteSums connection = isLikeRelease ? new(sums) { IsGuarded = false } : new(sums);
             SharedRound[] rounds = [.. SharedRound.Grow(model, training, stopping, settings, connection, earlier)];
             results[site] = (string.Concat(model.Format()), rounds);
         }

@@ -27,7 +27,7 @@ internal sealed class FederatedTrees(TaskOptions options, TreeSettings settings,
 
     public void Load()
     {
-        // LeafByLeaf takes a new booster for every pass, which would repeat its draws. Bagging would also drop placeholders.
+        // GuardedGrower takes a new booster for every pass, which would repeat its draws. Bagging would also drop placeholders.
         if (!LocalBoosters.CanDivideRows && settings.RandomOption is { } option)
         {
             throw new NotSupportedException(

@@ -4,7 +4,7 @@ namespace Skein.Workloads.Trees;
 internal static class PlaceholderRows
 {
     /// <summary>Returns the rows, [leaves, width], in the order of the leaves.</summary>
-    /// <exception cref="InvalidDataException">No row can reach a leaf.</exception>
+    /// <exception cref="InvalidDataException">No row can reach a leaf, and splitting it would crash this process.</exception>
     public static float[] Create(Tree tree, int width)
     {
         var rows = new float[checked(tree.Leaves.Count * width)];
@@ -50,6 +50,8 @@ internal static class PlaceholderRows
             if (turns.All(turn => turn.Split.SendsLeft(value) == turn.IsLeft)) return value;
         }
 
+        // With min_sum_hessian_in_leaf=0, rounding can make such a leaf. Only faulty sums would split it, which Linux survives.
+        if (LocalBoosters.CanDivideRows) return float.NaN;
         throw new InvalidDataException("the sites' sums give a tree a leaf that no row can reach: a site or the coordinator is faulty");
     }
 

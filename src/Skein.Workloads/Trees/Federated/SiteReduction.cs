@@ -17,6 +17,7 @@ internal sealed class SiteReduction(BoosterPair.Side ranks, SiteSums sites)
     private double hessianUnit;
     private List<double[]>? known;
     private int recalled;
+    private EmptyLeafDetector? detector;
 
     /// <summary>The grid on which all gradients lie; null if they lie on none.</summary>
     public double? GradientUnit { get; set; }
@@ -24,10 +25,20 @@ internal sealed class SiteReduction(BoosterPair.Side ranks, SiteSums sites)
     /// <summary>The number of this rank's <see cref="PlaceholderRows"/>, which are not counted.</summary>
     public int Placeholders { get; set; }
 
-    /// <summary>Answers the next sums from a list, and adds any further ones to it. Null ends that. All ranks call it.</summary>
-    public void Repeat(List<double[]>? sums)
+    /// <summary>
+    /// Whether a leaf may be empty on one of the site's ranks. Until the next <see cref="Repeat"/>, no histogram is sent, and LightGBM
+    /// only makes the splits that it had found for the older leaves.
+    /// </summary>
+    public bool IsCutShort { get; private set; }
+
+    /// <summary>Answers the next sums from a list, and adds any further ones to it. All ranks call it.</summary>
+    /// <param name="sums">The list; null ends the repetition.</param>
+    /// <param name="emptyLeaves">Checks the further histograms; null for no check.</param>
+    public void Repeat(List<double[]>? sums, EmptyLeafDetector? emptyLeaves = null)
     {
         known = sums;
+        detector = emptyLeaves;
+        IsCutShort = false;
         recalled = 0;
     }
 
@@ -42,7 +53,8 @@ internal sealed class SiteReduction(BoosterPair.Side ranks, SiteSums sites)
 
     public void SumHistograms(Span<double> pairs)
     {
-        if (TryRecall(pairs)) return;
+        if (IsCutShort || TryRecall(pairs)) return;
+        CheckNewLeaves(pairs);
         ranks.Sum(pairs);
         if (ranks.Rank == 0) sites.SumHistograms(pairs, GradientUnit ?? GradientRoom * hessianUnit, hessianUnit);
         ranks.Broadcast(pairs);
@@ -51,12 +63,28 @@ internal sealed class SiteReduction(BoosterPair.Side ranks, SiteSums sites)
 
     /// <summary>
     /// LightGBM adds up a root's totals and the counts of two classes by gathering them. This replaces such a message by the pooled sum
-    /// on the first rank, and by zeros on the others. Its other messages, the best splits, are longer and stay as they are.
+    /// on the first rank, and by zeros on the others. Its other messages, the best splits, are longer and are not summed.
     /// </summary>
     public void Pool(Span<byte> message)
     {
         if (message.Length == RootMessage.Bytes) PoolRoot(message);
         else if (message.Length == sizeof(int)) PoolCount(ref MemoryMarshal.AsRef<int>(message));
+        else if (IsCutShort) DiscardSplits(message);
+    }
+
+    /// <summary>Sets the gains in a message of best splits to zero, so that their leaves are not split. Other messages stay.</summary>
+    public static void DiscardSplits(Span<byte> message)
+    {
+        if (message.Length > RootMessage.Bytes) message.Clear();
+    }
+
+    private void CheckNewLeaves(ReadOnlySpan<double> localPairs)
+    {
+        if (detector is null) return;
+        detector.Add(localPairs);
+        Span<double> suspicions = [detector.SuspectsEmptyLeaf ? 1 : 0];
+        ranks.Sum(suspicions);
+        IsCutShort = suspicions[0] > 0;
     }
 
     private bool TryRecall(Span<double> values)

@@ -13,8 +13,8 @@ internal sealed class SiteSums(Action<Memory<long>> add)
 
     private long[] entries = [];
 
-    /// <summary>Whether this site grows its trees <see cref="LeafByLeaf"/>. The other sites cannot tell.</summary>
-    public bool GrowsLeafByLeaf { get; init; } = !LocalBoosters.CanDivideRows;
+    /// <summary>Whether this site uses a <see cref="GuardedGrower"/> if the options allow it. The other sites cannot tell.</summary>
+    public bool IsGuarded { get; init; } = true;
 
     public void Sum(Memory<long> values) => add(values);
 

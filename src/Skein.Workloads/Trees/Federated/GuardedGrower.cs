@@ -4,14 +4,14 @@ namespace Skein.Workloads.Trees;
 /// Grows a site's trees without ever letting LightGBM split a leaf of which this booster has no rows; <see cref="LocalBoosters"/> says why.
 /// </summary>
 /// <remarks>
-/// A tree is grown with two leaves, then again with three, and so on. Whenever a leaf is empty, <see cref="PlaceholderRows"/> without
-/// gradients are added before the next pass. Each pass repeats the sums of the previous one from memory, so the site sends the same
-/// messages and gets the same trees as one that grows them at once. It only computes more: one pass for each split.
+/// A pass grows the whole tree, unless an <see cref="EmptyLeafDetector"/> cuts it short. Then <see cref="PlaceholderRows"/> without
+/// gradients fill the leaves so far, and the next pass repeats the earlier sums from memory and gets at least one split further. So the
+/// site sends the same messages and gets the same trees as an unguarded one.
 /// </remarks>
 /// <param name="plan">The rows and the options.</param>
 /// <param name="network">This booster's connection to its federation.</param>
 /// <param name="bins">A dataset with the bins, which must outlive this object.</param>
-internal sealed unsafe class LeafByLeaf(BoosterPlan plan, TreeNetwork network, nint bins) : IDisposable
+internal sealed unsafe class GuardedGrower(BoosterPlan plan, TreeNetwork network, nint bins) : IDisposable
 {
     private readonly int width = plan.Model.Features.Count;
     private readonly SiteReduction federation = network.Federation!;
@@ -27,9 +27,16 @@ internal sealed unsafe class LeafByLeaf(BoosterPlan plan, TreeNetwork network, n
     /// <summary>Reads this booster's rows.</summary>
     public void Load()
     {
-        var batches = plan.Training.Read(plan.Training.ShareOf(network.Rank, network.Size), plan.Model);
-        features = [.. batches.SelectMany(static batch => batch.Features.ToArray())];
-        rows = features.Length / width;
+        IEnumerable<long> share = plan.Training.ShareOf(network.Rank, network.Size);
+        rows = share.Count();
+        features = new float[checked(rows * width)];
+        Memory<float> unfilled = features;
+        foreach ((ReadOnlyMemory<float> batch, _) in plan.Training.Read(share, plan.Model))
+        {
+            batch.CopyTo(unfilled);
+            unfilled = unfilled[batch.Length..];
+        }
+
         SetPlaceholders([]);
     }
 
@@ -40,42 +47,44 @@ internal sealed unsafe class LeafByLeaf(BoosterPlan plan, TreeNetwork network, n
         for (int score = 0; score < grown.Length; score++)
         {
             Range own = (score * rows)..((score + 1) * rows);
-            grown[score] = GrowTree(leaves => RunPass(leaves, Pad(gradients[own], 0), Pad(hessians[own], 0)));
+            grown[score] = GrowTree(() => RunPass(Pad(gradients[own], 0), Pad(hessians[own], 0)));
         }
 
         return grown[0] with { Trees = Array.ConvertAll(grown, static text => text.Trees[0]) };
     }
 
     /// <summary>Grows the one tree of an objective that LightGBM differentiates. Collective.</summary>
-    public TreeText GrowByObjective(float[] labels, double[] scores) => GrowTree(leaves =>
+    public TreeText GrowByObjective(float[] labels, float[]? weights, double[] scores) => GrowTree(() =>
     {
         // Every objective accepts the label 1.
         SetField("label", Pad(labels, 1), LightGbm.Float32);
-        SetField("weight", Pad(Array.ConvertAll(labels, static _ => 1f), 0), LightGbm.Float32);
+        SetField("weight", Pad(weights ?? Array.ConvertAll(labels, static _ => 1f), 0), LightGbm.Float32);
         SetField("init_score", Pad(scores, 0), LightGbm.Float64);
-        return RunPass(leaves, gradients: null, hessians: null);
+        return RunPass(gradients: null, hessians: null);
     });
 
     public void Dispose() => FreeDataset();
 
-    private TreeText GrowTree(Func<int, TreeText> runPass)
+    private TreeText GrowTree(Func<TreeText> runPass)
     {
         List<double[]> sums = [.. StartSums];
-        for (int leaves = 2; ; leaves++)
+        var detector = new EmptyLeafDetector();
+        while (true)
         {
-            federation.Repeat(sums);
-            TreeText text = runPass(leaves);
+            federation.Repeat(sums, detector);
+            TreeText text = runPass();
+            bool isComplete = !federation.IsCutShort;
             federation.Repeat(null);
+            if (isComplete) return text;
             Tree tree = text.Trees[0];
-            if (tree.Leaves.Count < leaves || leaves == plan.Settings.Leaves) return text;
             if (!PlaceholderRows.ReachAllLeaves(tree, features, width)) SetPlaceholders(PlaceholderRows.Create(tree, width));
         }
     }
 
-    private TreeText RunPass(int leaves, float[]? gradients, float[]? hessians)
+    private TreeText RunPass(float[]? gradients, float[]? hessians)
     {
         string objective = gradients is null ? "" : "objective=custom";
-        string parameters = plan.Parameters($"num_leaves={leaves} num_class=1 {objective} metric=none {network.Parameters}");
+        string parameters = plan.Parameters($"num_class=1 {objective} metric=none {network.Parameters}");
         nint booster = 0;
         try
         {
