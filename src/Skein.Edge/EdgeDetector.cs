@@ -50,30 +50,37 @@ public sealed class EdgeDetector : IDisposable
     /// <param name="height">The number of rows.</param>
     /// <param name="width">The number of columns.</param>
     /// <exception cref="ArgumentException">The bytes are not an image of this size.</exception>
-    public IReadOnlyList<DetectedObject> Detect(ReadOnlySpan<byte> pixels, int height, int width)
+    public IReadOnlyList<DetectedObject> Detect(ReadOnlySpan<byte> pixels, int height, int width) =>
+        Run(input.Convert(pixels, height, width), (height, width));
+
+    /// <summary>Returns the objects in a DICOM slice of any orientation, best first. The boxes refer to the given pixels.</summary>
+    /// <exception cref="ArgumentException">
+    /// The bytes are not an image of this size, or the slice needs turning, but the model has learned from images as they were stored.
+    /// </exception>
+    public IReadOnlyList<DetectedObject> Detect(ReadOnlySpan<byte> pixels, int height, int width, ScanAxes axes)
     {
-        IReadOnlyDictionary<string, OnnxTensor> outputs = model.Run(input.Convert(pixels, height, width));
-        return ReadBoxes(model.Name, outputs, 1, Labels, input.Canvas, (height, width))[0];
+        ArgumentNullException.ThrowIfNull(axes);
+        (byte[] turned, VoxelOrder view) = input.Turn(pixels, height, width, axes);
+        return Run(input.Convert(turned, view.Size.Height, view.Size.Width), (height, width), view);
     }
 
     /// <summary>Returns the objects in a frame of a clip or camera, best first.</summary>
     public IReadOnlyList<DetectedObject> Detect(VideoFrame frame)
     {
         ArgumentNullException.ThrowIfNull(frame);
-        IReadOnlyDictionary<string, OnnxTensor> outputs = model.Run(frame.ConvertFor(input));
-        return ReadBoxes(model.Name, outputs, 1, Labels, input.Canvas, (frame.Height, frame.Width))[0];
+        return Run(frame.ConvertFor(input), (frame.Height, frame.Width));
     }
 
     /// <summary>
-    /// Returns whether images of this size differ so much in shape from the training images that objects may be missed. A portrait
-    /// frame shrinks to fit a landscape input, and a detector of Skein 0.3.0 or earlier stretches it.
+    /// Returns whether images of this size differ so much in shape from the training images that objects may be missed. A square
+    /// frame shrinks to fit a wide input, and a detector of Skein 0.3.0 or earlier stretches any other shape.
     /// </summary>
     /// <exception cref="ArgumentOutOfRangeException">A side is below 1.</exception>
     public bool Distorts(int height, int width)
     {
         ArgumentOutOfRangeException.ThrowIfNegativeOrZero(height);
         ArgumentOutOfRangeException.ThrowIfNegativeOrZero(width);
-        return input.Canvas.Distorts((height, width));
+        return input.Canvas.Orient((height, width)).Distorts((height, width));
     }
 
     /// <summary>Frees the model.</summary>
@@ -82,7 +89,7 @@ public sealed class EdgeDetector : IDisposable
     /// <summary>Returns each image's objects in a detector's outputs, in the pixels of images of a size.</summary>
     /// <exception cref="InvalidDataException">The outputs are not a detector's.</exception>
     internal static List<DetectedObject>[] ReadBoxes(
-        string name, IReadOnlyDictionary<string, OnnxTensor> outputs, int images, IReadOnlyList<string> labels, InputCanvas canvas,
+        string name, IReadOnlyDictionary<string, OnnxTensor> outputs, int images, IReadOnlyList<string> labels, ScanTransform transform,
         (int Height, int Width) size)
     {
         if (outputs.GetValueOrDefault(Boxes)?.Values is not float[] edges || outputs.GetValueOrDefault(Scores)?.Values is not float[] scores
@@ -96,13 +103,20 @@ public sealed class EdgeDetector : IDisposable
         for (int i = 0; i < classes.Length; i++)
         {
             if (classes[i] < 0) continue;
-            if (canvas.ToImage(new Vector4(edges.AsSpan(i * Edges, Edges)), size) is not { } box) continue;
+            if (transform.ToImage(new Vector4(edges.AsSpan(i * Edges, Edges))) is not { } box) continue;
             (float across, float down) = ((box.Z - box.X) * size.Width, (box.W - box.Y) * size.Height);
             found[i / (classes.Length / images)].Add(
                 new(labels[(int)classes[i]], scores[i], box.X * size.Width, box.Y * size.Height, across, down));
         }
 
         return found;
+    }
+
+    private List<DetectedObject> Run(Dictionary<string, OnnxTensor> inputs, (int Height, int Width) size, VoxelOrder? view = null)
+    {
+        view ??= VoxelOrder.OfPicture(size);
+        ScanTransform transform = input.Canvas.Orient(view.SliceSize).Plan(view);
+        return ReadBoxes(model.Name, model.Run(inputs), 1, Labels, transform, size)[0];
     }
 
     private static InvalidDataException NoDetector(string name) =>

@@ -121,6 +121,18 @@ public sealed class EdgePredictor : IDisposable
         return Outputs.Run(model, inputs, count: 1).Single();
     }
 
+    /// <summary>Predicts for a slice of a scan in any orientation, which is turned as the training slices were.</summary>
+    /// <exception cref="ArgumentException">
+    /// The bytes are not an image of this size, or the slice needs turning, but the model has learned from images as they were stored.
+    /// </exception>
+    public Prediction Predict(ReadOnlySpan<byte> pixels, int height, int width, ScanAxes axes)
+    {
+        ArgumentNullException.ThrowIfNull(axes);
+        if (Pixels is null) throw new ArgumentException($"{model.Name} is not an image classifier from 'skein export': pass no axes");
+        (byte[] turned, VoxelOrder view) = Pixels.Turn(pixels, height, width, axes);
+        return Predict(turned, view.Size.Height, view.Size.Width);
+    }
+
     /// <summary>Predicts for rows in batches, which is faster than one at a time. The results are in the rows' order.</summary>
     /// <param name="rows">The rows, each as in <see cref="Predict(IReadOnlyDictionary{string, object})"/>.</param>
     /// <exception cref="InvalidDataException">A column is absent, or a value has the wrong type; the message names both.</exception>

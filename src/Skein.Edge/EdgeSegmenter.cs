@@ -17,6 +17,7 @@ public sealed class EdgeSegmenter : IDisposable
     private readonly PixelInput input;
     private readonly int neighbors, modalities;
     private readonly SliceGrid grid;
+    private int hasWarned;
 
     internal EdgeSegmenter(OnnxModel model)
     {
@@ -41,6 +42,12 @@ public sealed class EdgeSegmenter : IDisposable
 
     /// <summary>Each class's value in the masks that <c>skein predict</c> writes: a gray value, or a color as 0xRRGGBB.</summary>
     public IReadOnlyList<int> MaskValues { get; }
+
+    /// <summary>
+    /// Called for the first scan whose scale is guessed, because the model has a spacing and the call has no <see cref="ScanAxes"/>. The
+    /// default writes to standard error.
+    /// </summary>
+    public Action<string> Warning { get; set; } = static text => Console.Error.WriteLine($"warning: {text}");
 
     /// <summary>The bytes of one slice with its neighbors.</summary>
     internal int StackLength => SliceLength * Depth;
@@ -81,7 +88,7 @@ public sealed class EdgeSegmenter : IDisposable
     }
 
     /// <summary>Returns the mask of a gray scan: each value's index in <see cref="Labels"/>, in the same order.</summary>
-    /// <remarks>Without <see cref="ScanAxes"/>, the scan is taken to be as wide as the usual training scan.</remarks>
+    /// <remarks>Without axes, the scan is taken to be as wide as the usual training scan, with a <see cref="Warning"/>.</remarks>
     /// <param name="values">
     /// The whole scan as [slices, height, width], after its file's rescaling, as to Hounsfield units. The model's pixel range is applied
     /// here. Axial slices are ordered as in DICOM: columns towards the patient's left, rows towards the back, and slices towards the head.
@@ -179,9 +186,22 @@ public sealed class EdgeSegmenter : IDisposable
         return transform.Paint((slice, canvas) => resized[slice].CopyTo(canvas), target.Channels);
     }
 
+    private ScanTransform PlanWithoutAxes(int[] lengths)
+    {
+        ScanTransform transform = grid.Plan(new(lengths), Vector2.Zero, (input.Height, input.Width));
+        if (transform.GuessesScale && Interlocked.Exchange(ref hasWarned, 1) == 0)
+        {
+            Warning(
+                $"{model.Name} takes a scan without axes to span {grid.Spacing * Math.Max(input.Height, input.Width):0.#} mm in the "
+                + $"standard orientation, so a cropped or turned scan gets a wrong mask: pass {nameof(ScanAxes)} to {nameof(Segment)}");
+        }
+
+        return transform;
+    }
+
     private ScanTransform Plan(int[] lengths, VolumeGeometry? geometry)
     {
-        if (geometry is null) return grid.Plan(new(lengths), Vector2.Zero, (input.Height, input.Width));
+        if (geometry is null) return PlanWithoutAxes(lengths);
         VoxelOrder order = geometry.ChooseView(lengths, grid.Plane);
         Vector2 spacing = geometry.Turn(order.Axes).Spacing;
         ScanTransform transform = grid.Plan(order, spacing, (input.Height, input.Width));

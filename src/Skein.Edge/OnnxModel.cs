@@ -16,6 +16,9 @@ public sealed class OnnxModel : IDisposable
     /// <summary>The metadata key that holds <c>model.json</c>.</summary>
     internal const string DescriptionKey = "skein.model";
 
+    /// <summary>A detector's optional input, which says that the bytes of its images are [width, height, 3].</summary>
+    internal const string SwapSides = "swap_sides";
+
     private readonly InferenceSession session;
     private readonly string[] inputNames, outputNames;
     private readonly bool isRecurrent;
@@ -93,7 +96,9 @@ public sealed class OnnxModel : IDisposable
     }
 
     /// <summary>Runs the model.</summary>
-    /// <param name="inputs">A tensor for each of <see cref="Inputs"/>, by name. Other entries are ignored.</param>
+    /// <param name="inputs">
+    /// A tensor for each of <see cref="Inputs"/>, by name, and optionally a detector's <c>swap_sides</c>. Other entries are ignored.
+    /// </param>
     /// <returns>All outputs, by name. A batch of no rows gives outputs of no rows.</returns>
     /// <exception cref="ArgumentException">
     /// An input is missing, has another type or shape than the model declares, or is empty although the model needs values.
@@ -110,12 +115,13 @@ public sealed class OnnxModel : IDisposable
             if (Select(inputs, input) is { Values.Length: 0 } && AnswerEmpty(inputs, input) is { } empty) return empty;
         }
 
-        var values = new List<OrtValue>(Inputs.Count);
+        string[] names = inputs.ContainsKey(SwapSides) ? [.. inputNames.Union([SwapSides])] : inputNames;
+        var values = new List<OrtValue>(names.Length);
         try
         {
-            foreach (OnnxValueInfo input in Inputs) values.Add(inputs[input.Name].ToNative());
+            foreach (string name in names) values.Add(inputs[name].ToNative());
             using var options = new RunOptions();
-            using IDisposableReadOnlyCollection<OrtValue> results = session.Run(options, inputNames, values, outputNames);
+            using IDisposableReadOnlyCollection<OrtValue> results = session.Run(options, names, values, outputNames);
             return outputNames.Zip(results).ToDictionary(static one => one.First, static one => OnnxTensor.CopyOf(one.Second));
         }
         catch (OnnxRuntimeException error)

@@ -51,7 +51,7 @@ public sealed class DividedDetectionTests : IDisposable
     private static double Score(PreparedDetection images)
     {
         DetectorSpec spec = images.Spec;
-        using var predictor = new DetectionPredictor(spec, (pixels, _, _) => [.. pixels.Chunk(spec.Input.Shape.Length).Select(Find)], null);
+        using var predictor = new DetectionPredictor(spec, (pixels, shape, _, _) => [.. pixels.Chunk(shape.Length).Select(Find)], null);
         predictor.ScoresOwnedImages = images.Owners is not null;
         return predictor.Score(images.Training, new(), peers: images.Owners).Metrics[AveragePrecision.Map50];
 

@@ -1,14 +1,12 @@
-using System.Numerics;
 using System.Text.Json;
 using System.Text.Json.Nodes;
 
 namespace Skein.Data.Images;
 
-/// <summary>A network's input of a fixed size. It takes images of any size there, and their boxes there and back.</summary>
+/// <summary>A network's input of a fixed size. It chooses the <see cref="ScanTransform"/> of each picture.</summary>
 /// <param name="Height">Its number of rows.</param>
 /// <param name="Width">Its number of columns.</param>
 /// <param name="KeepsProportions">Whether an image of another shape is padded. Otherwise it is stretched.</param>
-/// <remarks>A box is its left, top, right and bottom edge, in fractions of the image or the canvas.</remarks>
 internal readonly record struct InputCanvas(int Height, int Width, bool KeepsProportions)
 {
     /// <summary>The field of the preprocessing in <c>model.json</c> that holds <see cref="KeepsProportions"/>.</summary>
@@ -32,6 +30,19 @@ internal readonly record struct InputCanvas(int Height, int Width, bool KeepsPro
         _ => throw new InvalidDataException($"model.json is damaged: '{Field}' must be true or false"),
     };
 
+    /// <summary>
+    /// Returns the canvas on which a detector predicts for an image. A portrait frame would shrink to fit a landscape canvas, and the
+    /// reverse, so they get one with swapped sides, which a convolutional network takes as well.
+    /// </summary>
+    public InputCanvas Orient((int Height, int Width) image)
+    {
+        bool liesAcross = Math.Sign(image.Height - image.Width) * Math.Sign(Height - Width) < 0;
+        return KeepsProportions && liesAcross ? this with { Height = Width, Width = Height } : this;
+    }
+
+    /// <summary>Returns the way of a picture to this canvas, given its view.</summary>
+    public ScanTransform Plan(VoxelOrder view) => new(view, Place(view.SliceSize), (Height, Width));
+
     public Letterbox Place((int Height, int Width) image) =>
         KeepsProportions ? Letterbox.Fit(image, (Height, Width)) : Letterbox.Stretch(image, (Height, Width));
 
@@ -51,30 +62,5 @@ internal readonly record struct InputCanvas(int Height, int Width, bool KeepsPro
         int channels = canvas.Length / (Height * Width);
         BilinearResize.Fit(pixels, image.Height, image.Width, range, canvas[..(height * width * channels)], height, width);
         place.Pad(canvas, Padding);
-    }
-
-    /// <summary>Maps a box of an image to the canvas.</summary>
-    public Vector4 ToCanvas(Vector4 box, (int Height, int Width) image)
-    {
-        (Vector4 start, Vector4 size) = LocateContent(image);
-        return start + (box * size);
-    }
-
-    /// <summary>Maps a box of the canvas to the image, and clips it. Returns null if it lies in the padding.</summary>
-    public Vector4? ToImage(Vector4 box, (int Height, int Width) image)
-    {
-        (Vector4 start, Vector4 size) = LocateContent(image);
-        if (size == Vector4.One) return box;
-        var clipped = Vector4.Clamp((box - start) / size, Vector4.Zero, Vector4.One);
-        return clipped.X < clipped.Z && clipped.Y < clipped.W ? clipped : null;
-    }
-
-    // In fractions, so that the boxes of an image that fills the canvas keep their bits.
-    private (Vector4 Start, Vector4 Size) LocateContent((int Height, int Width) image)
-    {
-        Letterbox place = Place(image);
-        (int height, int width) = place.Content;
-        var sides = new Vector4(Width, Height, Width, Height);
-        return (new Vector4(place.Left, place.Top, place.Left, place.Top) / sides, new Vector4(width, height, width, height) / sides);
     }
 }

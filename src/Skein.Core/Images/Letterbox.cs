@@ -31,11 +31,16 @@ internal readonly record struct Letterbox((int Height, int Width) Image, (int He
         int Resize(int side) => Math.Max(1, (int)Math.Round(side * scale));
     }
 
-    /// <summary>Maps a position in the image to the canvas. Both are in pixels from the top left corner.</summary>
-    public Vector2 ToCanvas(Vector2 position) => (position * Scale) + new Vector2(Left, Top);
+    /// <summary>Maps a box's left, top, right and bottom edge from fractions of the image to fractions of the canvas.</summary>
+    public Vector4 ToCanvas(Vector4 edges) => ToFractions((Top, Left)) + (edges * ToFractions(Content));
 
-    /// <summary>Reverses <see cref="ToCanvas"/>. A position in the padding lies outside the image.</summary>
-    public Vector2 ToImage(Vector2 position) => (position - new Vector2(Left, Top)) / Scale;
+    /// <summary>Reverses <see cref="ToCanvas"/>, and clips the box. Returns null if it lies in the padding.</summary>
+    public Vector4? ToImage(Vector4 edges)
+    {
+        if (Content == Canvas) return edges;
+        var clipped = Vector4.Clamp((edges - ToFractions((Top, Left))) / ToFractions(Content), Vector4.Zero, Vector4.One);
+        return clipped.X < clipped.Z && clipped.Y < clipped.W ? clipped : null;
+    }
 
     /// <summary>Returns the image's row and column under each of a grid that covers the canvas; -1 in the padding.</summary>
     public (int[] Rows, int[] Columns) FindNearest(int height, int width) => (
@@ -59,6 +64,9 @@ internal readonly record struct Letterbox((int Height, int Width) Image, (int He
 
         PadEnds(canvas, Top, Content.Height, rowBytes, fill);
     }
+
+    private Vector4 ToFractions((int Y, int X) pixels) =>
+        new Vector4(pixels.X, pixels.Y, pixels.X, pixels.Y) / new Vector4(Canvas.Width, Canvas.Height, Canvas.Width, Canvas.Height);
 
     private static int[] FindNearest(int cells, int image, int content, int canvas)
     {

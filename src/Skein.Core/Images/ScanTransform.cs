@@ -1,8 +1,11 @@
+using System.Numerics;
+
 namespace Skein.Data.Images;
 
 /// <summary>
-/// Takes a photo or a volume to a segmenter's network, and its mask back. The stored voxels are turned into slices, each slice is resized
-/// and padded to a canvas, and a canvas that exceeds the input is cut into overlapping tiles.
+/// Takes a photo or a volume to a network, and its mask or boxes back. The stored voxels are turned into slices, each slice is resized and
+/// padded to a canvas, and a canvas that exceeds the input is cut into overlapping tiles. A segmenter's <see cref="SliceGrid"/> or a
+/// detector's <see cref="InputCanvas"/> plans it.
 /// </summary>
 /// <param name="Order">From the stored voxels to the slices.</param>
 /// <param name="Box">From a slice to its canvas.</param>
@@ -15,6 +18,12 @@ internal sealed record ScanTransform(VoxelOrder Order, Letterbox Box, (int Heigh
     private int Slices => Order.Size.Slices;
 
     private int CanvasArea => Box.Canvas.Height * Box.Canvas.Width;
+
+    /// <summary>Maps a box's left, top, right and bottom edge from fractions of a stored slice to fractions of its canvas.</summary>
+    public Vector4 ToCanvas(Vector4 edges) => Box.ToCanvas(Mirror(Transpose(edges)));
+
+    /// <summary>Reverses <see cref="ToCanvas"/>, and clips the box. Returns null if it lies in the padding.</summary>
+    public Vector4? ToImage(Vector4 edges) => Box.ToImage(edges) is { } inside ? Transpose(Mirror(inside)) : null;
 
     /// <summary>Returns the canvases [slices, height, width, channels], given a reader of slices at the content's size.</summary>
     public byte[] Paint(SliceReader<byte> readContent, int channels)
@@ -65,6 +74,14 @@ internal sealed record ScanTransform(VoxelOrder Order, Letterbox Box, (int Heigh
         }
 
         return stored;
+    }
+
+    private Vector4 Transpose(Vector4 edges) => Order.Axes[0].Stored == 0 ? edges : new(edges.Y, edges.X, edges.W, edges.Z);
+
+    private Vector4 Mirror(Vector4 edges)
+    {
+        if (Order.Axes[0].IsReversed) edges = edges with { X = 1 - edges.Z, Z = 1 - edges.X };
+        return Order.Axes[1].IsReversed ? edges with { Y = 1 - edges.W, W = 1 - edges.Y } : edges;
     }
 
     // Tiles overlap by half or more, and a pixel takes its logits from the one whose middle is nearest.

@@ -15,7 +15,7 @@ internal readonly record struct SliceGrid(SlicePlane Plane, bool KeepsScale = fa
 
     public const string PlaneField = "slice_plane", ScaleField = "keeps_scale", SpacingField = "pixel_spacing";
 
-    /// <summary>The counterpart of <see cref="ScaleField"/> for a classifier, which only turns its slices.</summary>
+    /// <summary>The counterpart of <see cref="ScaleField"/> for a classifier or a detector, which only turns its slices.</summary>
     public const string TurnField = "turns_scans";
 
     // Beyond these multiples of the input's side, a header's spacing is more likely wrong than right.

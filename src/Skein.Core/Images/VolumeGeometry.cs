@@ -54,6 +54,13 @@ internal sealed record VolumeGeometry(Vector3[] Steps, Vector3 Center)
         return new(lengths, reslices ? Align(Views[plane - SlicePlane.Sagittal]) : usual);
     }
 
+    /// <summary>Returns the standard view of frames within their own plane, which keeps their order.</summary>
+    public VoxelOrder TurnFrames(int[] lengths)
+    {
+        VolumeAxis[] axes = ChooseView(lengths: [2, 2, 1]);
+        return new(lengths, axes[2].Stored == 2 ? [axes[0], axes[1], new(2)] : null);
+    }
+
     /// <summary>Returns the stored axes that are closest to three directions.</summary>
     public VolumeAxis[] Align(Vector3[] directions)
     {

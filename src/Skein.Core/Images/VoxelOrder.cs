@@ -33,10 +33,15 @@ internal sealed class VoxelOrder
     /// <summary>The size of the view.</summary>
     public (int Slices, int Height, int Width) Size => (lengths[Axes[2].Stored], lengths[Axes[1].Stored], lengths[Axes[0].Stored]);
 
+    public (int Height, int Width) SliceSize => (Size.Height, Size.Width);
+
     public bool IsStored => Axes.SequenceEqual(StoredAxes);
 
     /// <summary>The stored distance between neighbors in a row of the view.</summary>
     public int ColumnStride => strides[0];
+
+    /// <summary>Returns the view of a single slice as it is stored.</summary>
+    public static VoxelOrder OfPicture((int Height, int Width) size) => new([size.Width, size.Height, 1]);
 
     /// <summary>Returns the stored index of the first voxel in a row of the view.</summary>
     public int LocateRow(int slice, int row) => corner + (slice * strides[2]) + (row * strides[1]);

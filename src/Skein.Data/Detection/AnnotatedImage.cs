@@ -6,10 +6,13 @@ namespace Skein.Data.Detection;
 
 /// <summary>An image with all of its objects.</summary>
 /// <param name="Entry">The image.</param>
-/// <param name="Size">Its upright size in pixels.</param>
+/// <param name="Header">Its size and orientation.</param>
 /// <param name="Boxes">Its objects; empty if it has none.</param>
-internal sealed record AnnotatedImage(ImageEntry Entry, (int Height, int Width) Size, Box[] Boxes)
+internal sealed record AnnotatedImage(ImageEntry Entry, ImageHeader Header, Box[] Boxes)
 {
+    /// <summary>The size in pixels to which its boxes refer.</summary>
+    public (int Height, int Width) Size => Header.Size;
+
     /// <summary>The split that its folder, its annotation file or a list gives it; null if there is none.</summary>
     public RowRole? Split { get; init; }
 
@@ -59,8 +62,15 @@ internal sealed record AnnotatedImage(ImageEntry Entry, (int Height, int Width) 
         return [.. from image in images where decoded.ContainsKey(image.Entry) select image with { Scanned = decoded[image.Entry] }];
     }
 
+    /// <summary>Returns the view in which a detector with this input sees it.</summary>
+    public VoxelOrder ChooseView(ImageShape input) => Header.ChooseView(input.TurnsScans);
+
     /// <summary>Returns its boxes in fractions of a network's input.</summary>
-    public Box[] PlaceBoxes(InputCanvas canvas) => Array.ConvertAll(Boxes, box => box.WithEdges(canvas.ToCanvas(box.ToEdges(), Size)));
+    public Box[] PlaceBoxes(ImageShape input)
+    {
+        ScanTransform transform = input.Canvas.Plan(ChooseView(input));
+        return Array.ConvertAll(Boxes, box => box.WithEdges(transform.ToCanvas(box.ToEdges())));
+    }
 
     /// <summary>Writes its pixels [height, width, 3], from memory or by decoding its file.</summary>
     public void Read(ImageShape shape, Span<byte> pixels)

@@ -5,17 +5,16 @@ namespace Skein.Data.Detection;
 
 /// <summary>Applies a detector to images or clips: writes its boxes, or compares them with annotations.</summary>
 /// <param name="spec">The detector's input and classes.</param>
-/// <param name="detect">
-/// Maps pixels [n, height, width, 3], a threshold or null for its own, and a limit to each image's boxes, in fractions of
-/// those pixels. Must be thread-safe.
-/// </param>
+/// <param name="detect">Runs the detector.</param>
 /// <param name="model">Disposed with this predictor, or null.</param>
-internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?, int, Box[][]> detect, IDisposable? model = null)
+internal sealed class DetectionPredictor(DetectorSpec spec, DetectBatch detect, IDisposable? model = null)
     : TaskPredictor("detection", model, "--threshold", "--max-boxes", "--fps")
 {
     private const int ChunkBytes = 1 << 20, MostChunkImages = 16, FewObjects = 10, MostNames = 3;
 
     private static readonly ColumnSpec PathColumn = new("path", ColumnKind.Text);
+
+    private readonly BoxFinder finder = new(spec.Input.Shape, detect);
 
     /// <summary>The default of <see cref="PredictionOptions.MaxBoxes"/>.</summary>
     public int MostBoxes { get; init; } = BoxSelection.MostBoxes;
@@ -32,7 +31,8 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
     private int ChunkImages => Math.Clamp(ChunkBytes / Shape.Length, 1, MostChunkImages);
 
     /// <summary>Returns the pixels of images, [n, height, width, 3], in batches that suit the model.</summary>
-    public IEnumerable<byte[]> Decode(IEnumerable<AnnotatedImage> images) => Chunks(images).Select(Pixels);
+    public IEnumerable<(byte[] Pixels, ImageShape Shape)> Decode(IEnumerable<AnnotatedImage> images) =>
+        Chunks(images).SelectMany(finder.Decode).Select(static batch => (batch.Pixels, batch.Shape));
 
     /// <summary>Returns the boxes that <see cref="Score"/> counts in each image. Collective.</summary>
     public Box[][] FindAll(AnnotatedImage[] images, PredictionOptions options, ReadingGroup? peers = null)
@@ -45,7 +45,7 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
             : peers.ShareOf([.. Chunks(images)]).SelectMany(static chunk => chunk);
         // A threshold that was chosen for predictions would cut off the precision-recall curve.
         float? least = options.Threshold ?? (spec.Threshold is null ? null : BoxSelection.Threshold);
-        IEnumerable<Box[][]> chunks = Run(share, options, chunk => FindBoxes(chunk, least, most));
+        IEnumerable<Box[][]> chunks = Run(share, options, chunk => finder.FindInImages(chunk, least, most));
         return Merge(peers.Together(() => chunks.SelectMany(static boxes => boxes).ToArray()), peers);
     }
 
@@ -114,6 +114,7 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
         if (!AnnotatedFolder.IsDatasetFile(data)) listed = ArchiveExport.RemoveExtras(listed, data, group, options.Notify);
         ImageEntry[] images = ImageShares.ShareOf(listed, ChunkImages, data, group);
         if (options.Table.SkipBadRows) images = ImageShares.SkipBad(images, needsLabels: false, group, options.Notify);
+        foreach (Notice unturned in ScanWarnings.DescribeUnturned(images, Shape, group)) options.Notify(unturned);
         if (group.Rank == 0 && DeepRange.Compare(listed, Shape, data, ReadingGroup.Alone) is { } unlike) options.Notify(unlike);
         return new([.. listed.Select(static image => image.File).Distinct()], [PathColumn, .. BoxRows.Columns], Batches())
         {
@@ -134,8 +135,9 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
 
         AnnotatedImage[] Find(ImageEntry[] entries)
         {
-            AnnotatedImage[] chunk = Array.ConvertAll(entries, static entry => new AnnotatedImage(entry, entry.Measure(), []));
-            return [.. chunk.Zip(FindBoxes(chunk, options.Threshold, most), static (image, boxes) => image with { Boxes = boxes })];
+            AnnotatedImage[] chunk = Array.ConvertAll(entries, static entry => new AnnotatedImage(entry, entry.ReadHeader(), []));
+            Box[][] found = finder.FindInImages(chunk, options.Threshold, most);
+            return [.. chunk.Zip(found, static (image, boxes) => image with { Boxes = boxes })];
         }
     }
 
@@ -169,7 +171,7 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
         FrameMark[] Mark(byte[] pixels, (int Height, int Width) size)
         {
             lock (shapes) shapes.Add(size);
-            Box[] boxes = ToImage(detect(pixels, options.Threshold, most)[0], size);
+            Box[] boxes = finder.FindInFrames(pixels, size, options.Threshold, most)[0];
             return [.. boxes.Select(static box => new FrameMark(box.Label, box.Score, new(box.Left, box.Top, box.Right, box.Bottom)))];
         }
     }
@@ -191,8 +193,8 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
 
         (int, (ClipFrame Frame, Box[] Boxes)[]) Detect(ClipFrame[] frames, byte[] pixels)
         {
-            Box[][] found = detect(pixels, options.Threshold, most);
-            return (frames.Length, [.. frames.Zip(found, (frame, boxes) => (frame, ToImage(boxes, frame.Format.Size)))]);
+            Box[][] found = finder.FindInFrames(pixels, frames[0].Format.Size, options.Threshold, most);
+            return (frames.Length, [.. frames.Zip(found)]);
         }
 
         Column[] ToColumns((ClipFrame Frame, Box[] Boxes)[] batch)
@@ -207,20 +209,6 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
             clips.Conclude();
             rows.Conclude();
         }
-    }
-
-    private Box[][] FindBoxes(AnnotatedImage[] images, float? threshold, int most) =>
-        [.. detect(Pixels(images), threshold, most).Zip(images, (boxes, image) => ToImage(boxes, image.Size))];
-
-    private Box[] ToImage(Box[] found, (int Height, int Width) size)
-    {
-        List<Box> inside = [];
-        foreach (Box box in found)
-        {
-            if (Shape.Canvas.ToImage(box.ToEdges(), size) is { } edges) inside.Add(box.WithEdges(edges));
-        }
-
-        return [.. inside];
     }
 
     private int LimitOf(PredictionOptions options) => BoxSelection.LimitOf(options.MaxBoxes ?? MostBoxes);
@@ -239,11 +227,4 @@ internal sealed class DetectionPredictor(DetectorSpec spec, Func<byte[], float?,
 
     private IEnumerable<TResult> Run<T, TResult>(IEnumerable<T> images, PredictionOptions options, Func<T[], TResult> work) =>
         InOrder(Chunks(images).Select(chunk => (Func<(int, TResult)>)(() => (chunk.Length, work(chunk)))), options);
-
-    private byte[] Pixels(AnnotatedImage[] images)
-    {
-        var pixels = new byte[images.Length * Shape.Length];
-        for (int i = 0; i < images.Length; i++) images[i].Read(Shape, pixels.AsSpan(i * Shape.Length, Shape.Length));
-        return pixels;
-    }
 }

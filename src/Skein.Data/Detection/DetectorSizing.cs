@@ -19,6 +19,9 @@ internal sealed record DetectorSizing(int ObjectPixels = DetectorSizing.ClearObj
     // Images may shrink to this share before their shorter side is rounded up.
     private const double HarmlessShrinking = 0.94;
 
+    /// <inheritdoc cref="ImageShape.TurnsScans"/>
+    public bool TurnsScans { get; init; }
+
     public ImageShape ChooseShape(AnnotatedImage[] images, int? requested, List<Notice> notices)
     {
         (double height, double width) = ChooseProportions(images);
@@ -26,7 +29,7 @@ internal sealed record DetectorSizing(int ObjectPixels = DetectorSizing.ClearObj
         (string label, double size) = FindSmallestClass(images, height, width);
         double withoutEnlarging = Math.Min(original, Math.Clamp(ObjectPixels / size, UsualSide, LargestSide));
         int side = Round(requested ?? Math.Clamp(SmallObjectPixels / size, withoutEnlarging, LargestSide));
-        var shape = new ImageShape(ChooseSide(side * height), ChooseSide(side * width), 3) { KeepsProportions = KeepsProportions };
+        var shape = new ImageShape(ChooseSide(side * height), ChooseSide(side * width), 3);
         string reason = requested is null ? "; --image-size changes that" : $", as the sides must be multiples of {DetectorSpec.SideStep}";
         if (side != requested) notices.Add(NoticeCode.AdjustedImages, $"images are resized to {shape.Width}×{shape.Height}{reason}");
         if (size * side < SmallObjectPixels / 2)
@@ -35,10 +38,12 @@ internal sealed record DetectorSizing(int ObjectPixels = DetectorSizing.ClearObj
                 $"a usual '{label}' has only {size * side:0.#} pixels at that size, so many will be missed: raise --image-size");
         }
 
-        return shape;
+        return shape with { KeepsProportions = KeepsProportions, TurnsScans = TurnsScans };
     }
 
     private static int Round(double pixels) => DetectorSpec.SideStep * Math.Max(1, (int)Math.Round(pixels / DetectorSpec.SideStep));
+
+    private (int Height, int Width) MeasureView(AnnotatedImage image) => image.Header.ChooseView(TurnsScans).SliceSize;
 
     private int ChooseSide(double pixels)
     {
@@ -49,7 +54,7 @@ internal sealed record DetectorSizing(int ObjectPixels = DetectorSizing.ClearObj
     /// <summary>Returns the input's sides as fractions of the longer one.</summary>
     private (double Height, double Width) ChooseProportions(AnnotatedImage[] images)
     {
-        double[] aspects = [.. images.Select(static image => (double)image.Size.Width / image.Size.Height).Order()];
+        double[] aspects = [.. images.Select(MeasureView).Select(static size => (double)size.Width / size.Height).Order()];
         int fitting = (int)(FittingShare * aspects.Length);
         double tall = KeepsProportions ? aspects[^(fitting + 1)] : Median(aspects);
         double wide = KeepsProportions ? aspects[fitting] : tall;
@@ -59,7 +64,7 @@ internal sealed record DetectorSizing(int ObjectPixels = DetectorSizing.ClearObj
     /// <summary>Returns the class with the smallest usual box, and that box's side as a fraction of the input's longer one.</summary>
     private (string Label, double Size) FindSmallestClass(AnnotatedImage[] images, double height, double width)
     {
-        var sizes = from image in images from box in image.Boxes group Measure(box, image.Size) by box.Label;
+        var sizes = from image in images let view = MeasureView(image) from box in image.Boxes group Measure(box, view) by box.Label;
         return sizes.Select(static ofClass => (ofClass.Key, Size: Median(ofClass))).MinBy(static one => one.Size);
 
         double Measure(Box box, (int Height, int Width) image) => KeepsProportions

@@ -34,7 +34,8 @@ internal sealed class PreparedDetection
         }
 
         ImagePreprocessing input = initial?.Input ?? ImagePreprocessing.ForImageNet(ChooseShape(listed[0], task, sizing ?? new()));
-        ShapeCheck.Run(listed.SelectMany(static images => images), input.Shape, notices.Add);
+        ShapeCheck.Run([.. listed.SelectMany(static images => images)], input.Shape, notices.Add);
+        ShapeCheck.CheckTraining(listed[0], input.Shape, notices.Add);
         long count = listed.Sum(static images => (long)images.Length);
         IsLarge = count >= task.Large?.Images && count * input.Shape.Length >= task.Large?.Bytes;
         Owners = IsLarge && !task.NeedsAllImages && task.Group.Size > 1 ? task.Group : null;
@@ -131,9 +132,11 @@ internal sealed class PreparedDetection
     /// <summary>Returns the training, the validation and the test images.</summary>
     private AnnotatedImage[][] List(ImageTask task)
     {
-        AnnotatedImage[] all = AnnotatedImages.Open(Name, task.SkipBadImages, notices.Add, task.Group, task.OrientsBoxesBySize);
+        bool keepsScouts = !task.Rules.LeavesOutScouts;
+        AnnotatedImage[] all =
+            AnnotatedImages.Open(Name, task.SkipBadImages, notices.Add, task.Group, task.OrientsBoxesBySize, keepsScouts: keepsScouts);
         AnnotatedImage[]? testData = task.TestData is { } other
-            ? AnnotatedImages.OpenHeldOut(other, task.SkipBadImages, notices.Add, task.Group, task.OrientsBoxesBySize)
+            ? AnnotatedImages.OpenHeldOut(other, task.SkipBadImages, notices.Add, task.Group, task.OrientsBoxesBySize, keepsScouts)
             : null;
         all = ReleasedScanSkipping.Remove(all, task, notices);
         if (testData is not null) testData = ReleasedScanSkipping.Remove(testData, task, notices);
@@ -166,6 +169,7 @@ internal sealed class PreparedDetection
 
     private ImageShape ChooseShape(AnnotatedImage[] images, ImageTask task, DetectorSizing sizing)
     {
+        sizing = sizing with { TurnsScans = task.Rules.KeepsScanGeometry && Array.Exists(images, static image => image.Entry.IsDicom) };
         ImageShape shape = sizing.ChooseShape(images, task.CheckSize(), notices);
         return DeepRange.Fit(Array.ConvertAll(images, static image => image.Entry), shape, task, notices);
     }

@@ -11,17 +11,35 @@ internal sealed class ShapeCheck(InputCanvas canvas, string unit = "image")
     private string example = "";
 
     /// <summary>Checks images that every rank knows.</summary>
-    public static void Run(IEnumerable<AnnotatedImage> images, ImageShape input, Action<Notice> notify)
+    public static void Run(IReadOnlyList<AnnotatedImage> images, ImageShape input, Action<Notice> notify)
     {
         var check = new ShapeCheck(input.Canvas);
         foreach (AnnotatedImage image in images) check.Add(image.Size);
         check.Conclude(ReadingGroup.Alone, notify);
+        if (input.TurnsScans) return;
+        var unturned = from image in images
+                       where !image.Header.ChooseView(turnsScans: true).IsStored
+                       select (image.Entry, ScanFlaws.Unturned);
+        foreach (Notice warning in ScanWarnings.Describe(unturned, ReadingGroup.Alone)) notify(warning);
+    }
+
+    /// <summary>Warns of images that predictions see at a larger scale than training, whose batches have one shape.</summary>
+    public static void CheckTraining(AnnotatedImage[] images, ImageShape input, Action<Notice> notify)
+    {
+        AnnotatedImage[] shrunk = Array.FindAll(images, image => IsShrunk(image.ChooseView(input).SliceSize));
+        if (shrunk is []) return;
+        notify.Invoke(NoticeCode.ImageGeometry,
+            $"training shrinks {shrunk.Length:N0} of {Plural.Count(images.Length, "image")}, such as {shrunk[0].Entry.Path}, to its input "
+            + $"of {input.Width}×{input.Height}, so they teach smaller objects than they show: train a new detector with a quarter of "
+            + "such images or more");
+
+        bool IsShrunk((int Height, int Width) size) => input.Canvas.Distorts(size) && !input.Canvas.Orient(size).Distorts(size);
     }
 
     public void Add((int Height, int Width) image)
     {
         seen++;
-        if (!canvas.Distorts(image)) return;
+        if (!canvas.Orient(image).Distorts(image)) return;
         if (unsuited++ == 0) example = $"{image.Width}×{image.Height}";
     }
 

@@ -41,7 +41,7 @@ public static unsafe class ImageDecoder
         ArgumentOutOfRangeException.ThrowIfNotEqual(pixels.Length, shape.Length);
         if (shape.KeepsProportions)
         {
-            Letterbox place = shape.Canvas.Place(Measure(encoded));
+            Letterbox place = shape.Canvas.Plan(ImageHeader.Read(encoded).ChooseView(shape.TurnsScans)).Box;
             ImageShape content = shape with { Height = place.Content.Height, Width = place.Content.Width, KeepsProportions = false };
             Decode(encoded, content, pixels[..content.Length]);
             place.Pad(pixels, InputCanvas.Padding);

@@ -130,9 +130,8 @@ public sealed class ImageEntry
     /// <exception cref="InvalidDataException">The file is unreadable, damaged or too large; the message names it.</exception>
     internal ushort[]? ReadDeep() => Parse(static encoded => DeepPng.Is(encoded) ? DeepPng.Read(encoded) : null);
 
-    /// <summary>Like <see cref="Measure"/>, but also returns the EXIF orientation, from 1 to 8.</summary>
-    internal ((int Height, int Width) Size, int Orientation) ReadHeader() =>
-        Parse(static encoded => (ImageDecoder.Measure(encoded), ImageDecoder.OrientationOf(encoded)));
+    /// <summary>Like <see cref="Measure"/>, but also returns the orientation.</summary>
+    internal ImageHeader ReadHeader() => Parse(static encoded => ImageHeader.Read(encoded));
 
     /// <summary>Describes its file without opening it. A missing one counts as empty, since decoding reports it.</summary>
     internal DataFile DescribeFile()

@@ -9,7 +9,7 @@ public readonly record struct ImageShape(int Height, int Width, int Channels)
     /// <summary>The number of bytes of one image.</summary>
     public int Length => checked(Height * Width * Channels);
 
-    /// <summary>Whether a classifier turns DICOM slices to the standard orientation, as all models turn NIfTI.</summary>
+    /// <summary>Whether a classifier or a detector turns DICOM slices to the standard orientation, as all models turn NIfTI.</summary>
     internal bool TurnsScans { get; init; }
 
     /// <summary>The value that becomes white in a model of an earlier release; otherwise 0.</summary>
@@ -25,6 +25,13 @@ public readonly record struct ImageShape(int Height, int Width, int Channels)
     internal bool KeepsProportions { get; init; }
 
     internal InputCanvas Canvas => new(Height, Width, KeepsProportions);
+
+    /// <inheritdoc cref="InputCanvas.Orient"/>
+    internal ImageShape Orient((int Height, int Width) image)
+    {
+        (int height, int width, _) = Canvas.Orient(image);
+        return this with { Height = height, Width = width };
+    }
 
     /// <summary>Returns the shape as people write it, such as <c>640×480 RGB</c>.</summary>
     public override string ToString() => $"{Width}×{Height} {(Channels == 1 ? "gray" : "RGB")}";

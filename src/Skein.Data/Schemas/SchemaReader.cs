@@ -78,9 +78,9 @@ internal sealed class SchemaReader(string source)
             throw Invalid($"the task {Anomaly} scores no {unscored.Type.ToName()} column: remove '{unscored.Name}'");
         }
 
-        if (schema is { HasAnnotations: true, Image.TurnsScans: true })
+        if (schema is { Masks: not null, Image.TurnsScans: true })
         {
-            throw Invalid($"'{SliceGrid.TurnField}' applies only to classification");
+            throw Invalid($"'{SliceGrid.TurnField}' applies only to classification and detection");
         }
 
         if (schema.Columns.Count > MostColumns) throw Invalid($"it has {schema.Columns.Count} columns, and the limit is {MostColumns}");

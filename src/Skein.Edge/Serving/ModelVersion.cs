@@ -126,6 +126,11 @@ internal sealed class ModelVersion
         return forecasts;
     }
 
+    public void SendWarningsTo(Action<string> warn)
+    {
+        if (runner is EdgeSegmenter segmenter) segmenter.Warning = warn;
+    }
+
     /// <summary>Returns false if the model is disposed, in which case another version is already current.</summary>
     public bool TryRetain()
     {

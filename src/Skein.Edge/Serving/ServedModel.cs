@@ -65,6 +65,11 @@ public sealed class ServedModel : IDisposable
     public Prediction Predict(ReadOnlyMemory<byte> pixels, int height, int width) => Use(
         (pixels, height, width), static (version, call) => version.As<EdgePredictor>().Predict(call.pixels.Span, call.height, call.width));
 
+    /// <inheritdoc cref="EdgePredictor.Predict(ReadOnlySpan{byte}, int, int, ScanAxes)"/>
+    public Prediction Predict(ReadOnlyMemory<byte> pixels, int height, int width, ScanAxes axes) => Use(
+        (pixels, height, width, axes),
+        static (version, call) => version.As<EdgePredictor>().Predict(call.pixels.Span, call.height, call.width, call.axes));
+
     /// <inheritdoc cref="EdgePredictor.PredictMany"/>
     /// <remarks>One version of the model predicts for all the rows.</remarks>
     public IReadOnlyList<Prediction> PredictMany(IEnumerable<IReadOnlyDictionary<string, object?>> rows) =>
@@ -88,6 +93,11 @@ public sealed class ServedModel : IDisposable
     /// <inheritdoc cref="EdgeDetector.Detect(ReadOnlySpan{byte}, int, int)"/>
     public IReadOnlyList<DetectedObject> Detect(ReadOnlyMemory<byte> pixels, int height, int width) => Use(
         (pixels, height, width), static (version, call) => version.As<EdgeDetector>().Detect(call.pixels.Span, call.height, call.width));
+
+    /// <inheritdoc cref="EdgeDetector.Detect(ReadOnlySpan{byte}, int, int, ScanAxes)"/>
+    public IReadOnlyList<DetectedObject> Detect(ReadOnlyMemory<byte> pixels, int height, int width, ScanAxes axes) => Use(
+        (pixels, height, width, axes),
+        static (version, call) => version.As<EdgeDetector>().Detect(call.pixels.Span, call.height, call.width, call.axes));
 
     /// <inheritdoc cref="EdgeSegmenter.Segment(ReadOnlySpan{byte}, int, int)"/>
     public byte[] Segment(ReadOnlyMemory<byte> pixels, int height, int width) => Use(
@@ -216,6 +226,7 @@ public sealed class ServedModel : IDisposable
         var loaded = OnnxModel.Load(content.Bytes, file.Path, options.Threads, options.ConfigureSession);
         ModelVersion version = loaded.HandTo(model => loader(model, previous));
         (version.Sha256, version.LoadedAt) = (content.Sha256, time.GetUtcNow());
+        version.SendWarningsTo(warning => logger.LogWarning("The model {Model} warns: {Warning}", Name, warning));
         metrics.Add(version);
         return version;
     }

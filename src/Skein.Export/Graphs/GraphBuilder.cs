@@ -36,6 +36,13 @@ internal sealed class GraphBuilder(params IEnumerable<string> reserved)
         return new Value(this, name, type);
     }
 
+    /// <summary>Declares a Boolean scalar input that is false unless the caller passes it.</summary>
+    public Value OptionalFlag(string name)
+    {
+        graph.Initializer.Add(new TensorProto { Name = name, DataType = (int)DataType.Bool, RawData = ByteString.CopyFrom(0) });
+        return Input(name, DataType.Bool);
+    }
+
     /// <summary>Declares an output under a reserved name, with sizes as for <see cref="Input"/>.</summary>
     public void Output(string name, Value value, params IEnumerable<object> shape)
     {

@@ -4,6 +4,7 @@ using Skein.Data.Detection;
 using Skein.Data.Images;
 using Skein.Data.Prediction;
 using Skein.Edge;
+using Skein.Edge.Inputs;
 using Skein.Export.Capture;
 using Skein.Export.Graphs;
 using Skein.Export.Quantizing;
@@ -61,9 +62,8 @@ internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
         float least = BoxSelection.LogitOf(LeastScore);
         var image = new ImageFormat(description);
         var graph = new GraphBuilder([.. image.Names, Boxes, Scores, Classes, Candidates]) { Scope = "preprocessing" };
-        Value candidates = graph.Inline(network, image.Preprocess(graph))[0];
+        Value candidates = CandidateGraph.Build(image.StandardizeRows(graph), network, Shape);
 
-        graph.Scope = "decoding";
         long width = BoxSelection.Edges + spec.Labels.Count, most = Math.Min(BoxSelection.LimitOf(MaxBoxes), Cells * spec.Labels.Count);
         Value boxes = candidates.Slice(2, 0, BoxSelection.Edges).Op("Clip", candidates.Like(0), candidates.Like(1));
         Value logits = candidates.Slice(2, BoxSelection.Edges, width).Transpose(0, 2, 1);   // [batch, classes, cells]
@@ -93,16 +93,17 @@ internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
         byte[] synthetic = new ImageFormat(description).Synthesize(2).Inputs.Values.Single().As<byte>();
         using DetectionPredictor original = DetectionTask.PredictorOf(model.Module, spec), exported = PredictorOf(export, owned: null);
         (double difference, int most, int capped) = (0, BoxSelection.LimitOf(MaxBoxes), 0);
-        foreach (byte[] pixels in original.Decode(images).Append(synthetic))
+        var noise = CandidateGraph.ListShapes(Shape).Select(shape => (synthetic, shape));
+        foreach ((byte[] pixels, ImageShape shape) in original.Decode(images).Concat(noise))
         {
             options.CancellationToken.ThrowIfCancellationRequested();
-            (float[] candidates, Box[][] boxes) = Run(export, pixels);
+            (float[] candidates, Box[][] boxes) = Run(export, pixels, shape);
             Box[][] expected = BoxSelection.Select(candidates, boxes.Length, spec.Labels, LeastScore, MaxBoxes);
             if (pixels != synthetic) capped += boxes.Count(found => found.Length == most);
             ModelComparison.RequireEqual(Difference.Between<float>(Flatten(expected), Flatten(boxes)));
             // Noise lies outside the calibrated ranges, and says little about an approximation.
             if (pixels == synthetic && images is not [] && options.Quantization != Quantization.None) continue;
-            difference = Math.Max(difference, Difference.Between<float>(DetectionTask.Run(model.Module, spec, pixels), candidates));
+            difference = Math.Max(difference, Difference.Between<float>(DetectionTask.Run(model.Module, spec, pixels, shape), candidates));
         }
 
         var scoring = new PredictionOptions { Threshold = Threshold, MaxBoxes = MaxBoxes };
@@ -111,8 +112,8 @@ internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
             : new(new Dictionary<string, double>(), new Dictionary<string, double>());
         return new(
             difference, images.Length, metrics, TimedRows: 2,
-            () => BoxSelection.Select(DetectionTask.Run(model.Module, spec, synthetic), 2, spec.Labels, LeastScore, MaxBoxes),
-            () => Run(export, synthetic))
+            () => BoxSelection.Select(DetectionTask.Run(model.Module, spec, synthetic, Shape), 2, spec.Labels, LeastScore, MaxBoxes),
+            () => Run(export, synthetic, Shape))
         {
             Notices = notice is not null ? [notice] : capped > 0 ? [BoxSelection.DescribeLimit(capped, images.Length, most)] : [],
         };
@@ -135,9 +136,9 @@ internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
         bool isLimited = places < Cells * spec.Labels.Count;
         return new(spec, Detect, owned) { MostBoxes = isLimited ? places : int.MaxValue };
 
-        Box[][] Detect(byte[] pixels, float? threshold, int most)
+        Box[][] Detect(byte[] pixels, ImageShape shape, float? threshold, int most)
         {
-            (float[] candidates, Box[][] boxes) = Run(export, pixels);
+            (float[] candidates, Box[][] boxes) = Run(export, pixels, shape);
             if (isLimited && most > places && boxes.Any(found => found.Length == places))
             {
                 threshold ??= export.ReadMetadata(ThresholdKey, static value => (float?)value) ?? throw new ArgumentException(
@@ -153,7 +154,9 @@ internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
     private ModelProto Capture(TrainedModel model)
     {
         var image = new ImageFormat(description);
-        captured ??= ModelCapture.Run(model.Module, [image.Synthesize(2).Features()], new() { DynamicAxes = image.DynamicAxes }).Model;
+        var detector = (Detector)model.Module;
+        var options = new OnnxExportOptions { DynamicAxes = image.DynamicAxes, Forward = inputs => detector.RunHeads(inputs[0]) };
+        captured ??= ModelCapture.Run(detector, [image.Synthesize(2).Features()], options).Model;
         return captured;
     }
 
@@ -183,11 +186,11 @@ internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
     }
 
     /// <exception cref="InvalidDataException">The file's graph does not match its metadata.</exception>
-    private (float[] Candidates, Box[][] Boxes) Run(OnnxModel export, byte[] pixels)
+    private (float[] Candidates, Box[][] Boxes) Run(OnnxModel export, byte[] pixels, ImageShape shape)
     {
         int count = pixels.Length / Shape.Length;
-        IReadOnlyDictionary<string, OnnxTensor> outputs =
-            export.Run(new Dictionary<string, OnnxTensor> { ["image"] = new(pixels, count, Shape.Height, Shape.Width, Shape.Channels) });
+        var input = new PixelInput(Shape.Height, Shape.Width, Shape.Channels);
+        IReadOnlyDictionary<string, OnnxTensor> outputs = export.Run(input.ToTensors(pixels, swapsSides: shape != Shape));
         if (outputs.GetValueOrDefault(Candidates)?.Values is not float[] candidates
             || candidates.Length != count * Cells * (BoxSelection.Edges + spec.Labels.Count))
         {
@@ -195,7 +198,8 @@ internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
         }
 
         // An image of one pixel that fills the input leaves the boxes in fractions of it.
-        var objects = EdgeDetector.ReadBoxes(export.Name, outputs, count, spec.Labels, new(1, 1, KeepsProportions: false), size: (1, 1));
+        ScanTransform filling = input.Canvas.Plan(VoxelOrder.OfPicture((1, 1)));
+        var objects = EdgeDetector.ReadBoxes(export.Name, outputs, count, spec.Labels, filling, size: (1, 1));
         return (candidates, [.. objects.Select(static found => found.Select(
             static box => new Box(box.Label, box.X, box.Y, box.X + box.Width, box.Y + box.Height, box.Score)).ToArray())]);
     }

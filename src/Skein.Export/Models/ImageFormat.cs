@@ -25,13 +25,20 @@ internal sealed class ImageFormat(ModelDescription description, ImagePreprocessi
 
     public override Value Preprocess(GraphBuilder graph)
     {
+        long height = Pixels[0], width = Pixels[1], channels = Pixels[2];
+        Value rows = StandardizeRows(graph);
+        Value planes = channels == 1 ? rows.Reshape(0, 1, height, width) : rows.Reshape(0, height, width, channels).Transpose(0, 3, 1, 2);
+        return Shape.Length == 3 ? planes : planes.Reshape([0, .. Shape]);
+    }
+
+    /// <summary>Declares the input, and returns it standardized: [batch, height, width × channels].</summary>
+    public Value StandardizeRows(GraphBuilder graph)
+    {
         Value pixels = graph.Input(Names[0], DataType.Uint8, [ModelGraph.BatchAxis, .. Pixels.Cast<object>()]).Cast(DataType.Float);
         long height = Pixels[0], width = Pixels[1], channels = Pixels[2];
         // ONNX Runtime broadcasts slowly along a short last axis, so whole rows are standardized. Transposing first would not help: in an
         // int8 graph it moves the Transpose past the arithmetic.
-        Value rows = (pixels.Reshape(0, height, width * channels) - AlongRow(Mean)) * AlongRow(Scale);
-        Value planes = channels == 1 ? rows.Reshape(0, 1, height, width) : rows.Reshape(0, height, width, channels).Transpose(0, 3, 1, 2);
-        return Shape.Length == 3 ? planes : planes.Reshape([0, .. Shape]);
+        return (pixels.Reshape(0, height, width * channels) - AlongRow(Mean)) * AlongRow(Scale);
 
         Value AlongRow(float[] values) => values is [var only]
             ? pixels.Like(only)

@@ -12,7 +12,7 @@ internal sealed class DetectionAugmentation
     // are in standard deviations.
     private const float MostShift = 0.125f, MostStillShift = 0.015f, MostStretch = 0.05f;
 
-    // A portrait frame shrinks to fit a landscape input. Where the zoom does not reach that scale, this share of the images gets it.
+    // A square frame shrinks to fit a landscape input. Where the zoom does not reach that scale, this share of the images gets it.
     private const double ShrunkShare = 0.2;
     private const float LeastScale = 0.5f;
 
@@ -80,14 +80,14 @@ internal sealed class DetectionAugmentation
         float[] offsets = [brightness + Within(MostTint), brightness + Within(MostTint), brightness + Within(MostTint)];
         double kind = random.NextDouble();
         if (kind < StillShare) return new(mirror, 1, Within(MostStillShift), Within(MostStillShift), contrast, offsets);
-        float turnedZoom = ComputeTurnedZoom(canvas);
-        if (turnedZoom < -MostZoom && kind < StillShare + ShrunkShare) zoom = turnedZoom + (zoom / 2);
+        float squareZoom = ComputeSquareZoom(canvas);
+        if (squareZoom < -MostZoom && kind < StillShare + ShrunkShare) zoom = squareZoom + (zoom / 2);
         return new(mirror * MathF.Exp(zoom + stretch), MathF.Exp(zoom - stretch), shiftX, shiftY, contrast, offsets);
 
         float Within(float limit) => limit * (float)((2 * random.NextDouble()) - 1);
     }
 
-    private static float ComputeTurnedZoom(InputCanvas canvas)
+    private static float ComputeSquareZoom(InputCanvas canvas)
     {
         float scale = (float)Math.Min(canvas.Height, canvas.Width) / Math.Max(canvas.Height, canvas.Width);
         return canvas.KeepsProportions ? MathF.Log(Math.Max(LeastScale, scale)) : 0;

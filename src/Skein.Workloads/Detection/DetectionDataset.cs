@@ -61,7 +61,7 @@ internal sealed class DetectionDataset(
         var changes = new DetectionAugmentation.Change[count];
         for (int i = 0, length = rows * columns * DetectionLoss.Targets; i < count; i++)
         {
-            Box[] placed = images[samples[i]].PlaceBoxes(shape.Canvas);
+            Box[] placed = images[samples[i]].PlaceBoxes(shape);
             if (epochSeed is { } seed) changes[i] = all.Changes.Draw(new(seed, samples[i]), mayMirror, shape.Canvas);
             IReadOnlyList<Box> boxes = epochSeed is null ? placed : all.Changes.Apply(changes[i], placed);
             loss.Assign(boxes, rows, columns, MemoryMarshal.Cast<byte, float>(targets.bytes).Slice(i * length, length));

@@ -51,15 +51,16 @@ internal sealed class DetectionTask : LearningTask
     };
 
     /// <summary>Runs a detector on pixels [n, height, width, 3], and returns its candidates. Thread-safe.</summary>
-    public static float[] Run(nn.Module<Tensor, Tensor> module, DetectorSpec spec, byte[] pixels, int? microBatch = null) =>
-        ImageDataset.Run(module, spec.Input, pixels, microBatch);
+    public static float[] Run(
+        nn.Module<Tensor, Tensor> module, DetectorSpec spec, byte[] pixels, ImageShape shape, int? microBatch = null) =>
+        ImageDataset.Run(module, spec.Input with { Shape = shape }, pixels, microBatch);
 
     /// <summary>Returns a predictor for a detector, which owns <paramref name="owned"/>.</summary>
     public static DetectionPredictor PredictorOf(
         nn.Module<Tensor, Tensor> module, DetectorSpec spec, IDisposable? owned = null, int? microBatch = null) => new(
         spec,
-        (pixels, threshold, most) => BoxSelection.Select(
-            Run(module, spec, pixels, microBatch), pixels.Length / spec.Input.Shape.Length, spec.Labels, threshold ?? spec.Threshold, most),
+        (pixels, shape, threshold, most) => BoxSelection.Select(
+            Run(module, spec, pixels, shape, microBatch), pixels.Length / shape.Length, spec.Labels, threshold ?? spec.Threshold, most),
         owned);
 
     /// <exception cref="ArgumentException">Annotated images have no such groups.</exception>

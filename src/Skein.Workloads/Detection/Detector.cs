@@ -17,8 +17,11 @@ internal sealed class Detector : Layer
     /// <summary>The side of a cell, in pixels of the input.</summary>
     public const int Stride = 8;
 
+    /// <summary>Limits the logarithm that gives a box's side.</summary>
+    public const double LargestLogSize = 6;
+
     private const int ResNetPyramidWidth = 128;
-    private const double LargestLogSize = 6, InitialLogit = -2.5;
+    private const double InitialLogit = -2.5;
 
     private readonly ModuleList<Layer> stages, laterals, mergers;
     private readonly Conv2d boxes, classes;
@@ -105,16 +108,29 @@ internal sealed class Detector : Layer
     public override Tensor forward(Tensor input)
     {
         (int rows, int columns) = ((int)input.shape[2] / Stride, (int)input.shape[3] / Stride);
-        Tensor fine = stages[0].call(input), medium = stages[1].call(fine), merged = laterals[2].call(stages[2].call(medium));
-        merged = Merge(0, fine, Merge(1, medium, merged));
+        Tensor[] heads = RunHeads(input);
+        Tensor cell = PinnedMemory.Upload(tensor(new[] { 1f / columns, 1f / rows }), input.device);
+        Tensor middles = PinnedMemory.Upload(tensor(ListMiddles(rows, columns), [rows * columns, 2]), input.device);
+        // [n, cells, 2], in cells
+        Tensor center = heads[0].narrow(2, 0, 2) + middles;
+        Tensor half = heads[0].narrow(2, 2, 2).clamp_max(LargestLogSize).exp() * 2;
+        return cat([(center - half) * cell, (center + half) * cell, heads[1]], 2);
+    }
 
+    /// <summary>Returns the x and y of each cell's middle, in cells.</summary>
+    public static float[] ListMiddles(int rows, int columns)
+    {
         var middles = new float[rows * columns * 2];
         for (int at = 0; at < rows * columns; at++) (middles[2 * at], middles[(2 * at) + 1]) = (at % columns + 0.5f, at / columns + 0.5f);
-        Tensor raw = ByCell(boxes), cell = PinnedMemory.Upload(tensor(new[] { 1f / columns, 1f / rows }), input.device);
-        // [n, cells, 2], in cells
-        Tensor center = raw.narrow(2, 0, 2) + PinnedMemory.Upload(tensor(middles, [rows * columns, 2]), input.device);
-        Tensor half = raw.narrow(2, 2, 2).clamp_max(LargestLogSize).exp() * 2;
-        return cat([(center - half) * cell, (center + half) * cell, ByCell(classes)], 2);
+        return middles;
+    }
+
+    /// <summary>Returns the boxes' offsets and logarithmic sizes [n, cells, 4], and the logits [n, cells, classes].</summary>
+    public Tensor[] RunHeads(Tensor input)
+    {
+        Tensor fine = stages[0].call(input), medium = stages[1].call(fine), merged = laterals[2].call(stages[2].call(medium));
+        merged = Merge(0, fine, Merge(1, medium, merged));
+        return [ByCell(boxes), ByCell(classes)];
 
         Tensor ByCell(Conv2d head) => head.call(merged).to(float32).flatten(2).transpose(1, 2);
 

@@ -37,7 +37,13 @@ public sealed class CaseTests : IDisposable
         Assert.InRange(resumed.TestMetrics!["dice"], 0.8, 1);
         Assert.Equal((3, TestNifti.HeaderBytes + Voxels), (mask[40], mask.Length));
         Assert.Equal(mask[^Voxels..], File.ReadAllBytes($"{folder}/b/case3.nii")[^Voxels..]);
+        List<string> warnings = [];
+        edge.Warning = warnings.Add;
         Assert.Equal(mask[^Voxels..], edge.Segment(values, Slices, Side, Side, new(new(-1.1f, 0, 0), new(0, -1.2f, 0), new(0, 0, 1.3f))));
+        Assert.Empty(warnings);
+        edge.Segment(values, Slices, Side, Side);
+        edge.Segment(values, Slices, Side, Side);
+        Assert.Contains(nameof(ScanAxes), Assert.Single(warnings), StringComparison.Ordinal);
         Assert.Throws<ArgumentException>(() => edge.Segment(values.AsSpan(0, Voxels), Slices, Side, Side));
 
         File.Delete($"{folder}/apart/imagesTr/case3_0001.nii");

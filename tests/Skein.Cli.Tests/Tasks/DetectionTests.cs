@@ -164,7 +164,7 @@ public sealed class DetectionTests : IDisposable
     [InlineData(224, true, 0.58)]
     [InlineData(288, true, 0.78)]
     [InlineData(224, false, 0.78)]
-    public void Augmentation_reaches_the_scale_of_a_portrait_frame(int height, bool keepsProportions, double firstDecile)
+    public void Augmentation_reaches_the_scale_of_a_square_frame(int height, bool keepsProportions, double firstDecile)
     {
         var canvas = new InputCanvas(height, 384, keepsProportions);
 

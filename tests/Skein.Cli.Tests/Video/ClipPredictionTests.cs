@@ -51,6 +51,17 @@ public sealed class ClipPredictionTests : IDisposable
     }
 
     [Fact]
+    public void A_portrait_clip_fills_a_landscape_input_with_swapped_sides()
+    {
+        string clip = clips.Make("a.mp4", Uneven);
+        TestClips.Rotate(clip);
+        using DetectionPredictor wide = CreateDetector(keepsProportions: true, width: 2 * Side);
+
+        Assert.Equal(["32", "64", "24", "32"], Predict(wide, clip, Options)[1][5..]);
+        Assert.DoesNotContain(notices, static notice => notice.Code == "image-geometry");
+    }
+
+    [Fact]
     public void A_drawn_clip_has_the_boxes_and_keeps_the_times_and_the_pixel_aspect()
     {
         string drawn = clips.PathOf("new/drawn.mp4");
@@ -169,17 +180,17 @@ public sealed class ClipPredictionTests : IDisposable
         Assert.Contains(ClipNames.Advice, Assert.Throws<FileNotFoundException>(() => Table.Open(clips.PathOf(""))).Message);
     }
 
-    private static DetectionPredictor CreateDetector(bool keepsProportions) => new(
-        new(new(new(Side, Side, 3) { KeepsProportions = keepsProportions }, [], []), ["spot"], []),
-        static (pixels, _, _) => [.. pixels.Chunk(Side * Side * 3).Select(FindSpot)]);
+    private static DetectionPredictor CreateDetector(bool keepsProportions, int width = Side) => new(
+        new(new(new(Side, width, 3) { KeepsProportions = keepsProportions }, [], []), ["spot"], []),
+        static (pixels, shape, _, _) => [.. pixels.Chunk(shape.Length).Select(image => FindSpot(image, shape.Height, shape.Width))]);
 
-    private static Box[] FindSpot(byte[] pixels)
+    private static Box[] FindSpot(byte[] pixels, int height, int width)
     {
         int first = Array.FindIndex(pixels, static shade => shade > 128) / 3;
         int last = Array.FindLastIndex(pixels, static shade => shade > 128) / 3;
-        const float Unit = 1f / Side;
+        float across = 1f / width, down = 1f / height;
         if (last == 0) return [];
-        return [new("spot", first % Side * Unit, first / Side * Unit, ((last % Side) + 1) * Unit, ((last / Side) + 1) * Unit)];
+        return [new("spot", first % width * across, first / width * down, ((last % width) + 1) * across, ((last / width) + 1) * down)];
     }
 
     private static float[] Checksum(byte[] pixels)

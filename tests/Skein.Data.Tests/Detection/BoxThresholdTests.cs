@@ -5,7 +5,7 @@ namespace Skein.Data.Tests.Detection;
 public sealed class BoxThresholdTests
 {
     private static readonly Box Car = new("car", 0, 0, 0.5f, 0.5f);
-    private static readonly AnnotatedImage Busy = new(new("frame.png", ""), (32, 32), [Car]);
+    private static readonly AnnotatedImage Busy = new(new("frame.png", ""), Header: default, [Car]);
 
     [Fact]
     public void Boxes_in_empty_frames_raise_the_threshold()

@@ -13,7 +13,7 @@ public sealed class DetectionPredictorTests : IDisposable
     private readonly List<NoticeCode?> notices = [];
     private readonly DetectionPredictor predictor = new(
         new(new(new(32, 32, 3), [], []), ["seed"], []),
-        static (_, threshold, most) => BoxSelection.Select(
+        static (_, _, threshold, most) => BoxSelection.Select(
             [.. Corners.SelectMany(static at => new[] { at.X, at.Y, at.X + 0.04f, at.Y + 0.04f, 3 })], 1, ["seed"], threshold, most));
 
     public DetectionPredictorTests()

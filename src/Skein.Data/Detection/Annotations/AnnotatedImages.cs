@@ -18,10 +18,12 @@ internal static class AnnotatedImages
     /// <param name="group">The ranks that divide the images, and must all make this call; null for this one alone.</param>
     /// <param name="orientsBySize">See <see cref="ImageTask.OrientsBoxesBySize"/>.</param>
     /// <param name="isolates">See <see cref="ImageTask.IsolatesImages"/>.</param>
+    /// <param name="keepsScouts">Whether the extras of an <see cref="ArchiveExport"/> stay, as in the runs of earlier releases.</param>
     /// <exception cref="FileNotFoundException">The path does not exist.</exception>
     /// <exception cref="InvalidDataException">There are no annotations, or one is bad; the message names its file.</exception>
     public static AnnotatedImage[] Open(
-        string path, bool skipBad, Action<Notice> notice, ReadingGroup? group = null, bool orientsBySize = false, bool isolates = false)
+        string path, bool skipBad, Action<Notice> notice, ReadingGroup? group = null, bool orientsBySize = false, bool isolates = false,
+        bool keepsScouts = false)
     {
         var findings = new AnnotationFindings(skipBad) { IsolatesImages = isolates };
         var folder = new AnnotatedFolder(path, findings);
@@ -48,14 +50,19 @@ internal static class AnnotatedImages
                 .Select(one => one with { Split = SplitOf(one) }).Where(IsListed)
                 .OrderBy(static one => LocalFiles.NaturalKey(Path.GetFileName(one.Image)), StringComparer.Ordinal),
         ];
-        int bare = chosen.Count(static one => one.File == "");
-        if (2 * bare > chosen.Length)
+        group ??= ReadingGroup.Alone;
+        ImageEntry[] entries = ImageShares.Assign(Array.ConvertAll(chosen, one => folder.EntryOf(one.Image)), path, group);
+        Dictionary<ImageEntry, Annotation> annotations = entries.Zip(chosen).ToDictionary();
+        if (!keepsScouts)
         {
-            notice.Invoke(NoticeCode.MissingLabels,
-                $"{bare:N0} of {chosen.Length:N0} images have no annotation file, and count as empty: remove those not labeled yet");
+            // Tools write an empty annotation for every file, so only a box shows that a scout is wanted.
+            foreach (ImageEntry scan in entries.Where(static entry => entry.IsDicom)) scan.IsChosen = annotations[scan].Boxes!.Any();
+            if (isolates) ArchiveExport.CheckIsolation(entries);
+            entries = ArchiveExport.RemoveExtras(entries, notice, group);
         }
 
-        List<MeasuredAnnotation> measured = MeasureAll(folder, chosen, path, group ?? ReadingGroup.Alone);
+        NoteUnannotated(Array.FindAll(entries, entry => annotations[entry].File == ""), entries.Length, findings, notice);
+        List<MeasuredAnnotation> measured = MeasureAll(entries, annotations, findings, group);
         // Release 331e1596 weighed the evidence under all rules, and its runs may have annotations that the sizes alone would refuse.
         bool followsSizes = orientsBySize && (skipBad || measured.All(BoxOrientation.AgreesWithSize));
         var orientation = new BoxOrientation(measured, findings) { FollowsSizes = followsSizes };
@@ -78,9 +85,9 @@ internal static class AnnotatedImages
     /// <summary>Returns the images to evaluate on: the test split, or else the validation split, or else all.</summary>
     /// <inheritdoc cref="Open"/>
     public static AnnotatedImage[] OpenHeldOut(
-        string path, bool skipBad, Action<Notice> notice, ReadingGroup? group = null, bool orientsBySize = false)
+        string path, bool skipBad, Action<Notice> notice, ReadingGroup? group = null, bool orientsBySize = false, bool keepsScouts = false)
     {
-        AnnotatedImage[] all = Open(path, skipBad, notice, group, orientsBySize);
+        AnnotatedImage[] all = Open(path, skipBad, notice, group, orientsBySize, keepsScouts: keepsScouts);
         if (AnnotatedImage.HasObjects(all)) return AnnotatedImage.CreateSources(notice).ChooseScored(all);
         throw new InvalidDataException($"{path} has no image with a box, so it cannot measure a detector: add annotations");
     }
@@ -112,11 +119,21 @@ internal static class AnnotatedImages
                 throw RowIsolation.Refuse($"no image in the folder of {folder.PathOf(image)} is annotated", "move that folder away");
             }
 
-            folder.Findings.Note(isEmpty ? NoticeCode.AdjustedAnnotations : NoticeCode.UnusedRows,
-                isEmpty ? "assumed no objects in [image] without an annotation file" : "left out [image] without annotations",
-                folder.PathOf(image));
             if (isEmpty) yield return new("", image, []);
+            else folder.Findings.Note(NoticeCode.UnusedRows, "left out [image] without annotations", folder.PathOf(image));
         }
+    }
+
+    private static void NoteUnannotated(ImageEntry[] bare, int images, AnnotationFindings findings, Action<Notice> notice)
+    {
+        foreach (ImageEntry image in bare)
+        {
+            findings.Note(NoticeCode.AdjustedAnnotations, "assumed no objects in [image] without an annotation file", image.Path);
+        }
+
+        if (2 * bare.Length <= images) return;
+        notice.Invoke(NoticeCode.MissingLabels,
+            $"{bare.Length:N0} of {images:N0} images have no annotation file, and count as empty: remove those not labeled yet");
     }
 
     private static IEnumerable<AnnotatedImage> Check(AnnotatedFolder folder, List<MeasuredAnnotation> measured, BoxOrientation orientation)
@@ -125,24 +142,24 @@ internal static class AnnotatedImages
         {
             BoxOrientation evidence = folder.Findings.IsolatesImages ? new([one], folder.Findings) : orientation;
             if (ReadBoxes(folder, one, evidence) is not { } boxes) continue;
-            yield return new(one.Entry, one.Size, boxes) { Split = one.Annotation.Split };
+            yield return new(one.Entry, one.Header, boxes) { Split = one.Annotation.Split };
         }
     }
 
-    private static List<MeasuredAnnotation> MeasureAll(AnnotatedFolder folder, Annotation[] annotations, string name, ReadingGroup group)
+    private static List<MeasuredAnnotation> MeasureAll(
+        ImageEntry[] entries, Dictionary<ImageEntry, Annotation> annotations, AnnotationFindings findings, ReadingGroup group)
     {
-        ImageEntry[] entries = ImageShares.Assign(Array.ConvertAll(annotations, one => folder.EntryOf(one.Image)), name, group);
-        var headers = ImageShares.Read<((int, int), int)>(entries, group, static entry => entry.ReadHeader());
+        ImageHeader?[] headers = ImageShares.Read<ImageHeader>(entries, group, static entry => entry.ReadHeader());
         List<MeasuredAnnotation> measured = [];
         for (int at = 0; at < entries.Length; at++)
         {
             // Every rank reads a bad image again, for its error.
-            if ((headers[at] ?? Measure(entries[at])) is var (size, exif)) measured.Add(new(annotations[at], entries[at], size, exif));
+            if ((headers[at] ?? Measure(entries[at])) is { } header) measured.Add(new(annotations[entries[at]], entries[at], header));
         }
 
         return measured;
 
-        ((int, int), int)? Measure(ImageEntry entry)
+        ImageHeader? Measure(ImageEntry entry)
         {
             try
             {
@@ -150,7 +167,7 @@ internal static class AnnotatedImages
             }
             catch (InvalidDataException error)
             {
-                folder.Findings.BadImage(entry.Path, error);
+                findings.BadImage(entry.Path, error);
                 return null;
             }
         }
@@ -159,7 +176,8 @@ internal static class AnnotatedImages
     /// <summary>Returns the boxes in the upright image; null if the annotation is for an image of another shape.</summary>
     private static Box[]? ReadBoxes(AnnotatedFolder folder, MeasuredAnnotation measured, BoxOrientation orientation)
     {
-        (Annotation annotation, ImageEntry entry, (int Height, int Width) size, int exif) = measured;
+        (Annotation annotation, ImageEntry entry, _) = measured;
+        (int Height, int Width) size = measured.Size;
         if (!annotation.Boxes!.Any()) return [];
         string path = folder.PathOf(annotation.File);
         (double height, double width) = annotation.Size ?? size;
@@ -182,7 +200,7 @@ internal static class AnnotatedImages
         return
         [
             .. annotation.Boxes!.Select(box => CheckBox(folder, annotation, box, height, width)).OfType<Box>()
-                .Select(box => isStored ? BoxOrientation.Rotate(box, exif) : box),
+                .Select(box => isStored ? BoxOrientation.Rotate(box, measured.Orientation) : box),
         ];
     }
 

@@ -3,8 +3,12 @@ using Skein.Data.Images;
 namespace Skein.Data.Detection;
 
 /// <summary>An annotation with its image's upright size and EXIF orientation.</summary>
-internal sealed record MeasuredAnnotation(Annotation Annotation, ImageEntry Entry, (int Height, int Width) Size, int Orientation)
+internal sealed record MeasuredAnnotation(Annotation Annotation, ImageEntry Entry, ImageHeader Header)
 {
+    public (int Height, int Width) Size => Header.Size;
+
+    public int Orientation => Header.Orientation;
+
     /// <summary>Whether the image is stored with its width and height exchanged, and they differ.</summary>
     public bool IsSideways => Orientation >= 5 && Size.Height != Size.Width;
 

@@ -61,9 +61,9 @@ internal sealed class ClipSet
         Column.FromNumbers(Columns[2].Name, Array.ConvertAll(rows, static row => row.Time.TotalSeconds)),
     ];
 
-    /// <summary>Converts a frame to a model's input.</summary>
+    /// <summary>Converts a frame to a model's input, whose sides a detector may swap.</summary>
     public static void Fit(DecodedFrame frame, ImageShape shape, Span<byte> pixels) =>
-        shape.Canvas.Draw(frame.Pixels, frame.Format.Size, shape.Range, pixels);
+        shape.Canvas.Orient(frame.Format.Size).Draw(frame.Pixels, frame.Format.Size, shape.Range, pixels);
 
     /// <summary>Decodes this rank's clips, and returns the work for each batch of frames.</summary>
     /// <param name="shape">The model's input.</param>

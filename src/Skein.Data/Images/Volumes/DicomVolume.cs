@@ -39,11 +39,8 @@ internal sealed class DicomVolume(DicomFrame[] frames)
         (HasGaps() ? ScanFlaws.MissingSlices : 0) | (TurnFrames(frames[0].Header, Slices).IsStored ? 0 : ScanFlaws.Unturned);
 
     /// <summary>Returns the standard view of frames within their own plane.</summary>
-    public static VoxelOrder TurnFrames(DicomHeader header, int count)
-    {
-        VolumeAxis[] axes = new VolumeGeometry(header.Directions, Center: default).ChooseView(lengths: [2, 2, 1]);
-        return new([header.Size.Width, header.Size.Height, count], axes[2].Stored == 2 ? [axes[0], axes[1], new(2)] : null);
-    }
+    public static VoxelOrder TurnFrames(DicomHeader header, int count) =>
+        new VolumeGeometry(header.Directions, Center: default).TurnFrames([header.Size.Width, header.Size.Height, count]);
 
     /// <summary>Returns the index that a slice has among the frames of its file.</summary>
     public int FindFrame(int slice) => frames[slice].Index;

@@ -36,7 +36,7 @@ internal static class ScanWarnings
         return [.. ofRanks.SelectMany(static ofRank => ofRank).GroupBy(static one => one.Flaw).Select(Describe)];
     }
 
-    /// <summary>Warns of this rank's DICOM files that a classifier should turn, but does not. Collective.</summary>
+    /// <summary>Warns of this rank's DICOM files that a classifier or a detector should turn, but does not. Collective.</summary>
     public static Notice[] DescribeUnturned(ImageEntry[] local, ImageShape model, ReadingGroup group)
     {
         if (model.TurnsScans) return [];

@@ -24,7 +24,7 @@ internal static class InitialSchema
     {
         if (model is null || schema.Image is not { } image) return schema;
         ModelDescription description = Usage.OfData(() => ModelFolder.Describe(ModelFolder.Find(model)));
-        bool turnsScans = !schema.HasAnnotations && Usage.OfData(() => FindImageShape(description)) is { TurnsScans: true };
+        bool turnsScans = schema.Masks is null && Usage.OfData(() => FindImageShape(description)) is { TurnsScans: true };
         if (turnsScans) return schema with { Image = image with { TurnsScans = true } };
         if (schema.Masks is not { Grid.KeepsScale: false } masks) return schema;
         if (Usage.OfData(() => TaskRegistry.Of(description).DeriveSchema(description))?.Masks is not { } own) return schema;

@@ -20,10 +20,12 @@ internal sealed class PartyBoxes(DataSchema schema, ImageShape shape, DetectionL
     public PartyListing List(string path, ImageTask task, List<Notice> notices)
     {
         DetectionTask.CheckGroupColumn(task.GroupColumn);
-        AnnotatedImage[] all = AnnotatedImages.Open(path, task.SkipBadImages, notices.Add, isolates: task.IsolatesImages);
+        AnnotatedImage[] all = AnnotatedImages.Open(
+            path, task.SkipBadImages, notices.Add, isolates: task.IsolatesImages, keepsScouts: !task.Rules.LeavesOutScouts);
         AnnotatedImage[]? testData = task.TestData is null ? null : ListScored(task.TestData, task.SkipBadImages, notices.Add);
         SplitSides<AnnotatedImage> sides = AnnotatedImage.ChooseSplits(all, testData, task, notices.Add);
         if (sides.Training is []) throw new InvalidDataException($"{path} has no annotated training image: name the folder to train on");
+        ShapeCheck.CheckTraining(sides.Training, shape, notices.Add);
         ImageEntry[] entries = ListEntries([.. sides.Training, .. sides.Validation, .. sides.Test]);
         string? groups = ImageGroups.AssignPatients(entries, task.GroupColumn, notices.Add);
         return PartyListing.Create(path, sides, static image => image.Entry, groups, Read);
