@@ -117,6 +117,7 @@ internal enum NoticeCode
     [Warning(IsOperational = true)] SkippedRound,
     [Warning(IsOperational = true)] RuntimeEvent,
     [Warning(IsOperational = true)] PreviousModel,
+    [Warning(IsOperational = true)] ReusedOutput,
 
     // Warnings that follow from the settings alone.
     [Warning(IsOperational = true, IsPublishable = true)] UnusedOption,

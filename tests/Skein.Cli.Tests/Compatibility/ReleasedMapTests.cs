@@ -9,16 +9,19 @@ public sealed class ReleasedMapTests
     private const int Rows = 6000;
     private const int FailedRow = 4000;
 
-    [Fact]
-    public async Task An_unfinished_map_keeps_its_parts_and_gets_the_missing_ones()
+    [Theory]
+    [InlineData(false)]
+    [InlineData(true)]
+    public async Task An_unfinished_map_keeps_its_parts_and_gets_the_missing_ones(bool skipsBadRows)
     {
         using var files = new ReleaseScenario("de4c4759/unfinished-map");
         string output = files.PathOf("mapped");
         MessageAssert.Names("unfinished", Assert.Throws<InvalidDataException>(() => Table.Open(output)).Message);
         List<long> mappedNow = [];
+        var options = new MapOptions { AllowChangedProgram = true, Reading = new() { SkipBadRows = skipsBadRows } };
 
         MapResult result = await new JobRunner().MapAsync<Row, Square>(
-            files.PathOf("rows.csv"), output, Map, new() { AllowChangedProgram = true }, TestContext.Current.CancellationToken);
+            files.PathOf("rows.csv"), output, Map, options, TestContext.Current.CancellationToken);
 
         Assert.Equal(new(Rows, Rows, 0), result);
         Assert.InRange(mappedNow.Min(), FailedRow / 2, FailedRow);

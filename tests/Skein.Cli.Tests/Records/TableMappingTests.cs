@@ -6,7 +6,7 @@ using Skein.TestKit;
 
 namespace Skein.Cli.Tests;
 
-public sealed class TableMappingTests : IDisposable
+public sealed partial class TableMappingTests : IDisposable
 {
     private const int Rows = 6000, LateRow = 5900;
 
@@ -24,22 +24,21 @@ public sealed class TableMappingTests : IDisposable
     public void Dispose() => Directory.Delete(folder, recursive: true);
 
     [Theory]
-    [InlineData("one.csv", true)]
-    [InlineData("one.jsonl", true)]
-    [InlineData("one.parquet", true)]
-    [InlineData("one.csv.gz", false)]
-    public async Task One_file_gives_the_same_parts_on_any_workers(string name, bool isDivisible)
+    [InlineData("one.csv")]
+    [InlineData("one.jsonl")]
+    [InlineData("one.parquet")]
+    [InlineData("one.csv.gz")]
+    public async Task One_file_gives_the_same_records_on_any_workers(string name)
     {
         input = WriteInput(name, 0, Rows);
 
         Assert.Equal(new(Rows, Expected.Length, 0), await MapAsync(Repeat));
         Assert.Equal(Expected, ReadIds());
-        Assert.Equal(isDivisible, Directory.GetFiles(Output).Length > 1);
+        Assert.Equal(25, Directory.GetFiles(Output).Length);
 
-        string[] alone = Snapshot();
         Directory.Delete(Output, recursive: true);
         await OnRanksAsync(3, async options => Assert.Equal(Rows, (await MapAsync(Repeat, options with { Workers = 2 })).Rows));
-        Assert.Equal(alone, Snapshot());
+        Assert.Equal(Expected, ReadIds());
     }
 
     [Fact]
@@ -70,7 +69,7 @@ public sealed class TableMappingTests : IDisposable
 
         // Each row takes two lines.
         MessageAssert.Names($"rows.csv, line {2 + (2 * LateRow)}:…TaskCanceledException…no rate", error.Message);
-        Assert.Equal(options.Place!.Rank == 1, error.InnerException is TaskCanceledException);
+        Assert.Equal(!error.Message.StartsWith("on rank", StringComparison.Ordinal), error.InnerException is TaskCanceledException);
     });
 
     [Fact]
@@ -107,12 +106,9 @@ public sealed class TableMappingTests : IDisposable
         await Assert.ThrowsAsync<JobFailedException>(() => MapAsync(FailLate));
         string[] before = Snapshot();
 
-        await AssertRefusedAsync("SkipBadRows", MapAsync(Repeat, new() { Reading = new() { SkipBadRows = true } }));
         await AssertRefusedAsync("Int64 Id…Int32 Shop", new JobRunner().MapAsync<Row, Sale>(input, Output, static _ => [], null, Token));
-        DateTime written = File.GetLastWriteTimeUtc(input);
-        await File.WriteAllTextAsync(input, (await File.ReadAllTextAsync(input, Token)).Replace("\n3000,", "\n3001,"), Token);
-        File.SetLastWriteTimeUtc(input, written);
-        await AssertRefusedAsync("rows.csv…changed", MapAsync(Repeat));
+        input = WriteInput("other.csv", Rows, Rows);
+        await AssertRefusedAsync("another table…rows.csv", MapAsync(Repeat));
 
         Assert.Equal(before, Snapshot());
     }

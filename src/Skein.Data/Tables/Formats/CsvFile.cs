@@ -73,6 +73,17 @@ internal sealed class CsvFile : FileReader
         }
     }
 
+    public override IEnumerable<(FileBlock Start, long LastLine)> ListBlocks()
+    {
+        using CsvReader reader = source.Open();
+        TextBlocks blocks = reader.Blocks;
+        while (blocks.MoveNext(reader.Separator))
+        {
+            bool endsLine = blocks.Bytes.Span is [.., (byte)'\n' or (byte)'\r'];
+            yield return (blocks.CanSeek ? new FileBlock(blocks.Offset, blocks.Line) : default, blocks.NextLine - (endsLine ? 1 : 0));
+        }
+    }
+
     public override FileSurvey Survey(ByteRange bytes, RowRange? start)
     {
         using CsvReader reader = source.Open();

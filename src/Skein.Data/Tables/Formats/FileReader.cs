@@ -56,6 +56,18 @@ internal abstract class FileReader(string name, TableOptions options, string fol
     /// <summary>Reads the distinct <paramref name="columns"/> of some rows. A batch is valid until the next.</summary>
     public abstract IEnumerable<RawBatch> Read(int[] columns, RowRange range);
 
+    /// <summary>Scans for the start and last line of each block. The start is the default where reading cannot begin.</summary>
+    public virtual IEnumerable<(FileBlock Start, long LastLine)> ListBlocks()
+    {
+        if (KnownParts is { } parts && Lake?.Deleted is null)
+        {
+            return parts.Select(static part => (new FileBlock(part.Position, part.Line), part.Line + part.Rows - 1));
+        }
+
+        return Read([], RowRange.All).Where(static batch => batch.Count > 0)
+            .Select(static batch => (new FileBlock(batch.Part.Position, batch.Part.Line), batch.Places.NumberOf(batch.Count - 1)));
+    }
+
     /// <summary>Finds the cut at the end of a rank's bytes. By default, the rank that has the file's middle takes all rows.</summary>
     /// <param name="bytes">The rank's bytes.</param>
     /// <param name="start">Where the previous rank ended; null to guess.</param>

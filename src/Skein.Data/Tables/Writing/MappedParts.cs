@@ -1,3 +1,4 @@
+using System.Globalization;
 using System.Text.RegularExpressions;
 
 namespace Skein.Data;
@@ -10,7 +11,46 @@ internal static partial class MappedParts
     /// </summary>
     public const string Unfinished = "part-0-UNFINISHED.parquet";
 
-    public static string NameOf(int part, int count) => $"part-{part:D5}-of-{count:D5}.parquet";
+    private const int NumbersInLevel = 100_000;
+
+    // Keeps the name of a temporary file below 255 bytes.
+    private const int MostLevels = 30;
+
+    public static string NameOf(int part, int count) => NameOf([part], count);
+
+    /// <summary>Returns a part's name without the count, such as <c>part-00007</c>, which is unique in its folder.</summary>
+    public static string StemOf(string name) => name[..name.IndexOf("-of-", StringComparison.Ordinal)];
+
+    /// <summary>
+    /// Returns names that sort between two parts, so that no finished part is ever renamed. Where the numbers leave no room, a name
+    /// gets another level: <c>part-00007-50000-of-N</c> sorts just before <c>part-00007-of-N</c>.
+    /// </summary>
+    /// <param name="before">The preceding part, or null.</param>
+    /// <param name="after">The following part, or null.</param>
+    /// <param name="count">The number of names.</param>
+    /// <param name="total">The number of parts in the folder.</param>
+    /// <exception cref="InvalidDataException">There are no such names.</exception>
+    public static string[] NameBetween(string? before, string? after, int count, int total)
+    {
+        int[] low = ParseLevels(before);
+        int[] high = ParseLevels(after);
+        int[] parent = high;
+        int first = FindFree(high) ?? (high is [] ? 0 : NumbersInLevel / 2);
+        if (high is [.. var outer, var last] && last - count >= (FindFree(outer) ?? 0))
+        {
+            parent = outer;
+            first = last - count;
+        }
+
+        if (count > 0 && (parent.Length >= MostLevels || first + count > NumbersInLevel))
+        {
+            throw new InvalidDataException($"no names are left for new parts beside {after ?? before}: choose another output folder");
+        }
+
+        return [.. Enumerable.Range(first, count).Select(number => NameOf([.. parent, number], total))];
+
+        int? FindFree(int[] levels) => low.Length > levels.Length && low.AsSpan().StartsWith(levels) ? low[levels.Length] + 1 : null;
+    }
 
     /// <summary>Returns whether a file is a part, the marker, or the temporary file of either.</summary>
     public static bool Includes(string name) => Name().IsMatch(name);
@@ -30,8 +70,14 @@ internal static partial class MappedParts
         }
     }
 
+    private static string NameOf(int[] levels, int count) =>
+        $"part-{string.Join('-', levels.Select(static number => $"{number:D5}"))}-of-{count:D5}.parquet";
+
+    private static int[] ParseLevels(string? name) =>
+        name is null ? [] : Array.ConvertAll(StemOf(name).Split('-')[1..], static level => int.Parse(level, CultureInfo.InvariantCulture));
+
     private static bool Exists(string file) => ObjectStore.Of(file) is { } store ? store.Find(file) is not null : File.Exists(file);
 
-    [GeneratedRegex(@"^part-([0-9]{5,}-of-[0-9]{5,}|0-UNFINISHED)\.parquet(\.[0-9]+\.tmp)?$")]
+    [GeneratedRegex(@"^part-(([0-9]{5,}-)+of-[0-9]{5,}|0-UNFINISHED)\.parquet(\.[0-9]+\.tmp)?$")]
     private static partial Regex Name();
 }

@@ -24,6 +24,8 @@ internal sealed class MapFolder(string path, string? endpoint)
     private readonly CheckpointStorage parts = CheckpointLocation.Open(path, endpoint);
     private readonly CheckpointStorage state = CheckpointLocation.Open($"{path.TrimEnd('/')}/{StateFolder}", endpoint);
 
+    public string Name => path;
+
     public bool IsFinished() => state.Files("").ContainsKey(ManifestFile) && !parts.Files("").ContainsKey(MappedParts.Unfinished);
 
     /// <summary>Refuses a folder whose parts the input would include.</summary>
@@ -46,7 +48,7 @@ internal sealed class MapFolder(string path, string? endpoint)
     }
 
     /// <summary>Returns the manifest of the stored parts; null if there are none.</summary>
-    /// <exception cref="InvalidDataException">The folder holds anything but parts that match the wanted manifest.</exception>
+    /// <exception cref="InvalidDataException">The folder holds anything but parts with the wanted columns.</exception>
     public MapManifest? ReadManifest(MapManifest wanted)
     {
         if (File.Exists(path)) throw new InvalidDataException($"the output {path} is a file: name a new or empty folder");
@@ -61,22 +63,34 @@ internal sealed class MapFolder(string path, string? endpoint)
 
         if (entries is []) return null;
         MapManifest stored = Read<MapManifest>(ManifestFile, length);
-        if (wanted.FindChange(stored) is not { } change) return stored;
-        throw new InvalidDataException($"{path} has parts of an earlier map, but {change}: delete the folder, or choose another");
+        if (!stored.IsConsistent()) throw Damaged(ManifestFile);
+        if (wanted.Columns == stored.Columns) return stored;
+        throw RefuseEarlier($"the output type has changed from ({stored.Columns}) to ({wanted.Columns})");
     }
 
-    /// <summary>Returns each part's receipt, or null if the part is missing or truncated.</summary>
-    public PartReceipt?[] ReadReceipts(int count)
+    public InvalidDataException RefuseEarlier(string change) =>
+        new($"{path} has parts of an earlier map, but {change}: delete the folder, or choose another");
+
+    /// <summary>Refuses a folder whose manifest is no longer the one that was read before taking the lock.</summary>
+    public void RefuseRewritten(MapManifest wanted, MapManifest? stored)
+    {
+        MapManifest? current = ReadManifest(wanted);
+        if (JsonSerializer.Serialize(current, Json) == JsonSerializer.Serialize(stored, Json)) return;
+        throw new InvalidDataException($"another program has just written {path}: run this one again, or choose another folder");
+    }
+
+    /// <summary>Returns the receipts by the names of their parts, unless a part is missing or truncated.</summary>
+    public Dictionary<string, PartReceipt> ReadReceipts(MapPart[] planned)
     {
         IReadOnlyDictionary<string, long> written = parts.Files("");
         IReadOnlyDictionary<string, long> confirmed = state.Files("");
-        var receipts = new PartReceipt?[count];
-        for (int part = 0; part < count; part++)
+        Dictionary<string, PartReceipt> receipts = [];
+        foreach (MapPart part in planned)
         {
-            if (!written.TryGetValue(MappedParts.NameOf(part, count), out long bytes)) continue;
-            if (!confirmed.TryGetValue(ReceiptOf(part), out long length)) continue;
-            PartReceipt receipt = Read<PartReceipt>(ReceiptOf(part), length);
-            if (receipt.Bytes == bytes) receipts[part] = receipt;
+            if (!written.TryGetValue(part.Name, out long bytes)) continue;
+            if (!confirmed.TryGetValue(ReceiptOf(part.Name), out long length)) continue;
+            PartReceipt receipt = Read<PartReceipt>(ReceiptOf(part.Name), length);
+            if (receipt.Bytes == bytes) receipts[part.Name] = receipt;
         }
 
         return receipts;
@@ -85,40 +99,53 @@ internal sealed class MapFolder(string path, string? endpoint)
     public IDisposable Lock() => state.TryLock()
         ?? throw new InvalidDataException($"another program is writing {path}: wait for it, or choose another folder");
 
-    /// <summary>Marks the locked folder as unfinished, and deletes the temporary files of killed workers.</summary>
-    public void Begin(MapManifest manifest)
+    /// <summary>Marks the locked folder as unfinished, and deletes all but the kept parts.</summary>
+    public void Begin(MapManifest manifest, MapPart[] kept)
     {
         using var marker = new MemoryStream("This table is unfinished: run the program that writes it again.\n"u8.ToArray());
         parts.Write("", MappedParts.Unfinished, marker);
+        // A new part may get the name of a stale one, which must be gone before the manifest gives that name other rows.
+        DeleteAllBut(kept);
         Write(ManifestFile, manifest);
-        parts.Delete("", [.. parts.Files("").Keys.Where(static name => MappedParts.Includes(name) && Path.GetExtension(name) == ".tmp")]);
     }
 
     /// <summary>Stores a part and its receipt. The action writes a local file atomically.</summary>
-    public void WritePart(int part, int count, PartReceipt receipt, Action<string> write)
+    public void WritePart(string name, PartReceipt receipt, Action<string> write)
     {
-        string name = MappedParts.NameOf(part, count);
         using TemporaryDirectory? staging = parts is FolderStorage ? null : new("skein-map-");
         string file = Path.Combine(staging?.FullPath ?? parts.Name, name);
         write(file);
         using FileStream content = File.OpenRead(file);
         receipt.Bytes = content.Length;
         if (staging is not null) parts.Write("", name, content);
-        Write(ReceiptOf(part), receipt);
+        Write(ReceiptOf(name), receipt);
     }
 
     /// <exception cref="IOException">The folder was deleted during the map, and so lacks the earlier parts.</exception>
-    public void Finish()
+    public void Finish(MapManifest manifest)
     {
         if (!parts.Files("").ContainsKey(MappedParts.Unfinished))
         {
             throw new IOException($"files of {path} were deleted during the map: delete the folder, and run the program again");
         }
 
+        // A worker of an earlier launch may have outlived its rank 0.
+        DeleteAllBut(manifest.Parts);
         parts.Delete("", [MappedParts.Unfinished]);
     }
 
-    private static string ReceiptOf(int part) => $"part-{part:D5}.json";
+    private static string ReceiptOf(string part) => $"{MappedParts.StemOf(part)}.json";
+
+    private void DeleteAllBut(MapPart[] kept)
+    {
+        string[] names = Array.ConvertAll(kept, static part => part.Name);
+        IEnumerable<string> receipts = state.Files("").Keys.Where(static name => name.StartsWith("part-", StringComparison.Ordinal));
+        state.Delete("", [.. receipts.Except(names.Select(ReceiptOf))]);
+        parts.Delete("", [.. parts.Files("").Keys.Where(MappedParts.Includes).Except([.. names, MappedParts.Unfinished])]);
+    }
+
+    private InvalidDataException Damaged(string file, Exception? cause = null) =>
+        new($"{state.Name}/{file} is damaged: delete {path}, and run the program again", cause);
 
     private void Write<T>(string file, T value)
     {
@@ -136,7 +163,7 @@ internal sealed class MapFolder(string path, string? endpoint)
         }
         catch (JsonException error)
         {
-            throw new InvalidDataException($"{state.Name}/{file} is damaged: delete {path}, and run the program again", error);
+            throw Damaged(file, error);
         }
     }
 }

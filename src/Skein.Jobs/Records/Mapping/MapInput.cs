@@ -7,52 +7,62 @@ namespace Skein.Jobs;
 /// <summary>Consecutive rows, with one entry of <paramref name="Cells"/> for each member. Valid until the next batch is read.</summary>
 internal sealed record MapBatch(TableBatch Rows, MemberCells[] Cells);
 
-/// <summary>The parts of a map's input. A rank opens its share of the files, and any other once it reads a part. Thread-safe.</summary>
+/// <summary>The files of a map's input. A rank opens its share of them, and any other once it reads a part. Thread-safe.</summary>
 internal sealed class MapInput
 {
+    // Bound the size of the indexes, and the bytes that are read before a part's first row.
+    private const long UsualBlocks = 4096, LargestBlockBytes = 16 << 20;
+
     private readonly Table share;
     private readonly Lazy<FileReader>[] readers;
-    private readonly (int File, RowRange Rows)[] parts;
     private readonly IReadOnlyList<ColumnSpec> columns;
 
-    private MapInput(Table share, Lazy<FileReader>[] readers, FileSurvey[][] cuts, IReadOnlyList<ColumnSpec> columns)
+    private MapInput(Table share, Lazy<FileReader>[] readers, FileIndex[] indexes, IReadOnlyList<ColumnSpec> columns)
     {
         this.share = share;
         this.readers = readers;
         this.columns = columns;
-        parts = [.. cuts.SelectMany(static (surveys, file) => FileCuts.ListRanges(surveys).Select(rows => (file, rows)))];
+        Indexes = indexes;
+        Lines = new(indexes);
     }
 
-    public int PartCount => parts.Length;
+    public FileIndex[] Indexes { get; }
 
-    /// <summary>Opens a table with the cuts of each file. Collective.</summary>
+    public TableLines Lines { get; }
+
+    /// <summary>Opens a table, and fills in the indexes that are not yet known. Collective.</summary>
     /// <exception cref="InvalidDataException">A file is not a table, or lacks a column.</exception>
-    public static MapInput Open(Table table, FileSurvey[][] cuts, IReadOnlyList<ColumnSpec> columns, ReadingGroup ranks)
+    public static MapInput Open(
+        Table table, FileIndex?[] known, IReadOnlyList<ColumnSpec> columns, ReadingGroup ranks, CancellationToken cancellationToken)
     {
+        DataFile[] files = table.StoredFiles;
         Lazy<FileReader>[] readers =
-            [.. table.StoredFiles.Zip(cuts, (file, surveys) => new Lazy<FileReader>(() => FileCuts.Open(file, surveys, table.Options)))];
-        IEnumerable<FileSlice> local = ranks.ShareOf(table.StoredFiles).DownloadAhead()
-            .Zip(ranks.ShareOf(readers), static (_, reader) => new FileSlice(reader.Value, RowRange.All));
-        FileSlice[] slices = ranks.Together(local.ToArray);
+            [.. files.Select((file, at) => new Lazy<FileReader>(() => FileIndex.Open(file, known[at], table.Options)))];
+        long blockBytes = Math.Min(files.Sum(static file => file.Length) / UsualBlocks, LargestBlockBytes);
+        int[] local = ranks.ShareOf(Enumerable.Range(0, files.Length).ToArray());
+        FileIndex[] indexes = ranks.Collect(ranks.ShareOf(files).DownloadAhead().Zip(local, OpenFile), cancellationToken);
+        indexes.CopyTo(known, 0);
+        FileSlice[] slices = ranks.Together(() => Array.ConvertAll(local, at => new FileSlice(readers[at].Value, RowRange.All)));
         Table share = table.WithSlices(ranks, slices);
         if (share.IgnoresSheet()) throw new InvalidDataException($"{table.Name} is not a workbook: remove --sheet");
-        return new(share, readers, cuts, [.. columns.Select(column => column with { Name = share.GetColumn(column.Name) })]);
+        return new(share, readers, indexes, [.. columns.Select(column => column with { Name = share.GetColumn(column.Name) })]);
+
+        FileIndex OpenFile(DataFile file, int at)
+        {
+            FileReader reader = readers[at].Value;
+            return known[at] ?? FileIndex.Scan(reader, file.Length, blockBytes, cancellationToken);
+        }
     }
 
-    /// <exception cref="InvalidDataException">A row is bad, or the file has changed since it was listed.</exception>
-    public IEnumerable<MapBatch> Read(int part)
-    {
-        (int file, RowRange range) = parts[part];
-        BatchConverter converter = share.ConverterFor(columns);
-        foreach (RawBatch stored in share.ReadRaw(new FileSlice(readers[file].Value, range), converter.Indices))
-        {
-            TableBatch rows = converter.Convert(stored);
-            bool[]? isBad = rows.RowCount < stored.Count ? converter.FindBadRows(stored) : null;
-            int[]? kept = isBad is null ? null : [.. Enumerable.Range(0, stored.Count).Where(row => !isBad[row])];
-            yield return new(rows, [.. rows.Columns.Zip(stored.Columns, (column, cells) => new MemberCells(column, cells, kept))]);
-        }
+    public BatchConverter CreateConverter() => share.ConverterFor(columns);
 
-        RefuseChange(share.StoredFiles[file]);
+    /// <summary>Reads a file from a block to its end. Rows before <paramref name="line"/> may be left out.</summary>
+    public IEnumerable<RawBatch> ReadFrom(int file, FileBlock block, long line, int[] indices)
+    {
+        FileReader reader = readers[file].Value;
+        // Formats with malformed rows count them by batch, so their batches must be the same for every part.
+        long first = reader is ParquetFile ? line : block.Line;
+        return share.ReadRaw(new FileSlice(reader, new(block.Position, block.Line, first)), indices);
     }
 
     /// <summary>Returns the decisions that the readers of all ranks have taken. Collective.</summary>
@@ -73,8 +83,9 @@ internal sealed class MapInput
     }
 
     // An object store checks the version with each request. A lake table appends its own version to the file's.
-    private static void RefuseChange(DataFile file)
+    public void RefuseChange(int index)
     {
+        DataFile file = share.StoredFiles[index];
         using Stream content = file.Open();
         if (content is not FileStream local || file.Version.StartsWith(DataVersion.Of(local), StringComparison.Ordinal)) return;
         throw new InvalidDataException($"{file.Name} has changed during the map: wait for its writer, and run the program again");

@@ -5,13 +5,22 @@ using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 
-/// <summary>One call of a map: cuts the input into parts, divides the missing ones among the ranks, and finishes the output.</summary>
+/// <summary>One call of a map: plans the parts, has the ranks map the missing ones, and finishes the output.</summary>
 internal sealed class MapJob(string input, string output, IRecordFunction function, MapOptions options, CancellationToken cancellationToken)
 {
     private readonly MapFolder folder = new(output, options.S3Endpoint);
     private IDisposable? folderLock;
 
-    public bool IsFinished() => folder.IsFinished();
+    // Later generations also keep the parts that this call has written.
+    private long? reusedRows;
+
+    /// <summary>Returns the result without the other ranks, if the output is finished and up to date; otherwise null.</summary>
+    public MapResult? TryPass()
+    {
+        if (!folder.IsFinished()) return null;
+        MapPlan plan = Plan(ReadingGroup.Alone, mayRecut: false);
+        return IsUpToDate(plan) ? Finish(plan, [], []) : null;
+    }
 
     /// <summary>Runs one generation, alone or with a group. Returns null if the ranks must rendezvous again.</summary>
     public async Task<MapResult?> RunAsync(ProcessGroup? group)
@@ -34,22 +43,23 @@ internal sealed class MapJob(string input, string output, IRecordFunction functi
         CheckOptions();
         ReadingGroup ranks = SharedReading.Of(group);
         if (group is not null && !AreAtSameCall(ranks, group.Generation)) return null;
-        Table table = OpenTable(ranks);
-        table.CheckCopies(ranks);
-        MapManifest manifest = Plan(table, ranks);
-        var parts = MapInput.Open(table, manifest.Cuts, function.Inputs, ranks);
+        MapPlan plan = Plan(ranks, mayRecut: group is not { Generation: > 0 });
         if (group is not null) folder.RefuseUnshared(group);
-        PartReceipt?[] stored = OnFirstRank(ranks, () => Begin(manifest));
+        reusedRows ??= plan.Kept.Values.Sum(static part => part.Rows);
+        ranks.Together(() =>
+        {
+            if (ranks.Rank == 0) Begin(plan);
+        });
 
-        int[] missing = [.. Enumerable.Range(0, stored.Length).Where(part => stored[part] is null)];
-        int kept = stored.Length - missing.Length;
-        if (kept > 0 && ranks.Rank == 0) Messages.Inform($"{output} already has {kept} of {Plural.Count(stored.Length, "part")}");
-        var workers = new MapWorkers(group, ranks, (part, token) => MapPart(parts, part, token));
-        PartReceipt[] mapped = workers.Run(missing, options.Workers, done => ReportProgress(kept + done, stored.Length), cancellationToken);
+        MapPart[] missing = [.. plan.Manifest.Parts.Except(plan.Kept.Keys)];
+        int kept = plan.Kept.Count;
+        int count = plan.Manifest.Parts.Length;
+        var workers = new MapWorkers(group, ranks, plan.Input, WritePart);
+        PartReceipt[] mapped = workers.Run(missing, options.Workers, done => ReportProgress(kept + done, count), cancellationToken);
         if (mapped.Length < missing.Length) return null;
 
-        List<Notice> notices = parts.GatherNotices(hasReadAll: kept == 0);
-        return OnFirstRank(ranks, () => Finish([.. stored.OfType<PartReceipt>(), .. mapped], notices));
+        List<Notice> notices = plan.Input.GatherNotices(hasReadAll: kept == 0);
+        return ranks.RunOnFirst(() => Finish(plan, mapped, notices));
 
         void ReportProgress(long done, int total)
         {
@@ -75,7 +85,7 @@ internal sealed class MapJob(string input, string output, IRecordFunction functi
         string[] calls = ranks.AllGather($"({function.Signature}) to {output}, reading with {MapManifest.Describe(options.Reading)}");
         int other = Array.FindIndex(calls, call => call != calls[0]);
         if (other < 0) return true;
-        if (generation > 0 && ranks.Run(IsFinished).Contains(true)) return false;
+        if (generation > 0 && ranks.Run(folder.IsFinished).Contains(true)) return false;
         throw new UsageException($"rank 0 writes {calls[0]}, but rank {other} writes {calls[other]}: make the same call on every rank");
     }
 
@@ -95,80 +105,54 @@ internal sealed class MapJob(string input, string output, IRecordFunction functi
         static bool LacksStore(string path) => LocalPath.SchemeOf(path) is not null && ObjectStore.Of(path) is null;
     }
 
-    private MapManifest Plan(Table table, ReadingGroup ranks)
+    private MapPlan Plan(ReadingGroup ranks, bool mayRecut)
     {
-        MappedFile[] files = ForEachFile(file => MappedFile.Read(file, cancellationToken));
-        var wanted = new MapManifest(files, MapManifest.Describe(options.Reading), function.Signature);
-        MapManifest? stored = OnFirstRank(ranks, () => folder.ReadManifest(wanted));
-        if (stored is not null) return stored;
-        long bytes = files.Sum(static file => file.Length);
-        FileSurvey[][] cuts = ForEachFile(file => FileCuts.Survey(file, bytes, table.Options, cancellationToken));
-        return wanted with { Cuts = cuts };
-
-        // A cancelled rank still answers the others, so that they do not take it for lost.
-        T[] ForEachFile<T>(Converter<DataFile, T> read)
-        {
-            T[]?[] shares = ranks.Run(() => UnlessCancelled(() => Array.ConvertAll(ranks.ShareOf(table.StoredFiles), read)));
-            return [.. shares.SelectMany(share => share ?? throw new OperationCanceledException(cancellationToken))];
-        }
+        Table table = OpenTable(ranks);
+        table.CheckCopies(ranks);
+        return new MapPlanner(folder, function, options, ranks).Plan(table, mayRecut, cancellationToken);
     }
 
-    private PartReceipt?[] Begin(MapManifest manifest)
+    private bool IsUpToDate(MapPlan plan) => plan.Change is null && plan.Kept.Count == plan.Manifest.Parts.Length && folder.IsFinished();
+
+    private void Begin(MapPlan plan)
     {
-        // A complete output needs no lock, so any number of restarted ranks can pass it at once.
-        if (IsFinished())
+        // A complete output needs no lock, so any number of programs can pass it at once.
+        if (!IsUpToDate(plan))
         {
-            var all = ReadReceipts(manifest);
-            if (!all.Contains(null)) return all;
+            folderLock = folder.Lock();
+            folder.RefuseRewritten(plan.Manifest, plan.Stored);
+            folder.Begin(plan.Manifest, [.. plan.Kept.Keys]);
         }
 
-        folderLock = folder.Lock();
-        PartReceipt?[] receipts = ReadReceipts(manifest);
-        folder.Begin(manifest);
-        return receipts;
+        if (plan.Change is not null) Messages.Inform($"{plan.Change}, so the affected parts are mapped again");
+        string parts = Plural.Count(plan.Manifest.Parts.Length, "part");
+        if (plan.Kept.Count > 0) Messages.Inform($"{output} already has {plan.Kept.Count} of {parts}");
+        if (reusedRows is not > 0) return;
+        Messages.Warn(NoticeCode.ReusedOutput,
+            $"{output} keeps an earlier run's results for {Plural.Count(reusedRows.Value, "row")}: if a captured value, a file or a "
+            + "service that the function uses has changed, delete the folder");
     }
 
-    private PartReceipt?[] ReadReceipts(MapManifest manifest)
-    {
-        // Another program may have written the folder since the plan was made.
-        _ = folder.ReadManifest(manifest);
-        PartReceipt?[] receipts = folder.ReadReceipts(manifest.CountParts());
-        if (options.AllowChangedProgram || receipts.OfType<PartReceipt>().All(receipt => receipt.Build == function.Build)) return receipts;
-        throw new InvalidDataException(
-            $"{output} has parts from another build of the program, whose function may differ: delete the folder, or set "
-            + $"{nameof(options.AllowChangedProgram)} to keep them");
-    }
-
-    private PartReceipt MapPart(MapInput parts, int part, CancellationToken token)
+    private PartReceipt WritePart(MapCursor cursor, MapPart part, CancellationToken token)
     {
         var receipt = new PartReceipt(function.Build);
-        IEnumerable<Column[]> records = function.Apply(parts.Read(part), receipt, options.Reading.SkipBadRows, token);
-        folder.WritePart(part, parts.PartCount, receipt, file => TableWriter.Write(file, function.Outputs, records));
+        IEnumerable<Column[]> records = function.Apply(cursor.Read(part, receipt, token), receipt, options.Reading.SkipBadRows, token);
+        folder.WritePart(part.Name, receipt, file => TableWriter.Write(file, function.Outputs, records));
         return receipt;
     }
 
-    private MapResult Finish(PartReceipt[] parts, List<Notice> notices)
+    private MapResult Finish(MapPlan plan, PartReceipt[] mapped, List<Notice> notices)
     {
-        if (folderLock is not null) folder.Finish();
-        var result = new MapResult(
-            parts.Sum(static part => part.Rows), parts.Sum(static part => part.Records), parts.Sum(static part => part.SkippedRows));
+        if (folderLock is not null) folder.Finish(plan.Manifest);
+        PartReceipt[] parts = [.. plan.Kept.Values, .. mapped];
+        long rows = parts.Sum(static part => part.Rows);
+        var result = new MapResult(rows, parts.Sum(static part => part.Records), parts.Sum(static part => part.SkippedRows))
+        {
+            ReusedRows = reusedRows ?? rows,
+        };
         if (result.SkippedRows > 0) notices.Add(NoticeCode.BadRows, $"skipped {Plural.Count(result.SkippedRows, "bad row")} of {input}");
         foreach (Notice notice in notices) NoticeLog.Raise(notice with { Text = MapOptions.Explain(notice.Text) });
         Messages.Inform($"mapped {Plural.Count(result.Rows, "row")} to {Plural.Count(result.Records, "record")} in {output}");
         return result;
-    }
-
-    private static T OnFirstRank<T>(ReadingGroup ranks, Func<T> work) => ranks.Run(() => ranks.Rank == 0 ? work() : default)[0]!;
-
-    private static T[]? UnlessCancelled<T>(Func<T[]> work)
-    {
-        try
-        {
-            return work();
-        }
-        catch (OperationCanceledException)
-        {
-            return null;
-        }
     }
 }

@@ -5,17 +5,26 @@ using Skein.Training.Checkpointing;
 
 namespace Skein.Jobs;
 
-/// <summary>What a map's parts were computed from, which a later call must match to keep them.</summary>
+/// <summary>A map's input, and the parts that cover it.</summary>
 /// <param name="Files">The input's files, in order.</param>
 /// <param name="Reading">The reading options.</param>
 /// <param name="Columns">The types and names of the output's members.</param>
 internal sealed record MapManifest(MappedFile[] Files, string Reading, string Columns)
 {
-    public static StoredFormat Format { get; } = new("skein-map", 1);
+    public static StoredFormat Format { get; } = new("skein-map", 2);
 
     public int Version { get; init; } = Format.Version;
 
-    /// <summary>The <see cref="FileCuts"/> of each file. They are stored, so that resuming needs no scan.</summary>
+    /// <summary>The index of each file. They are stored, so that resuming needs no scan.</summary>
+    public FileIndex[] Indexes { get; init; } = [];
+
+    /// <summary>The finished and missing parts, in the order of both their lines and their names.</summary>
+    public MapPart[] Parts { get; init; } = [];
+
+    /// <summary>The number of threads, on all ranks, for which the parts were cut.</summary>
+    public int Workers { get; init; }
+
+    /// <summary>The cuts of each file in a <see cref="ByteCutMap"/>.</summary>
     public FileSurvey[][] Cuts { get; init; } = [];
 
     /// <summary>Describes the public options that differ from the defaults.</summary>
@@ -28,12 +37,26 @@ internal sealed record MapManifest(MappedFile[] Files, string Reading, string Co
             .Select(property => $"{property.Name} = {JsonSerializer.Serialize(property.GetValue(values))}");
     }
 
-    public int CountParts() => Cuts.Sum(static surveys => FileCuts.ListRanges(surveys).Count());
+    /// <summary>Returns the index of each file, or null if this manifest lacks the file or has other content for it.</summary>
+    public FileIndex?[] FindIndexes(MappedFile[] files)
+    {
+        ILookup<MappedFile, FileIndex> known = Files.Zip(Indexes).ToLookup(static pair => pair.First, static pair => pair.Second);
+        return Array.ConvertAll(files, file => known[file].FirstOrDefault());
+    }
 
-    /// <summary>Describes the first difference from an earlier manifest; null if there is none.</summary>
+    /// <summary>Returns whether the parts cover each line once.</summary>
+    public bool IsConsistent()
+    {
+        if (Version == 1) return Cuts.Length == Files.Length;
+        IEnumerable<long> starts = Parts.Select(static part => part.From).Append(new TableLines(Indexes).Count);
+        return Indexes.Length == Files.Length
+            && starts.SequenceEqual(Parts.Select(static part => part.To).Prepend(0))
+            && Parts.All(static part => part.From < part.To && MappedParts.Includes(part.Name));
+    }
+
+    /// <summary>Describes the first difference from an earlier manifest's input; null if there is none.</summary>
     public string? FindChange(MapManifest earlier)
     {
-        if (Columns != earlier.Columns) return $"the output type has changed from ({earlier.Columns}) to ({Columns})";
         if (Reading != earlier.Reading) return $"the reading options have changed from {earlier.Reading} to {Reading}";
         if (Files.SequenceEqual(earlier.Files)) return null;
         if (Files.Except(earlier.Files).FirstOrDefault() is { } changed) return $"the input file {changed.Name} is new or has changed";
@@ -56,7 +79,7 @@ internal sealed record MappedFile(string Name, long Length, string Content)
     private static uint ComputeChecksum(DataFile file, CancellationToken cancellationToken)
     {
         using Stream stream = file.Open();
-        var buffer = new byte[64 << 10];
+        var buffer = new byte[Math.Clamp(file.Length, 1, 64 << 10)];
         uint checksum = 0;
         while (stream.Read(buffer) is > 0 and var count)
         {
@@ -72,6 +95,9 @@ internal sealed record MappedFile(string Name, long Length, string Content)
 /// <param name="Build">The build of the program that wrote the part.</param>
 internal sealed record PartReceipt(Guid Build)
 {
+    /// <summary>The <see cref="RowDigest"/> of the part's rows; null if a <see cref="ByteCutMap"/> wrote it.</summary>
+    public string? Input { get; set; }
+
     public long Rows { get; set; }
 
     public long Records { get; set; }

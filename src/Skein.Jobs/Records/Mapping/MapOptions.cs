@@ -18,7 +18,8 @@ public sealed partial record MapOptions
 
     /// <summary>
     /// Whether to keep parts that another build of the function's assembly wrote, as after fixing an exception. By default they are
-    /// refused, since the function may have changed. Changes to captured values and other assemblies are never detected.
+    /// refused, since the function may have changed. Changes to captured values and other assemblies are never detected, so
+    /// keeping any part raises a warning, and sets <see cref="MapResult.ReusedRows"/>.
     /// </summary>
     public bool AllowChangedProgram { get; init; }
 

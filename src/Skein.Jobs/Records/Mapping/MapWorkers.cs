@@ -6,14 +6,22 @@ using Skein.Data;
 namespace Skein.Jobs;
 
 /// <summary>
-/// Maps a rank's parts on threads. Meanwhile the ranks exchange heartbeats, so a slow function causes no timeout, and a failure, a loss
-/// or a cancellation on one rank stops them all.
+/// Maps parts on a rank's threads. The ranks ask for parts in their heartbeats, so a slow function causes no timeout, a slow rank gets
+/// fewer parts, and a failure, a loss or a cancellation on one rank stops them all.
 /// </summary>
-internal sealed class MapWorkers(ProcessGroup? group, ReadingGroup ranks, Func<int, CancellationToken, PartReceipt> mapPart)
+internal sealed class MapWorkers(
+    ProcessGroup? group, ReadingGroup ranks, MapInput input, Func<MapCursor, MapPart, CancellationToken, PartReceipt> mapPart)
 {
-    private static readonly TimeSpan Heartbeat = TimeSpan.FromMilliseconds(250);
+    private const int BeatsPerReport = 5;
+
+    private static readonly TimeSpan Heartbeat = TimeSpan.FromMilliseconds(50);
 
     private readonly ConcurrentQueue<PartReceipt> finished = [];
+
+    // Every rank has a copy, and takes from it for all ranks.
+    private readonly PartQueue unassigned = new(ranks.Size);
+    private int unassignedCount;
+    private int assignedHere;
     private Exception? failure;
 
     /// <summary>Returns the receipts of all ranks. Some are missing if the ranks have stopped to admit new ones. Collective.</summary>
@@ -21,12 +29,15 @@ internal sealed class MapWorkers(ProcessGroup? group, ReadingGroup ranks, Func<i
     /// <param name="threads">This rank's number of threads.</param>
     /// <param name="report">Receives the number of those parts that are finished, whenever it changes.</param>
     /// <param name="cancellationToken">Stops all ranks.</param>
-    public PartReceipt[] Run(int[] parts, int threads, Action<long> report, CancellationToken cancellationToken)
+    public PartReceipt[] Run(MapPart[] parts, int threads, Action<long> report, CancellationToken cancellationToken)
     {
         using var stop = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken);
-        var queue = new ConcurrentQueue<int>(ranks.ShareOf(parts));
-        Task[] workers = [.. Enumerable.Range(0, Math.Min(threads, queue.Count)).Select(_ => Task.Factory.StartNew(
-            () => Work(queue, stop), CancellationToken.None, TaskCreationOptions.LongRunning, TaskScheduler.Default))];
+        unassigned.Add(Enumerable.Range(0, parts.Length));
+        unassignedCount = parts.Length;
+        threads = Math.Min(threads, parts.Length);
+        var queue = new PartQueue(threads);
+        Task[] workers = [.. Enumerable.Range(0, threads).Select(thread => Task.Factory.StartNew(
+            () => Work(parts, queue, thread, stop), CancellationToken.None, TaskCreationOptions.LongRunning, TaskScheduler.Default))];
         try
         {
             Watch(workers, queue, stop, report);
@@ -35,6 +46,7 @@ internal sealed class MapWorkers(ProcessGroup? group, ReadingGroup ranks, Func<i
         {
             // The function is never called after the map has returned.
             stop.Cancel();
+            queue.Close(dropsParts: true);
             Task.WaitAll(workers, CancellationToken.None);
         }
 
@@ -42,11 +54,15 @@ internal sealed class MapWorkers(ProcessGroup? group, ReadingGroup ranks, Func<i
         return [.. ranks.AllGather(finished.ToArray()).SelectMany(static receipts => receipts)];
     }
 
-    private void Work(ConcurrentQueue<int> queue, CancellationTokenSource stop)
+    private void Work(MapPart[] parts, PartQueue queue, int thread, CancellationTokenSource stop)
     {
         try
         {
-            while (!stop.IsCancellationRequested && queue.TryDequeue(out int part)) finished.Enqueue(mapPart(part, stop.Token));
+            using var cursor = new MapCursor(input);
+            while (queue.Take(thread) is { } part && !stop.IsCancellationRequested)
+            {
+                finished.Enqueue(mapPart(cursor, parts[part], stop.Token));
+            }
         }
         catch (Exception error)
         {
@@ -56,21 +72,53 @@ internal sealed class MapWorkers(ProcessGroup? group, ReadingGroup ranks, Func<i
         }
     }
 
-    private void Watch(Task[] workers, ConcurrentQueue<int> queue, CancellationTokenSource stop, Action<long> report)
+    private void Watch(Task[] workers, PartQueue queue, CancellationTokenSource stop, Action<long> report)
     {
         long reported = -1;
+        int doneBefore = 0;
         bool isBusy = true;
-        while (isBusy)
+        for (long beat = 0; isBusy; beat++)
         {
-            bool isIdle = Task.WaitAll(workers, Heartbeat);
-            Pulse[] all = ranks.Concat(new Pulse(finished.Count, isIdle, stop.IsCancellationRequested, group?.HasNewcomers == true));
+            bool isIdle = beat > 0 && Task.WaitAll(workers, Heartbeat);
+            int done = finished.Count;
+            int wanted = CountWanted(workers.Length, done, done - doneBefore);
+            doneBefore = done;
+            Pulse[] all = ranks.Concat(new Pulse(done, wanted, isIdle, stop.IsCancellationRequested, group?.HasNewcomers == true));
             if (all.Any(static rank => rank.IsStopping)) stop.Cancel();
-            if (all.Any(static rank => rank.HasNewcomers)) queue.Clear();
-            long total = all.Sum(static rank => rank.Finished);
-            if (total != reported) report(total);
-            reported = total;
+            Assign(all, queue);
+
             isBusy = !all.All(static rank => rank.IsIdle);
+            long total = all.Sum(static rank => rank.Finished);
+            if (total == reported || (isBusy && beat % BeatsPerReport != 0)) continue;
+            report(total);
+            reported = total;
         }
+    }
+
+    // A reserve keeps the threads busy between heartbeats. It shrinks towards the end, where another rank might be idle.
+    private int CountWanted(int threads, int done, int doneLately)
+    {
+        if (ranks.Size == 1) return unassignedCount;
+        int reserve = Math.Min(threads + doneLately, unassignedCount / (4 * ranks.Size));
+        return Math.Max(0, threads + reserve - (assignedHere - done));
+    }
+
+    private void Assign(Pulse[] all, PartQueue queue)
+    {
+        bool isEnding = all.Any(static rank => rank.IsStopping || rank.HasNewcomers);
+        if (isEnding) unassignedCount = 0;
+        List<int> local = [];
+        foreach ((int rank, Pulse pulse) in all.Index())
+        {
+            int count = Math.Min(pulse.Wanted, unassignedCount);
+            int[] parts = [.. Enumerable.Range(0, count).Select(_ => unassigned.Take(rank)!.Value)];
+            unassignedCount -= count;
+            if (rank == ranks.Rank) local.AddRange(parts);
+        }
+
+        assignedHere += local.Count;
+        queue.Add(local);
+        if (unassignedCount == 0) queue.Close(dropsParts: isEnding);
     }
 
     private void ShareFailure(CancellationToken cancellationToken)
@@ -88,7 +136,7 @@ internal sealed class MapWorkers(ProcessGroup? group, ReadingGroup ranks, Func<i
         throw new OperationCanceledException("the map was stopped: run it again to resume", cancellationToken);
     }
 
-    private readonly record struct Pulse(int Finished, bool IsIdle, bool IsStopping, bool HasNewcomers);
+    private readonly record struct Pulse(int Finished, int Wanted, bool IsIdle, bool IsStopping, bool HasNewcomers);
 
     private sealed record Outcome(int Rank, string? Error, bool IsBadData, bool IsCancelled);
 }

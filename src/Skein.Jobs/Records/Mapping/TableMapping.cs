@@ -30,7 +30,7 @@ public static class TableMapping
     /// <param name="cancellationToken">Stops all ranks. The finished parts are kept.</param>
     /// <returns>The totals of the whole output, on every rank.</returns>
     /// <exception cref="UsageException">
-    /// A type, option or row is invalid; or the output is in use, or holds anything but parts of the same input, options and program.
+    /// A type, option or row is invalid; or the output is in use, or holds anything but parts of the same table, type and program.
     /// </exception>
     /// <exception cref="JobFailedException">
     /// The function has thrown, and the message names the file and the row; or the storage or a rank has failed.
@@ -91,7 +91,7 @@ public static class TableMapping
         for (bool rejoins = place.Restarts > 0; ; rejoins = true)
         {
             // The other ranks may be at a later call of the program.
-            if (rejoins && job.IsFinished()) return (await job.RunAsync(group: null))!;
+            if (rejoins && job.TryPass() is { } finished) return finished;
             await using ProcessGroup group = await ProcessGroup.InitializeAsync(place, termination.Token);
             try
             {
@@ -115,4 +115,15 @@ public static class TableMapping
 /// <param name="Rows">The number of rows that the function has mapped.</param>
 /// <param name="Records">The number of records in the output.</param>
 /// <param name="SkippedRows">The number of rows that <see cref="TableOptions.SkipBadRows"/> has left out.</param>
-public sealed record MapResult(long Rows, long Records, long SkippedRows);
+public sealed record MapResult(long Rows, long Records, long SkippedRows)
+{
+    /// <summary>The number of <see cref="Rows"/> whose records were kept from an earlier run, without calling the function.</summary>
+    public long ReusedRows { get; init; }
+
+    /// <summary>Compares the totals without <see cref="ReusedRows"/>, so a resumed map equals an uninterrupted one.</summary>
+    public bool Equals(MapResult? other) =>
+        other is not null && Rows == other.Rows && Records == other.Records && SkippedRows == other.SkippedRows;
+
+    /// <inheritdoc/>
+    public override int GetHashCode() => HashCode.Combine(Rows, Records, SkippedRows);
+}

@@ -1,0 +1,68 @@
+using Skein.Data;
+
+namespace Skein.Jobs;
+
+/// <summary>The work of one generation of a map.</summary>
+/// <param name="Input">The opened input.</param>
+/// <param name="Manifest">The manifest to store.</param>
+/// <param name="Stored">The manifest that the folder had; null if it had no parts.</param>
+/// <param name="Kept">The finished parts that are still valid.</param>
+/// <param name="Change">How the input differs from that of the stored manifest; null if it does not.</param>
+internal sealed record MapPlan(
+    MapInput Input, MapManifest Manifest, MapManifest? Stored, Dictionary<MapPart, PartReceipt> Kept, string? Change);
+
+/// <summary>Decides which parts of a folder are kept, and which are mapped. It changes no file.</summary>
+internal sealed class MapPlanner(MapFolder folder, IRecordFunction function, MapOptions options, ReadingGroup ranks)
+{
+    /// <summary>Plans the map of a table. Collective.</summary>
+    /// <param name="table">The input.</param>
+    /// <param name="mayRecut">Whether missing parts may be cut anew for more workers. A lost rank may still write its part.</param>
+    /// <param name="token">Stops all ranks.</param>
+    public MapPlan Plan(Table table, bool mayRecut, CancellationToken token)
+    {
+        MappedFile[] files = ranks.Collect(ranks.ShareOf(table.StoredFiles).Select(file => MappedFile.Read(file, token)), token);
+        var wanted = new MapManifest(files, MapManifest.Describe(options.Reading), function.Signature);
+        MapManifest? stored = ranks.RunOnFirst(() => folder.ReadManifest(wanted));
+        FileIndex?[] known = stored?.Reading == wanted.Reading ? stored.FindIndexes(files) : new FileIndex?[files.Length];
+        var input = MapInput.Open(table, known, function.Inputs, ranks, token);
+        int workers = int.CreateSaturating(ranks.Total(options.Workers));
+        wanted = wanted with { Indexes = input.Indexes, Workers = workers };
+        if (stored is null) return new(input, wanted with { Parts = new PartCuts(wanted).Fill([]) }, null, [], null);
+
+        MapManifest earlier = ByteCutMap.Upgrade(stored, wanted);
+        Dictionary<string, PartReceipt> receipts = ranks.RunOnFirst(() => folder.ReadReceipts(earlier.Parts));
+        RefuseOtherBuild(receipts.Values);
+        string? change = wanted.FindChange(earlier);
+        MapPart[] kept = change is null
+            ? Array.FindAll(earlier.Parts, part => receipts.ContainsKey(part.Name))
+            : new PartSearch(earlier, wanted, input, options.Reading).FindUnchanged(receipts, ranks, token);
+        if (kept is []) RefuseOtherTable(earlier, files);
+
+        MapManifest manifest = earlier;
+        if (change is not null || (mayRecut && workers > earlier.Workers))
+        {
+            MapPart[] parts = new PartCuts(wanted).Fill(kept);
+            manifest = earlier with { Files = files, Reading = wanted.Reading, Indexes = input.Indexes, Workers = workers, Parts = parts };
+        }
+
+        return new(input, manifest, stored, kept.ToDictionary(static part => part, part => receipts[part.Name]), change);
+    }
+
+    private void RefuseOtherBuild(IEnumerable<PartReceipt> receipts)
+    {
+        ranks.Together(() =>
+        {
+            if (ranks.Rank > 0 || options.AllowChangedProgram || receipts.All(receipt => receipt.Build == function.Build)) return;
+            throw new InvalidDataException(
+                $"{folder.Name} has parts from another build of the program, whose function may differ: delete the folder, or set "
+                + $"{nameof(options.AllowChangedProgram)} to keep them");
+        });
+    }
+
+    // A mistyped output must not delete the work of another map.
+    private void RefuseOtherTable(MapManifest earlier, MappedFile[] files)
+    {
+        if (files.IntersectBy(earlier.Files.Select(static file => file.Name), static file => file.Name).Any()) return;
+        throw folder.RefuseEarlier($"its input was another table, with the file {earlier.Files[0].Name}");
+    }
+}

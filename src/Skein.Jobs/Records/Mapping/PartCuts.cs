@@ -1,0 +1,61 @@
+using Skein.Data;
+
+namespace Skein.Jobs;
+
+/// <summary>Cuts the lines that no finished part covers into new parts, regardless of the files' borders.</summary>
+internal sealed class PartCuts(MapManifest manifest)
+{
+    // A failure interrupts one part on each worker, which is then 4 % of the rows.
+    private const int PartsPerWorker = 25;
+
+    // The parts' numbers have five digits. This applies once to the cuts by lines, and once to those by bytes.
+    private const int MostParts = 20_000;
+    private const long UsualBytes = 32 << 20;
+
+    private readonly TableLines lines = new(manifest.Indexes);
+    private readonly long mostBytes = Math.Max(UsualBytes, manifest.Files.Sum(static file => file.Length) / MostParts);
+
+    /// <summary>Returns the kept parts, which must be in order, with new ones in the gaps.</summary>
+    public MapPart[] Fill(MapPart[] kept)
+    {
+        double missing = lines.Count - kept.Sum(static part => part.To - part.From);
+        double perWorker = Math.Min(missing, (double)lines.Count / PartsPerWorker) / manifest.Workers;
+        long mostLines = (long)Math.Ceiling(Math.Max(perWorker, missing / MostParts));
+        MapPart?[] borders = [null, .. kept, null];
+        List<long>[] gaps = [.. borders.Zip(borders[1..], (before, after) => Cut(before?.To ?? 0, after?.From ?? lines.Count, mostLines))];
+        int total = kept.Length + gaps.Sum(static cuts => cuts.Count - 1);
+
+        List<MapPart> parts = [];
+        foreach ((int gap, List<long> cuts) in gaps.Index())
+        {
+            MapPart? after = borders[gap + 1];
+            string[] names = MappedParts.NameBetween(borders[gap]?.Name, after?.Name, cuts.Count - 1, total);
+            parts.AddRange(names.Select((name, at) => new MapPart(name, cuts[at], cuts[at + 1])));
+            if (after is not null) parts.Add(after);
+        }
+
+        return [.. parts];
+    }
+
+    private List<long> Cut(long from, long to, long mostLines)
+    {
+        List<long> cuts = [from];
+        while (cuts[^1] < to) cuts.Add(LimitBytes(cuts[^1], Math.Min(to, cuts[^1] + mostLines)));
+        return cuts;
+    }
+
+    private long LimitBytes(long from, long to)
+    {
+        double room = mostBytes;
+        for (int file = lines.FindFile(from); from < to; file++)
+        {
+            double lineBytes = (double)manifest.Files[file].Length / manifest.Indexes[file].Lines;
+            long count = Math.Min(to, lines.EndOf(file)) - from;
+            if (count * lineBytes > room) return from + Math.Min(count, (long)Math.Ceiling(room / lineBytes));
+            room -= count * lineBytes;
+            from += count;
+        }
+
+        return to;
+    }
+}
