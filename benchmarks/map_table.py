@@ -32,7 +32,7 @@ PROJECT = f"""<Project Sdk="Microsoft.NET.Sdk">
     <NoWarn>MSB3277</NoWarn>
   </PropertyGroup>
   <ItemGroup>
-    <Compile Include="{HERE}/map_table.cs" />
+    <Compile Include="{HERE}/SOURCE.cs" />
     <FrameworkReference Include="Microsoft.AspNetCore.App" />
     <Reference Include="{BUILT}/Skein.Jobs.dll;{BUILT}/Skein.Training.dll" Private="false" />
   </ItemGroup>
@@ -83,10 +83,10 @@ def write_orders(stem: str, rows: int) -> None:
     pyarrow.csv.write_csv(orders, f"{stem}.csv", pyarrow.csv.WriteOptions(quoting_style="none"))
 
 
-def build(folder: Path) -> list[str]:
+def build(folder: Path, source: str = "map_table.cs") -> list[str]:
     """Returns the command of a plain program. Skein.Benchmarks has other runtime settings than a user's."""
     project, program = folder / "Map.csproj", folder / "program"
-    project.write_text(PROJECT)
+    project.write_text(PROJECT.replace("SOURCE.cs", source))
     subprocess.check_call(["dotnet", "build", project, "-c", "Release", "-o", program, "--disable-build-servers"])
     for entry in BUILT.iterdir():
         (program / entry.name).symlink_to(entry)

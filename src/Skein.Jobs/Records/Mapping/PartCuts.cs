@@ -40,7 +40,13 @@ internal sealed class PartCuts(MapManifest manifest)
     private List<long> Cut(long from, long to, long mostLines)
     {
         List<long> cuts = [from];
-        while (cuts[^1] < to) cuts.Add(LimitBytes(cuts[^1], Math.Min(to, cuts[^1] + mostLines)));
+        while (cuts[^1] < to)
+        {
+            // The table's first line may be a header, which needs no part of its own.
+            long end = Math.Max(2, cuts[^1] + mostLines);
+            cuts.Add(LimitBytes(cuts[^1], Math.Min(to, end)));
+        }
+
         return cuts;
     }
 
