@@ -1,3 +1,5 @@
+using Microsoft.Extensions.Logging.Abstractions;
+using Skein.Collectives.Files;
 using Skein.Core;
 
 namespace Skein.Jobs;
@@ -6,6 +8,7 @@ namespace Skein.Jobs;
 internal static class JobHost
 {
     private static readonly AsyncLocal<IProgress<JobProgress>?> Progress = new();
+    private static readonly AsyncLocal<bool> DropsMessages = new();
 
     /// <summary>Applies the settings until the calling async method returns.</summary>
     /// <returns>The destination of the job's messages; null for the console.</returns>
@@ -14,8 +17,16 @@ internal static class JobHost
         JobLog? log = runner.UseConsole ? null : new(runner.Logger, runner.Explain);
         HostProcess.Enter(log is null ? null : log.Write, runner.HandleSignals);
         Progress.Value = runner.Progress;
+        DropsMessages.Value = runner is { UseConsole: false, Logger: NullLogger };
         return log;
     }
 
     public static void Report(JobProgress progress) => Progress.Value?.Report(progress);
+
+    /// <summary>Raises a warning that must be seen, so it goes to standard error if the runner has no logger.</summary>
+    public static void WarnAlways(NoticeCode code, string text)
+    {
+        Messages.Warn(code, text);
+        if (DropsMessages.Value) Console.Error.WriteLine($"{Messages.Prefix}warning: {LocalPath.HidePasswords(text)}");
+    }
 }

@@ -128,7 +128,7 @@ internal sealed class MapJob(string input, string output, IRecordFunction functi
         string parts = Plural.Count(plan.Manifest.Parts.Length, "part");
         if (plan.Kept.Count > 0) Messages.Inform($"{output} already has {plan.Kept.Count} of {parts}");
         if (reusedRows is not > 0) return;
-        Messages.Warn(NoticeCode.ReusedOutput,
+        JobHost.WarnAlways(NoticeCode.ReusedOutput,
             $"{output} keeps an earlier run's results for {Plural.Count(reusedRows.Value, "row")}: if a captured value, a file or a "
             + "service that the function uses has changed, delete the folder");
     }
