@@ -37,6 +37,9 @@ internal sealed class CsvDialect
     /// <summary>Answers a question from a sample, and gives the number of quotes on which the answer rests.</summary>
     private delegate (bool Answer, int Quotes) Weighing(ReadOnlySpan<byte> sample, bool endsFile);
 
+    /// <summary>The dialect of the whole table, which a file without evidence follows; or null.</summary>
+    public CsvDialect? Table { get; init; }
+
     /// <summary>Whether detection has found that quotes at the start of fields are ordinary text.</summary>
     public bool HasStrayQuotes { get; private set; }
 
@@ -62,13 +65,15 @@ internal sealed class CsvDialect
         bool doublesQuotes = evidence.Faults == 0 && sample.IndexOf("\"\""u8) >= 0;
         bool provesQuoting = evidence.NeedsQuoting || doublesQuotes || sample.StartsWith("\""u8);
         bool answer = evidence.SuggestsNoQuoting || (wasTrainedUnquoted && !provesQuoting);
+        bool isOpen = !answer && !provesQuoting && evidence.Openings is > 0 and < EnoughQuotes;
+        if (isOpen) answer = Table?.isUnquoted?.Value == true;
         HasStrayQuotes = answer && evidence.Openings > 0;
         return (answer, evidence.Openings);
     }
 
     private (bool Answer, int Quotes) WeighBackslash(ReadOnlySpan<byte> sample, bool endsFile)
     {
-        if (!HasBackslashQuote(sample)) return (false, 0);
+        if (!HasBackslashQuote(sample)) return (FollowsBackslash(sample, endsFile), 0);
         int ofDoubling = QuoteEvidence.Count(sample, endsFile, separator, given with { Escape = given.Quote }).Faults;
         int ofBackslash = QuoteEvidence.Count(sample, endsFile, separator, given with { Escape = '\\' }).Faults;
         if (ofBackslash >= ofDoubling) return (false, ofBackslash - ofDoubling);
@@ -77,6 +82,9 @@ internal sealed class CsvDialect
         int ofDefault = QuoteEvidence.Count(sample, endsFile, separator, given).Faults;
         return (ofBackslash <= ofDefault, ofDoubling - ofBackslash);
     }
+
+    private bool FollowsBackslash(ReadOnlySpan<byte> sample, bool endsFile) =>
+        Table?.usesBackslash?.Value == true && QuoteEvidence.Count(sample, endsFile, separator, given with { Escape = '\\' }).Faults == 0;
 
     private bool Decide(Weighing weigh)
     {

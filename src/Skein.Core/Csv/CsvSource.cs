@@ -22,6 +22,9 @@ internal sealed record CsvSettings
     /// <summary>How the model that will read the rows read its training data.</summary>
     public TableReading? Trained { get; init; }
 
+    /// <summary>The table that this is one of several files of, or null.</summary>
+    public ITableLayout? Table { get; init; }
+
     /// <summary>Whether a record without values is a row, as it must be for one prediction per row, unless it is below the data.</summary>
     public bool KeepsEmptyRows { get; init; }
 
@@ -76,7 +79,8 @@ internal sealed class CsvSource
             throw new InvalidDataException($"'{reader.Separator}' separates the fields of {name}: pass another --quote or --escape");
         }
 
-        dialect = new(() => TextInput.Open(open(), name, settings.Encoding), reader.Separator, settings);
+        CsvDialect? ofTable = settings.Table?.FindDialect(reader.Separator, settings);
+        dialect = new(() => TextInput.Open(open(), name, settings.Encoding), reader.Separator, settings) { Table = ofTable };
         reader.Blocks.Dialect = dialect;
         this.notify = notify;
         (this.open, this.name, this.settings) = (open, name, settings with { Separator = reader.Separator });
@@ -87,6 +91,8 @@ internal sealed class CsvSource
     }
 
     public CsvTable Table { get; }
+
+    public char Separator => settings.Separator!.Value;
 
     /// <summary>Whether the first block has quotes, and they are read as text.</summary>
     public bool IsUnquoted { get; }

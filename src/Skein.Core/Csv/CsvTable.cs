@@ -37,14 +37,14 @@ public sealed class CsvTable
             && first.Index().Any(cell => cell.Item != "" && reader.IsQuoted(0, cell.Index) && !CellText.NeedsQuotes(cell.Item));
         quotesWords = [.. Enumerable.Range(0, Header.Width).Select(field => QuotesWords(reader, evidence, field))];
         Numbers = DetectNumbers(reader, settings);
+        MarkSamples = [.. Header.Fields.Select(field =>
+            MarkSample.Take(reader.Count - Header.Records, row => reader[Header.Records + row, field]))];
         // Semicolons suggest a locale with decimal commas, where 1.234 is a thousand.
         string? unclear = reader.Separator != ';' ? null : sample.Skip(Header.Records)
             .SelectMany(row => Header.Fields.Where((field, at) => Numbers[at].Mark == 0 && field < row.Length).Select(field => row[field]))
             .FirstOrDefault(static cell => cell.AsSpan().ContainsAny('.', ',') && NumberParser.IsNumber(cell));
-        Findings = unclear is null
-            ? Header.Findings
-            : [.. Header.Findings, new(NoticeCode.AmbiguousValues,
-                $"{CellText.Quote(unclear)} in {name} is read as a fraction; if it has a thousands mark, pass --decimal")];
+        MarkDoubt = unclear is null ? null : new(NoticeCode.AmbiguousValues,
+            $"{CellText.Quote(unclear)} in {name} is read as a fraction; if it has a thousands mark, pass --decimal");
     }
 
     /// <summary>The columns.</summary>
@@ -53,7 +53,13 @@ public sealed class CsvTable
     /// <summary>Decisions that the user should be shown, including the header's.</summary>
     public IReadOnlyList<string> Notices => Findings.Texts(NoticeLevel.Note);
 
-    internal IReadOnlyList<Notice> Findings { get; }
+    internal IReadOnlyList<Notice> Findings => MarkDoubt is null ? Header.Findings : [.. Header.Findings, MarkDoubt];
+
+    /// <summary>The note for a number whose mark the file leaves open, or null.</summary>
+    internal Notice? MarkDoubt { get; }
+
+    /// <summary>Each column's own evidence.</summary>
+    internal MarkSample[] MarkSamples { get; }
 
     /// <summary>Each column's number parser.</summary>
     public IReadOnlyList<NumberParser> Numbers { get; }

@@ -57,6 +57,18 @@ public static partial class DateText
         return (seconds, seconds);
     }
 
+    /// <summary>Parses 20150102, with or without hours, minutes and seconds. Only a declared type tells that from a number.</summary>
+    internal static bool TryParseCompact(ReadOnlySpan<char> cell, out double seconds)
+    {
+        seconds = double.NaN;
+        // Ten digits may also be the seconds since 1970.
+        if (cell.Length is not (8 or 12 or 14) || cell[..2] is not ("18" or "19" or "20" or "21")) return false;
+        ReadOnlySpan<char> pattern = "yyyyMMddHHmmss".AsSpan(0, cell.Length);
+        if (!DateTimeOffset.TryParseExact(cell, pattern, CultureInfo.InvariantCulture, Utc, out DateTimeOffset time)) return false;
+        seconds = Seconds(time);
+        return true;
+    }
+
     /// <summary>Returns the offset from UTC, in minutes, at the end of a valid date; null if it has none.</summary>
     internal static int? OffsetOf(ReadOnlySpan<char> cell)
     {

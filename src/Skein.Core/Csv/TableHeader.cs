@@ -61,7 +61,9 @@ public sealed class TableHeader
             Records++;
         }
 
-        if (isNamed && hasHeader is null && StartsWithUnits(rows))
+        // A later file may start with a row of placeholders.
+        HasUnitsRow = isNamed && hasHeader is null && StartsWithUnits(rows) && settings.Table?.HasUnitsRow() != false;
+        if (HasUnitsRow)
         {
             notices.Add(NoticeCode.TableLayout, $"skipped a row of units below the header of {file} (--header true reads it as data)");
             (Records, rows) = (Records + 1, rows[1..]);
@@ -123,6 +125,8 @@ public sealed class TableHeader
     internal int? UnnamedFields { get; }
 
     internal int[] EmptyFields { get; }
+
+    internal bool HasUnitsRow { get; }
 
     /// <summary>Returns the name of a field that has none.</summary>
     internal static string NameOf(int field) => $"column_{field + 1}";

@@ -6,7 +6,7 @@ namespace Skein.Data;
 
 /// <summary>Converts stored cells to the requested kinds, by the same rules for every format.</summary>
 internal sealed class BatchConverter(
-    ColumnSpec[] specs, int[] indices, TableOptions options, DateOrders dateOrders, TimeColumns timeColumns,
+    ColumnSpec[] specs, int[] indices, TableOptions options, DateOrders dateOrders, TimeColumns timeColumns, FirstValues firstValues,
     Func<string, ColumnUnit?> findUnit, Action<Notice> notify)
 {
     // Leaves room for the products with losses in float32.
@@ -19,7 +19,7 @@ internal sealed class BatchConverter(
     private readonly ColumnUnit?[] units =
         Array.ConvertAll(specs, spec => spec.Kind is ColumnKind.Number or ColumnKind.WholeNumber ? findUnit(spec.Name) : null);
 
-    private readonly bool[] isNoted = new bool[specs.Length];
+    private readonly bool[] isNoted = new bool[specs.Length], hasNotedWord = new bool[specs.Length];
     private RecentStrings? recent;
 
     public int[] Indices => indices;
@@ -58,13 +58,9 @@ internal sealed class BatchConverter(
         Column[] columns = [.. specs.Select((spec, at) => Follow(at, batch, Convert(at, batch.Columns[at], batch, row =>
         {
             if (spec.IsWeight || spec.ReadsBadCellsAsMissing) return;
-            ReadOnlySpan<char> text = batch.Columns[at].TextOf(row);
             if (options.IsolatesRows) RefuseOtherNotation(at, batch, row);
-            if (!options.SkipBadRows)
-            {
-                throw BadRow($"{batch.Places.Describe(row)}, column '{spec.Name}': {CellText.Quote(text)} {Explain(at, text)}");
-            }
-
+            if (!options.SkipBadRows) throw BadCell(at, batch, row);
+            if (options.ReadsMembers) NoteSkippedWord(at, batch.Columns[at].TextOf(row));
             (bad ??= new bool[batch.Count])[row] = true;
         })))];
         if (Array.FindIndex(specs, static spec => spec.IsWeight) is >= 0 and var weights)
@@ -74,6 +70,24 @@ internal sealed class BatchConverter(
 
         isBad = bad;
         return columns;
+    }
+
+    private InvalidDataException BadCell(int at, RawBatch batch, int row)
+    {
+        ReadOnlySpan<char> text = batch.Columns[at].TextOf(row);
+        string cell = $"{batch.Places.Describe(row)}, column '{specs[at].Name}': {CellText.Quote(text)}";
+        // The row of a missing target would be refused as well.
+        bool isPlaceholder = specs[at].Name != RegressionTarget && Placeholders.MayBe(text)
+            && (Placeholders.Recurs(text, batch, specs) || firstValues.Repeats(indices[at], text));
+        string problem = $"{cell} {Explain(at, text)}";
+        return isPlaceholder ? new($"{problem}, or, {Placeholders.Advise(text, options)}") : BadRow(problem);
+    }
+
+    private void NoteSkippedWord(int at, ReadOnlySpan<char> text)
+    {
+        if (hasNotedWord[at] || !Placeholders.MayBe(text) || !firstValues.Repeats(indices[at], text)) return;
+        hasNotedWord[at] = true;
+        notify(Placeholders.NoteSkipped(text, options));
     }
 
     // Skipping such a cell would leave those that fit both notations, and misread them.
@@ -151,9 +165,10 @@ internal sealed class BatchConverter(
     private string Explain(int at, ReadOnlySpan<char> text)
     {
         ColumnSpec spec = specs[at];
-        if (units[at] is { } unit && ColumnUnit.Applies(text)) return $"{unit.Explain(text)}; convert the cell";
+        ColumnUnit? unit = units[at] ?? FindMemberUnit(at, text);
+        if (unit is not null && ColumnUnit.Applies(text)) return $"{unit.Explain(text)}; convert the cell";
         string problem = Explain(spec, text);
-        if (spec.Name == RegressionTarget) return problem;
+        if (spec.Name == RegressionTarget || options.ReadsMembers) return problem;
         return $"{problem}, change the type for training (--column {ShellWord.Quote($"{spec.Name}:category")})";
     }
 
@@ -162,6 +177,7 @@ internal sealed class BatchConverter(
         ColumnKind.Number when NumberParser.IsNumber(text) =>
             "may use another decimal mark than the other numbers; state the mark (--decimal . or --decimal ,), correct the cell",
         ColumnKind.Number when TimeText.TryParse(text, out _) => "is a time, but the column holds plain numbers; correct the cell",
+        ColumnKind.DateTime when CellConverter.IsDayFirst(text) is null => "is not a date such as 2024-01-31; correct the cell",
         ColumnKind.DateTime => "is not a date in the column's order of day and month; correct the cell",
         ColumnKind.WholeNumber => "is not a valid integer; correct the cell",
         _ => $"is not a valid {spec.Kind.ToString().ToLowerInvariant()}; correct the cell",
@@ -226,6 +242,7 @@ internal sealed class BatchConverter(
                 _ => CellConverter.ReadNumber(text, cells.Numbers, out value),
             };
             if (problem is not null && kind == ColumnKind.Number && TryReadTime(at, text, ref value)) continue;
+            if (problem is not null && options.ReadsMembers && TryReadMember(at, text, ref value)) continue;
             if (problem is not null) reject(row);
             else if (kind == ColumnKind.DateTime && !double.IsNaN(value) && IsLaterSpelling(text))
             {
@@ -252,6 +269,21 @@ internal sealed class BatchConverter(
         }
 
         return null;
+    }
+
+    private ColumnUnit? FindMemberUnit(int at, ReadOnlySpan<char> text) =>
+        options.ReadsMembers && specs[at].Kind == ColumnKind.Number && Quantity.TrySplit(text, out _)
+            ? firstValues.FindUnit(indices[at])
+            : null;
+
+    private bool TryReadMember(int at, ReadOnlySpan<char> text, ref double value)
+    {
+        if (specs[at].Kind == ColumnKind.DateTime) return DateText.TryParseCompact(text, out value);
+        if (FindMemberUnit(at, text) is not { } unit) return false;
+        if (!isNoted[at]) notify(firstValues.DescribeUnit(indices[at]));
+        isNoted[at] = true;
+        value = unit.Read(text);
+        return !double.IsNaN(value);
     }
 
     // A stray 12:30 among plain numbers is a bad cell.

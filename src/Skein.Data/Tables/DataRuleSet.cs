@@ -51,6 +51,7 @@ internal sealed record DataRuleSet(int Version)
     public bool InfersTimeSpellings => Since(5);
     public bool InfersUnits => Since(6);
     public bool ReadsDashedCents => Since(6);
+    public bool SettlesNotationPerTable => Since(7);
 
     // The split of images and texts. The earlier draws are in the Compatibility folders.
     public bool SharesHoldOut => Since(6);

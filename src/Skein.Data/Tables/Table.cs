@@ -27,13 +27,16 @@ public sealed class Table
     private readonly ConcurrentDictionary<Notice, bool> conversionNotices = [];
     private readonly WindowColumns? windows;
     private readonly TimeColumns timeColumns;
+    private readonly FirstValues firstValues;
     private MissingValues? missing;
     private ParsedColumns? kept;
 
     private Table(Source source, TableOptions options, ReadingGroup? group = null, FileSlice[]? share = null)
     {
+        if (share is null) options = TableEvidence.Attach(options, source.Files);
         (this.source, Options, Group, Whole, DateOrders) = (source, options, group ?? ReadingGroup.Alone, this, new(this));
         timeColumns = new(this);
+        firstValues = new(this);
         Files = [.. source.Files.Select(static file => file.Name)];
         missing = MissingValues.Of(options.AllMissing, options.KeepsPadding);
         content = new(() => Match(share ?? [.. source.OpenEach(options, downloadsAhead: true)]));
@@ -400,7 +403,7 @@ public sealed class Table
         ArgumentNullException.ThrowIfNull(columns);
         return new(
             [.. columns.Select(WithDateOrder)], [.. columns.Select(column => IndexOf(column.Name))], Options, DateOrders, timeColumns,
-            FindUnit, notice => conversionNotices.TryAdd(notice, true));
+            firstValues, FindUnit, notice => conversionNotices.TryAdd(notice, true));
 
         ColumnSpec WithDateOrder(ColumnSpec column) => column is { Kind: ColumnKind.DateTime, DayFirst: null }
             && Options.InitialInputs.FirstOrDefault(input => FindColumn(input.Name) == FindColumn(column.Name)) is { } known
@@ -443,21 +446,23 @@ public sealed class Table
         Noticed[] all = group.AllGather(new Noticed(
             source.Notices,
             [.. Slices.SelectMany(static slice => slice.Reader.ReadingNotices, static (slice, notice) =>
-                KeyValuePair.Create(slice.Reader.Name, notice)).Take(MaxReadingNotices)],
-            [.. conversionNotices.Keys]));
-        return
+                KeyValuePair.Create(slice.Reader.Name, notice)).DistinctBy(static pair => pair.Value).Take(MaxReadingNotices)],
+            [.. conversionNotices.Keys],
+            Options.Evidence?.Used.List() ?? []));
+        return ColumnNotices.Merge(
         [
             .. all.SelectMany(static rank => rank.Listing).Distinct(), .. Schema.Notices,
             .. all.SelectMany(static rank => rank.ByFile).GroupBy(static pair => pair.Key, static pair => pair.Value).SelectMany(InOrder)
-                .Take(MaxReadingNotices),
+                .Distinct().Take(MaxReadingNotices),
+            .. UsedMarks.DescribeConflict(all.SelectMany(static rank => rank.Marks)),
             .. InOrder(all.SelectMany(static rank => rank.Conversion)),
-        ];
+        ]);
 
         static IEnumerable<Notice> InOrder(IEnumerable<Notice> notices) =>
             notices.Distinct().OrderBy(static notice => notice.Text, StringComparer.Ordinal);
     }
 
-    private sealed record Noticed(List<Notice> Listing, KeyValuePair<string, Notice>[] ByFile, Notice[] Conversion);
+    private sealed record Noticed(List<Notice> Listing, KeyValuePair<string, Notice>[] ByFile, Notice[] Conversion, UsedMark[] Marks);
 
     private sealed record Source(
         string Name, DataFile[] Files, Func<DataFile, TableOptions, FileReader> Open, List<Notice> Notices, bool IsStored = true)

@@ -28,7 +28,7 @@ public sealed record TableOptions
     /// </summary>
     public char? Escape { get; init; }
 
-    /// <summary>The decimal mark of numbers that are stored as text: '.' or ','. Null detects it per file and column.</summary>
+    /// <summary>The decimal mark of numbers that are stored as text: '.' or ','. Null detects it per column.</summary>
     public char? DecimalMark { get; init; }
 
     /// <summary>Whether 01/02/2024 is 1 February. Null detects it per column.</summary>
@@ -99,6 +99,15 @@ public sealed record TableOptions
 
     /// <summary>Whether <c>450,-</c> is 450, unless <see cref="Trained"/> decides that. Under data rules 1 to 5, it is -450.</summary>
     internal bool ReadsDashedCents { get; init; } = true;
+
+    /// <summary>Whether a file that leaves its notation open follows the others. Under data rules 1 to 6, it decides alone.</summary>
+    internal bool SettlesNotationPerTable { get; init; } = true;
+
+    /// <summary>The evidence of the table's other files, or null. A <see cref="Table"/> sets it for its readers.</summary>
+    internal TableEvidence? Evidence { get; init; }
+
+    /// <summary>Whether a record's members declare the kinds, so that 60 km/h is a number and 20150102 a date without inference.</summary>
+    internal bool ReadsMembers { get; init; }
 
     /// <summary>Whether these options come from <see cref="IsolateRows"/>.</summary>
     internal bool IsolatesRows { get; private init; }
@@ -238,5 +247,6 @@ public sealed record TableOptions
         SkipsTimeSpellings = !rules.InfersTimeSpellings,
         InfersUnits = rules.InfersUnits,
         ReadsDashedCents = rules.ReadsDashedCents,
+        SettlesNotationPerTable = rules.SettlesNotationPerTable,
     };
 }

@@ -8,6 +8,7 @@ internal sealed class CsvFile : FileReader
 {
     private readonly CsvSource source;
     private readonly bool holdsRecords;
+    private bool? contradictsTable;
 
     public CsvFile(DataFile file, TableOptions options) : base(file.Name, options, file.Folder)
     {
@@ -21,6 +22,7 @@ internal sealed class CsvFile : FileReader
             HasHeader = options.HasHeader,
             DecimalMark = options.DecimalMark,
             Trained = options.Trained,
+            Table = options.Evidence,
             KeepsEmptyRows = options.KeepsEmptyRows,
             KeepsMissingWords = options.KeepsMissingWords,
             DropsOpeningQuotes = options.DropsOpeningQuotes,
@@ -34,8 +36,15 @@ internal sealed class CsvFile : FileReader
         source = new(file.Open, Name, settings, Notify);
         IsUnquoted = source.IsUnquoted;
         TableHeader header = source.Table.Header;
-        (Names, Notices, IndexColumn, UnnamedFields) = (header.Names, source.Table.Findings, header.IndexColumn, header.UnnamedFields);
+        (Names, IndexColumn, UnnamedFields) = (header.Names, header.IndexColumn, header.UnnamedFields);
+        Notices = options.Evidence is null ? Layout.Findings : header.Findings;
     }
+
+    public CsvTable Layout => source.Table;
+
+    public override char? Separator => source.Separator;
+
+    public override MarkSample SampleMark(int column) => Layout.MarkSamples[column];
 
     public override IEnumerable<RawBatch> Read(int[] columns, RowRange range)
     {
@@ -92,6 +101,39 @@ internal sealed class CsvFile : FileReader
             : base.Survey(bytes, start);
     }
 
-    protected override NumberParser Detect(int column, int? rows, Func<int, ReadOnlySpan<char>> text) =>
-        source.Table.Numbers[column].Copy();
+    protected override NumberParser Detect(int column, int? rows, Func<int, ReadOnlySpan<char>> text)
+    {
+        MarkSample own = SampleMark(column);
+        if (Options is not { Evidence: { } table, DecimalMark: null } || own == default) return Layout.Numbers[column].Copy();
+        char mark = own.Proven != 0 ? own.Proven : ChooseMark(column, table);
+        table.Used.Add(Names[column], mark, Name);
+        return mark == 0 ? Layout.Numbers[column].Copy() : new(mark);
+    }
+
+    // As in a single file, the column itself counts first, then a model's training data, and then the other columns.
+    private char ChooseMark(int column, TableEvidence table)
+    {
+        char ofFile = Layout.Numbers[column].Mark;
+        // The usual CSV file needs no other, even if a column always has three decimals.
+        bool isUsual = source.Separator == ',' && Layout.MarkSamples.Any(static sample => sample.Proven == '.');
+        if (isUsual || Contradicts(table)) return ofFile;
+
+        char ofColumn = table.FindMark(Separator, Names[column]);
+        if (ofColumn != 0) return ofColumn;
+        if (TrainedMarkOf(column) is not null) return ofFile;
+
+        (char ofTable, Notice? doubt) = table.FindSharedMark(source.Separator);
+        if (ofTable != 0) return ofTable;
+        if (Layout.MarkDoubt is not null) Notify(doubt ?? Layout.MarkDoubt);
+        return ofFile;
+    }
+
+    // Such a file has another writer, so its own columns are the better evidence.
+    private bool Contradicts(TableEvidence table)
+    {
+        return contradictsTable ??= Layout.MarkSamples.Where(Differs).Any();
+
+        bool Differs(MarkSample own, int column) =>
+            own.Proven != 0 && table.FindMark(Separator, Names[column]) == (own.Proven == '.' ? ',' : '.');
+    }
 }

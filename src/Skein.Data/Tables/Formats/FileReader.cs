@@ -23,7 +23,8 @@ internal abstract class FileReader(string name, TableOptions options, string fol
     public IReadOnlyList<Notice> Notices { get; protected init; } = [];
 
     /// <summary>The decisions that reading has taken so far.</summary>
-    public IEnumerable<Notice> ReadingNotices => readingNotices.Keys.OrderBy(static notice => notice.Text, StringComparer.Ordinal);
+    public IEnumerable<Notice> ReadingNotices =>
+        ColumnNotices.Merge(readingNotices.Keys.OrderBy(static notice => notice.Text, StringComparer.Ordinal));
 
     /// <summary>Each column's stored kind, or null if it has none or no values. Empty if rows may leave columns out.</summary>
     public IReadOnlyList<ColumnKind?>? Kinds { get; protected init; }
@@ -45,6 +46,9 @@ internal abstract class FileReader(string name, TableOptions options, string fol
 
     /// <inheritdoc cref="Csv.CsvSource.IsUnquoted"/>
     public bool IsUnquoted { get; protected init; }
+
+    /// <summary>The field separator; null unless the file is CSV.</summary>
+    public virtual char? Separator => null;
 
     public virtual IReadOnlyList<TablePart>? KnownParts => null;
 
@@ -81,6 +85,14 @@ internal abstract class FileReader(string name, TableOptions options, string fol
     /// <summary>Whether a format with typed values stores a column's values, if it has any, as strings.</summary>
     public virtual bool StoresText(int column) => Kinds is [_, ..] && Kinds[column] is ColumnKind.Text or null;
 
+    /// <summary>Returns the evidence for a column's decimal mark at the start of the file. Stored numbers are none.</summary>
+    public virtual MarkSample SampleMark(int column)
+    {
+        if (!StoresText(column)) return default;
+        using IEnumerator<RawBatch> batches = Read([column], RowRange.All).GetEnumerator();
+        return batches.MoveNext() ? MarkSample.Take(batches.Current.Count, batches.Current.Columns[0].TextOf) : default;
+    }
+
     /// <summary>Keeps a batch of a wide table at about a million cells.</summary>
     protected static int RowsFor(int columns) => Math.Clamp((1 << 20) / Math.Max(1, columns), 16, BatchRows);
 
@@ -93,8 +105,12 @@ internal abstract class FileReader(string name, TableOptions options, string fol
     protected Cells CellsOf(int index, Column column)
     {
         if (column.Digits is { } digits && !options.RoundsDecimals) return new(null, row => digits[row], new NumberParser('.'));
-        if (column.Kind == ColumnKind.DateTime) column = WithinCalendar(column);
-        if (column.Kind != ColumnKind.Text) return new(column, null, null!) { Zone = Zones is null ? TimeZoneInfo.Utc : Zones[index] };
+        if (column.Kind == ColumnKind.DateTime)
+        {
+            return new(WithinCalendar(column), null, null!) { Zone = Zones is null ? TimeZoneInfo.Utc : Zones[index] };
+        }
+
+        if (column.Kind != ColumnKind.Text) return new(column, null, null!);
         return CellsOf(index, column.Length, row => column.Texts[row]) with { Strings = column.As<string?>() };
     }
 
@@ -140,8 +156,25 @@ internal abstract class FileReader(string name, TableOptions options, string fol
     private NumberParser CreateParser(int column, int rows, Func<int, ReadOnlySpan<char>> text)
     {
         if (options.IsolatesRows) return NumberParser.CreateFixed(options.DecimalMark);
-        return Detect(column, options.IsDivided ? null : rows, text)
-            .Copy(own => own != 0 && !options.IsDivided ? own : SearchMark(column), CreateDashNotifier(column));
+
+        // These cells need not be the file's first, so such a column waits for its first number with a mark.
+        bool settlesLate = options.IsDivided || (options.Evidence is not null && StoresText(column));
+        return Detect(column, settlesLate ? null : rows, text).Copy(Settle, CreateDashNotifier(column));
+
+        char Settle(char own)
+        {
+            char mark = FindProvenMark(column);
+            if (mark == 0) mark = own != 0 && !settlesLate ? own : SearchMark(column);
+            if (Separator is not null || StoresText(column)) options.Evidence?.Used.Add(Names[column], mark, name);
+            return mark;
+        }
+    }
+
+    private char FindProvenMark(int column)
+    {
+        if (options.Evidence is not { } table) return '\0';
+        MarkSample own = SampleMark(column);
+        return own.Unclear is null ? own.Proven : table.FindMark(Separator, Names[column]);
     }
 
     private Action? CreateDashNotifier(int column)

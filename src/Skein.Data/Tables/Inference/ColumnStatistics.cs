@@ -99,6 +99,10 @@ internal sealed partial class ColumnStatistics(string name, int columns, bool? d
     /// <summary>A quoted example, if the values are amounts whose currency keeps them from being numbers; otherwise null.</summary>
     public string? AmountInCurrency => seen.Amounts + Numbers >= 0.95 * Known ? firstAmount : null;
 
+    /// <summary>The only text beside the numbers or dates, if it may be a placeholder; otherwise null.</summary>
+    public string? SoleWord =>
+        Booleans == 0 && (Dates > 0 || maxLength <= Placeholders.LongestWord) && Placeholders.MayBe(Spellings.Sole) ? Spellings.Sole : null;
+
     private bool NeedsDateOrder => seen.DayOnly + seen.MonthOnly + seen.Ambiguous > 0;
 
     private Span<long> Counters => MemoryMarshal.Cast<Counts, long>(new Span<Counts>(ref seen));

@@ -11,6 +11,9 @@ internal sealed partial class Spellings(int capacity)
     private readonly HashSet<string>.AlternateLookup<ReadOnlySpan<char>> known =
         new HashSet<string>().GetAlternateLookup<ReadOnlySpan<char>>();
 
+    /// <summary>The only value, or null if there are none or several.</summary>
+    public string? Sole => values is [var only] ? only : null;
+
     public void Add(ReadOnlySpan<char> text)
     {
         if (values.Count < capacity && text.Length <= MaxLength && known.Add(text)) values.Add(text.ToString());

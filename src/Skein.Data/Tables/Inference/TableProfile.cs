@@ -57,6 +57,7 @@ public sealed class TableProfile
         List<Notice> notices = [.. table.GatherFindings()];
         ColumnType[] types = Array.ConvertAll(indices, column => survey.ChooseType(column, given[column], notices));
         SurveyedColumns usable = survey.ExcludeBadRows(all, types);
+        NotePlaceholders(table.Options, all, types, given, notices);
         NoteCells(table, usable, types, notices);
         if (table.IgnoresSheet()) notices.Add(NoticeCode.OptionEffect, $"--sheet has no effect on {table.Name}, which is not a workbook");
 
@@ -68,7 +69,7 @@ public sealed class TableProfile
             .. usable.Statistics.Zip(columns, (column, profile) =>
                 ToReading(column, profile, table) with { HasTimes = times.Contains(column.Name) }),
         ];
-        return new(usable.Rows, usable.SkippedRows, columns, [.. notices.Distinct()])
+        return new(usable.Rows, usable.SkippedRows, columns, ColumnNotices.Merge(notices))
         {
             IsOverridden = Array.ConvertAll(indices, column => given[column] is not null || column < table.KnownTypes.Length),
             Reading = table.RecordReading(readings),
@@ -124,6 +125,21 @@ public sealed class TableProfile
                 $"column '{name}' has numbers of over {DecimalText.DoubleDigits} digits, which a model reads rounded; if they are keys, "
                 + $"pass --column {ShellWord.Quote($"{name}:category")} or --ignore {ShellWord.Quote(name)}");
         }
+    }
+
+    private static void NotePlaceholders(
+        TableOptions options, SurveyedColumns all, ColumnType[] types, ColumnType?[] given, List<Notice> notices)
+    {
+        List<ColumnStatistics> texts = [];
+        foreach ((int index, ColumnStatistics column, ColumnType type) in all.Indices.Zip(all.Statistics, types))
+        {
+            if (column.SoleWord is not { } word) continue;
+            if (type.ToKind() == ColumnKind.Text && given[index] is null) texts.Add(column);
+            bool costsRows = options.SkipBadRows && type == ColumnType.Number && column.Known - column.Numbers > 1;
+            if (costsRows) notices.Add(Placeholders.NoteSkipped(word, options));
+        }
+
+        notices.AddRange(Placeholders.Describe(texts, options));
     }
 
     private static void NoteCells(Table table, SurveyedColumns usable, ColumnType[] types, List<Notice> notices)

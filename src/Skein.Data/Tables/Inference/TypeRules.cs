@@ -47,6 +47,8 @@ internal static partial class TypeRules
         }
 
         ColumnType type = ChooseForText(column, isNamedAsKey, isNearlyUnique);
+        // Placeholders.Describe has one note for all such columns.
+        if (column.SoleWord is not null) return type;
         if (column.AmountInCurrency is { } amount)
         {
             notices.Add(NoticeCode.ColumnType,

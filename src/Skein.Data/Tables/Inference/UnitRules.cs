@@ -29,6 +29,9 @@ internal sealed class UnitRules(ColumnStatistics column, UnitTally main, char? s
 
     private bool HasOneUnit => Readable >= (column.Distinct >= FewestValuesBesideOthers ? LeastShare : 1) * (column.Known - Zeros);
 
+    private bool AreOrdinals =>
+        main.Attached == main.Cells && main.Unit.ToLowerInvariant() is "st" or "nd" or "rd" or "th" or "e" or "ème" or "ª";
+
     private bool MayBeCodes
     {
         get
@@ -67,10 +70,10 @@ internal sealed class UnitRules(ColumnStatistics column, UnitTally main, char? s
             + $"({FormatOption(ColumnType.Category)} keeps all as written)";
     }
 
-    /// <summary>Returns the note for a column that is not read as numbers; null if it has too few values to need one.</summary>
+    /// <summary>Returns the note for a column that is not read as numbers; null if it needs none.</summary>
     public string? DescribeDoubt(ColumnType type)
     {
-        if (!IsVaried) return null;
+        if (!IsVaried || AreOrdinals) return null;
         string start = $"column '{column.Name}' is read as {type.ToName()}", unit = CellText.Quote(main.Unit);
         string option = FormatOption(ColumnType.Number);
         if (HasOneUnit) return $"{start}, since its numbers with {unit} may be codes: if that is a unit, pass {option}";

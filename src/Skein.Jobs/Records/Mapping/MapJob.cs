@@ -94,7 +94,7 @@ internal sealed class MapJob(string input, string output, IRecordFunction functi
         ranks.Together(PreparePaths);
         LakeTables.Pin(input, ranks);
         TableOptions reading = options.Reading.Under(DataRuleSet.Latest) with { DefersOpening = true, SharesStrings = true };
-        return ranks.Together(() => Table.Open(input, reading));
+        return ranks.Together(() => Table.Open(input, reading with { ReadsMembers = true }));
     }
 
     private void PreparePaths()
