@@ -80,7 +80,7 @@ internal sealed class BatchConverter(
         bool isPlaceholder = specs[at].Name != RegressionTarget && Placeholders.MayBe(text)
             && (Placeholders.Recurs(text, batch, specs) || firstValues.Repeats(indices[at], text));
         string problem = $"{cell} {Explain(at, text)}";
-        return isPlaceholder ? new($"{problem}, or, {Placeholders.Advise(text, options)}") : BadRow(problem);
+        return isPlaceholder ? new($"{problem}, or {Placeholders.Advise(text, options)}") : BadRow(problem);
     }
 
     private void NoteSkippedWord(int at, ReadOnlySpan<char> text)

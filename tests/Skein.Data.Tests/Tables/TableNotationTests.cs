@@ -61,7 +61,8 @@ public sealed class TableNotationTests : TableTest
         static int CountOpenings(int count, TableOptions options)
         {
             int openings = 0;
-            Dump(Table.FromFiles("t", [.. Enumerable.Range(0, count).Select(at => new DataFile($"{at}.csv", 12, () => Open(at)))], options));
+            DataFile[] files = [.. Enumerable.Range(0, count).Select(at => new DataFile($"{at}.csv", 12, () => Open(at)))];
+            Dump(Table.FromFiles("t", files, options));
             return openings;
 
             MemoryStream Open(int file)
@@ -74,7 +75,7 @@ public sealed class TableNotationTests : TableTest
 
     [Theory]
     [InlineData("'1.250' in .*1.csv is read as a fraction", "1;1", "1.250;1", "2.250;3.250")]
-    [InlineData("columns 'a', 'b' from being read as numbers.* --missing mq$", "1;mq", "mq;mq", "3;4")]
+    [InlineData("columns 'a', 'b' from being read as numbers.* --missing mq ", "1;mq", "mq;mq", "3;4")]
     [InlineData("'a' has 1 infinite value.*likewise for column 'b'$", "1;inf", "inf;inf", "3;4")]
     [InlineData("'a' has times.*likewise for column 'b'$", "10:00:01;11:00:02", "12:00:01;13:00:02")]
     [InlineData("'a' has both.*likewise for column 'b'$", "red;Oak", "Red;oak")]
@@ -89,7 +90,7 @@ public sealed class TableNotationTests : TableTest
     public void Rare_placeholder_is_named_with_its_option()
     {
         WriteFiles([.. Enumerable.Range(0, 60).Select(static row => row % 30 == 7 ? "mq;1" : $"{row};1")]);
-        Assert.EndsWith("--missing mq", Assert.Throws<InvalidDataException>(() => Dump(Folder)).Message, StringComparison.Ordinal);
+        AssertRefused(Folder, "7.csv", "--missing mq");
         Assert.Matches("skipped.*--missing mq", TableProfile.Infer(Table.Open(Folder, new() { SkipBadRows = true })).Notices[0]);
     }
 

@@ -16,6 +16,7 @@ internal sealed class ExcelFile : FileReader
     private readonly TableHeader header;
     private readonly TableFooter footer;
     private readonly char?[] marks;
+    private readonly MarkSample[] textSamples;
     private readonly int sheet;
     private readonly SheetExtent extent;
 
@@ -32,13 +33,14 @@ internal sealed class ExcelFile : FileReader
         }
 
         using IExcelDataReader reader = Open();
-        var sheets = new List<(string Name, bool IsVisible, SheetExtent Extent, string[][] Sample)>();
+        var sheets = new List<(string Name, bool IsVisible, SheetExtent Extent, object?[][] Cells, string[][] Sample)>();
         do
         {
             SheetExtent used = Guard(Format, () => SheetExtent.Of(file, reader));
             var first = Rows(reader, used.StrayCell is null ? used : used with { Rows = SampleRows });
-            sheets.Add((reader.Name, reader.VisibleState == "visible", used,
-                [.. first.Take(SampleRows).Select(static row => Array.ConvertAll(row.Cells, Spell))]));
+            object?[][] cells = [.. first.Take(SampleRows).Select(static row => row.Cells)];
+            string[][] spelled = Array.ConvertAll(cells, static row => Array.ConvertAll(row, Spell));
+            sheets.Add((reader.Name, reader.VisibleState == "visible", used, cells, spelled));
         }
         while (Guard(Format, reader.NextResult));
 
@@ -80,6 +82,8 @@ internal sealed class ExcelFile : FileReader
             NoteFooter);
         string[][] sample = sheets[sheet].Sample[header.Records..];
         marks = DetectMarks(sample);
+        object?[][] stored = sheets[sheet].Cells[header.Records..];
+        textSamples = [.. header.Fields.Select(field => MarkSample.Take(stored.Length, row => stored[row][field] as string))];
         string[] empty = [.. Names.Where((_, at) => sample.Length > 0 && sample.All(row => row[header.Fields[at]] == ""))];
         if (empty.Length == 0) return;
         // Libraries such as openpyxl write formulas without their results.
@@ -112,8 +116,22 @@ internal sealed class ExcelFile : FileReader
         }
     }
 
+    public override MarkSample SampleMark(int column) => textSamples[column];
+
+    protected override NumberParser Detect(int column, int? rows, Func<int, ReadOnlySpan<char>> text)
+    {
+        if (Options.DecimalMark is null) Options.Evidence?.Used.Add(Names[column], textSamples[column].Proven, Name);
+        return base.Detect(column, rows, text);
+    }
+
     protected override char? DecimalMarkOf(int column) =>
-        Options.DecimalMark ?? (Options.IsolatesRows ? '.' : marks[column] ?? TrainedMarkOf(column));
+        Options.DecimalMark ?? (Options.IsolatesRows ? '.' : marks[column] ?? FindTableMark(column) ?? TrainedMarkOf(column));
+
+    private char? FindTableMark(int column)
+    {
+        char? mark = textSamples[column].Unclear is null ? null : Options.Evidence?.FindMark(Separator, Names[column]);
+        return mark == 0 ? null : mark;
+    }
 
     private void NoteFooter(long row, string what)
     {

@@ -157,13 +157,18 @@ internal abstract class FileReader(string name, TableOptions options, string fol
     {
         if (options.IsolatesRows) return NumberParser.CreateFixed(options.DecimalMark);
 
-        // These cells need not be the file's first, so such a column waits for its first number with a mark.
-        bool settlesLate = options.IsDivided || (options.Evidence is not null && StoresText(column));
-        return Detect(column, settlesLate ? null : rows, text).Copy(Settle, CreateDashNotifier(column));
+        // Strings that prove no mark ask the table at their first number with one.
+        TableEvidence? table = StoresText(column) ? options.Evidence : null;
+        bool settlesLate = options.IsDivided || (table is not null && MarkSample.Take(rows, text.Invoke).Proven == 0);
+        NumberParser parser = Detect(column, settlesLate ? null : rows, text);
+        table?.Used.Add(Names[column], parser.Mark, name);
+        char? proven = null;
+        return parser.Copy(Settle, CreateDashNotifier(column));
 
         char Settle(char own)
         {
-            char mark = FindProvenMark(column);
+            proven ??= FindProvenMark(column);
+            char mark = proven.Value;
             if (mark == 0) mark = own != 0 && !settlesLate ? own : SearchMark(column);
             if (Separator is not null || StoresText(column)) options.Evidence?.Used.Add(Names[column], mark, name);
             return mark;

@@ -16,8 +16,8 @@ internal static class Placeholders
 
     /// <summary>Returns the remedy for a message.</summary>
     public static string Advise(ReadOnlySpan<char> word, TableOptions options) => options.Missing.Count == 0
-        ? $"if it marks a gap, pass --missing {ShellWord.Quote(word.ToString())}"
-        : "if it marks a gap, add it to --missing";
+        ? $"pass --missing {ShellWord.Quote(word.ToString())} if it marks a gap"
+        : "add it to --missing if it marks a gap";
 
     /// <summary>Returns the note for a placeholder that costs rows. It is the same for all columns.</summary>
     public static Notice NoteSkipped(ReadOnlySpan<char> word, TableOptions options) =>
