@@ -168,6 +168,17 @@ public sealed class OrdinaryFileTests : TableTest
         Workbook($"""{Names}<row r="2"><c r="A2" t="inlineStr"><is><t>{new string('x', 9 << 20)}</t></is></c></row>"""), "row 2", "limit");
 
     [Fact]
+    public void Workbook_without_evidence_follows_the_others()
+    {
+        File.Move(WithText("1.250"), Path.Combine(Folder, "first.xlsx"));
+        WithText("2,5");
+        Assert.Equal("a:number|b:number / 1250|1.125 / 2.5|1.125", Dump(Folder));
+
+        string WithText(string text) =>
+            Workbook($"""{Names}<row r="2"><c r="A2" t="inlineStr"><is><t>{text}</t></is></c><c r="B2"><v>1.125</v></c></row>""");
+    }
+
+    [Fact]
     public void An_empty_row_of_a_workbook_can_be_kept()
     {
         string path = Workbook(Names + Values + Values.Replace("2\"", "4\""));
