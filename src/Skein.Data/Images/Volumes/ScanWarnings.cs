@@ -76,8 +76,8 @@ internal static class ScanWarnings
                 $"the masks of {images} have another origin, spacing or orientation than their images, but are matched voxel by voxel: "
                 + "check that they belong to them, and save them with the images' affine"),
             ScanFlaws.Unturned => new(NoticeCode.ImageGeometry,
-                $"this model reads DICOM as it is stored, so it may swap left and right in the unusual orientation of {images}: convert "
-                + $"them to NIfTI, {Retrain}"),
+                $"this model reads DICOM as it is stored, so it may swap left and right in the unusual orientation of {images}: save "
+                + $"them in the standard one, {Retrain}"),
             ScanFlaws.Stretched => new(NoticeCode.ImageGeometry,
                 $"this model stretches images to one shape, which distorts {images}: frame them like its training images, {Retrain}"),
             ScanFlaws.DefaultSpacing => new(NoticeCode.ImageGeometry,
