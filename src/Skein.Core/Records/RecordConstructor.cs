@@ -14,7 +14,9 @@ internal sealed class RecordConstructor
         Parameters = Array.ConvertAll(declared, parameter => (ColumnOf(parameter), parameter.ParameterType));
         Members = [.. all.Where(static member => member is PropertyInfo { SetMethod.IsPublic: true } or FieldInfo { IsInitOnly: false })
             .Where(member => !Array.Exists(declared, parameter => IsSame(member, parameter)))];
-        IsUsable = (Method is not null || type.IsValueType) && !type.IsAbstract && Parameters.Length + Members.Length > 0;
+        Restricted = [.. all.Except(Members).Where(member => !Array.Exists(declared, parameter => IsSame(member, parameter)))
+            .Select(static member => new RestrictedMember(member))];
+        CanCreate = (Method is not null || type.IsValueType) && !type.IsAbstract;
 
         string ColumnOf(ParameterInfo parameter) =>
             Array.Find(all, member => IsSame(member, parameter)) is { } member ? RecordMember.ColumnOf(member) : parameter.Name ?? "";
@@ -28,8 +30,10 @@ internal sealed class RecordConstructor
     /// <summary>The settable members that are not parameters.</summary>
     public MemberInfo[] Members { get; }
 
-    /// <summary>Whether the type can be created, and takes at least one column.</summary>
-    public bool IsUsable { get; }
+    /// <summary>The remaining members.</summary>
+    public RestrictedMember[] Restricted { get; }
+
+    public bool CanCreate { get; }
 
     private static bool IsSame(MemberInfo member, ParameterInfo parameter) =>
         member.Name.Equals(parameter.Name, StringComparison.OrdinalIgnoreCase);

@@ -41,6 +41,13 @@ internal static class RecordMember
     /// <summary>Returns the type of a property or field.</summary>
     public static Type TypeOf(MemberInfo member) => (member as PropertyInfo)?.PropertyType ?? ((FieldInfo)member).FieldType;
 
+    /// <summary>Sets a property or field of an object or a boxed struct.</summary>
+    public static void Set(MemberInfo member, object? record, object? value)
+    {
+        if (member is FieldInfo field) field.SetValue(record, value);
+        else ((PropertyInfo)member).SetValue(record, value, BindingFlags.DoNotWrapExceptions, binder: null, index: null, culture: null);
+    }
+
     /// <summary>Returns a type's name for messages.</summary>
     public static string Describe(Type type) =>
         Nullable.GetUnderlyingType(type) is { } plain ? $"{Describe(plain)}?"

@@ -35,13 +35,18 @@ internal static class RecordValues
             return ValueKind.Text;
         }
 
-        Type? element = type.IsSZArray ? type.GetElementType()
-            : typeof(IEnumerable).IsAssignableFrom(type) && type.GenericTypeArguments is [var only] ? only
-            : null;
+        Type? element = ElementOf(type);
         // Bytes are a file or a row version.
         return element is not null && element != typeof(byte) && KindOf(element) == ValueKind.Number
             ? ValueKind.Vector
             : ValueKind.Unsupported;
+    }
+
+    /// <summary>Returns the type of the elements of an array or a generic collection; null for other types.</summary>
+    public static Type? ElementOf(Type type)
+    {
+        if (type.IsSZArray) return type.GetElementType();
+        return typeof(IEnumerable).IsAssignableFrom(type) && type.GenericTypeArguments is [var only] ? only : null;
     }
 
     /// <summary>Returns a value's cell, or null if it is missing. Durations and times of day are seconds.</summary>

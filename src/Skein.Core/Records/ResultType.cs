@@ -39,7 +39,8 @@ internal sealed class ResultType<[DynamicallyAccessedMembers(RecordMember.Result
         constructor = record.Method;
         parameters = Array.ConvertAll(record.Parameters, parameter => SlotOf(parameter.Column, parameter.Type));
         members = Array.ConvertAll(record.Members, member => (member, SlotOf(RecordMember.ColumnOf(member), RecordMember.TypeOf(member))));
-        if (!record.IsUsable)
+        members = [.. members, .. BindRestricted(record)];
+        if (!record.CanCreate || parameters.Length + members.Length == 0)
         {
             throw new InvalidDataException(
                 $"{Name} cannot hold a prediction: it needs a public constructor, with parameters or settable properties named after "
@@ -60,19 +61,26 @@ internal sealed class ResultType<[DynamicallyAccessedMembers(RecordMember.Result
         object? result = constructor is null
             ? default(TResult)
             : constructor.Invoke(BindingFlags.DoNotWrapExceptions, binder: null, arguments, culture: null);
-        foreach ((MemberInfo member, Slot slot) in members)
-        {
-            if (member is PropertyInfo property) property.SetValue(result, ValueOf(slot, values));
-            else ((FieldInfo)member).SetValue(result, ValueOf(slot, values));
-        }
-
+        foreach ((MemberInfo member, Slot slot) in members) RecordMember.Set(member, result, ValueOf(slot, values));
         return (TResult)result!;
     }
+
+    private IEnumerable<(MemberInfo Member, Slot Slot)> BindRestricted(RecordConstructor record)
+    {
+        foreach (RestrictedMember member in record.Restricted.Where(one => names.IndexOf(one.Column) >= 0 || IsProbabilities(one.Column)))
+        {
+            if (member.Target is { } target) yield return (target, SlotOf(member.Column, member.Type));
+            else if (member.IsAutoProperty) throw new InvalidDataException($"'{member.Column}' of {Name} cannot be set: give it a setter");
+        }
+    }
+
+    private bool IsProbabilities(string column) =>
+        probabilities.Length > 0 && column.Equals(ProbabilitiesMember, StringComparison.OrdinalIgnoreCase);
 
     private Slot SlotOf(string column, Type type)
     {
         if (names.IndexOf(column) is >= 0 and var at) return new(at, type);
-        if (probabilities.Length == 0 || !column.Equals(ProbabilitiesMember, StringComparison.OrdinalIgnoreCase))
+        if (!IsProbabilities(column))
         {
             throw new InvalidDataException(
                 $"{Name} needs the output '{column}', but the model has only {NameLookup.List(columns)}: use a record whose members "

@@ -16,13 +16,15 @@ internal static class KeyTypes
 
     /// <summary>Gives text columns their types, if the output has any. Without a schema, that takes a pass over the table.</summary>
     /// <exception cref="InvalidDataException">A column is absent, or a row is bad.</exception>
-    public static ColumnSpec[] AddTypes(Table table, ColumnSpec[] specs, PredictionOptions options)
-    {
-        if (!options.WritesTypes) return specs;
+    public static ColumnSpec[] AddTypes(Table table, ColumnSpec[] specs, PredictionOptions options) =>
+        options.WritesTypes ? AddTypes(table, specs, options.CancellationToken) : specs;
 
+    /// <inheritdoc cref="AddTypes(Table, ColumnSpec[], PredictionOptions)"/>
+    public static ColumnSpec[] AddTypes(Table table, ColumnSpec[] specs, CancellationToken cancellationToken)
+    {
         StoredType?[] types = DeclaredTypes.Gather(table, Array.ConvertAll(specs, spec => table.GetColumn(spec.Name)));
         int[] open = [.. Enumerable.Range(0, specs.Length).Where(at => types[at] is null && !IsString(table, specs[at]))];
-        KeySpelling[] spellings = Survey(table, Array.ConvertAll(open, at => specs[at]), options.CancellationToken);
+        KeySpelling[] spellings = Survey(table, Array.ConvertAll(open, at => specs[at]), cancellationToken);
         // Only in a text file can the spelling of a number be part of its value.
         foreach ((int at, KeySpelling spelling) in open.Zip(spellings)) types[at] = spelling.ChooseType(table.HasTypedValues);
         return [.. specs.Zip(types, WithType)];

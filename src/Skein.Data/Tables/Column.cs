@@ -66,6 +66,9 @@ public sealed record ColumnSpec(string Name, ColumnKind Kind)
     /// <summary>The type as which a format with typed values writes the cells of a text column, or seconds; otherwise null.</summary>
     internal StoredType? Stored { get; init; }
 
+    /// <summary>How Parquet stores the cells, if they lack the usual representation of their kind; otherwise null.</summary>
+    internal ArrowEncoding? Encoding { get; init; }
+
     /// <summary>Whether the numbers are times of day or durations, which a text format writes as 14:35:07.</summary>
     internal bool HoldsSeconds => Kind == ColumnKind.Number && Stored?.IsTime() == true;
 
@@ -111,6 +114,9 @@ public sealed class Column
 
     /// <summary>The cells of a whole-number column. Null is missing.</summary>
     public ReadOnlySpan<long?> Integers => As<long?>();
+
+    /// <summary>The cells in any representation, which must not be changed.</summary>
+    internal Array Values => values;
 
     /// <summary>The distinct values of a text column, and each row's index among them; null if they are not known.</summary>
     internal (int[] Codes, string?[] Values)? Coded { get; init; }

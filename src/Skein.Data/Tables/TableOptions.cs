@@ -70,6 +70,9 @@ public sealed record TableOptions
     /// <summary>Whether a key that is stored as times is read with all its digits, which takes memory.</summary>
     internal bool KeepsExactTimes { get; init; }
 
+    /// <summary>Whether batches have their <see cref="Cells.Source"/>, and few long lists. They are then never prefetched.</summary>
+    internal bool KeepsSource { get; init; }
+
     /// <summary>The words such as NA that are values for a federation's schema or a model without <see cref="Trained"/>; or null.</summary>
     internal TableReading? KnownWords { get; init; }
 

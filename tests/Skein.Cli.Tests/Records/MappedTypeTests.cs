@@ -3,7 +3,7 @@ using Skein.TestKit;
 
 namespace Skein.Cli.Tests;
 
-public sealed class MappedTypeTests : IDisposable
+public sealed partial class MappedTypeTests : IDisposable
 {
     private readonly string folder = Directory.CreateTempSubdirectory("skein-mapped-").FullName;
 
@@ -111,7 +111,9 @@ public sealed class MappedTypeTests : IDisposable
             Area = $"{10 + (at % 7)}",
             Level = (Level)(at % 2),
             Day = new DateOnly(2024, 1, 1).AddDays(at % 31),
-            Price = at % 17 / 3m,
+            Price = at % 17 / 4m,
+            Floats = new[] { at % 3 / 7f, at % 11 },
+            Longs = new[] { (ulong)at % 4, (ulong)at % 9 },
             IsNew = at % 5 == 0,
             Sold = at % 17 * 1.5,
         });
@@ -120,7 +122,10 @@ public sealed class MappedTypeTests : IDisposable
         using TableModel model = await new JobRunner().TrainAsync(await WriteAsync(records), job, Token);
 
         Assert.Equal(
-            ["Area category", "Day datetime", "IsNew boolean", "Level category", "Price number", "Sold target"],
+            [
+                "Area category", "Day datetime", "Floats vector", "IsNew boolean", "Level category", "Longs vector", "Price number",
+                "Sold target",
+            ],
             model.Summary!.UsedColumns!.Select(static column => $"{column.Key} {column.Value}").Order(StringComparer.Ordinal));
     }
 
@@ -131,10 +136,10 @@ public sealed class MappedTypeTests : IDisposable
         return path;
     }
 
-    private async Task<string> WriteAsync<T>(IEnumerable<T> records)
+    private async Task<string> WriteAsync<T>(IEnumerable<T> records, MapOptions? options = null)
     {
         string output = Path.Combine(folder, $"{Guid.NewGuid():N}");
-        await new JobRunner().MapAsync(WriteCsv("value\n1\n"), output, (Cell<int> _) => records, null, Token);
+        await new JobRunner().MapAsync(WriteCsv("value\n1\n"), output, (Cell<int> _) => records, options, Token);
         return output;
     }
 

@@ -212,8 +212,8 @@ internal static class ArrowColumns
     private static Column Lists(
         string name, IArrowArray array, IArrowArray flat, DeltaField[]? members, Func<int, (int Start, int Length)> range)
     {
-        Column elements = ToColumn(name, flat, members);
-        if (KindOf(array.Data.DataType) == ColumnKind.Vector && elements.Kind != ColumnKind.Text)
+        Column elements = flat is UInt64Array unsigned ? Floats(name, unsigned) : ToColumn(name, flat, members);
+        if (KindOf(array.Data.DataType) == ColumnKind.Vector)
         {
             return Column.FromVectors(name, Map(array, row => elements.Kind == ColumnKind.Number
                 ? elements.Numbers.Slice(range(row).Start, range(row).Length).ToArray()

@@ -37,6 +37,7 @@ internal sealed class ArrowFile : FileReader
         Kinds = [.. fields.Select(at => ArrowColumns.KindOf(all[at].DataType))];
         NestedColumns = [.. Names.Where((_, at) => all[fields[at]].DataType is NestedType)];
         Types = [.. fields.Select(at => StoredType.Of(all[at].DataType))];
+        SourceTypes = [.. fields.Select(at => all[at].DataType)];
         Zones = [.. fields.Select(at => ArrowColumns.ZoneOf(all[at].DataType))];
     }
 
@@ -57,6 +58,7 @@ internal sealed class ArrowFile : FileReader
                 Cells[] cells = [.. columns.Select((column, at) => whole[at] is { } converted
                     ? CellsOf(column, converted.Slice(start, count))
                     : ToCells(at, ArrowArrayFactory.Slice(arrays[at], start, count)))];
+                if (Options.KeepsSource) cells = [.. cells.Zip(arrays, (own, array) => own with { Source = new(array.Data, start) })];
                 yield return new(cells, count, new(Name, "row", row + start), isStream ? default : new(0, index, row, 0));
             }
 

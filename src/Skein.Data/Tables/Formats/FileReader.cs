@@ -32,6 +32,9 @@ internal abstract class FileReader(string name, TableOptions options, string fol
     /// <summary>Each column's exact type, if the format has a schema.</summary>
     public IReadOnlyList<StoredType>? Types { get; protected init; }
 
+    /// <summary>The type of each column's <see cref="Cells.Source"/>; null where a lake table may have renamed its members.</summary>
+    public IReadOnlyList<Apache.Arrow.Types.IArrowType?>? SourceTypes { get; protected init; }
+
     /// <summary>The columns that are stored as lists or structs, and read as JSON text or vectors.</summary>
     public IReadOnlyList<string> NestedColumns { get; protected init; } = [];
 
@@ -226,13 +229,19 @@ internal abstract class FileReader(string name, TableOptions options, string fol
     private Column WithinCalendar(Column times)
     {
         double[]? kept = null;
+        bool hasLost = false;
         ReadOnlySpan<double> seconds = times.Numbers;
         for (int row = 0; row < seconds.Length; row++)
         {
-            if (seconds[row] is < DateText.Min or >= DateText.Max) (kept ??= seconds.ToArray())[row] = double.NaN;
+            if (seconds[row] is not (< DateText.Min or >= DateText.Max)) continue;
+            // A float64 rounds the last microseconds of the year 9999 up.
+            bool isRounded = options.KeepsSource && seconds[row] == DateText.Max;
+            (kept ??= seconds.ToArray())[row] = isRounded ? Math.BitDecrement((double)DateText.Max) : double.NaN;
+            hasLost |= !isRounded;
         }
 
         if (kept is null) return times;
+        if (!hasLost) return new(times.Name, ColumnKind.DateTime, kept);
         Notify(new(NoticeCode.MissingValues,
             $"column '{times.Name}' of {name} has timestamps outside the years 1 to 9999, which are read as missing"));
         return new(times.Name, ColumnKind.DateTime, kept);

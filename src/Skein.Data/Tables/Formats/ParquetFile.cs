@@ -47,6 +47,7 @@ internal sealed class ParquetFile : FileReader
         NestedColumns = [.. Names.Where((_, at) => all[kept[at]].DataType is NestedType)];
         ProgramStrings = [.. Names.Where((_, at) => all[kept[at]].Metadata?.ContainsKey(ParquetOutput.StringKey) == true)];
         Types = [.. kept.Select(at => StoredType.Of(all[at].DataType))];
+        SourceTypes = [.. kept.Select((at, column) => declared?[column].Members is null or [] ? all[at].DataType : null)];
         Zones = [.. kept.Select(at => ArrowColumns.ZoneOf(all[at].DataType))];
         long first = 1;
         for (int group = 0; group < parquet.FileMetaData.NumRowGroups; group++)
@@ -79,7 +80,7 @@ internal sealed class ParquetFile : FileReader
     public override IReadOnlyList<TablePart> KnownParts { get; }
 
     public override IEnumerable<RawBatch> Read(int[] columns, RowRange range) =>
-        Options.Prefetches ? Decode(columns, range).Prefetch() : Decode(columns, range);
+        Options.Prefetches && !Options.KeepsSource ? Decode(columns, range).Prefetch() : Decode(columns, range);
 
     // A rank whose rows start inside a row group decodes the group from its start.
     public override FileSurvey Survey(ByteRange bytes, RowRange? start)
@@ -97,6 +98,8 @@ internal sealed class ParquetFile : FileReader
             : group.Line < range.End && group.Line + group.Rows > range.First))
         {
             int rows = BatchRowsOf(reader, group, columns);
+            bool mayExpand = rows < batchRows;
+            if (Options.KeepsSource) rows = Math.Min(rows, CountRowsOfLists(reader, group, columns));
             int[] coded = Options.SharesStrings ? FindCodedLeaves(reader, group, columns) : [];
             bool isUsual = rows == batchRows && coded is [];
             using ParquetSharp.Arrow.FileReader? adapted = isUsual ? null : Guard(Format, () => Open(stream, rows, coded));
@@ -105,7 +108,7 @@ internal sealed class ParquetFile : FileReader
             for (long row = group.Line; row < Math.Min(range.End, group.Line + group.Rows);)
             {
                 RawBatch batch;
-                int decoded;
+                RecordBatch decoded;
                 try
                 {
                     (batch, decoded) = Guard(Format, () => Next(batches, columns, group, row, range));
@@ -118,14 +121,15 @@ internal sealed class ParquetFile : FileReader
                     throw new InvalidDataException($"{Name}{place} cannot be read: {cause}", error);
                 }
 
-                if (rows < batchRows && (characters += CharactersOf(batch)) > Math.Max(MaxBatchBytes, 1000 * file.Length))
+                using RecordBatch source = decoded;
+                if (mayExpand && (characters += CharactersOf(batch)) > Math.Max(MaxBatchBytes, 1000 * file.Length))
                 {
                     throw new InvalidDataException(
                         $"{Name}, row {row}: long repeated cells expand to over 1,000 times the file's size, which is the limit; shorten "
                         + "them, or leave their column out (--ignore)");
                 }
 
-                row += decoded;
+                row += source.Length;
                 if (batch.Count > 0) yield return batch;
             }
         }
@@ -176,6 +180,22 @@ internal sealed class ParquetFile : FileReader
         return (int)Math.Clamp(DictionaryBatchBytes / rowBytes, 1, batchRows);
     }
 
+    /// <summary>Returns a batch size that bounds the elements of lists, whose stored bytes say little about their memory.</summary>
+    private int CountRowsOfLists(ParquetSharp.Arrow.FileReader reader, TablePart group, int[] columns)
+    {
+        const long BatchElements = 64 << 10;
+        using ParquetFileReader parquet = reader.ParquetReader;
+        using RowGroupReader rows = parquet.RowGroup((int)group.Position);
+        long elements = 1;
+        foreach ((_, int leaf) in ListLeaves(columns))
+        {
+            using ColumnChunkMetaData chunk = rows.MetaData.GetColumnChunkMetaData(leaf);
+            elements += Math.Clamp((chunk.NumValues / group.Rows) - 1, 0, BatchElements);
+        }
+
+        return (int)Math.Max(1, BatchElements / elements);
+    }
+
     private int[] FindCodedLeaves(ParquetSharp.Arrow.FileReader reader, TablePart group, int[] columns) =>
         [.. ListLeaves(columns).Select(static one => one.Leaf).Where(leaf => dictionaries.IsSmall(reader, (int)group.Position, leaf))];
 
@@ -202,16 +222,18 @@ internal sealed class ParquetFile : FileReader
         ? [("", 0)]
         : columns.DefaultIfEmpty().SelectMany(column => leaves[column], (column, leaf) => (Names[column], leaf));
 
-    private (RawBatch Batch, int Decoded) Next(IArrowArrayStream batches, int[] columns, TablePart group, long row, RowRange range)
+    // The caller disposes the decoded arrays, to which the cells may refer.
+    private (RawBatch Batch, RecordBatch Decoded) Next(IArrowArrayStream batches, int[] columns, TablePart group, long row, RowRange range)
     {
         // The native reader is synchronous.
-        using RecordBatch batch = batches.ReadNextRecordBatchAsync().AsTask().Result ?? throw new EndOfStreamException("rows are missing");
+        RecordBatch batch = batches.ReadNextRecordBatchAsync().AsTask().Result ?? throw new EndOfStreamException("rows are missing");
         (int start, int end) = range.Within(row, batch.Length);
         var places = new RowPlaces(Name, "row", row + start);
         int[]? live = FindLiveRows(places.First, end - start);
         int count = live?.Length ?? end - start;
         Cells[] cells = count == 0 ? [] : [.. columns.Select((column, at) => Convert(column, batch.Column(at)))];
-        return (new(cells, count, live is null ? places : places.Take(live), group), batch.Length);
+        if (Options.KeepsSource) cells = [.. cells.Select((own, at) => own with { Source = new(batch.Column(at).Data, start, live) })];
+        return (new(cells, count, live is null ? places : places.Take(live), group), batch);
 
         Cells Convert(int column, IArrowArray array)
         {
@@ -236,7 +258,12 @@ internal sealed class ParquetFile : FileReader
         try
         {
             using IArrowArrayStream batches = Guard(Format, () => Select(reader, group, [column]));
-            for (long row = 0; row < group.Rows;) row += Guard(Format, () => Next(batches, [column], group, row, RowRange.All)).Decoded;
+            for (long row = 0; row < group.Rows;)
+            {
+                using RecordBatch decoded = Guard(Format, () => Next(batches, [column], group, row, RowRange.All)).Decoded;
+                row += decoded.Length;
+            }
+
             return false;
         }
         catch (InvalidDataException)

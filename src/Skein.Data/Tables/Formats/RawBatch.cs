@@ -23,6 +23,9 @@ internal sealed record Cells(Column? Typed, Func<int, ReadOnlySpan<char>>? Text,
     /// <summary>Spells typed times with all their digits, for <see cref="TableOptions.KeepsExactTimes"/>; otherwise null.</summary>
     public Func<int, string?>? Exact { get; init; }
 
+    /// <summary>The values of a Parquet or Arrow file, for <see cref="TableOptions.KeepsSource"/>; otherwise null.</summary>
+    public ArrowRows? Source { get; init; }
+
     /// <summary>The time zone of typed timestamps; null if they are clock times without one.</summary>
     public TimeZoneInfo? Zone { get; init; }
 
@@ -44,11 +47,20 @@ internal sealed record Cells(Column? Typed, Func<int, ReadOnlySpan<char>>? Text,
     {
         if (Typed is not { } typed)
         {
-            return new(null, Hiding(Text!), Numbers) { Written = Written is null ? null : Hiding(Written) };
+            return new(null, Hiding(Text!), Numbers)
+            {
+                Written = Written is null ? null : Hiding(Written),
+                Source = Source?.Hide(count, row => Text!(row) is [_, ..] text && missing.Contains(text)),
+            };
         }
 
         int[] rows = [.. Enumerable.Range(0, count).Select(row => IsDeclared(row) ? -1 : row)];
-        return this with { Typed = typed.Take(rows), Exact = Exact is { } exact ? row => rows[row] < 0 ? null : exact(row) : null };
+        return this with
+        {
+            Typed = typed.Take(rows),
+            Exact = Exact is { } exact ? row => rows[row] < 0 ? null : exact(row) : null,
+            Source = Source?.Hide(count, row => rows[row] < 0),
+        };
 
         Func<int, ReadOnlySpan<char>> Hiding(Func<int, ReadOnlySpan<char>> cell) =>
             row => cell(row) is var text && !missing.Contains(text) ? text : default;

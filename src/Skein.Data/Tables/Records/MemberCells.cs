@@ -1,6 +1,7 @@
 using System.Globalization;
 using System.Numerics;
 using System.Runtime.CompilerServices;
+using Apache.Arrow.Types;
 using Skein.Data.Csv;
 
 namespace Skein.Data.Records;
@@ -12,13 +13,16 @@ internal sealed class MisfitException(string message) : Exception(message);
 /// <param name="column">The converted cells.</param>
 /// <param name="stored">The stored cells, which have the offsets and digits that a float64 lacks.</param>
 /// <param name="storedRows">Each row's index among the stored cells; null if no row was skipped.</param>
-internal sealed class MemberCells(Column column, Cells stored, int[]? storedRows)
+internal sealed partial class MemberCells(Column column, Cells stored, int[]? storedRows)
 {
-    private const double LargestExact = 1e15, LargestDecimal = 7.9e28;
+    private const double LargestExact = 1e15, LargestDecimal = 7.9e28, SmallestDecimal = 1e-28;
 
-    private readonly double[] numbers = column.Kind is ColumnKind.Text or ColumnKind.Vector ? [] : column.As<double>();
+    private readonly double[] numbers = column.Values as double[] ?? [];
     private readonly string?[] texts = column.Kind == ColumnKind.Text ? column.As<string?>() : [];
     private Dictionary<string, object?>? parsed;
+
+    /// <summary>Whether nanoseconds and tiny decimals are rounded, instead of being refused.</summary>
+    public bool AllowsRounding { get; set; }
 
     /// <summary>Returns the kind of column that a type is read from, and the method that reads it; null if there is none.</summary>
     public static (ColumnKind Kind, string Method, Type[] Generic)? FindReader(Type type)
@@ -27,7 +31,8 @@ internal sealed class MemberCells(Column column, Cells stored, int[]? storedRows
         if (plain == typeof(string)) return (ColumnKind.Text, nameof(ReadText), []);
         if (plain.IsEnum || plain == typeof(Guid) || plain == typeof(char)) return (ColumnKind.Text, nameof(Parse), [type]);
         if (plain == typeof(bool)) return (ColumnKind.Boolean, nameof(ReadBoolean), []);
-        if (plain == typeof(double) || plain == typeof(float) || plain == typeof(Half)) return (ColumnKind.Number, nameof(ReadNumber), []);
+        if (plain == typeof(double)) return (ColumnKind.Number, nameof(ReadNumber), []);
+        if (plain == typeof(float) || plain == typeof(Half)) return (ColumnKind.Number, nameof(ReadFloat), [plain]);
         if (plain == typeof(decimal)) return (ColumnKind.Number, nameof(ReadDecimal), []);
         if (plain == typeof(DateTimeOffset)) return (ColumnKind.DateTime, nameof(ReadInstant), []);
         if (plain == typeof(DateTime)) return (ColumnKind.DateTime, nameof(ReadDateTime), []);
@@ -38,22 +43,40 @@ internal sealed class MemberCells(Column column, Cells stored, int[]? storedRows
         {
             ValueKind.Number when plain.IsPrimitive => (ColumnKind.Number, nameof(ReadInteger), [plain]),
             ValueKind.Number => (ColumnKind.Text, nameof(Parse), [type]),
-            ValueKind.Vector when plain.IsAssignableFrom(typeof(double[])) => (ColumnKind.Vector, nameof(ReadVector), [typeof(double)]),
-            ValueKind.Vector when plain.IsAssignableFrom(typeof(float[])) => (ColumnKind.Vector, nameof(ReadVector), [typeof(float)]),
+            ValueKind.Vector => FindListReader(plain),
             _ => null,
         };
     }
 
     public bool IsMissing(int row) => double.IsNaN(ReadNumber(row));
 
+    /// <summary>Like <see cref="IsMissing"/>, but false for a NaN that the file tells from null.</summary>
+    public bool IsNull(int row) => IsMissing(row) && FindSource(row) is not { IsNull: false, Data.DataType: FloatingPointType };
+
     public double ReadNumber(int row) => numbers[row];
 
-    public string? ReadText(int row) => texts[row];
+    public T ReadFloat<T>(int row) where T : INumberBase<T> => Narrow<T>(row, numbers[row]);
+
+    public string? ReadText(int row) => texts[row] ?? (stored.Typed is null && !FindSource(row).IsNull ? "" : null);
 
     public bool ReadBoolean(int row) => Require<bool>(row) != 0;
 
-    public T[]? ReadVector<T>(int row) where T : INumberBase<T> =>
-        column.Vectors[row] is { } vector ? Array.ConvertAll(vector, T.CreateTruncating) : null;
+    public long EstimateBytes(int row) => column.Values is object?[] cells ? StoredValues.EstimateBytes(cells[row]) : 0;
+
+    /// <summary>Copies some rows of a kept column, which then outlive the batch.</summary>
+    /// <exception cref="InvalidDataException">Other files store the column with a type, but this one does not.</exception>
+    public Column Copy(ColumnSpec spec, int[] rows)
+    {
+        if (spec.Encoding is null) return column.Take(rows);
+        if (stored.Source is null && !Array.TrueForAll(rows, column.IsMissing))
+        {
+            throw new InvalidDataException(
+                $"column '{spec.Name}' cannot be kept, since only some files declare its type: return a member of that name");
+        }
+
+        Apache.Arrow.ArrayData copy = ArrowCopy.Gather(spec.Encoding.Type, Array.ConvertAll(rows, FindSource));
+        return new(spec.Name, spec.Kind, rows.Select((_, at) => new ArrowRun(copy, at)).ToArray());
+    }
 
     [MethodImpl(MethodImplOptions.AggressiveInlining)]
     public T ReadInteger<T>(int row) where T : IBinaryInteger<T>
@@ -77,8 +100,8 @@ internal sealed class MemberCells(Column column, Cells stored, int[]? storedRows
 
     public DateOnly ReadDate(int row) => DateOnly.FromDateTime(new DateTime(ReadTicks<DateOnly>(row)).AddMinutes(FindOffset(row) ?? 0));
 
-    public TimeSpan ReadDuration(int row) => Math.Abs(ReadNumber(row)) < TimeSpan.MaxValue.TotalSeconds
-        ? TimeSpan.FromMicroseconds(DateText.Microseconds(ReadNumber(row)))
+    public TimeSpan ReadDuration(int row) => Math.Abs(ReadNumber(row)) <= TimeSpan.MaxValue.TotalSeconds
+        ? new(CountTicks<TimeSpan>(row))
         : throw Misfit(row, typeof(TimeSpan));
 
     public TimeOnly ReadTime(int row) =>
@@ -104,15 +127,18 @@ internal sealed class MemberCells(Column column, Cells stored, int[]? storedRows
 
     private int FindStored(int row) => storedRows?[row] ?? row;
 
+    private ArrowRun FindSource(int row) => stored.Source?[FindStored(row)] ?? new(null, 0);
+
     private int? FindOffset(int row) => stored.OffsetOf(FindStored(row));
 
     [MethodImpl(MethodImplOptions.AggressiveInlining)]
     private double Require<T>(int row) => IsMissing(row) ? throw Misfit(row, typeof(T)) : ReadNumber(row);
 
-    // A float64 rounds the last instant of the year 9999 up.
-    [MethodImpl(MethodImplOptions.AggressiveInlining)]
-    private long ReadTicks<T>(int row) => Math.Min(
-        DateTime.UnixEpoch.Ticks + (DateText.Microseconds(Require<T>(row)) * TimeSpan.TicksPerMicrosecond), DateTime.MaxValue.Ticks);
+    private T Narrow<T>(int row, double number) where T : INumberBase<T>
+    {
+        T value = T.CreateTruncating(number);
+        return T.IsInfinity(value) && double.IsFinite(number) ? throw Misfit(row, typeof(T)) : value;
+    }
 
     private T ReadLongInteger<T>(int row) where T : IBinaryInteger<T>
     {
@@ -124,7 +150,8 @@ internal sealed class MemberCells(Column column, Cells stored, int[]? storedRows
     private decimal ReadExactly<T>(int row)
     {
         double number = Require<T>(row);
-        if (Math.Abs(number) > LargestDecimal) throw Misfit(row, typeof(T));
+        bool vanishes = Math.Abs(number) is > 0 and < SmallestDecimal && !AllowsRounding;
+        if (vanishes || Math.Abs(number) > LargestDecimal) throw Misfit(row, typeof(T));
         if (stored.Typed?.Kind == ColumnKind.WholeNumber) return stored.Typed.Integers[FindStored(row)]!.Value;
         if (stored.Typed is not null && Math.Abs(number) < LargestExact) return (decimal)number;
         ReadOnlySpan<char> text = stored.TextOf(FindStored(row));

@@ -1,47 +1,60 @@
 using System.Collections;
-using System.Globalization;
 using System.Linq.Expressions;
 using System.Reflection;
 using Apache.Arrow.Types;
-using Skein.Data.Csv;
 
 namespace Skein.Data.Records;
 
 /// <summary>Stores a program's records in columns, whose types follow from the members alone. Thread-safe.</summary>
 internal sealed class RecordColumns<T>
 {
-    // Spark gives the same precision and scale to a program's decimals.
-    private const int DecimalScale = 18;
-    private const decimal DecimalLimit = 1e20m;
-    private const double LastTimeOfDay = 86_399.999_999;
-
     private readonly ParameterExpression record = Expression.Parameter(typeof(T));
     private readonly Type[] cellTypes;
 
+    /// <param name="allowsRounding">Whether a value that its column cannot hold is rounded, instead of being refused.</param>
+    /// <param name="hasExactTypes">False to continue a map of release 0.3.0, which stores all lists as float64 and NaN as null.</param>
     /// <exception cref="InvalidDataException">The type is not a record, or one of its members cannot be a column.</exception>
-    public RecordColumns()
+    public RecordColumns(bool allowsRounding, bool hasExactTypes)
     {
+        if (typeof(T).GetMethod(nameof(Task.GetAwaiter), Type.EmptyTypes) is not null)
+        {
+            throw new InvalidDataException("the function returns tasks as records: await them in an async (row, token) => ... function");
+        }
+
         MemberInfo[] declared = RecordMember.Of(typeof(T));
         if (declared is [] || typeof(IEnumerable).IsAssignableFrom(typeof(T)) || RecordValues.KindOf(typeof(T)) != ValueKind.Unsupported)
         {
             throw new InvalidDataException(
-                $"{RecordMember.Describe(typeof(T))} has no columns: return records, classes or structs with public properties");
+                $"{RecordMember.Describe(typeof(T))} has no columns: return records, classes or structs with public properties; "
+                + "MapOptions.KeepColumns adds the input's columns to them");
         }
 
         RecordMember<T>[] members = RecordType<T>.Shared.Bind(declared.Select(RecordMember.ColumnOf));
         Columns = Array.ConvertAll(members, Describe);
         Signature = string.Join(", ", members.Select(static member => $"{RecordMember.Describe(member.PlainType)} {member.Name}"));
-        Expression[] cells = [.. members.Select((member, at) => ReadCell(member, declared[at], Columns[at].Kind))];
+        var cells = new Expression[members.Length];
+        for (int at = 0; at < cells.Length; at++)
+        {
+            Expression value = Expression.MakeMemberAccess(record, declared[at]);
+            var stored = new StoredValues(members[at].Name, allowsRounding);
+            EncodedCell? exact = ReadTime(value, Columns[at], stored) ?? (hasExactTypes ? ReadNumbers(members[at], value) : null);
+            cells[at] = exact?.Cell ?? ReadCell(members[at], value, Columns[at].Kind, stored);
+            Columns[at] = Columns[at] with { Encoding = exact?.Encoding };
+        }
+
         cellTypes = Array.ConvertAll(cells, static cell => cell.Type);
 
         ParameterExpression arrays = Expression.Parameter(typeof(Array[]));
         ParameterExpression row = Expression.Parameter(typeof(int));
-        Store = Expression.Lambda<Action<T, Array[], int>>(Expression.Block(cells.Select(Assign)), record, arrays, row).Compile();
+        ParameterExpression size = Expression.Variable(typeof(long));
+        Expression[] steps = [Expression.Assign(size, Expression.Constant(0L)), .. cells.Select(Assign), size];
+        Store = Expression.Lambda<Func<T, Array[], int, long>>(Expression.Block([size], steps), record, arrays, row).Compile();
 
         Expression Assign(Expression cell, int at)
         {
             Expression array = Expression.Convert(Expression.ArrayIndex(arrays, Expression.Constant(at)), cell.Type.MakeArrayType());
-            return Expression.Assign(Expression.ArrayAccess(array, row), cell);
+            Expression assigned = Expression.Assign(Expression.ArrayAccess(array, row), cell);
+            return cell.Type.IsValueType ? assigned : Expression.AddAssign(size, Apply(StoredValues.EstimateBytes, assigned));
         }
     }
 
@@ -50,8 +63,8 @@ internal sealed class RecordColumns<T>
     /// <summary>The members' types and names.</summary>
     public string Signature { get; }
 
-    /// <summary>Copies a record into one row of the arrays from <see cref="Allocate"/>.</summary>
-    public Action<T, Array[], int> Store { get; }
+    /// <summary>Copies a record into one row of the arrays from <see cref="Allocate"/>; returns the bytes of its strings and lists.</summary>
+    public Func<T, Array[], int, long> Store { get; }
 
     public Array[] Allocate(int rows) => Array.ConvertAll(cellTypes, type => Array.CreateInstance(type, rows));
 
@@ -62,7 +75,7 @@ internal sealed class RecordColumns<T>
     private static ColumnSpec Describe(RecordMember<T> member)
     {
         Type type = member.PlainType;
-        if (type == typeof(decimal)) return As(ColumnKind.Text, StoredType.OfDecimal(StoredType.UsualPrecision, DecimalScale));
+        if (type == typeof(decimal)) return As(ColumnKind.Text, StoredType.OfDecimal(StoredType.UsualPrecision, StoredValues.DecimalScale));
         if (type == typeof(ulong)) return As(ColumnKind.Text, new(ArrowTypeId.UInt64));
         if (type == typeof(double)) return As(ColumnKind.Number);
         if (type == typeof(float) || type == typeof(Half)) return As(ColumnKind.Number, new(ArrowTypeId.Float));
@@ -85,46 +98,41 @@ internal sealed class RecordColumns<T>
         };
     }
 
-    private Expression ReadCell(RecordMember<T> member, MemberInfo declared, ColumnKind kind)
+    private static EncodedCell? ReadTime(Expression value, ColumnSpec column, StoredValues stored)
     {
-        Expression value = Expression.MakeMemberAccess(record, declared);
-        if (member.Type == typeof(string)) return value;
-        if (member.Type == typeof(double) || member.Type == typeof(float)) return Expression.Convert(value, typeof(double));
-        if (member.Type == typeof(bool)) return Expression.Convert(Expression.Convert(value, typeof(int)), typeof(double));
-        if (member.Type == typeof(double?) || member.Type == typeof(float?))
-        {
-            return Expression.Coalesce(Expression.Convert(value, typeof(double?)), Expression.Constant(double.NaN));
-        }
+        IArrowType type = ParquetOutput.TypeOf(column);
+        if (type is not (TimestampType or DurationType or Time64Type)) return null;
+        Type nullable = typeof(Nullable<>).MakeGenericType(Nullable.GetUnderlyingType(value.Type) ?? value.Type);
+        MethodInfo count = typeof(StoredValues).GetMethod(nameof(StoredValues.CountMicroseconds), [nullable])!;
+        Expression cell = Expression.Call(Expression.Constant(stored), count, Expression.Convert(value, nullable));
+        return new(cell, ArrowEncoding.OfValues<long>(type));
+    }
 
-        if (member.PlainType == typeof(decimal)) return Apply((decimal? number) => FormatDecimal(number, member.Name), value);
+    private static EncodedCell? ReadNumbers(RecordMember<T> member, Expression value)
+    {
+        Type type = member.PlainType;
+        if (type == typeof(double)) return new(value, ArrowEncoding.OfValues<double>(DoubleType.Default));
+        if (type == typeof(Half)) value = Apply(static (Half? half) => (float?)half, value);
+        if (type == typeof(float) || type == typeof(Half)) return new(value, ArrowEncoding.OfValues<float>(FloatType.Default));
+        return member.Kind == ValueKind.Vector && ListMembers.Find(type) is { } list ? new(Apply(list.Copy, value), list.Encoding) : null;
+    }
+
+    private Expression ReadCell(RecordMember<T> member, Expression value, ColumnKind kind, StoredValues stored)
+    {
+        if (member.Type == typeof(string)) return Apply(stored.CheckText, value);
+        if (member.Type == typeof(bool)) return Expression.Convert(Expression.Convert(value, typeof(int)), typeof(double));
+        if (member.PlainType == typeof(decimal)) return Apply(stored.FormatDecimal, value);
         return kind switch
         {
             ColumnKind.WholeNumber => Expression.Convert(value, typeof(long?)),
-            ColumnKind.Text => Apply<T, string?>(member.Text, record),
-            ColumnKind.Vector => Apply<object?, double[]?>(CopyVector, value),
-            // The last instant of a day, or of the calendar, must not be rounded into the next.
-            ColumnKind.DateTime => Apply((T row) => Math.Min(member.Number(row), Math.BitDecrement(DateText.Max)), record),
-            _ when member.PlainType == typeof(TimeOnly) => Apply((T row) => Math.Min(member.Number(row), LastTimeOfDay), record),
-            _ => Apply<T, double>(member.Number, record),
+            ColumnKind.Text => Apply((T row) => stored.CheckText(member.Text(row)), record),
+            ColumnKind.Vector => Apply(stored.ToDoubles, value),
+            _ => Apply(member.Number, record),
         };
     }
 
-    private static InvocationExpression Apply<TValue, TCell>(Func<TValue, TCell> convert, Expression value) =>
-        Expression.Invoke(Expression.Constant(convert), Expression.Convert(value, typeof(TValue)));
+    private static InvocationExpression Apply(Delegate convert, Expression value) =>
+        Expression.Invoke(Expression.Constant(convert), Expression.Convert(value, convert.GetType().GenericTypeArguments[0]));
 
-    private static string? FormatDecimal(decimal? number, string column)
-    {
-        if (number is not { } value) return null;
-        string text = decimal.Round(value, DecimalScale).ToString(CultureInfo.InvariantCulture);
-        if (Math.Abs(value) < DecimalLimit) return text;
-        throw new OverflowException($"'{column}' is {text}, but a stored decimal has at most 20 digits before its point: use double");
-    }
-
-    private static double[]? CopyVector(object? list) => list switch
-    {
-        null => null,
-        IEnumerable<double> numbers => [.. numbers],
-        IEnumerable<float> numbers => [.. numbers.Select(static number => (double)number)],
-        _ => CellValues.ParseVector(RecordValues.TextOf(list)),
-    };
+    private sealed record EncodedCell(Expression Cell, ArrowEncoding Encoding);
 }

@@ -1,3 +1,4 @@
+using System.Collections;
 using System.Linq.Expressions;
 using Skein.Data.Csv;
 
@@ -10,22 +11,40 @@ internal sealed class RecordReader<T>
     private readonly ParameterExpression cells = Expression.Parameter(typeof(MemberCells[]));
     private readonly ParameterExpression row = Expression.Parameter(typeof(int));
 
+    /// <param name="hasColumn">Whether the table has a column, which decides about members without a public setter.</param>
     /// <exception cref="InvalidDataException">The type cannot be created from columns.</exception>
-    public RecordReader()
+    public RecordReader(Func<string, bool> hasColumn)
     {
+        bool isCollection = typeof(IEnumerable).IsAssignableFrom(typeof(T)) && typeof(T).Namespace?.Split('.')[0] == nameof(System);
+        if (isCollection || typeof(IDictionary).IsAssignableFrom(typeof(T)) || typeof(T) == typeof(System.Data.DataRow))
+        {
+            throw new InvalidDataException(
+                $"{Name} cannot hold a row: declare a record with only the columns that the function reads, and set "
+                + "MapOptions.KeepColumns to copy all columns to the output");
+        }
+
         var constructor = new RecordConstructor(typeof(T));
-        if (!constructor.IsUsable || RecordValues.KindOf(typeof(T)) != ValueKind.Unsupported)
+        RestrictedMember[] restricted = [.. constructor.Restricted.Where(member => member.Target is not null && hasColumn(member.Column))];
+        bool takesColumns = constructor.Parameters.Length + constructor.Members.Length + restricted.Length > 0;
+        if (!constructor.CanCreate || !takesColumns || RecordValues.KindOf(typeof(T)) != ValueKind.Unsupported)
         {
             throw new InvalidDataException(
                 $"{Name} cannot hold a row: it needs a public constructor, with parameters or settable properties named after columns");
         }
 
+        Unread = [.. constructor.Restricted.Except(restricted)
+            .Where(member => hasColumn(member.Column) || (member.Target is not null && MemberCells.FindReader(member.Type) is not null))
+            .Select(static member => member.Column)];
         Expression[] arguments = Array.ConvertAll(constructor.Parameters, parameter => AddColumn(parameter.Column, parameter.Type));
         NewExpression created = constructor.Method is { } method ? Expression.New(method, arguments) : Expression.New(typeof(T));
         MemberBinding[] members = [.. constructor.Members.Select(member =>
             Expression.Bind(member, AddColumn(RecordMember.ColumnOf(member), RecordMember.TypeOf(member))))];
-        Create = Expression.Lambda<Func<MemberCells[], int, T>>(Expression.MemberInit(created, members), cells, row).Compile();
+        Expression record = SetRestricted(Expression.MemberInit(created, members), restricted);
+        Create = Expression.Lambda<Func<MemberCells[], int, T>>(record, cells, row).Compile();
     }
+
+    /// <summary>The members without a public setter that lack a column, or have one but cannot be set.</summary>
+    public string[] Unread { get; }
 
     /// <summary>The columns to read.</summary>
     public IReadOnlyList<ColumnSpec> Columns => columns;
@@ -35,16 +54,35 @@ internal sealed class RecordReader<T>
 
     private static string Name => RecordMember.Describe(typeof(T));
 
+    // An expression cannot assign a read-only field, so these go through reflection.
+    private Expression SetRestricted(Expression record, RestrictedMember[] members)
+    {
+        if (members is []) return record;
+        ParameterExpression boxed = Expression.Variable(typeof(object));
+        List<Expression> steps = [Expression.Assign(boxed, Expression.Convert(record, typeof(object)))];
+        foreach (RestrictedMember member in members)
+        {
+            Action<object, object?> set = (target, value) => RecordMember.Set(member.Target!, target, value);
+            Expression cell = Expression.Convert(AddColumn(member.Column, member.Type), typeof(object));
+            steps.Add(Expression.Invoke(Expression.Constant(set), boxed, cell));
+        }
+
+        steps.Add(Expression.Convert(boxed, typeof(T)));
+        return Expression.Block([boxed], steps);
+    }
+
     private Expression AddColumn(string name, Type type)
     {
         Type plain = Nullable.GetUnderlyingType(type) ?? type;
         (ColumnKind kind, string method, Type[] generic) = MemberCells.FindReader(type) ?? throw new InvalidDataException(
             $"{CellText.Quote(name)} of {Name} is a {RecordMember.Describe(type)}, which cannot be read: use a number, string, bool, "
-            + "enum, Guid, date, time, double[] or float[]");
+            + "enum, Guid, date, time, or an array or List of numbers");
         Expression column = Expression.ArrayIndex(cells, Expression.Constant(columns.Count));
         columns.Add(new(name, kind) { IsKey = type == typeof(string) });
         Expression value = Expression.Convert(Expression.Call(column, method, generic, row), type);
         if (plain == type || kind == ColumnKind.Text) return value;
-        return Expression.Condition(Expression.Call(column, nameof(MemberCells.IsMissing), [], row), Expression.Default(type), value);
+        bool holdsNaN = method is nameof(MemberCells.ReadNumber) or nameof(MemberCells.ReadFloat);
+        Expression isNull = Expression.Call(column, holdsNaN ? nameof(MemberCells.IsNull) : nameof(MemberCells.IsMissing), [], row);
+        return Expression.Condition(isNull, Expression.Default(type), value);
     }
 }

@@ -30,18 +30,21 @@ internal static class ArrowArrays
         return Build(BooleanType.Default, FindPresent(cells), bits);
     }
 
+    /// <summary>Copies an array of <typeparamref name="T"/> or of its nullable. Only here, NaN remains a value.</summary>
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
-    public static IArrowArray FromIntegers(ReadOnlySpan<long?> cells)
+    public static IArrowArray FromValues<T>(IArrowType type, System.Array array) where T : struct
     {
-        var present = new Validity(cells.Length);
-        Span<long> values = Allocate<long>(cells.Length, out byte[] buffer);
+        var present = new Validity(array.Length);
+        if (array is T[] plain) return Build(type, present, MemoryMarshal.AsBytes(plain.AsSpan()).ToArray());
+        var cells = (T?[])array;
+        Span<T> values = Allocate<T>(cells.Length, out byte[] buffer);
         for (int row = 0; row < cells.Length; row++)
         {
             if (cells[row] is { } value) values[row] = value;
             else present.Clear(row);
         }
 
-        return Build(Int64Type.Default, present, buffer);
+        return Build(type, present, buffer);
     }
 
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
@@ -70,20 +73,20 @@ internal static class ArrowArrays
         return Build(StringType.Default, present, buffer, bytes);
     }
 
-    public static IArrowArray FromVectors(ReadOnlySpan<double[]?> cells)
+    public static IArrowArray FromLists<T>(ReadOnlySpan<T[]?> cells, Func<T[], IArrowArray> encode)
     {
         var present = new Validity(cells.Length);
         Span<int> offsets = Allocate<int>(cells.Length + 1, out byte[] buffer);
-        List<double> elements = [];
+        for (int row = 0; row < cells.Length; row++) offsets[row + 1] = checked(offsets[row] + (cells[row]?.Length ?? 0));
+        var elements = new T[offsets[^1]];
         for (int row = 0; row < cells.Length; row++)
         {
-            if (cells[row] is { } vector) elements.AddRange(vector);
+            if (cells[row] is { } list) list.CopyTo(elements, offsets[row]);
             else present.Clear(row);
-            offsets[row + 1] = elements.Count;
         }
 
-        IArrowArray values = FromDoubles(CollectionsMarshal.AsSpan(elements));
-        return new ListArray(new ListType(DoubleType.Default), cells.Length, new(buffer), values, present.Buffer, present.Nulls);
+        IArrowArray values = encode(elements);
+        return new ListArray(new ListType(values.Data.DataType), cells.Length, new(buffer), values, present.Buffer, present.Nulls);
     }
 
     // The general encoder takes longer to start than such a text takes to copy.

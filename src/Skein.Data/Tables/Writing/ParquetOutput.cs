@@ -4,7 +4,7 @@ using ParquetSharp;
 
 namespace Skein.Data;
 
-/// <summary>Writes Snappy-compressed Parquet with page checksums, in row groups of about four million cells.</summary>
+/// <summary>Writes Snappy-compressed Parquet with page checksums, in row groups of limited cells and bytes.</summary>
 internal static class ParquetOutput
 {
     /// <summary>The key in a field's metadata that stands for <see cref="ColumnSpec.IsProgramString"/>.</summary>
@@ -15,6 +15,9 @@ internal static class ParquetOutput
 
     // A page stays in the processor's cache.
     private const int PageBytes = 64 << 10;
+
+    // A row group is buffered whole. The number of cells bounds all its columns but strings and lists.
+    private const long GroupBytes = 24 << 20;
 
     public static void Write(Stream stream, IReadOnlyList<ColumnSpec> columns, IEnumerable<IReadOnlyList<Column>> batches)
     {
@@ -28,9 +31,12 @@ internal static class ParquetOutput
         using WriterProperties properties = ChooseProperties(columns, hasBatch ? remaining.Current : [], groupRows);
         using var arrowBuilder = new ParquetSharp.Arrow.ArrowWriterPropertiesBuilder();
         // Parquet's own types have no time zones, durations or metadata.
-        if (columns.Any(static column => column.Stored is not null || column.IsProgramString)) arrowBuilder.StoreSchema();
+        bool needsSchema = columns.Any(static column => column is { Stored: not null } or { IsProgramString: true }
+            or { IsCopied: true, Encoding: not null });
+        if (needsSchema) arrowBuilder.StoreSchema();
         using ParquetSharp.Arrow.ArrowWriterProperties arrow = arrowBuilder.Build();
         using var writer = new ParquetSharp.Arrow.FileWriter(stream, schema, properties, arrow, leaveOpen: true);
+        long bufferedRows = 0, bufferedBytes = 0;
         for (; hasBatch; hasBatch = remaining.MoveNext())
         {
             IReadOnlyList<Column> batch = remaining.Current;
@@ -46,8 +52,19 @@ internal static class ParquetOutput
                 continue;
             }
 
+            if (bufferedBytes >= GroupBytes)
+            {
+                writer.NewBufferedRowGroup();
+                bufferedRows = bufferedBytes = 0;
+            }
+
             using var record = new RecordBatch(schema, columns.Zip(batch, ToArrow), batch[0].Length);
             writer.WriteBufferedRecordBatch(record);
+            bufferedRows += record.Length;
+            // The writer itself ends a group that has all its rows.
+            if (bufferedRows >= groupRows) bufferedBytes = 0;
+            bufferedRows %= groupRows;
+            bufferedBytes += batch.Sum(EstimateVariableBytes) * Math.Min(bufferedRows, record.Length) / record.Length;
         }
 
         writer.Close();
@@ -60,6 +77,7 @@ internal static class ParquetOutput
         {
             // A dictionary of distinct numbers is slow to build, and larger than the numbers.
             if (HasDistinctNumbers(column)) builder.DisableDictionary(spec.Name);
+            if (TypeOf(spec) is NestedType { Fields: [{ DataType: FloatType }] }) builder.DisableDictionary($"{spec.Name}.list.element");
         }
 
         return builder.Compression(Compression.Snappy).EnablePageChecksum().MaxRowGroupLength(groupRows).DataPagesize(PageBytes)
@@ -71,24 +89,31 @@ internal static class ParquetOutput
         const int SampleRows = 2048;
         const double DistinctShare = 0.95;
         if (column.Length < SampleRows || column.Kind is ColumnKind.Text or ColumnKind.Vector) return false;
-        var distinct = new HashSet<long>(SampleRows);
-        for (int row = 0; row < SampleRows; row++)
-        {
-            if (column.Kind == ColumnKind.WholeNumber) distinct.Add(column.Integers[row] ?? 0);
-            else distinct.Add(BitConverter.DoubleToInt64Bits(column.Numbers[row]));
-        }
-
+        if (column.Values is ArrowRun[]) return false;
+        var distinct = new HashSet<object?>(SampleRows);
+        for (int row = 0; row < SampleRows; row++) distinct.Add(column.Values.GetValue(row));
         return distinct.Count > DistinctShare * SampleRows;
     }
+
+    private static long EstimateVariableBytes(Column column) => column.Values switch
+    {
+        string?[] texts => texts.Sum(static text => (long)(text?.Length ?? 0)),
+        System.Array?[] lists => sizeof(double) * lists.Sum(static list => (long)(list?.Length ?? 0)),
+        ArrowRun[] and [{ Data: { DataType: not FixedWidthType } copy }, ..] => ArrowCopy.CountBytes(copy),
+        _ => 0,
+    };
 
     private static IEnumerable<IReadOnlyList<Column>> Join(IEnumerable<IReadOnlyList<Column>> batches, int rows)
     {
         List<IReadOnlyList<Column>> pending = [];
         int count = 0;
+        long bytes = 0;
         foreach (IReadOnlyList<Column> batch in batches)
         {
             pending.Add(batch);
-            if ((count += batch[0].Length) >= rows) yield return Take();
+            count += batch[0].Length;
+            bytes += batch.Sum(EstimateVariableBytes);
+            if (count >= rows || bytes >= GroupBytes) yield return Take();
         }
 
         if (count > 0) yield return Take();
@@ -96,7 +121,8 @@ internal static class ParquetOutput
         Column[] Take()
         {
             Column[] joined = [.. pending[0].Select((_, at) => Column.Concat(pending.ConvertAll(batch => batch[at])))];
-            (pending, count) = ([], 0);
+            pending = [];
+            bytes = count = 0;
             return joined;
         }
     }
@@ -104,8 +130,9 @@ internal static class ParquetOutput
     private static Field ToField(ColumnSpec column) =>
         new(column.Name, TypeOf(column), nullable: !column.IsRequired, column.IsProgramString ? [new(StringKey, "true")] : null);
 
-    private static IArrowType TypeOf(ColumnSpec column) => column.Kind switch
+    public static IArrowType TypeOf(ColumnSpec column) => column.Kind switch
     {
+        _ when column.Encoding is { } encoding => encoding.Type,
         _ when column.Stored is { } stored => stored.ToArrow(),
         ColumnKind.Number => DoubleType.Default,
         ColumnKind.WholeNumber => Int64Type.Default,
@@ -117,6 +144,7 @@ internal static class ParquetOutput
 
     private static IArrowArray ToArrow(ColumnSpec spec, Column column) => (column.Kind, spec.Stored) switch
     {
+        _ when spec.Encoding is { } encoding => encoding.Encode(column),
         (ColumnKind.Number, null) => ArrowArrays.FromDoubles(column.Numbers),
         (ColumnKind.Number, { Id: ArrowTypeId.Float }) =>
             ArrowArrays.FromNumbers(TypeOf(spec), column.Numbers, static number => (float)number),
@@ -128,7 +156,7 @@ internal static class ParquetOutput
         (_, { } stored) => StoredCells.ToArrow(stored, column),
         (ColumnKind.Text, _) => ArrowArrays.FromTexts(column.Texts, spec.KeepsEmptyTexts),
         (ColumnKind.Boolean, _) => ArrowArrays.FromBooleans(column.Numbers),
-        (ColumnKind.Vector, _) => ArrowArrays.FromVectors(column.Vectors),
-        _ => ArrowArrays.FromIntegers(column.Integers),
+        (ColumnKind.Vector, _) => ArrowArrays.FromLists(column.Vectors, static all => ArrowArrays.FromDoubles(all)),
+        _ => ArrowArrays.FromValues<long>(Int64Type.Default, column.Values),
     };
 }

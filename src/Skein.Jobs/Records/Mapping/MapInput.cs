@@ -33,7 +33,8 @@ internal sealed class MapInput
     /// <summary>Opens a table, and fills in the indexes that are not yet known. Collective.</summary>
     /// <exception cref="InvalidDataException">A file is not a table, or lacks a column.</exception>
     public static MapInput Open(
-        Table table, FileIndex?[] known, IReadOnlyList<ColumnSpec> columns, ReadingGroup ranks, CancellationToken cancellationToken)
+        Table table, FileIndex?[] known, Func<Table, IReadOnlyList<ColumnSpec>> chooseColumns, ReadingGroup ranks,
+        CancellationToken cancellationToken)
     {
         DataFile[] files = table.StoredFiles;
         Lazy<FileReader>[] readers =
@@ -45,6 +46,7 @@ internal sealed class MapInput
         FileSlice[] slices = ranks.Together(() => Array.ConvertAll(local, at => new FileSlice(readers[at].Value, RowRange.All)));
         Table share = table.WithSlices(ranks, slices);
         if (share.IgnoresSheet()) throw new InvalidDataException($"{table.Name} is not a workbook: remove --sheet");
+        IReadOnlyList<ColumnSpec> columns = chooseColumns(share);
         return new(share, readers, indexes, [.. columns.Select(column => column with { Name = share.GetColumn(column.Name) })]);
 
         FileIndex OpenFile(DataFile file, int at)

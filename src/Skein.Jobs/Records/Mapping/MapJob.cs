@@ -82,7 +82,8 @@ internal sealed class MapJob(string input, string output, IRecordFunction functi
     /// <summary>Returns false if a restarted rank has waited at an earlier map of the program, which the others have finished.</summary>
     private bool AreAtSameCall(ReadingGroup ranks, long generation)
     {
-        string[] calls = ranks.AllGather($"({function.Signature}) to {output}, reading with {MapManifest.Describe(options.Reading)}");
+        string columns = options.KeepColumns ? $"all columns, {function.Signature}" : function.Signature;
+        string[] calls = ranks.AllGather($"({columns}) to {output}, reading with {MapManifest.Describe(options.Reading)}");
         int other = Array.FindIndex(calls, call => call != calls[0]);
         if (other < 0) return true;
         if (generation > 0 && ranks.Run(folder.IsFinished).Contains(true)) return false;
@@ -94,7 +95,7 @@ internal sealed class MapJob(string input, string output, IRecordFunction functi
         ranks.Together(PreparePaths);
         LakeTables.Pin(input, ranks);
         TableOptions reading = options.Reading.Under(DataRuleSet.Latest) with { DefersOpening = true, SharesStrings = true };
-        return ranks.Together(() => Table.Open(input, reading with { ReadsMembers = true }));
+        return ranks.Together(() => Table.Open(input, reading with { ReadsMembers = true, KeepsSource = true }));
     }
 
     private void PreparePaths()

@@ -1,6 +1,7 @@
 using System.Text.Json;
 using Skein.Collectives.Files;
 using Skein.Data;
+using Skein.Data.Records;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Jobs;
@@ -26,6 +27,12 @@ internal sealed record MapManifest(MappedFile[] Files, string Reading, string Co
 
     /// <summary>The cuts of each file in a <see cref="ByteCutMap"/>.</summary>
     public FileSurvey[][] Cuts { get; init; } = [];
+
+    /// <summary>False for a map that release 0.3.0 began, whose parts have rounded values and only lists of float64.</summary>
+    public bool ExactTypes { get; init; }
+
+    /// <summary>The columns of <see cref="MapOptions.KeepColumns"/>.</summary>
+    public KeptType[] KeptTypes { get; init; } = [];
 
     /// <summary>Describes the public options that differ from the defaults.</summary>
     public static string Describe(TableOptions options)

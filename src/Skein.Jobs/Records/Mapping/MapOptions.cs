@@ -4,7 +4,7 @@ using Skein.Data;
 
 namespace Skein.Jobs;
 
-/// <summary>The settings of <see cref="TableMapping.MapAsync"/>. Immutable.</summary>
+/// <summary>The settings of a map by <see cref="TableMapping"/>. Immutable.</summary>
 public sealed partial record MapOptions
 {
     private static readonly LibraryBoundary Boundary =
@@ -12,6 +12,20 @@ public sealed partial record MapOptions
 
     /// <summary>The number of threads that call the function in each process; at least 1. Default: 1.</summary>
     public int Workers { get; init; } = 1;
+
+    /// <summary>The most unfinished calls of an asynchronous function for each worker; at least 1. Default null: 8.</summary>
+    public int? ConcurrentCalls { get; init; }
+
+    /// <summary>
+    /// Whether each record is preceded by all columns of its row, except those that have the name of one of its members. Default: false.
+    /// </summary>
+    public bool KeepColumns { get; init; }
+
+    /// <summary>
+    /// Whether to round a value that its column or member cannot hold, such as a decimal of over 18 places or a fraction of a
+    /// microsecond. By default it stops the map.
+    /// </summary>
+    public bool AllowRounding { get; init; }
 
     /// <summary>How the input is read. A row is also bad if a member cannot hold its cell. Default: everything is detected.</summary>
     public TableOptions Reading { get; init; } = new();

@@ -1,4 +1,5 @@
 using Skein.Data;
+using Skein.Data.Records;
 
 namespace Skein.Jobs;
 
@@ -24,11 +25,13 @@ internal sealed class MapPlanner(MapFolder folder, IRecordFunction function, Map
         var wanted = new MapManifest(files, MapManifest.Describe(options.Reading), function.Signature);
         MapManifest? stored = ranks.RunOnFirst(() => folder.ReadManifest(wanted));
         FileIndex?[] known = stored?.Reading == wanted.Reading ? stored.FindIndexes(files) : new FileIndex?[files.Length];
-        var input = MapInput.Open(table, known, function.Inputs, ranks, token);
+        var input = MapInput.Open(table, known, ChooseColumns, ranks, token);
         int workers = int.CreateSaturating(ranks.Total(options.Workers));
         wanted = wanted with { Indexes = input.Indexes, Workers = workers };
+        wanted = wanted with { ExactTypes = stored?.ExactTypes ?? true, KeptTypes = function.KeptTypes };
         if (stored is null) return new(input, wanted with { Parts = new PartCuts(wanted).Fill([]) }, null, [], null);
 
+        if (KeptColumns.FindChange(stored.KeptTypes, wanted.KeptTypes) is { } retyped) throw folder.RefuseEarlier(retyped);
         MapManifest earlier = ByteCutMap.Upgrade(stored, wanted);
         Dictionary<string, PartReceipt> receipts = ranks.RunOnFirst(() => folder.ReadReceipts(earlier.Parts));
         RefuseOtherBuild(receipts.Values);
@@ -46,6 +49,12 @@ internal sealed class MapPlanner(MapFolder folder, IRecordFunction function, Map
         }
 
         return new(input, manifest, stored, kept.ToDictionary(static part => part, part => receipts[part.Name]), change);
+
+        IReadOnlyList<ColumnSpec> ChooseColumns(Table share)
+        {
+            function.Bind(share, stored, token);
+            return function.Inputs;
+        }
     }
 
     private void RefuseOtherBuild(IEnumerable<PartReceipt> receipts)

@@ -13,58 +13,103 @@ internal interface IRecordFunction
     /// <summary>The types and names of the output's members.</summary>
     string Signature { get; }
 
+    /// <summary>The input's columns that the output has too.</summary>
+    KeptType[] KeptTypes { get; }
+
     /// <summary>Identifies the build of the function's assembly.</summary>
     Guid Build { get; }
+
+    /// <summary>Settles the inputs and outputs for a table. Collective.</summary>
+    /// <param name="table">This rank's share.</param>
+    /// <param name="stored">The manifest of the finished parts, whose column types continue; null if there are none.</param>
+    /// <param name="token">Stops the pass that finds the types of kept columns.</param>
+    void Bind(Table table, MapManifest? stored, CancellationToken token);
 
     /// <summary>Maps one part lazily for the Parquet writer, and adds its counts to the receipt.</summary>
     IEnumerable<Column[]> Apply(IEnumerable<MapBatch> batches, PartReceipt receipt, bool skipsBadRows, CancellationToken token);
 }
 
-/// <inheritdoc cref="IRecordFunction"/>
-internal sealed class RecordFunction<TRow, TResult>(Func<TRow, IEnumerable<TResult>> function) : IRecordFunction
+/// <summary>Applies a function of <see cref="TableMapping"/>.</summary>
+/// <param name="function">The program's own delegate, which is called unless it is asynchronous.</param>
+/// <param name="callAsync">Calls it if it is; otherwise null.</param>
+/// <param name="options">The map's options.</param>
+internal sealed class RecordFunction<TRow, TResult>(
+    Delegate function, Func<TRow, CancellationToken, Task<IEnumerable<TResult>>>? callAsync, MapOptions options) : IRecordFunction
 {
-    // Keeps each column off the large object heap.
-    private const int BatchRecords = 4096;
+    // Both keep a column off the large object heap.
+    private const int BatchRecords = 4096, BatchBytes = 128 << 10;
+    private const int DefaultConcurrentCalls = 8;
 
-    private readonly RecordReader<TRow> reader = new();
-    private readonly RecordColumns<TResult> writer = new();
+    private readonly Func<TRow, IEnumerable<TResult>>? call = function as Func<TRow, IEnumerable<TResult>>;
+    private RecordReader<TRow> reader = null!;
+    private RecordColumns<TResult> writer = new(options.AllowRounding, hasExactTypes: true);
+    private ColumnSpec[] kept = [];
+    private bool allowsRounding;
 
-    public IReadOnlyList<ColumnSpec> Inputs => reader.Columns;
+    public IReadOnlyList<ColumnSpec> Inputs { get; private set; } = [];
 
-    public IReadOnlyList<ColumnSpec> Outputs => writer.Columns;
+    public IReadOnlyList<ColumnSpec> Outputs { get; private set; } = [];
+
+    public KeptType[] KeptTypes => KeptColumns.ListTypes(kept);
 
     public string Signature => writer.Signature;
 
     // A compiled expression has no assembly of its own.
     public Guid Build => (function.Method.DeclaringType ?? typeof(TResult)).Module.ModuleVersionId;
 
+    public void Bind(Table table, MapManifest? stored, CancellationToken token)
+    {
+        bool hasExactTypes = stored?.ExactTypes ?? true;
+        allowsRounding = options.AllowRounding || !hasExactTypes;
+        if (!hasExactTypes) writer = new(allowsRounding, hasExactTypes);
+        reader = new(column => table.FindColumn(column) is not null);
+        if (reader.Unread is not [] && table.Group.Rank == 0)
+        {
+            Messages.Warn(NoticeCode.UnusedColumn,
+                $"{RecordMember.Describe(typeof(TRow))} does not read {string.Join(", ", reader.Unread)} from {table.Name}: give each a "
+                + "setter and the name of a column, or mark it [NotMapped]");
+        }
+
+        kept = options.KeepColumns ? KeptColumns.Choose(table, writer.Columns, stored?.KeptTypes, token) : [];
+        Inputs = [.. reader.Columns, .. kept];
+        Outputs = [.. kept, .. writer.Columns];
+    }
+
     public IEnumerable<Column[]> Apply(IEnumerable<MapBatch> batches, PartReceipt receipt, bool skipsBadRows, CancellationToken token)
     {
-        using var cursor = new Cursor { Arrays = writer.Allocate(BatchRecords) };
+        using RowCalls<TRow, TResult>? calls =
+            callAsync is null ? null : new(callAsync, reader, options.ConcurrentCalls ?? DefaultConcurrentCalls, token);
+        using var cursor = new Cursor { Arrays = writer.Allocate(BatchRecords), Calls = calls };
         foreach (MapBatch batch in batches)
         {
+            foreach (MemberCells cells in batch.Cells) cells.AllowsRounding = allowsRounding;
             cursor.Row = 0;
             cursor.Misfits = 0;
             while (cursor.Row < batch.Rows.RowCount)
             {
                 Advance(cursor, batch, skipsBadRows, token);
-                if (cursor.Stored < BatchRecords) continue;
-                yield return Take();
-                if (Outputs.Count > ParquetOutput.WideColumns) cursor.Arrays = writer.Allocate(BatchRecords);
-                cursor.Stored = 0;
+                if (cursor.IsFull) yield return Take(cursor, batch.Cells, receipt);
             }
 
+            // The kept cells are valid only until the next batch is read.
+            if (kept is not [] && cursor.Stored > 0) yield return Take(cursor, batch.Cells, receipt);
             receipt.Rows += batch.Rows.RowCount - cursor.Misfits;
             receipt.SkippedRows += batch.Rows.SkippedRows + cursor.Misfits;
         }
 
-        yield return Take();
+        if (cursor.Stored > 0) yield return Take(cursor, [], receipt);
+    }
 
-        Column[] Take()
-        {
-            receipt.Records += cursor.Stored;
-            return writer.ToColumns(cursor.Arrays, cursor.Stored);
-        }
+    private Column[] Take(Cursor cursor, MemberCells[] cells, PartReceipt receipt)
+    {
+        int[] rows = kept is [] ? [] : cursor.Sources[..cursor.Stored];
+        IEnumerable<Column> copies = kept.Zip(cells[^kept.Length..], (column, source) => source.Copy(column, rows));
+        Column[] columns = [.. copies, .. writer.ToColumns(cursor.Arrays, cursor.Stored)];
+        if (cursor.Stored == BatchRecords && Outputs.Count > ParquetOutput.WideColumns) cursor.Arrays = writer.Allocate(BatchRecords);
+        receipt.Records += cursor.Stored;
+        cursor.Stored = 0;
+        cursor.Bytes = 0;
+        return columns;
     }
 
     private void Advance(Cursor cursor, MapBatch batch, bool skipsBadRows, CancellationToken token)
@@ -79,6 +124,10 @@ internal sealed class RecordFunction<TRow, TResult>(Func<TRow, IEnumerable<TResu
             cursor.Misfits++;
             cursor.Row++;
         }
+        catch (UnstorableValueException error)
+        {
+            throw new InvalidDataException($"{batch.Rows.Locate(cursor.Row)}: {error.Message}");
+        }
         // The function's own timeout is a failure of its row.
         catch (Exception error) when (error is not OperationCanceledException || !token.IsCancellationRequested)
         {
@@ -90,20 +139,26 @@ internal sealed class RecordFunction<TRow, TResult>(Func<TRow, IEnumerable<TResu
     /// <summary>Stores records until the batch ends or the arrays are full, which may be in the middle of a row's records.</summary>
     private void Fill(Cursor cursor, MapBatch batch, CancellationToken token)
     {
-        for (; cursor.Row < batch.Rows.RowCount; cursor.Row++)
+        for (; cursor.Row < batch.Rows.RowCount && !cursor.IsFull; cursor.Row++)
         {
             token.ThrowIfCancellationRequested();
             if (cursor.Records is null)
             {
-                IEnumerable<TResult> records = function(reader.Create(batch.Cells, cursor.Row)) ?? throw NullResult();
-                if (records is IList<TResult> list && TryStoreAll(cursor, list)) continue;
+                IEnumerable<TResult> records = Call(cursor, batch) ?? throw NullResult();
+                // Most functions return one record or none, which needs no enumerator.
+                if (records is IList<TResult> { Count: <= 1 and var count } list)
+                {
+                    if (count == 1) Store(cursor, batch, list[0]);
+                    continue;
+                }
+
                 cursor.Records = records.GetEnumerator();
             }
 
             while (cursor.Records.MoveNext())
             {
-                writer.Store(cursor.Records.Current ?? throw NullResult(), cursor.Arrays, cursor.Stored++);
-                if (cursor.Stored == BatchRecords) return;
+                Store(cursor, batch, cursor.Records.Current);
+                if (cursor.IsFull) return;
             }
 
             cursor.Records.Dispose();
@@ -111,13 +166,14 @@ internal sealed class RecordFunction<TRow, TResult>(Func<TRow, IEnumerable<TResu
         }
     }
 
-    // Most functions return a short list, which needs no enumerator.
-    private bool TryStoreAll(Cursor cursor, IList<TResult> records)
+    private IEnumerable<TResult>? Call(Cursor cursor, MapBatch batch) =>
+        cursor.Calls is { } calls ? calls.Await(batch, cursor.Row) : call!(reader.Create(batch.Cells, cursor.Row));
+
+    private void Store(Cursor cursor, MapBatch batch, TResult record)
     {
-        int count = records.Count;
-        if (count >= BatchRecords - cursor.Stored) return false;
-        for (int at = 0; at < count; at++) writer.Store(records[at] ?? throw NullResult(), cursor.Arrays, cursor.Stored++);
-        return true;
+        cursor.Bytes += writer.Store(record ?? throw NullResult(), cursor.Arrays, cursor.Stored);
+        for (int at = 1; at <= kept.Length; at++) cursor.Bytes += batch.Cells[^at].EstimateBytes(cursor.Row);
+        cursor.Sources[cursor.Stored++] = cursor.Row;
     }
 
     private static InvalidOperationException NullResult() => new("it returned null; to drop a row, return []");
@@ -127,6 +183,16 @@ internal sealed class RecordFunction<TRow, TResult>(Func<TRow, IEnumerable<TResu
         public required Array[] Arrays { get; set; }
 
         public int Stored { get; set; }
+
+        /// <summary>The size of the stored strings and lists.</summary>
+        public long Bytes { get; set; }
+
+        public bool IsFull => Stored == BatchRecords || Bytes >= BatchBytes;
+
+        /// <summary>The row of each stored record.</summary>
+        public int[] Sources { get; } = new int[BatchRecords];
+
+        public RowCalls<TRow, TResult>? Calls { get; init; }
 
         public int Row { get; set; }
 

@@ -1,5 +1,6 @@
 using System.Runtime.CompilerServices;
 using System.Runtime.InteropServices;
+using Apache.Arrow.Types;
 using Skein.Data;
 using Skein.Training;
 
@@ -13,6 +14,7 @@ internal sealed class RowDigest(int columns)
 {
     private readonly ulong[] values = new ulong[columns];
     private readonly ulong[] details = new ulong[columns];
+    private readonly ulong[] sources = new ulong[columns];
     private long rows;
     private long skipped;
 
@@ -25,10 +27,11 @@ internal sealed class RowDigest(int columns)
         {
             values[at] = AddValues(values[at], batch[at]);
             details[at] = AddDetails(details[at], batch[at], stored[at], storedRows);
+            if (stored[at].Source is { } source) sources[at] = AddSource(sources[at], batch[at], source, storedRows);
         }
     }
 
-    public string Finish() => $"{values.Concat(details).Aggregate(Mix(Mix(0, rows), skipped), MixHash):x16}";
+    public string Finish() => $"{values.Concat(details).Concat(sources).Aggregate(Mix(Mix(0, rows), skipped), MixHash):x16}";
 
     private static ulong AddValues(ulong hash, Column column)
     {
@@ -64,6 +67,34 @@ internal sealed class RowDigest(int columns)
             if (stored.Typed is not null) hash = MixText(hash ^ zone, stored.Exact?.Invoke(at));
             else if (column.Kind != ColumnKind.Text) hash = MixText(hash, stored.TextOf(at));
             else if (column.IsMissing(row)) hash = MixText(hash, stored.MissingWordAt(at));
+        }
+
+        return hash;
+    }
+
+    // Only the file's own values have all digits of times and of listed integers, and tell NaN and "" from null.
+    private static ulong AddSource(ulong hash, Column column, ArrowRows source, int[]? storedRows)
+    {
+        bool hasMoreDigits = source.Data.DataType is TimeBasedType or NestedType;
+        for (int row = 0; row < column.Length; row++)
+        {
+            if (hasMoreDigits || column.IsMissing(row)) hash = MixSource(hash, source[storedRows?[row] ?? row]);
+        }
+
+        return hash;
+    }
+
+    private static ulong MixSource(ulong hash, ArrowRun value)
+    {
+        if (value.IsNull) return Mix(hash, -1);
+        if (value.Data!.DataType is FixedWidthType { BitWidth: 64 }) return Mix(Mix(hash, 0), value.Read<long>());
+        if (value.Data.DataType is not (ListType or LargeListType or FixedSizeListType)) return Mix(hash, 0);
+        ArrowRun elements = value.ReadElements();
+        bool hasFloats = elements.Data!.DataType is FloatingPointType;
+        if (hasFloats && elements.HasNoNulls) return hash;
+        for (int at = 0; at < elements.Count; at++)
+        {
+            if (!hasFloats || elements[at].IsNull) hash = MixSource(Mix(hash, at), elements[at].Decode());
         }
 
         return hash;

@@ -1,3 +1,4 @@
+using System.Runtime.CompilerServices;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Data;
@@ -38,7 +39,33 @@ public static class TableMapping
     /// <exception cref="OperationCanceledException">The map was cancelled on some rank.</exception>
     public static Task<MapResult> MapAsync<TRow, TResult>(
         this JobRunner runner, string input, string output, Func<TRow, IEnumerable<TResult>> function, MapOptions? options = null,
-        CancellationToken cancellationToken = default)
+        CancellationToken cancellationToken = default) =>
+        StartAsync<TRow, TResult>(runner, input, output, function, callAsync: null, options, cancellationToken);
+
+    /// <summary>
+    /// Maps a table with an asynchronous function, of which each worker has up to <see cref="MapOptions.ConcurrentCalls"/> unfinished
+    /// calls. The records keep the order of their rows. The function's token is cancelled when the map fails or is cancelled.
+    /// </summary>
+    /// <inheritdoc
+    ///     cref="MapAsync{TRow, TResult}(JobRunner, string, string, Func{TRow, IEnumerable{TResult}}, MapOptions, CancellationToken)"/>
+    [OverloadResolutionPriority(-1)]
+    public static Task<MapResult> MapAsync<TRow, TResult>(
+        this JobRunner runner, string input, string output, Func<TRow, CancellationToken, Task<IEnumerable<TResult>>> function,
+        MapOptions? options = null, CancellationToken cancellationToken = default) =>
+        StartAsync(runner, input, output, function, function, options, cancellationToken);
+
+    /// <summary>Maps a table with an asynchronous function that takes no cancellation token.</summary>
+    /// <inheritdoc
+    ///     cref="MapAsync{TRow, TResult}(JobRunner, string, string, Func{TRow, IEnumerable{TResult}}, MapOptions, CancellationToken)"/>
+    [OverloadResolutionPriority(-1)]
+    public static Task<MapResult> MapAsync<TRow, TResult>(
+        this JobRunner runner, string input, string output, Func<TRow, Task<IEnumerable<TResult>>> function, MapOptions? options = null,
+        CancellationToken cancellationToken = default) =>
+        StartAsync<TRow, TResult>(runner, input, output, function, (row, _) => function(row), options, cancellationToken);
+
+    private static Task<MapResult> StartAsync<TRow, TResult>(
+        JobRunner runner, string input, string output, Delegate function,
+        Func<TRow, CancellationToken, Task<IEnumerable<TResult>>>? callAsync, MapOptions? options, CancellationToken cancellationToken)
     {
         ArgumentNullException.ThrowIfNull(runner);
         ArgumentException.ThrowIfNullOrEmpty(input);
@@ -53,12 +80,18 @@ public static class TableMapping
             LakeTables.BeginJob();
             try
             {
+                if (options.ConcurrentCalls is { } calls)
+                {
+                    if (callAsync is null) throw new UsageException("ConcurrentCalls needs an asynchronous function: set Workers instead");
+                    Usage.AtLeast(nameof(options.ConcurrentCalls), calls, 1);
+                }
+
                 ProcessGroupOptions? place = options.Place ?? (LauncherEnvironment.HasRank() ? LauncherEnvironment.Read() : null);
                 // A launcher would take a rank's unhandled cancellation for a crash, so a rank exits instead.
                 JobHost.Enter(runner with { HandleSignals = runner.HandleSignals && place is null });
                 using var interruption = new Interruption(cancellationToken: cancellationToken);
                 using var termination = new MapTermination(runner.HandleSignals && place is not null, interruption.Token);
-                var job = new MapJob(input, output, new RecordFunction<TRow, TResult>(function), options, termination.Token);
+                var job = new MapJob(input, output, new RecordFunction<TRow, TResult>(function, callAsync, options), options, termination.Token);
                 return place is null ? (await job.RunAsync(group: null))! : await RunAsRankAsync(job, place, termination);
             }
             catch (Exception error) when (error is not (OperationCanceledException or UsageException or JobFailedException))

@@ -1,0 +1,59 @@
+namespace Skein.Cli.Tests;
+
+public sealed partial class MappedTypeTests
+{
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task Kept_columns_have_the_values_and_types_that_pyarrow_wrote()
+    {
+        string[] inputs = [Path.Combine(folder, "rows.parquet"), Path.Combine(folder, "rows.feather")];
+        await AskPyarrowAsync(["write", .. inputs]);
+
+        await AskPyarrowAsync("kept", await RepeatAsync(inputs[0]), await RepeatAsync(inputs[1]));
+    }
+
+    [Fact]
+    public async Task Kept_columns_of_text_files_get_one_type_that_holds_all_cells()
+    {
+        string input = Directory.CreateDirectory(Path.Combine(folder, "days")).FullName;
+        await File.WriteAllTextAsync(Path.Combine(input, "1.csv"), "value,zip,price,copy\n1,10115,2,old\n0,1,1,old\n", Token);
+        await File.WriteAllTextAsync(Path.Combine(input, "2.csv"), "value,zip,price,copy\n2,01067,2.5,old\n", Token);
+
+        string output = await RepeatAsync(input);
+
+        Assert.Equal([new("10115", 2, 0), new("01067", 2.5, 0), new("01067", 2.5, 1)], await ReadAsync<Address>(output));
+        Assert.Equal(
+            "int64 [1 2 2]; string ['10115' '01067' '01067']; double [2.0 2.5 2.5]; int64 [0 0 1]",
+            Assert.Single(await AskPyarrowAsync("describe", output)));
+    }
+
+    [Fact]
+    public async Task A_corrected_cell_keeps_the_schema_and_another_type_is_refused()
+    {
+        await RepeatAsync(WriteCsv("value,zip,price\n1,7,2\n1,unknown,3\n"));
+
+        string output = await RepeatAsync(WriteCsv("value,zip,price\n1,7,2\n1,8,3\n"));
+
+        Assert.Equal([new("7", 2, 0), new("8", 3, 0)], await ReadAsync<Address>(output));
+        await AssertRefusedAsync("'price'…delete the folder", RepeatAsync(WriteCsv("value,zip,price\n1,7,2\n1,8,3.5\n")));
+    }
+
+    [Fact]
+    public async Task Dictionaries_and_tasks_are_refused_with_their_remedy()
+    {
+        await AssertRefusedAsync("KeepColumns", ReadAsync<Dictionary<string, string>>(WriteCsv("value\n1\n")));
+        await AssertRefusedAsync("KeepColumns", WriteAsync<Dictionary<string, object>>([]));
+        await AssertRefusedAsync("await", WriteAsync<ValueTask<int>>([]));
+    }
+
+    private static async Task<string> RepeatAsync(string input)
+    {
+        string output = $"{input}.kept";
+        await new JobRunner().MapAsync(
+            input, output, static (Cell<int> row) => Enumerable.Range(0, row.Value).Select(static copy => new { Copy = copy }),
+            new() { KeepColumns = true, Workers = 2 }, Token);
+        return output;
+    }
+
+    private sealed record Address(string Zip, double Price, int Copy);
+}
