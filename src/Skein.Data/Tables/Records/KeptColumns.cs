@@ -49,7 +49,7 @@ internal static class KeptColumns
     }
 
     public static KeptType[] ListTypes(ColumnSpec[] columns) =>
-        Array.ConvertAll(columns, static column => new KeptType(column.Name, Serialize(ParquetOutput.TypeOf(column))));
+        [.. columns.Select(static column => new KeptType(column.Name, Serialize(ParquetOutput.TypeOf(column))))];
 
     /// <summary>Describes the first difference between two results of <see cref="ListTypes"/>; null if there is none.</summary>
     public static string? FindChange(KeptType[] earlier, KeptType[] now)
