@@ -197,6 +197,19 @@ public sealed partial class TableMappingTests : IDisposable
     private static async Task AssertRefusedAsync(string message, Task map) =>
         MessageAssert.Names(message, (await Assert.ThrowsAsync<UsageException>(() => map)).Message);
 
+    [Fact]
+    public async Task Ranks_without_a_file_learn_the_types_of_kept_columns()
+    {
+        string typed = Path.Combine(folder, "typed.parquet");
+        TableWriter.Write(typed, [new("Shop", ColumnKind.WholeNumber)], [[Column.FromIntegers("Shop", [7, 8, 9])]]);
+
+        await OnRanksAsync(2, options => new JobRunner().MapAsync<Sale, Copy>(
+            typed, Output, static sale => [new(sale.Shop)], options with { KeepColumns = true }, Token));
+
+        IEnumerable<TableBatch> batches = Table.Open(Output).Read(new ColumnSpec("Shop", ColumnKind.Number));
+        Assert.Equal([7.0, 8, 9], batches.SelectMany(static batch => batch[0].Numbers.ToArray()));
+    }
+
     private static async Task OnRanksAsync(int count, Func<MapOptions, Task> run)
     {
         JobSecret secret = JobSecret.Generate();

@@ -8,21 +8,21 @@ internal sealed partial class MemberCells
 {
     private const long SecondNanoseconds = 1_000_000_000;
 
-    private long ReadTicks<T>(int row) => Math.Min(DateTime.UnixEpoch.Ticks + CountTicks<T>(row), DateTime.MaxValue.Ticks);
+    private long ReadTicks<T>(int row) => Math.Min(DateTime.UnixEpoch.Ticks + (long)CountTicks<T>(row), DateTime.MaxValue.Ticks);
 
     /// <summary>Returns the ticks of a duration, or those since midnight or 1970.</summary>
-    private long CountTicks<T>(int row)
+    private Int128 CountTicks<T>(int row)
     {
         ArrowRun source = FindSource(row);
         if (source is { IsNull: false, Data.DataType: TimeBasedType { BitWidth: 64 } type } && !double.IsNaN(numbers[row]))
         {
-            long count = source.Read<long>();
+            Int128 count = source.Read<long>();
             return type.Unit switch
             {
                 TimeUnit.Second => count * TimeSpan.TicksPerSecond,
                 TimeUnit.Millisecond => count * TimeSpan.TicksPerMillisecond,
-                TimeUnit.Microsecond => checked(count * TimeSpan.TicksPerMicrosecond),
-                _ => ToTicks<T>(row, count),
+                TimeUnit.Microsecond => count * TimeSpan.TicksPerMicrosecond,
+                _ => ToTicks<T>(row, (long)count),
             };
         }
 
@@ -31,13 +31,13 @@ internal sealed partial class MemberCells
         if (stored.Typed is null && FindNanoseconds(stored.TextOf(FindStored(row))) is > 0 and var nanoseconds)
         {
             if (!isDate && seconds < 0) nanoseconds = -nanoseconds;
-            long whole = (long)Math.Round(seconds - ((double)nanoseconds / SecondNanoseconds));
+            Int128 whole = (long)Math.Round(seconds - ((double)nanoseconds / SecondNanoseconds));
             return (whole * TimeSpan.TicksPerSecond) + ToTicks<T>(row, nanoseconds);
         }
 
         return isDate
             ? DateText.Microseconds(seconds) * TimeSpan.TicksPerMicrosecond
-            : (long)decimal.Round((decimal)seconds * TimeSpan.TicksPerSecond);
+            : (Int128)decimal.Round((decimal)seconds * TimeSpan.TicksPerSecond);
     }
 
     private long ToTicks<T>(int row, long nanoseconds)

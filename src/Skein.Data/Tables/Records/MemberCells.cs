@@ -100,9 +100,11 @@ internal sealed partial class MemberCells(Column column, Cells stored, int[]? st
 
     public DateOnly ReadDate(int row) => DateOnly.FromDateTime(new DateTime(ReadTicks<DateOnly>(row)).AddMinutes(FindOffset(row) ?? 0));
 
-    public TimeSpan ReadDuration(int row) => Math.Abs(ReadNumber(row)) <= TimeSpan.MaxValue.TotalSeconds
-        ? new(CountTicks<TimeSpan>(row))
-        : throw Misfit(row, typeof(TimeSpan));
+    public TimeSpan ReadDuration(int row)
+    {
+        Int128 ticks = Math.Abs(ReadNumber(row)) < LargestExact ? CountTicks<TimeSpan>(row) : throw Misfit(row, typeof(TimeSpan));
+        return ticks == (long)ticks ? new((long)ticks) : throw Misfit(row, typeof(TimeSpan));
+    }
 
     public TimeOnly ReadTime(int row) =>
         ReadNumber(row) is >= 0 and < TimeSpan.SecondsPerDay

@@ -55,7 +55,7 @@ internal sealed class RecordReader<T>
     private static string Name => RecordMember.Describe(typeof(T));
 
     // An expression cannot assign a read-only field, so these go through reflection.
-    private Expression SetRestricted(Expression record, RestrictedMember[] members)
+    private Expression SetRestricted(MemberInitExpression record, RestrictedMember[] members)
     {
         if (members is []) return record;
         ParameterExpression boxed = Expression.Variable(typeof(object));
