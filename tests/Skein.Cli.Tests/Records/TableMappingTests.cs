@@ -201,10 +201,11 @@ public sealed partial class TableMappingTests : IDisposable
     public async Task Ranks_without_a_file_learn_the_types_of_kept_columns()
     {
         string typed = Path.Combine(folder, "typed.parquet");
-        TableWriter.Write(typed, [new("Shop", ColumnKind.WholeNumber)], [[Column.FromIntegers("Shop", [7, 8, 9])]]);
+        Column[] columns = [Column.FromIntegers("Id", [1, 2, 3]), Column.FromIntegers("Shop", [7, 8, 9])];
+        TableWriter.Write(typed, [new("Id", ColumnKind.WholeNumber), new("Shop", ColumnKind.WholeNumber)], [columns]);
 
-        await OnRanksAsync(2, options => new JobRunner().MapAsync<Sale, Copy>(
-            typed, Output, static sale => [new(sale.Shop)], options with { KeepColumns = true }, Token));
+        await OnRanksAsync(2, options => new JobRunner().MapAsync<Row, Copy>(
+            typed, Output, static row => [new(row.Id)], options with { KeepColumns = true }, Token));
 
         IEnumerable<TableBatch> batches = Table.Open(Output).Read(new ColumnSpec("Shop", ColumnKind.Number));
         Assert.Equal([7.0, 8, 9], batches.SelectMany(static batch => batch[0].Numbers.ToArray()));
