@@ -63,7 +63,7 @@ internal sealed class RecordColumns<T>
     /// <summary>The members' types and names.</summary>
     public string Signature { get; }
 
-    /// <summary>Copies a record into one row of the arrays from <see cref="Allocate"/>; returns the bytes of its strings and lists.</summary>
+    /// <summary>Copies a record into the arrays from <see cref="Allocate"/>; returns the bytes of its strings and lists.</summary>
     public Func<T, Array[], int, long> Store { get; }
 
     public Array[] Allocate(int rows) => Array.ConvertAll(cellTypes, type => Array.CreateInstance(type, rows));

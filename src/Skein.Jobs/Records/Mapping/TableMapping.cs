@@ -91,7 +91,8 @@ public static class TableMapping
                 JobHost.Enter(runner with { HandleSignals = runner.HandleSignals && place is null });
                 using var interruption = new Interruption(cancellationToken: cancellationToken);
                 using var termination = new MapTermination(runner.HandleSignals && place is not null, interruption.Token);
-                var job = new MapJob(input, output, new RecordFunction<TRow, TResult>(function, callAsync, options), options, termination.Token);
+                var records = new RecordFunction<TRow, TResult>(function, callAsync, options);
+                var job = new MapJob(input, output, records, options, termination.Token);
                 return place is null ? (await job.RunAsync(group: null))! : await RunAsRankAsync(job, place, termination);
             }
             catch (Exception error) when (error is not (OperationCanceledException or UsageException or JobFailedException))
