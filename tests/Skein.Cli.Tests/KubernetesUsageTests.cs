@@ -72,6 +72,8 @@ public sealed class KubernetesUsageTests : IDisposable
     [InlineData("PET_NPROC_PER_NODE=auto CUDA_VISIBLE_DEVICES=0,2,5", "", "3 1 0 :0 ")]
     [InlineData("JOB_COMPLETION_INDEX=1", "-n 1 --nodes 2 --rendezvous a:7", "1 2 1 a:7 ")]
     [InlineData("JOB_COMPLETION_INDEX=5", "-n 1", "1 1 0 :0 ")]
+    [InlineData("JOB_COMPLETION_INDEX=0", "--elastic 1:2", "2 1 0 :0 1:2")]
+    [InlineData("PET_NNODES=2 PET_MASTER_ADDR=a", "--elastic 2:5", "2 2 0 a:29500 2:5")]
     public void Launcher_takes_omitted_options_from_Kubeflow_variables(string variables, string options, string expected)
     {
         var root = InProcess.Root;

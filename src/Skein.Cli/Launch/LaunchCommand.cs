@@ -16,7 +16,7 @@ internal static class LaunchCommand
 {
     private static readonly Option<int> Processes = new("-n", "--processes")
     {
-        Description = "Number of processes to start on this node; required unless PET_NPROC_PER_NODE is set",
+        Description = "Number of processes to start on this node; required unless --elastic or PET_NPROC_PER_NODE is set",
         HelpName = "N",
     };
 
@@ -89,15 +89,19 @@ internal static class LaunchCommand
         return outcome.ExitCode;
     }
 
+    // Like skein train, an elastic job starts with as many workers as it may have.
+    private static int CountElastic(JobSpec spec, int nodes) => spec.Elastic is { } size
+        ? Math.Max(1, ElasticSize.Parse(size).Most / nodes)
+        : throw new UsageException("Option '-n' is required; see skein launch --help");
+
     internal static LaunchOptions ReadOptions(ParseResult parsed)
     {
         var program = parsed.GetRequiredValue(Program);
         var layout = new NodeLayout();
-        var processes = parsed.IsWritten(Processes)
-            ? Usage.AtLeast(parsed, Processes, 1)
-            : layout.Processes ?? throw new UsageException("Option '-n' is required; see skein launch --help");
         var range = parsed.IsWritten(Nodes) ? null : layout.Nodes;
         var nodes = range?.Most ?? Usage.AtLeast(parsed, Nodes, 1);
+        var spec = JobFlags.Read(parsed);
+        var processes = parsed.IsWritten(Processes) ? Usage.AtLeast(parsed, Processes, 1) : layout.Processes ?? CountElastic(spec, nodes);
         // An indexed Job may also run independent jobs of one node each.
         var nodeRank = parsed.IsWritten(NodeRank) || nodes == 1 ? parsed.GetValue(NodeRank) : layout.NodeRank ?? 0;
         if (nodeRank < 0 || nodeRank >= nodes)
@@ -114,7 +118,6 @@ internal static class LaunchCommand
         }
 
         var tolerates = parsed.GetValue(TolerateLosses);
-        var spec = JobFlags.Read(parsed);
         var size = LaunchSettings.ReadElastic(spec, nodes * processes)
             ?? (range?.Least < nodes ? new ElasticSize(range.Least * processes, nodes * processes) : null);
         var restarts = size is not null && !parsed.IsWritten(Restarts)

@@ -63,6 +63,7 @@ internal sealed class TextTable(TableDraft draft)
         new ScoredShareStage(budget),
         new TestKeyStage(),
         new SplitStage(),
+        new AnchorStage(),
         new SplitCheck(),
         new NearCopyCheck(),
         new TargetScaleStage { MayBeSkewed = false },

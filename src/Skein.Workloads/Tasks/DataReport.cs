@@ -12,7 +12,8 @@ internal sealed class DataReport(IEnumerable<string> lines, IEnumerable<Notice> 
 {
     public const int MostLabels = 6;
 
-    private const int MostNames = 40;
+    // The characters that a line of 80 leaves for names.
+    private const int NamesWidth = 66;
 
     public string[] Lines { get; } = [.. lines.Select(Notice.Printable)];
 
@@ -57,7 +58,7 @@ internal sealed class DataReport(IEnumerable<string> lines, IEnumerable<Notice> 
             $"  {"target",-11} {target.Name} ({TaskOf(target)})",
             .. table.Profile.Columns.Where(column => column.Name != table.Columns[^1].Name).GroupBy(static column => column.Type)
                 .OrderBy(static type => type.Key)
-                .Select(static type => $"  {type.Key.ToName(),-11} {Some([.. type.Select(static column => column.Name)], MostNames)}"),
+                .Select(static type => $"  {type.Key.ToName(),-11} {ListOnOneLine([.. type.Select(static column => column.Name)])}"),
         ];
         return new(lines, NotesFirst([.. table.Findings, .. NoteImages(table)])) { Columns = table.Usage };
     }
@@ -89,6 +90,13 @@ internal sealed class DataReport(IEnumerable<string> lines, IEnumerable<Notice> 
                 $"column '{paths}' names images, which are not read; to train on them instead, "
                 + $"pass --image-column {ShellWord.Quote(paths)}")]
             : [];
+    }
+
+    private static string ListOnOneLine(string[] names)
+    {
+        int count = Math.Min(names.Length, NamesWidth);
+        while (count > 1 && Some(names, count).Length > NamesWidth) count--;
+        return Some(names, count);
     }
 
     private static string RowsOf(long training, long validation) =>

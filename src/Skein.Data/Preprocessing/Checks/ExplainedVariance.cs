@@ -8,9 +8,10 @@ internal sealed class ExplainedVariance(double[] targets, bool areClasses)
     // Ranks keep a few extreme numbers from deciding.
     private readonly double[] values = areClasses ? targets : Rank(targets);
 
-    /// <summary>Returns the share, or 0 unless it exceeds so many standard errors.</summary>
-    public double Between(IEnumerable<int[]> setsOfRows, double standardErrors = 5)
+    /// <summary>Returns the share, or 0 unless it exceeds five standard errors.</summary>
+    public double Between(IEnumerable<int[]> setsOfRows)
     {
+        const double StandardErrors = 5;
         int[][] sets = [.. setsOfRows.Where(static set => set.Length > 1)];
         if (sets.Length < SplitSuspect.FewestGroups) return 0;
         int[] members = [.. sets.SelectMany(static set => set)];
@@ -22,7 +23,7 @@ internal sealed class ExplainedVariance(double[] targets, bool areClasses)
         double within = sets.Sum(SumSquares) / (count - sets.Length);
         double share = 1 - (within / (total / (count - 1)));
         double standardError = Math.Sqrt(2.0 * (sets.Length - 1) / (count - sets.Length) / (count - 1));
-        return share >= standardErrors * standardError ? share : 0;
+        return share >= StandardErrors * standardError ? share : 0;
     }
 
     /// <summary>

@@ -6,17 +6,29 @@ namespace Skein.Data.Preprocessing;
 /// Finds columns that give away the target, in the sample of the training rows: those that predict it alone, those with a
 /// <see cref="FillingPattern"/>, and those of a <see cref="TargetFormula"/>.
 /// </summary>
-internal sealed class LeakageCheck : DecisionStage
+internal sealed class LeakageCheck : StatisticStage<KeySample>
 {
     // A column predicts the target alone if it leaves less than this share of the errors of chance.
     private const double ClassErrorRatio = 0.03, SquaredErrorRatio = 0.01;
 
-    protected override void Apply(TableDraft draft)
+    private const int RareRows = 250;
+
+    public override TablePass Pass => TablePass.Training;
+
+    // The sample of the fitting stages is enough, unless it has too few rows of an outcome.
+    protected override IEnumerable<KeySample> CreateStatistics(TableDraft draft)
     {
-        KeySample sample = draft.Get<KeySample>();
+        var rates = new SamplingRates(draft, TrainingSampleStage.ChooseInterval(draft), RareRows);
+        return rates.AreEqual ? [] : [TrainingSampleStage.CreateSample(draft, rates)];
+    }
+
+    protected override void Apply(TableDraft draft, KeySample[] statistics)
+    {
+        KeySample sample = statistics.SingleOrDefault() ?? draft.Get<KeySample>();
         double[] targets = sample.CopyTargets();
         if (targets is []) return;
         var filling = new FillingPattern(draft.Target, targets);
+        List<(string Name, string Finding)> leaks = [];
         foreach (int column in ListUsedInputs(draft))
         {
             ColumnProfile input = draft.Inputs[column];
@@ -25,7 +37,14 @@ internal sealed class LeakageCheck : DecisionStage
             string? finding = PredictsAlone(input.Type, keys, targets, draft.Target.IsClassification)
                 ? $"alone predicts '{draft.Target.Name}' almost perfectly"
                 : filling.Describe(input.Type, keys);
-            if (finding is not null) Warn(draft, $"column '{input.Name}' {finding}", [input.Name]);
+            if (finding is not null) leaks.Add((input.Name, finding));
+        }
+
+        if (leaks is [var first, ..])
+        {
+            string[] names = [.. leaks.Select(static leak => leak.Name)];
+            string others = names is [_] ? "" : $", and {NameLookup.List(names[1..])} can give the target away too";
+            Warn(draft, $"column '{first.Name}' {first.Finding}{others}", names);
         }
 
         if (!draft.Target.IsClassification) CheckFormula(draft, sample, targets);

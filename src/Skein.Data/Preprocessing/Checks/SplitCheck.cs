@@ -1,49 +1,49 @@
 namespace Skein.Data.Preprocessing;
 
 /// <summary>
-/// Warns when a random split flatters a model: when rows with the same identifier, or close in time, have similar targets. It also looks
-/// at the ignored columns, because identifiers are often among them.
+/// Warns when a random split flatters a model: when rows with the same identifier, or close in time, have similar targets. It compares each
+/// of the <see cref="AnchorRows"/> with all other rows of its group, so the size of the table does not change the estimate.
 /// </summary>
-internal sealed class SplitCheck : StatisticStage<KeySample>
+internal sealed class SplitCheck : StatisticStage<GroupTally>
 {
-    private const int SampledRows = 50_000, MostColumns = 16, MostIgnored = 64, FewestRows = 40, Periods = 20, Neighbors = 4;
+    private const int FewestRows = 40, Periods = 20, Neighbors = 4;
 
-    // The share of the variance that must lie between small sets of consecutive rows.
-    private const double OfNeighbors = 0.25;
+    // The share of the variance that must lie between the periods, or between small sets of consecutive rows.
+    private const double OfPeriods = 0.05, OfNeighbors = 0.25;
 
     public override TablePass Pass => TablePass.Training;
 
-    public override IEnumerable<string> ListTypedColumns(TableDraft draft) => IsSplitAtRandom(draft) ? ListIgnored(draft) : [];
+    public static bool IsSplitAtRandom(TableDraft draft) =>
+        draft is { Files.Test: null, Roles: { Group: null, Time: null }, Plan: { Fold: null, Window: null }, Table.Window: null };
 
-    protected override IEnumerable<KeySample> CreateStatistics(TableDraft draft)
-    {
-        long interval = 1 + (draft.Profile.Rows / SampledRows);
-        return FindSuspects(draft).Select(suspect =>
-            new KeySample([suspect.Spec], interval, draft.Split.FirstRow) { IncludesHeldOut = true, ReadKey = suspect.ReadKey });
-    }
+    protected override IEnumerable<GroupTally> CreateStatistics(TableDraft draft) => draft.Find<AnchorRows>() is { } anchors
+        ? Enumerable.Range(0, anchors.Suspects.Length).SelectMany(column => CreateTallies(anchors, column, draft.Split))
+        : [];
 
-    protected override void Apply(TableDraft draft, KeySample[] statistics)
+    protected override void Apply(TableDraft draft, GroupTally[] statistics)
     {
-        if (statistics is []) return;
-        var variance = new ExplainedVariance(statistics[0].CopyTargets(), draft.Target.IsClassification);
-        SplitSuspect[] strongestFirst =
+        draft.Remove<AnchorRows>();
+        GroupTally[] strongestFirst =
         [
-            .. from column in FindSuspects(draft).Zip(statistics)
-               let evidence = WeighEvidence(column.First, column.Second.CopyKeys(0), variance)
+            .. from tally in statistics
+               let evidence = WeighEvidence(tally)
                where evidence >= 1
                orderby evidence descending
-               select column.First,
+               select tally,
         ];
 
         string target = draft.Target.Name;
-        if (Array.Find(strongestFirst, static suspect => !suspect.IsTime)?.Spec.Name is { } group)
+        string? group = Array.Find(strongestFirst, static tally => tally.Grouping == Grouping.EqualValues)?.Suspect.Spec.Name;
+        if (group is not null)
         {
             draft.Notices.Add(NoticeCode.GroupLeakage,
                 $"rows with the same '{group}' have a similar '{target}', and a random split puts them on both sides, so the metrics are "
                 + $"too good for a new '{group}': pass --group-column {ShellWord.Quote(group)}");
         }
 
-        if (Array.Find(strongestFirst, static suspect => suspect.IsTime)?.Spec.Name is { } time)
+        // Numbered groups can pass for times.
+        GroupTally? drift = Array.Find(strongestFirst, tally => tally.Grouping != Grouping.EqualValues && tally.Suspect.Spec.Name != group);
+        if (drift?.Suspect.Spec.Name is { } time)
         {
             draft.Notices.Add(NoticeCode.TimeLeakage,
                 $"'{target}' drifts with '{time}', so the metrics of a random split are too good for later data: pass --time-column "
@@ -51,60 +51,30 @@ internal sealed class SplitCheck : StatisticStage<KeySample>
         }
     }
 
-    public static bool IsSplitAtRandom(TableDraft draft) =>
-        draft is { Files.Test: null, Roles: { Group: null, Time: null }, Plan: { Fold: null, Window: null }, Table.Window: null };
-
-    private static IEnumerable<string> ListIgnored(TableDraft draft)
+    private static IEnumerable<GroupTally> CreateTallies(AnchorRows anchors, int column, TableSplit split)
     {
-        Table table = draft.Table;
-        IEnumerable<string> ignored = table.ColumnNames.Intersect(draft.Roles.Ignored.Select(table.GetColumn));
-        return ignored.Where(name => name != draft.Roles.Weight && !draft.Inputs.Any(input => input.Name == name)).Take(MostIgnored);
+        SplitSuspect suspect = anchors.Suspects[column];
+        double[] keys = anchors.Sample.CopyKeys(column);
+        double[] known = Array.FindAll(keys, double.IsFinite);
+        if (known.Length < FewestRows) yield break;
+        if (suspect.FindLeastShare(known) is { } least) yield return Create(Grouping.EqualValues, least, static key => key);
+        if (!suspect.MayBeTime(known)) yield break;
+
+        var ranks = new TimeRanks(keys, anchors.Weights);
+        long periodRows = Math.Max(Neighbors, ranks.Rows / Periods);
+        yield return Create(Grouping.LongPeriods, OfPeriods, time => ranks.FindPeriod(time, periodRows));
+        yield return Create(Grouping.NeighboringTimes, OfNeighbors, time => ranks.FindPeriod(time, Neighbors));
+
+        GroupTally Create(Grouping grouping, double share, Func<double, double> findGroup) =>
+            new(anchors, column, split, findGroup) { Grouping = grouping, Least = share };
     }
 
-    private static IEnumerable<SplitSuspect> FindSuspects(TableDraft draft)
+    /// <summary>Returns how many times the groups explain the share of the variance that counts.</summary>
+    private static double WeighEvidence(GroupTally tally)
     {
-        long rows = draft.Profile.Rows;
-        if (!IsSplitAtRandom(draft) || rows < FewestRows) return [];
-        IEnumerable<ColumnProfile> used = draft.Profile.Columns.Where(column => column.Name != draft.Labeling[^1].Name);
-        ColumnProfile[] ignored = [.. ListIgnored(draft).Select(name => TryInfer(draft.Types, name)).OfType<ColumnProfile>()];
-        return used.Select(column => SplitSuspect.From(column, rows, isIgnored: false))
-            .Concat(ignored.Select(column => SplitSuspect.From(column, rows, isIgnored: true)))
-            .OfType<SplitSuspect>()
-            .OrderBy(static suspect => suspect.Least)
-            .ThenBy(static suspect => suspect.Spec.Name, StringComparer.Ordinal)
-            .Take(MostColumns);
-    }
-
-    // A column may have been ignored because it cannot be read, which must not fail the job.
-    private static ColumnProfile? TryInfer(TypeSurvey types, string name)
-    {
-        try
-        {
-            return types.InferColumn(name);
-        }
-        catch (InvalidDataException)
-        {
-            return null;
-        }
-    }
-
-    /// <summary>Returns how many times the column explains the share of the variance that counts.</summary>
-    private static double WeighEvidence(SplitSuspect suspect, double[] keys, ExplainedVariance variance)
-    {
-        int[] rows = Array.FindAll(CellKeys.Order(keys), row => double.IsFinite(keys[row]));
-        if (rows.Length < FewestRows) return 0;
-        if (suspect.IsTime)
-        {
-            double ofPeriods = variance.Between(rows.Chunk(Math.Max(Neighbors, rows.Length / Periods)));
-            double ofNeighbors = variance.Between(rows.Chunk(Neighbors));
-            return Math.Max(ofPeriods / suspect.Least, ofNeighbors / OfNeighbors);
-        }
-
-        int[][] groups = [.. rows.GroupBy(row => keys[row]).Select(static group => group.ToArray())];
-        double ofEqualValues = variance.Between(groups);
+        (double within, double withNext) = tally.Correlate();
         // A quantity explains the target as well through similar values as through equal ones. An identifier does not.
-        IEnumerable<int[]> similarValues = groups.Select(static group => group[0]).Chunk(2);
-        bool isQuantity = suspect.MayBeQuantity && variance.Between(similarValues, standardErrors: 0) > ofEqualValues / 2;
-        return isQuantity ? 0 : ofEqualValues / suspect.Least;
+        bool isQuantity = tally is { Grouping: Grouping.EqualValues, Suspect.IsNumber: true } && withNext > within / 2;
+        return isQuantity ? 0 : within / tally.Least;
     }
 }

@@ -3,59 +3,85 @@ using System.Text.RegularExpressions;
 namespace Skein.Data.Preprocessing;
 
 /// <summary>A column that may be a time or a repeated identifier.</summary>
-/// <param name="Spec">Reads it.</param>
-/// <param name="IsTime">Whether it may be a time.</param>
-/// <param name="Least">The share of the target's variance that it must explain.</param>
-/// <param name="MayBeQuantity">Whether it holds numbers, and has no name of an identifier.</param>
-internal sealed partial record SplitSuspect(ColumnSpec Spec, bool IsTime, double Least, bool MayBeQuantity = false)
+/// <param name="Profile">The column.</param>
+/// <param name="IsIgnored">Whether the user has left it out, as one does with an identifier.</param>
+/// <param name="Repeats">Whether its values repeat, and could name something.</param>
+internal sealed partial record SplitSuspect(ColumnProfile Profile, bool IsIgnored, bool Repeats)
 {
     public const int FewestGroups = 8;
 
-    private const int SeveralValues = 20, ManyValues = 30, LargeGroup = 50;
+    private const int SeveralValues = 20, ManyValues = 30, VeryManyValues = 100;
 
-    // The less a column looks like an identifier, the more evidence it needs.
-    private const double OfTime = 0.05, OfIdentifier = 0.05, OfIgnored = 0.2, OfCategory = 0.5;
+    // Shares of the target's variance. The less a column looks like an identifier, the more it must explain.
+    private const double Weak = 0.05, Clear = 0.2, Strong = 0.5;
 
-    /// <summary>Returns null if a column can be neither.</summary>
-    public static SplitSuspect? From(ColumnProfile column, long rows, bool isIgnored)
+    // Periods are numbered like 202403, and the hash of any other text is far larger.
+    private const double LastPeriod = 999_999;
+
+    // Months, days, hours, minutes and seconds written as 20240131…, then Unix seconds and milliseconds from 1990 to 2039.
+    private static readonly (double First, double Last)[] TimeRanges =
+    [
+        (1950e2, 2050e2), (1950e4, 2050e4), (1950e6, 2050e6), (1950e8, 2050e8), (1950e10, 2050e10), (6.3e8, 2.2e9), (6.3e11, 2.2e12),
+    ];
+
+    public bool IsNumber => Profile.Min is not null;
+
+    public ColumnSpec Spec => IsNumber ? new(Profile.Name, ColumnKind.Number) : Profile.ToSpec();
+
+    /// <summary>Whether the column is worth sampling.</summary>
+    public bool IsPlausible => Profile.Distinct >= FewestGroups && (Repeats || LooksLikeTime) && !BirthName().IsMatch(Profile.Name);
+
+    /// <summary>Whether it has dates, or numbers that may be times.</summary>
+    public bool LooksLikeTime => Profile.Type == ColumnType.DateTime
+        || Array.Exists(TimeRanges, range => Profile.Min >= range.First && Profile.Max < range.Last)
+        || (MayCountTime && TimeName().IsMatch(Profile.Name));
+
+    // A number with fewer values is a day of the month or a week of the year.
+    private bool MayCountTime => IsNumber && Profile.Distinct > 2 * ManyValues;
+
+    public static SplitSuspect From(ColumnProfile column, long rows, bool isIgnored)
     {
-        if (column.Distinct < FewestGroups) return null;
-        bool isNumber = column.Min is not null;
-        ColumnSpec spec = isNumber ? new(column.Name, ColumnKind.Number) : column.ToSpec();
-        if (MayBeTime(column)) return BirthName().IsMatch(column.Name) ? null : new(spec, IsTime: true, OfTime);
-        if (!MayNameGroups(column, rows)) return null;
-        if (column.Type == ColumnType.Identifier || EntityName().IsMatch(column.Name)) return new(spec, IsTime: false, OfIdentifier);
-        if (isIgnored) return column.Distinct < SeveralValues ? null : new(spec, IsTime: false, OfIgnored, isNumber);
-        bool hasSmallGroups = column is { Type: ColumnType.Category, Distinct: >= ManyValues } && rows <= LargeGroup * column.Distinct;
-        return hasSmallGroups ? new(spec, IsTime: false, OfCategory) : null;
+        bool isName = column.Type is ColumnType.Category or ColumnType.Identifier or ColumnType.Text;
+        if (column is { Type: ColumnType.Number, IsInteger: true, Min: { } first, Max: { } last })
+        {
+            isName = isIgnored || IntegerKeyStage.IsNumbering(first, last, column.Distinct);
+        }
+
+        return new(column, isIgnored, isName && column.Distinct <= 0.95 * (rows - column.Missing));
     }
 
-    public double ReadKey(Column column, int row) => IsTime && column.Kind == ColumnKind.Text
-        ? CellKeys.ParsePeriod(column.Texts[row]) ?? double.NaN
-        : CellKeys.ReadKey(column, row);
-
-    private static bool MayBeTime(ColumnProfile column)
+    public static double ReadKey(Column column, int row)
     {
-        if (column.Type == ColumnType.DateTime) return true;
-        // A small number with few values is a day of the month or a week of the year, unlike the month 202403.
-        bool mayCount = column.Min is null ? column.Type == ColumnType.Category : column.Distinct > 2 * ManyValues || column.Min > 100_000;
-        return mayCount && TimeName().IsMatch(column.Name);
+        bool mayBePeriod = column.Kind == ColumnKind.Text && column.Texts[row] is ['1' or '2', '9' or '0', _, _, < '0' or > '9', ..];
+        double? period = mayBePeriod ? CellKeys.ParsePeriod(column.Texts[row]) : null;
+        return period ?? CellKeys.ReadKey(column, row);
     }
 
-    private static bool MayNameGroups(ColumnProfile column, long rows)
+    /// <summary>Returns whether the column may be a time, given its sampled keys in the order of the rows.</summary>
+    public bool MayBeTime(double[] keys)
     {
-        bool isName = column.IsInteger || column.Type is ColumnType.Category or ColumnType.Identifier or ColumnType.Text;
-        return isName && column.Distinct <= 0.95 * (rows - column.Missing);
+        if (LooksLikeTime) return true;
+        if (!IsNumber) return Array.TrueForAll(keys, static key => key <= LastPeriod);
+        return MayCountTime && keys.SequenceEqual(keys.Order());
     }
 
+    /// <summary>Returns the share of the target's variance from which its values count as groups; null if they never do.</summary>
+    /// <param name="keys">The sampled keys, in the order of the rows.</param>
+    public double? FindLeastShare(double[] keys)
+    {
+        if (!Repeats || (!IsNumber && MayBeTime(keys))) return null;
+        bool isLeftOut = IsIgnored || Profile.Type == ColumnType.Identifier;
+        if (Profile.Distinct >= VeryManyValues) return isLeftOut ? Weak : Clear;
+        if (isLeftOut && Profile.Distinct >= SeveralValues) return Clear;
+
+        // A few subjects differ from a few kinds in that each one's rows are stored together.
+        int changes = keys.Zip(keys.Skip(1)).Count(static pair => pair.First != pair.Second);
+        return Profile.Distinct >= ManyValues || changes < Profile.Distinct ? Strong : null;
+    }
+
+    // No values tell elapsed time in shuffled rows from any other quantity, or a date of birth from that of an event.
     [GeneratedRegex(
-        @"(^|[\W_])(?i:id|uuid|guid)($|[\W_])|[a-z](Id|ID)$|(?i:(^|[\W_])(user|customer|client|patient|subject|participant|person|student"
-        + "|employee|member|account|household|speaker|author|player|driver|device|machine|sensor|store|session|group|batch|unit)"
-        + @"[\W_]?(id|no|nr|num|number|code|key|name|#)?$)")]
-    private static partial Regex EntityName();
-
-    [GeneratedRegex(
-        @"(?i)^((unix|epoch|event|year)[\W_]?)?(t|ts|time|date|minute|hour|day|week|month|quarter|period|step|tick|epoch)"
+        @"(?i)^((unix|epoch|event|year)[\W_]?)?(time|date|minute|hour|day|week|month|quarter|period|step|tick|epoch)"
         + @"([\W_]?(s|ms|id|index))?$|([\W_](ts|date)|ed[\W_]?at|timestamp|datetime)([\W_]?(s|ms))?$")]
     private static partial Regex TimeName();
 

@@ -122,6 +122,9 @@ internal sealed class NumberSketch(int capacity = 2048) : IMergeable
         return quantiles;
     }
 
+    /// <summary>Returns whether two values are counted as one.</summary>
+    public bool ShareBucket(float one, float other) => OrderedBits(one) >> shift == OrderedBits(other) >> shift;
+
     /// <summary>Returns the mean and the standard deviation of the buckets. There must be a value.</summary>
     public (double Mean, double Deviation) Moments()
     {

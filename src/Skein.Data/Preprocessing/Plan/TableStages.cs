@@ -28,6 +28,7 @@ internal sealed record TableStages(
         Fitting:
         [
             new OutlierStage(),
+            new AnchorStage(),
             new IntegerKeyStage(),
             new ColumnStatisticsStage(),
             new TrainingSampleStage(),
@@ -45,6 +46,7 @@ internal sealed record TableStages(
         ],
         Checks:
         [
+            new AnchorStage(),
             new SplitCheck(),
             new TrainingSampleStage(),
             new LeakageCheck(),

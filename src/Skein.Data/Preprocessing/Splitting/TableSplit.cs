@@ -24,6 +24,9 @@ internal sealed record TableSplit(ValidationSplit Sides, RowKeys Keys, RowRole[]
     /// <summary>Returns the number of this rank's rows with a role.</summary>
     public int CountOwn(RowRole role) => role == RowRole.Test ? TestKeys?.Count ?? 0 : RowKeys.CountOf(Roles, role);
 
+    /// <summary>Returns whether one of this rank's rows duplicates an earlier row of a table without declared groups.</summary>
+    public bool IsCopy(int row) => Keys.Units is { } firstCopies && firstCopies[row] != FirstRow + row;
+
     private RowKeys SelectKeys(RowRole role) =>
         role == RowRole.Test ? TestKeys ?? Keys.Of(Roles, RowRole.Validation) : Keys.Of(Roles, role);
 }

@@ -1,3 +1,5 @@
+using Skein.Data.Csv;
+
 namespace Skein.Data.Preprocessing;
 
 /// <summary>
@@ -28,43 +30,49 @@ internal sealed class IntegerKeyStage : StatisticStage<KeySample>
         HashSet<string> candidates = ListCandidates(draft);
         int[] rows = ListOriginalRows(sample, sampled);
         var variance = new ExplainedVariance(sample.CopyTargets(), draft.Target.IsClassification);
+        List<(string Name, ColumnType Type)> found = [];
         foreach ((int column, ColumnProfile input) in sampled.Index().Where(input => candidates.Contains(input.Item.Name)))
         {
             double[] keys = sample.CopyKeys(column);
             IGrouping<double, int>[] byValue =
                 [.. rows.Where(row => double.IsFinite(keys[row])).GroupBy(row => keys[row]).OrderBy(static same => same.Key)];
-            Judge(draft, input, byValue, variance);
+            if (Judge(draft, input, byValue, variance) is { } type) found.Add((input.Name, type));
         }
+
+        foreach (var alike in found.GroupBy(static key => key.Type, static key => key.Name)) Note(draft, [.. alike], alike.Key);
     }
 
-    private static void Judge(TableDraft draft, ColumnProfile input, IGrouping<double, int>[] byValue, ExplainedVariance variance)
+    /// <summary>Makes a clear key a category. Returns the column's type, or null if it is no key.</summary>
+    private static ColumnType? Judge(TableDraft draft, ColumnProfile input, IGrouping<double, int>[] byValue, ExplainedVariance variance)
     {
         int[][] sets = Array.ConvertAll(byValue, static same => same.ToArray());
         double explained = variance.Between(sets);
-        if (explained < LeastShareOfVariance) return;
+        if (explained < LeastShareOfVariance) return null;
         (double unordered, double standardErrors) = variance.BetweenNeighbors(sets);
-        if (unordered < Math.Max(LeastShareOfVariance, explained / 2) || standardErrors < 2) return;
+        if (unordered < Math.Max(LeastShareOfVariance, explained / 2) || standardErrors < 2) return null;
 
-        string finding = $"equal values have a similar '{draft.Target.Name}', but neighboring values do not";
         bool isClear = standardErrors >= 3 && IsNumbering(byValue[0].Key, byValue[^1].Key, byValue.Length);
-        if (!isClear || !MayChangeType(draft, input))
-        {
-            draft.Notices.Add(NoticeCode.ColumnType,
-                $"column '{input.Name}' is read as a number, although {finding}: if it holds keys, pass --column "
-                + ShellWord.Quote($"{input.Name}:category"));
-            return;
-        }
+        if (!isClear || !MayChangeType(draft, input)) return ColumnType.Number;
 
         ColumnProfile key = input with { Type = ColumnType.Category };
         draft.Inputs = [.. draft.Inputs.Select(other => other == input ? key : other)];
         draft.Set(draft.Profile.With(key));
-        draft.Notices.Add(NoticeCode.ColumnType,
-            $"column '{input.Name}' is read as a category, since {finding}: if it holds amounts, pass --column "
-            + ShellWord.Quote($"{input.Name}:number"));
+        return ColumnType.Category;
+    }
+
+    private static void Note(TableDraft draft, string[] names, ColumnType type)
+    {
+        string subject = names is [var only] ? $"column '{only}' is" : $"each of the columns {NameLookup.List(names)} is";
+        string finding = $"equal values have a similar '{draft.Target.Name}', but neighboring values do not";
+        draft.Notices.Add(NoticeCode.ColumnType, type == ColumnType.Number
+            ? $"{subject} read as a number, although {finding}: if it holds keys, pass {Declare("category")}"
+            : $"{subject} read as a category, since {finding}: if it holds amounts, pass {Declare("number")}");
+
+        string Declare(string other) => string.Join(' ', names.Select(name => $"--column {ShellWord.Quote($"{name}:{other}")}"));
     }
 
     // A store's area identifies it too, but must stay a number for new stores. Keys count from the start, or have a fixed width.
-    private static bool IsNumbering(double first, double last, int count)
+    public static bool IsNumbering(double first, double last, long count)
     {
         bool countsUp = first >= 0 && first <= Math.Max(1, last / 100) && last <= 10.0 * count;
         bool hasFixedWidth = first >= 100 && Math.Floor(Math.Log10(first)) == Math.Floor(Math.Log10(last));

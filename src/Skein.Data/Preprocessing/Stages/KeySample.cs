@@ -14,7 +14,7 @@ internal sealed class KeySample(ColumnSpec[] columns, long interval, long firstR
 {
     private readonly List<double>[] keys = Array.ConvertAll(columns, static _ => new List<double>());
     private readonly List<double> targets = [];
-    private ulong position = (ulong)firstRow;
+    private int offered;
 
     public IReadOnlyList<ColumnSpec> Columns => columns;
 
@@ -23,6 +23,12 @@ internal sealed class KeySample(ColumnSpec[] columns, long interval, long firstR
 
     /// <summary>Returns the number that stands for the cell in a row.</summary>
     public Func<Column, int, double> ReadKey { get; init; } = CellKeys.ReadKey;
+
+    /// <summary>Replaces the interval with one for each outcome; or null.</summary>
+    public SamplingRates? Rates { get; init; }
+
+    /// <summary>Says whether to leave out a row, given its index among those that this rank offers; or null.</summary>
+    public Predicate<int>? Skips { get; init; }
 
     public double[] CopyTargets() => [.. targets];
 
@@ -35,8 +41,10 @@ internal sealed class KeySample(ColumnSpec[] columns, long interval, long firstR
         for (int row = 0; row < split.Roles.Length; row++)
         {
             if (!IncludesHeldOut && split.Roles[row] != RowRole.Training) continue;
-            bool isTaken = ValidationSplit.Mix(position++) % (ulong)interval == 0;
-            if (!isTaken) continue;
+            int index = offered++;
+            long oneIn = Rates?.GetInterval(split.Targets[row]) ?? interval;
+            bool isTaken = ValidationSplit.Mix((ulong)(firstRow + index)) % (ulong)oneIn == 0;
+            if (!isTaken || Skips?.Invoke(index) == true) continue;
             targets.Add(split.Targets[row]);
             for (int column = 0; column < keys.Length; column++) keys[column].Add(ReadKey(rows[column], row));
         }

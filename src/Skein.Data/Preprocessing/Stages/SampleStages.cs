@@ -1,3 +1,5 @@
+using Skein.Data.Csv;
+
 namespace Skein.Data.Preprocessing;
 
 /// <summary>Sets a <see cref="KeySample"/> of the training rows, with all <see cref="TableDraft.Inputs"/>.</summary>
@@ -7,12 +9,14 @@ internal sealed class TrainingSampleStage : StatisticStage<KeySample>
 
     public override TablePass Pass => TablePass.Training;
 
-    protected override IEnumerable<KeySample> CreateStatistics(TableDraft draft)
-    {
-        int wanted = Math.Clamp(MostCells / draft.Inputs.Count, FewestRows, MostRows);
-        long interval = 1 + (draft.Split.Sides.TrainingRows / wanted);
-        yield return new([.. draft.Inputs.Select(static input => input.ToSpec())], interval, draft.Split.FirstTrainingRow);
-    }
+    /// <summary>Returns the number of training rows for each sampled one.</summary>
+    public static long ChooseInterval(TableDraft draft) =>
+        1 + (draft.Split.Sides.TrainingRows / Math.Clamp(MostCells / draft.Inputs.Count, FewestRows, MostRows));
+
+    public static KeySample CreateSample(TableDraft draft, SamplingRates? rates = null) =>
+        new([.. draft.Inputs.Select(static one => one.ToSpec())], ChooseInterval(draft), draft.Split.FirstTrainingRow) { Rates = rates };
+
+    protected override IEnumerable<KeySample> CreateStatistics(TableDraft draft) => [CreateSample(draft)];
 
     protected override void Apply(TableDraft draft, KeySample[] statistics) => draft.Set(statistics[0]);
 }
@@ -27,15 +31,19 @@ internal sealed class EpisodeStage : DecisionStage
         if (!draft.Target.IsClassification) return;
         KeySample sample = draft.Get<KeySample>();
         ColumnEncoder?[] encoders = draft.Get<FittedColumns>().Encoders;
+        List<string> dates = [];
         for (int column = 0; column < encoders.Length; column++)
         {
             if (encoders[column] is not DateTimeEncoder { FlagsMissing: false } time) continue;
             var changes = NeighborErrors.Measure(sample.CopyKeys(column), sample.CopyTargets(), isOrdered: true, hasClasses: true);
             if (changes is null || changes.Found >= ChangeRatio * changes.ByChance) continue;
             encoders[column] = time.WithEpisodes();
-            draft.Notices.Add(NoticeCode.ModelChoice,
-                $"'{draft.Target.Name}' changes rarely along '{time.Name}', so the default model is regularized more strongly");
+            dates.Add(time.Name);
         }
+
+        if (dates is []) return;
+        draft.Notices.Add(NoticeCode.ModelChoice,
+            $"'{draft.Target.Name}' changes rarely along {NameLookup.List(dates)}, so the default model is regularized more strongly");
     }
 }
 

@@ -20,6 +20,9 @@ internal sealed class RowFootprint(RowSource source, bool isStreamed)
     // Its buffers and its tables of a fixed size.
     private const double ColumnBytes = 40 << 10;
 
+    // Its encoder and quantiles, as objects and as the JSON of the model's description. A job on cached rows has them too.
+    private const double DescriptionBytes = 20 << 10;
+
     // An entry of the tables that count words, n-grams and categories. They keep up to twice their capacity, in two passes.
     private const double CountBytes = 100, MostCounted = 4 << 16;
 
@@ -53,6 +56,7 @@ internal sealed class RowFootprint(RowSource source, bool isStreamed)
         double heldRows = Rows / (source.IsLarge ? use.RowShares : 1);
         var rows = new MemoryNeed(isStreamed ? 0 : heldRows * source.Format.Bytes, heldRows * KeyBytes);
         var preparation = MemoryNeed.Perhaps(EstimatePreparation(use.RowShares));
+        fit += MemoryNeed.Perhaps(DescriptionBytes * source.Preprocessor.Columns.Count);
         return rows + (LeavesMuchGarbage(use.RowShares) ? MemoryNeed.Largest(preparation, fit) : preparation + fit);
     }
 

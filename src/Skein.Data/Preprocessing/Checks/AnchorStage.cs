@@ -1,0 +1,65 @@
+namespace Skein.Data.Preprocessing;
+
+/// <summary>Sets the <see cref="AnchorRows"/>. It also looks at the ignored columns, because identifiers are often among them.</summary>
+internal sealed class AnchorStage : StatisticStage<KeySample>
+{
+    private const int SampledRows = 20_000, RareRows = 1000, MostColumns = 16, MostIgnored = 64, FewestRows = 40;
+
+    public override TablePass Pass => TablePass.Screening;
+
+    public override IEnumerable<string> ListTypedColumns(TableDraft draft) => SplitCheck.IsSplitAtRandom(draft) ? ListIgnored(draft) : [];
+
+    protected override IEnumerable<KeySample> CreateStatistics(TableDraft draft)
+    {
+        ColumnSpec[] columns = [.. FindSuspects(draft).Select(static suspect => suspect.Spec)];
+        if (columns is []) yield break;
+        long interval = 1 + (draft.ClassRows.Sum() / SampledRows);
+        yield return new(columns, interval, draft.Split.FirstRow)
+        {
+            IncludesHeldOut = true,
+            ReadKey = SplitSuspect.ReadKey,
+            Rates = new(draft, interval, RareRows),
+            Skips = draft.Split.IsCopy,
+        };
+    }
+
+    protected override void Apply(TableDraft draft, KeySample[] statistics)
+    {
+        if (statistics is [{ Rates: { } rates } sample]) draft.Set(new AnchorRows([.. FindSuspects(draft)], sample, rates, draft.Target));
+    }
+
+    private static IEnumerable<string> ListIgnored(TableDraft draft)
+    {
+        Table table = draft.Table;
+        IEnumerable<string> ignored = table.ColumnNames.Intersect(draft.Roles.Ignored.Select(table.GetColumn));
+        return ignored.Where(name => name != draft.Roles.Weight && !draft.Inputs.Any(input => input.Name == name)).Take(MostIgnored);
+    }
+
+    private static IEnumerable<SplitSuspect> FindSuspects(TableDraft draft)
+    {
+        long rows = draft.Profile.Rows;
+        if (!SplitCheck.IsSplitAtRandom(draft) || rows < FewestRows) return [];
+        IEnumerable<ColumnProfile> used = draft.Profile.Columns.Where(column => column.Name != draft.Labeling[^1].Name);
+        ColumnProfile[] ignored = [.. ListIgnored(draft).Select(name => TryInfer(draft.Types, name)).OfType<ColumnProfile>()];
+        return used.Select(column => SplitSuspect.From(column, rows, isIgnored: false))
+            .Concat(ignored.Select(column => SplitSuspect.From(column, rows, isIgnored: true)))
+            .Where(static suspect => suspect.IsPlausible)
+            .OrderByDescending(static suspect => suspect.LooksLikeTime || suspect.IsIgnored)
+            .ThenBy(static suspect => suspect.Profile.Type == ColumnType.Number)
+            .ThenByDescending(static suspect => suspect.Profile.Distinct)
+            .Take(MostColumns);
+    }
+
+    // A column may have been ignored because it cannot be read, which must not fail the job.
+    private static ColumnProfile? TryInfer(TypeSurvey types, string name)
+    {
+        try
+        {
+            return types.InferColumn(name);
+        }
+        catch (InvalidDataException)
+        {
+            return null;
+        }
+    }
+}
