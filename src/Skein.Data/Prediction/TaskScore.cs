@@ -34,7 +34,10 @@ public sealed class TaskScore
     public IReadOnlyList<string> Warnings => Doubts.Texts(NoticeLevel.Warning);
 
     /// <summary>The <see cref="Warnings"/> with their codes, and any note on how to read the metrics.</summary>
-    public IReadOnlyList<Notice> Notices => Note is null ? Doubts : [new(NoticeCode.ScoreCaveat, Note), .. Doubts];
+    public IReadOnlyList<Notice> Notices => Note is null || IsNoteRoutine ? Doubts : [new(NoticeCode.ScoreCaveat, Note), .. Doubts];
+
+    /// <summary>Whether the note only records the method, and so needs no notice.</summary>
+    internal bool IsNoteRoutine { get; set; }
 
     internal IReadOnlyList<Notice> Doubts { get; set; } = [];
 

@@ -63,6 +63,7 @@ internal static class TargetScore
             NoteReuse(isReused && context is { ChoseEpoch: true, Epochs: null }, choseThreshold && !crossFitsThreshold),
         ];
         if (string.Join("; ", notes.OfType<string>()) is [_, ..] note) score.Note = note;
+        score.IsNoteRoutine = notes is [not null, null];
         return score;
 
         TaskScore Measure()

@@ -12,19 +12,19 @@ public sealed class PreparationTests : TableTest
     private static readonly TablePlan Plan = new(new("y") { Ignored = ["customer", "step"] });
 
     [Theory]
-    [InlineData(null, null)]
-    [InlineData("customer", "step")]
-    public void Training_reads_the_rows_four_times_and_a_split_twice(string? group, string? time)
+    [InlineData(null, null, 5)]
+    [InlineData("customer", "step", 4)]
+    public void Training_reads_the_rows_four_times_and_once_more_for_undeclared_groups(string? group, string? time, int expected)
     {
         int passes = 0;
         var table = Table.Open(WriteRows(), new() { Progress = rows => passes += rows == Rows ? 1 : 0 });
         TablePlan plan = Plan with { Roles = Plan.Roles with { Group = group, Time = time } };
 
         Assert.NotEmpty(PreparedTable.Prepare(plan, new(table), ReadingGroup.Alone).Read().ToList());
-        Assert.Equal(4, passes);
+        Assert.Equal(expected, passes);
 
         TablePreparation.RunAlone(plan, new(table), plan.Stages.Splitting);
-        Assert.Equal(4 + 2, passes);
+        Assert.Equal(expected + 2, passes);
     }
 
     [Theory]

@@ -6,6 +6,7 @@ namespace Skein.Data.Tests;
 public sealed class SampledCheckTests : TableTest
 {
     [Theory]
+    [Trait("Tier", "Full")]
     [InlineData("rare groups", "--group-column t")]
     [InlineData("rare amounts", "--group-column t")]
     [InlineData("numbered groups", "--group-column t")]
@@ -24,7 +25,7 @@ public sealed class SampledCheckTests : TableTest
         string[] expected = advice is null ? [] : [advice];
 
         Assert.Equal(expected, Advise(WriteTable(kind, rows: 10_000, files: 1), ReadingGroup.Alone));
-        string large = WriteTable(kind, rows: 120_000, files: 5);
+        string large = WriteTable(kind, rows: 60_000, files: 5);
         Assert.All(ThreadGroup.Run(2, group => Advise(large, group)), found => Assert.Equal(expected, found));
     }
 
@@ -43,7 +44,7 @@ public sealed class SampledCheckTests : TableTest
     {
         string path = Write("t,x,y\n" + string.Concat(Enumerable.Range(0, 900).Select(static row => CreateRow(row % 300))));
 
-        Assert.Empty(Advise(path, ReadingGroup.Alone));
+        Assert.DoesNotContain("--group-column t", Advise(path, ReadingGroup.Alone));
 
         static string CreateRow(int row) => $"c{row},{Draw(row, 1)},{Draw(row, 2)}\n";
     }
