@@ -12,6 +12,7 @@ internal sealed class AnchorRows
     private const int Quantiles = 128;
 
     private readonly double[] quantiles;
+    private readonly bool hasClasses;
 
     public AnchorRows(SplitSuspect[] suspects, KeySample sample, SamplingRates rates, Target target)
     {
@@ -19,8 +20,8 @@ internal sealed class AnchorRows
         Sample = sample;
         Targets = sample.CopyTargets();
         Weights = Array.ConvertAll(Targets, rates.GetInterval);
-        HasClasses = target.IsClassification;
-        Width = HasClasses ? Math.Min(target.Width, MostPlaces) : 1;
+        hasClasses = target.IsClassification;
+        Width = hasClasses ? Math.Min(target.Width, MostPlaces) : 1;
         quantiles = [.. Targets.Order().Where((_, rank) => rank % (1 + (Targets.Length / Quantiles)) == 0)];
     }
 
@@ -34,15 +35,13 @@ internal sealed class AnchorRows
     /// <summary>The number of rows for which each one stands.</summary>
     public long[] Weights { get; }
 
-    public bool HasClasses { get; }
-
     /// <summary>The length of a target's vector.</summary>
     public int Width { get; }
 
     /// <summary>Returns the only element of a target's vector that is not 0. Integers have the same sum on any number of ranks.</summary>
     public (int Place, int Value) Encode(double target)
     {
-        if (HasClasses) return ((int)target % MostPlaces, 1);
+        if (hasClasses) return ((int)target % MostPlaces, 1);
         int rank = Array.BinarySearch(quantiles, target);
         return (0, rank < 0 ? ~rank : rank);
     }
