@@ -67,8 +67,12 @@ public sealed class CsvReader : IDisposable
     public (int Fields, int Filled) WidthOf(int record) => (records[record].Fields, records[record].Filled);
 
     /// <summary>A record's fields as strings.</summary>
-    public string[] FieldsOf(int record) =>
-        [.. Enumerable.Range(0, records[record].Fields).Select(field => this[record, field].ToString())];
+    public string[] FieldsOf(int record)
+    {
+        var fields = new string[records[record].Fields];
+        for (int field = 0; field < fields.Length; field++) fields[field] = this[record, field].ToString();
+        return fields;
+    }
 
     /// <summary>Whether a non-empty field was quoted.</summary>
     public bool IsQuoted(int record, int field) =>
@@ -183,6 +187,7 @@ public sealed class CsvReader : IDisposable
     private static char Detect(ReadOnlySpan<byte> head, CsvSettings settings)
     {
         if (head is [115, 101, 112, 61, var hint and (9 or (>= 32 and < 127 and not 34)), 10 or 13, ..]) return (char)hint;
+        if (!head.ContainsAny("\t;| "u8)) return ',';
         byte[] sample = Encoding.ASCII.GetBytes(Encoding.ASCII.GetString(head));
         (char Separator, int Score) best = (',', 0);
         foreach (char separator in "\t;|, ")

@@ -35,7 +35,8 @@ public sealed class CsvTable
             row.Item.Index().All(cell => cell.Item == "" || reader.IsQuoted(row.Index, cell.Index)));
         quotesAllText = evidence is [var first, ..]
             && first.Index().Any(cell => cell.Item != "" && reader.IsQuoted(0, cell.Index) && !CellText.NeedsQuotes(cell.Item));
-        quotesWords = [.. Enumerable.Range(0, Header.Width).Select(field => QuotesWords(reader, evidence, field))];
+        bool hasQuotes = reader.Blocks.Bytes.Span.Contains((byte)'"');
+        quotesWords = [.. Enumerable.Range(0, Header.Width).Select(field => hasQuotes && QuotesWords(reader, evidence, field))];
         Numbers = DetectNumbers(reader, settings);
         MarkSamples = [.. Header.Fields.Select(field =>
             MarkSample.Take(reader.Count - Header.Records, row => reader[Header.Records + row, field]))];

@@ -142,6 +142,8 @@ public sealed class TableHeader
     // Title rows are narrower than the table. The first full row is the header, unless it is data below a header that lacks some names.
     private static int FindTop(string[][] sample)
     {
+        int names = Filled(sample[0]);
+        if (names > 1 && Array.TrueForAll(sample, row => row.Length <= names)) return 0;
         int width = sample.CountBy(static row => row.Length).MaxBy(static pair => (pair.Value, pair.Key)).Key;
         int full = sample.Where(row => row.Length == width).Max(Filled);
         int wide = Array.FindIndex(sample, row => Filled(row) >= full && !(full == 1 && IsComment(row)));
@@ -159,6 +161,7 @@ public sealed class TableHeader
     // A first row is data if it has numbers above every numeric column, unless those count up like pandas' default names or years.
     private static bool IsData(string[] head, string[][] rows)
     {
+        if (!Array.Exists(head, static cell => NumberParser.IsNumber(cell))) return false;
         string[] above = [.. head.Where((_, field) => rows.Length == 0 ? NumberParser.IsNumber(head[field]) : IsNumeric(rows, field))];
         string[] values = [.. above.Where(static cell => NumberParser.IsNumber(cell))];
         if (values.Length == 0 || above.Any(static cell => !NumberParser.IsNumber(cell) && cell is not ("" or "NA" or "?"))) return false;
@@ -170,9 +173,10 @@ public sealed class TableHeader
     // Without numbers, only a label that recurs shows a first row to be data. Joined files repeat their whole header instead.
     private static string? FindRepeatedName(string[] head, string[][] rows)
     {
-        string[][] others = Array.FindAll(rows, row => !row.SequenceEqual(head));
-        string? repeated = head.Where((name, field) => name != "" && others.Any(row => At(row, field) == name)).FirstOrDefault();
+        string? repeated = head.Where(Recurs).FirstOrDefault();
         return repeated is null || Enumerable.Range(0, head.Length).Any(field => IsNumeric(rows, field)) ? null : repeated;
+
+        bool Recurs(string name, int field) => name != "" && Array.Exists(rows, row => At(row, field) == name && !row.SequenceEqual(head));
     }
 
     // pandas leaves the name of its index empty, and numbers columns that have no names.
