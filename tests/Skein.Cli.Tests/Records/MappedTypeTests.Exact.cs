@@ -125,7 +125,7 @@ public sealed partial class MappedTypeTests
         string mapped = await WriteAsync(Enumerable.Repeat(new Cell<float[]>(new float[768]), 10_000));
 
         using var file = new ParquetSharp.ParquetFileReader(Assert.Single(Directory.GetFiles(mapped)));
-        Assert.Equal(3, file.FileMetaData.NumRowGroups);
+        Assert.Equal(5, file.FileMetaData.NumRowGroups);
     }
 
     private static async Task AssertRefusedAsync(string message, Task map) =>

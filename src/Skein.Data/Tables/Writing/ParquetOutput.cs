@@ -17,7 +17,7 @@ internal static class ParquetOutput
     private const int PageBytes = 64 << 10;
 
     // A row group is buffered whole. The number of cells bounds all its columns but strings and lists.
-    private const long GroupBytes = 24 << 20;
+    private const long GroupBytes = 12 << 20;
 
     public static void Write(Stream stream, IReadOnlyList<ColumnSpec> columns, IEnumerable<IReadOnlyList<Column>> batches)
     {
