@@ -19,7 +19,7 @@ internal static class ReleasedScanSkipping
         ReleasedCodecSkipping.Mark(images.Select(static image => image.Entry), task);
         AnnotatedImage[] scans = Array.FindAll(images, static image => image.Entry.IsDicom);
         if (scans is [] || !Applies(images.Select(static image => image.Entry), task)) return images;
-        notices.Add(NoticeCode.BadRows, $"skipped {Plural.Count(scans.Length, "bad image")}, such as {scans[0].Entry.Path}");
+        notices.Add(UnusedFiles.DescribeBad(scans.Length, scans[0].Entry.Path));
         return Array.FindAll(images, static image => !image.Entry.IsDicom);
     }
 

@@ -37,10 +37,10 @@ internal sealed class PreparedDetection
         ShapeCheck.Run([.. listed.SelectMany(static images => images)], input.Shape, notices.Add);
         ShapeCheck.CheckTraining(listed[0], input.Shape, notices.Add);
         long count = listed.Sum(static images => (long)images.Length);
-        IsLarge = count >= task.Large?.Images && count * input.Shape.Length >= task.Large?.Bytes;
-        Owners = IsLarge && !task.NeedsAllImages && task.Group.Size > 1 ? task.Group : null;
+        IsLarge = task.IsLarge(count, input.Shape);
+        Owners = task.ChooseOwners(IsLarge);
         bool keep = count / (Owners?.Size ?? 1) * input.Shape.Length <= task.CacheBytes;
-        var scan = new ImageScan(input.Shape, keep, task.SkipBadImages, task.Group, isDivided: Owners is not null) { Earlier = task.Kept };
+        ImageScan scan = task.PlanScan(input.Shape, keep, isDivided: Owners is not null);
         AnnotatedImage[][] parts = Array.ConvertAll(listed, images => Scan(images, scan, notices));
 
         (HasValidationFiles, Test) = (HasObjects(parts[1]), parts[2]);

@@ -42,16 +42,21 @@ internal static class ImageKeys
         return (training, given is null ? drawn : images.Validation);
     }
 
+    /// <summary>Audits a split. If the scored images were drawn, it also warns of subfolders that lie on both sides.</summary>
+    public static SplitAudit Audit(SampleKeys training, SampleKeys validation, SampleKeys? test, bool isDrawn, SplitRequest request)
+    {
+        if (test is null && isDrawn) ImageGroups.WarnOfSubfolders(training, validation, request);
+        return SplitAudit.Run(training, validation, test, request);
+    }
+
     /// <summary>Audits a split of images whose subfolders may hold any class, and of which every rank has the keys.</summary>
     public static SplitAudit Audit<T>(
         string name, SplitSides<T> sides, Func<string, T[], SampleKeys> collect, bool isDrawn, ImageTask task, List<Notice> notices)
     {
-        SplitRequest request = task.PlanSplit(notices);
         SampleKeys training = CollectUnlabeled(name, sides.Training);
         SampleKeys validation = CollectUnlabeled(ValidationName, sides.Validation);
         SampleKeys? test = sides.Test is [] ? null : CollectUnlabeled(task.TestData ?? TestName, sides.Test);
-        if (test is null && isDrawn) ImageGroups.WarnOfSubfolders(training, validation, request);
-        return SplitAudit.Run(training, validation, test, request);
+        return Audit(training, validation, test, isDrawn, task.PlanSplit(notices));
 
         SampleKeys CollectUnlabeled(string side, T[] images) => collect(side, images) with { Labels = new short[images.Length] };
     }

@@ -3,7 +3,7 @@ using System.Collections.Concurrent;
 namespace Skein.Data.Images;
 
 /// <summary>Decodes every image of a list once, on the cores of its owner. All ranks get the statistics of all images.</summary>
-/// <param name="shape">The size to decode to, in color.</param>
+/// <param name="shape">The size to decode to. Only a shape in color gives the sums of the statistics.</param>
 /// <param name="keep">Whether to keep the pixels.</param>
 /// <param name="skipBad">Whether to skip images that cannot be decoded or have no label.</param>
 /// <param name="group">The ranks.</param>
@@ -15,6 +15,9 @@ internal sealed class ImageScan(ImageShape shape, bool keep, bool skipBad, Readi
     /// <summary>The images of an elastic worker's earlier scans, which this one uses and updates; or null.</summary>
     public KeptImages? Earlier { get; init; }
 
+    /// <inheritdoc cref="ImageTask.Progress"/>
+    public Action<string>? Progress { get; init; }
+
     /// <summary>Returns the good images in order, and adds a notice if any were skipped. Collective.</summary>
     /// <exception cref="InvalidDataException">An image is bad, and bad images are not to be skipped.</exception>
     public ScannedImage[] Run(IReadOnlyList<ImageEntry> images, List<Notice> notices)
@@ -23,7 +26,9 @@ internal sealed class ImageScan(ImageShape shape, bool keep, bool skipBad, Readi
         var errors = new ConcurrentDictionary<int, InvalidDataException>();
         int last = int.MaxValue;
         ScannedImage?[]? decoded = Earlier?.Redistribute(images, shape, group);
-        ImageStatistics[] all = ImageShares.Map(images, group, Decode);
+        int owned = images.Count(image => image.Owner == group.Rank);
+        var progress = new ImageProgress(Progress, done => $"checking images: {done:N0} of {owned:N0}");
+        ImageStatistics[] all = ImageShares.Map(images, group, at => progress.Count(() => Decode(at)));
         int[] good = [.. Enumerable.Range(0, all.Length).Where(at => all[at].Channels > 0)];
         if (Array.FindIndex(all, static image => image.Channels == 0) is >= 0 and var bad)
         {
@@ -31,7 +36,7 @@ internal sealed class ImageScan(ImageShape shape, bool keep, bool skipBad, Readi
             {
                 if (!skipBad && errors.TryGetValue(bad, out InvalidDataException? error)) throw error;
             });
-            notices.Add(NoticeCode.BadRows, $"skipped {Plural.Count(all.Length - good.Length, "bad image")}, such as {images[bad].Path}");
+            notices.Add(UnusedFiles.DescribeBad(all.Length - good.Length, images[bad].Path));
         }
 
         if (keep && !isDivided && group.Size > 1)

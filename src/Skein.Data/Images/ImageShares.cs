@@ -52,7 +52,7 @@ internal static class ImageShares
         if (group.Total(share.Length - good.Length) is > 0 and var skipped)
         {
             string first = group.AllGather(share.Except(good).FirstOrDefault()?.Path ?? "").First(static path => path != "");
-            notify.Invoke(NoticeCode.BadRows, $"skipped {Plural.Count(skipped, "bad image")}, such as {first}");
+            notify(UnusedFiles.DescribeBad(skipped, first));
         }
 
         return good;

@@ -105,6 +105,15 @@ public sealed record ImageTask
     internal SplitRequest PlanSplit(List<Notice> notices) =>
         new("image", notices) { Share = ValidationSplit, Seed = Seed, GroupColumn = GroupColumn, Rules = Rules };
 
+    internal bool IsLarge(long images, ImageShape shape) => images >= Large?.Images && images * shape.Length >= Large?.Bytes;
+
+    /// <summary>Returns the ranks, if each is to use only its share of a set; otherwise null.</summary>
+    internal ReadingGroup? ChooseOwners(bool isLarge) => isLarge && !NeedsAllImages && Group.Size > 1 ? Group : null;
+
+    /// <inheritdoc cref="ImageScan"/>
+    internal ImageScan PlanScan(ImageShape shape, bool keep, bool isDivided) =>
+        new(shape, keep, SkipBadImages, Group, isDivided) { Earlier = Kept, Progress = Progress };
+
     /// <exception cref="ArgumentException">The <see cref="Size"/> is out of range.</exception>
     internal int? CheckSize() => Size is < 1 or > ImagePreprocessing.MaxSide
         ? throw new ArgumentException($"the image size is {Size}: it must be from 1 to {ImagePreprocessing.MaxSide}")

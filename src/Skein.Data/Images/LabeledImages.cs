@@ -48,12 +48,13 @@ internal sealed record ScannedImage(ImageEntry Entry, byte[]? Pixels, ImageStati
     public ImageSketch Sketch => Statistics.Sketch;
 
     /// <exception cref="InvalidDataException">The image has no label, or cannot be decoded.</exception>
-    public static ScannedImage Of(ImageEntry image, ImageShape color, bool keep)
+    public static ScannedImage Of(ImageEntry image, ImageShape shape, bool keep)
     {
         if (image.Label is null) throw image.Unlabeled();
-        var pixels = new byte[color.Length];
-        image.Decode(color, pixels);
-        return Of(image, pixels, color, keep);
+        var pixels = new byte[shape.Length];
+        image.Decode(shape, pixels);
+        if (shape.Channels == 1) return Identify(image, pixels, shape) with { Pixels = keep ? pixels : null };
+        return Of(image, pixels, shape, keep);
     }
 
     /// <summary>Measures pixels that have been decoded in color.</summary>

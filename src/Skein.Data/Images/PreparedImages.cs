@@ -26,14 +26,15 @@ public sealed class PreparedImages
         ImageSplits splits = group.Together(() => new ImageSplits(path, task, notices));
         splits.Assign(task);
         splits.RemoveExtras(task, notices.Add);
-        (Name, ImageEntry[] listed) = (splits.Name, [.. splits.Training, .. splits.Validation, .. splits.Test]);
+        Name = splits.Name;
+        ImageEntry[] listed = [.. splits.Training, .. splits.Validation, .. splits.Test];
         task = task with { GroupColumn = ImageGroups.AssignPatients(listed, task.GroupColumn, notices.Add, group) };
         GroupColumn = task.GroupColumn;
         ImageGroups.NoteSlices(splits.Training, notices.Add);
         if (ImageSplits.WarnOfClasses(splits.Training) is { } warning) notices.Add(NoticeCode.SuspectLabels, warning);
         ImageShape shape = ImageInput.ChooseShape(splits.Training, [.. splits.Validation, .. splits.Test], Name, task, notices);
-        IsLarge = listed.Length >= task.Large?.Images && (long)listed.Length * shape.Length >= task.Large?.Bytes;
-        Owners = IsLarge && !task.NeedsAllImages && group.Size > 1 ? group : null;
+        IsLarge = task.IsLarge(listed.Length, shape);
+        Owners = task.ChooseOwners(IsLarge);
         ImageScan scan = ScanOf(listed, shape, task);
         ScannedImage[] all = scan.Run(splits.Training, notices);
 
@@ -76,10 +77,13 @@ public sealed class PreparedImages
         ScannedImage[] HeldOut(ImageEntry[] images)
         {
             ScannedImage[] scanned = scan.Run(images, notices);
-            return scanned.FirstOrDefault(image => classOf(image.Entry.Label!) < 0) is { Entry: var unknown }
-                ? throw ImageClasses.Unknown(unknown.Path, unknown.Label, Name)
-                : scanned.Length > 0 ? scanned : throw new InvalidDataException(
-                    $"{images[0].SplitFolder ?? task.TestData ?? path} has no labeled image that can be decoded");
+            if (Array.Find(scanned, image => classOf(image.Entry.Label!) < 0) is { Entry: var unknown })
+            {
+                throw ImageClasses.Unknown(unknown.Path, unknown.Label, Name);
+            }
+
+            if (scanned is not []) return scanned;
+            throw new InvalidDataException($"{images[0].SplitFolder ?? task.TestData ?? path} has no labeled image that can be decoded");
         }
     }
 
@@ -141,8 +145,7 @@ public sealed class PreparedImages
         SampleKeys training = CollectOwned(Training, Name);
         SampleKeys validation = CollectOwned(Validation, ImageKeys.ValidationName);
         SampleKeys? test = Test is null ? null : CollectOwned(Test, task.TestData ?? ImageKeys.TestName);
-        if (test is null && !HasValidationFiles) ImageGroups.WarnOfSubfolders(training, validation, request);
-        return SplitAudit.Run(training, validation, test, request);
+        return ImageKeys.Audit(training, validation, test, isDrawn: !HasValidationFiles, request);
 
         SampleKeys CollectOwned(LabeledImages images, string name) =>
             CollectKeys(name, [.. images.Scanned.Where(image => Owners is null || image.Entry.Owner == Owners.Rank)], classOf);
@@ -158,6 +161,6 @@ public sealed class PreparedImages
                 + $"{task.CacheBytes >> 20:N0}: lower --image-size{(IsLarge ? ", or use --strategy ddp without compression" : "")}");
         }
 
-        return new(shape, bytes <= task.CacheBytes, task.SkipBadImages, task.Group, isDivided: Owners is not null) { Earlier = task.Kept };
+        return task.PlanScan(shape, keep: bytes <= task.CacheBytes, isDivided: Owners is not null);
     }
 }

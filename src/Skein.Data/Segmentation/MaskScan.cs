@@ -44,7 +44,7 @@ internal sealed record MaskScan(MaskedImage[] Images, Dictionary<int, long> Pixe
         if (good.Length < images.Length)
         {
             string first = images[Array.FindIndex(facts, static one => one.Slices == 0)].Image.Path;
-            notices.Add(NoticeCode.BadRows, $"skipped {Plural.Count(images.Length - good.Length, "bad image")}, such as {first}");
+            notices.Add(UnusedFiles.DescribeBad(images.Length - good.Length, first));
         }
 
         KeyValuePair<int, long>[] ofRanks = task.Group.Concat(local.ToArray());

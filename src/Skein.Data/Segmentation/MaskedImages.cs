@@ -28,7 +28,7 @@ internal static class MaskedImages
         MaskedImage[]? testData = task.TestData is null ? null : ListScored(task.TestData, request);
         SplitSides<MaskedImage> sides = CreateSources(notices.Add).Choose(listed, testData, task.ValidationSplit);
         if (sides.Training is []) throw new InvalidDataException($"{path} has no training split with masks: name the folder to train on");
-        ImageEntry[] all = ListEntries([.. sides.Training, .. sides.Validation, .. sides.Test]);
+        ImageEntry[] all = ListEntries(sides.Join());
         ReleasedCodecSkipping.Mark(all, task);
         return (sides, AssignGroups(all, task.GroupColumn, notices.Add));
     }

@@ -36,7 +36,7 @@ internal sealed record PreparedSegmentation(SegmenterSpec Spec, SplitSides<Maske
         List<Notice> notices = [];
         (SplitSides<MaskedImage> listed, string? groupColumn) = task.Group.Together(() => MaskedImages.List(path, task, notices, initial));
         task = task with { GroupColumn = groupColumn };
-        ImageEntry[] entries = MaskedImages.ListEntries([.. listed.Training, .. listed.Validation, .. listed.Test]);
+        ImageEntry[] entries = MaskedImages.ListEntries(listed.Join());
         ImageShares.Assign(entries, path, task.Group);
         ImageEntry[] fitted = initial is null ? entries[..listed.Training.Length] : [];
         ImageShape shape = initial?.Input.Shape ?? DeepRange.FitUnchecked(fitted, MaskScan.Preview, task, notices);
@@ -53,7 +53,7 @@ internal sealed record PreparedSegmentation(SegmenterSpec Spec, SplitSides<Maske
         SplitSides<MaskedImage> sides = Split(path, new(training.Images, validation.Images, test.Images), task.PlanSplit(notices));
 
         // Earlier rules took no names from the test data.
-        MaskedImage[] naming = task.Rules.ReadsMaskLayouts ? [.. listed.Training, .. listed.Validation, .. listed.Test] : listed.Training;
+        MaskedImage[] naming = task.Rules.ReadsMaskLayouts ? listed.Join() : listed.Training;
         Dictionary<int, string> names = MaskNames.Merge(naming);
         var fit = new MaskClassFit(MaskScan.Join(training, validation, test), names, notices);
         MaskClasses classes = initial is null ? fit.Fit() : fit.Extend(initial.Classes);

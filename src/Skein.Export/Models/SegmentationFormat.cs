@@ -7,6 +7,7 @@ using Skein.Export.Capture;
 using Skein.Export.Graphs;
 using Skein.Export.Verification;
 using Skein.Workloads;
+using Skein.Workloads.Images;
 using Skein.Workloads.Segmentation;
 using Skein.Workloads.Tasks;
 
@@ -80,7 +81,7 @@ internal sealed class SegmentationFormat(ModelDescription description) : TaskFor
         {
             var run = TaskOptions.OfRun(model.Folder);
             if (run.Data == "") return ([], ExportData.NoticeOfMissingData(null));
-            var data = PreparedSegmentation.Open(run.Data, SegmentationTask.SettingsOf(run), spec);
+            var data = PreparedSegmentation.Open(run.Data, ImageSettings.Of(run), spec);
             if (data.Spec.Classes.Count != spec.Classes.Count) throw new InvalidDataException($"{run.Data} has changed since the training");
             return (data.Scored, null);
         }

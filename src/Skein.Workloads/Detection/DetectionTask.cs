@@ -33,22 +33,8 @@ internal sealed class DetectionTask : LearningTask
     public static DetectorSpec SpecOf(ModelDescription description) => DetectorSpec.FromJson(description.Preprocessing, description.Labels);
 
     /// <summary>Returns how a job's images are read and split.</summary>
-    public static ImageTask SettingsOf(TaskOptions options) => new()
-    {
-        TestData = options.TestData,
-        ValidationSplit = options.ValidationSplit,
-        GroupColumn = options.GroupColumn,
-        Group = options.Group,
-        Kept = (KeptImages?)options.Kept,
-        Size = options.ImageSize,
-        PixelRange = options.PixelRange,
-        SkipBadImages = options.SkipBadRows,
-        OrientsBoxesBySize = !options.Rules.WeighsBoxOrientation,
-        Seed = options.Seed,
-        Rules = options.Rules,
-        NeedsAllImages = options.NeedsAllRows,
-        CacheBytes = ImageFootprint.ReadCacheBytes(),
-    };
+    public static ImageTask SettingsOf(TaskOptions options) =>
+        ImageSettings.Of(options) with { OrientsBoxesBySize = !options.Rules.WeighsBoxOrientation };
 
     /// <summary>Runs a detector on pixels [n, height, width, 3], and returns its candidates. Thread-safe.</summary>
     public static float[] Run(

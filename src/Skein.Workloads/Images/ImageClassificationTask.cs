@@ -34,30 +34,18 @@ internal sealed class ImageClassificationTask : LearningTask
     };
 
     /// <summary>Returns how a job's images are read and split.</summary>
-    public static ImageTask SettingsOf(TaskOptions options) => new()
+    public static ImageTask SettingsOf(TaskOptions options) => ImageSettings.Of(options) with
     {
-        TestData = options.TestData,
-        ValidationSplit = options.ValidationSplit,
-        GroupColumn = options.GroupColumn,
-        Group = options.Group,
-        Kept = (KeptImages?)options.Kept,
-        Size = options.ImageSize,
-        PixelRange = options.PixelRange,
         MatchesImageNet = options.Pretrained is not null,
-        SkipBadImages = options.SkipBadRows,
-        Seed = options.Seed,
         PositiveLabel = options.Positive,
         Initial = options.Initial?.Description is { } kept ? (ImagePreprocessing.FromJson(kept.Preprocessing), kept.ReadTarget()) : null,
         Table = TableOf(options),
-        Rules = options.Rules,
-        NeedsAllImages = options.NeedsAllRows,
         NeedsAlikeShares = options.NeedsAlikeShares,
         Large = options.Rules.DividesLargeImageSets ? (LargeImages, LargeBytes) : null,
         Streamed = options.Rules.StreamsLargeImageSets ? Streamed : null,
         Workers = options.Workers,
         DividesModel = options.DefersWeights,
         NormalizesBatches = options.Pretrained is not null || options.Model is not (null or ImageModels.Cnn),
-        CacheBytes = ImageFootprint.ReadCacheBytes(),
     };
 
     // A target implies a table, so that validating a job needs no request to its storage.

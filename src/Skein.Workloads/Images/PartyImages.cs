@@ -32,40 +32,22 @@ internal sealed class PartyImages(DataSchema schema, ImageShape agreedShape, Ima
         string? groupColumn = AssignGroups(images, file);
         if (file.Training is null) ImageGroups.NoteSlices(images, file.Notice);
         ImageShape shape = ChooseShape(images, file);
-        (long Class, byte[]? Pixels, ImageEntry Entry)[] decoded =
-            [.. images.Select(image => ((long)labels.ClassOf(image.Label!), Decode(image), image))];
-        var usable = Array.FindAll(decoded, static image => image.Pixels is not null);
-        if (usable.Length < images.Length)
-        {
-            file.Notice.Invoke(NoticeCode.BadRows, $"skipped {Plural.Count(images.Length - usable.Length, "bad image")} of {file.Path}");
-        }
-
+        List<Notice> notices = [];
+        var scan = new ImageScan(shape, keep: true, file.Options.SkipBadRows, ReadingGroup.Alone);
+        ScannedImage[] usable = scan.Run(images, notices);
+        notices.ForEach(file.Notice);
         if (usable.Length == 0) throw new InvalidDataException($"{file.Path} has no image that can be decoded");
         Notice? misfit = DeepRange.Compare(images, shape, file.Path, ReadingGroup.Alone)
             ?? CheckContrast(Array.ConvertAll(usable, static image => image.Pixels!), file.Path);
         if (misfit is not null) file.Notice(misfit);
         foreach (Notice unturned in ScanWarnings.DescribeUnturned(images, shape, ReadingGroup.Alone)) file.Notice(unturned);
-        return new([.. usable.Select(static image => (double)image.Class)], Encode)
+        double[] targets = Array.ConvertAll(usable, image => (double)labels.ClassOf(image.Entry.Label!));
+        return new(targets, Encode)
         {
-            Images = Array.ConvertAll(usable, image => ScannedImage.Identify(image.Entry, image.Pixels!, shape)),
-            HasImageGroups = groupColumn is not null,
+            Images = Array.ConvertAll(usable, static image => image with { Pixels = null }),
             GroupColumn = groupColumn,
             WhiteLevel = shape.WhiteLevel,
         };
-
-        byte[]? Decode(ImageEntry image)
-        {
-            try
-            {
-                var pixels = new byte[shape.Length];
-                image.Decode(shape, pixels);
-                return pixels;
-            }
-            catch (InvalidDataException) when (file.Options.SkipBadRows)
-            {
-                return null;
-            }
-        }
 
         InMemoryDataset Encode(ModelDescription agreed, int[] samples)
         {
@@ -74,10 +56,10 @@ internal sealed class PartyImages(DataSchema schema, ImageShape agreedShape, Ima
             for (int i = 0; i < samples.Length; i++)
             {
                 using Tensor image = bytes[i];
-                usable[samples[i]].Pixels.CopyTo(image.bytes);
+                usable[samples[i]].Read(shape, image.bytes);
             }
 
-            Tensor classes = tensor(Array.ConvertAll(samples, sample => usable[sample].Class));
+            Tensor classes = tensor(Array.ConvertAll(samples, sample => (long)targets[sample]));
             return new InMemoryDataset(bytes, classes, batch => ImageDataset.Standardize(batch, scaling))
             {
                 HasPureTransform = true,

@@ -24,6 +24,7 @@ internal sealed class SegmentationData(PreparedSegmentation images, TaskOptions 
     // A U-Net's tensors have only a few sizes, so their gradients reuse the freed blocks.
     private const double BackwardShare = 0.2;
 
+    private readonly ImageTask settings = ImageSettings.Of(options);
     private readonly int patchSide = options.Resolved.Choose("patch", images.Scale.ChoosePatch(images.Spec.Input.Shape));
     private readonly ImageAugmentation augmentation =
         Enum.Parse<ImageAugmentation>(options.Augment ?? options.Resolved.Choose("augment", "shift"), ignoreCase: true);
@@ -57,7 +58,7 @@ internal sealed class SegmentationData(PreparedSegmentation images, TaskOptions 
 
     public MemoryNeed EstimateMemory(MemoryUse use)
     {
-        MaskedImage[] all = [.. images.Sides.Training, .. images.Sides.Validation, .. images.Sides.Test];
+        MaskedImage[] all = images.Sides.Join();
         double volumes = VolumeBudget.Shared.EstimatePeak(Array.ConvertAll(all, static one => one.Facts.Bytes));
         IEnumerable<double> areas = all.Select(static one => (double)one.Facts.Size.Height * one.Facts.Size.Width);
         double buffers = OpenPixelBytes * areas.OrderDescending().Take(Environment.ProcessorCount).Sum();
@@ -73,7 +74,7 @@ internal sealed class SegmentationData(PreparedSegmentation images, TaskOptions 
     {
         SliceStore store = CreateStore(images.Sides.Training);
         bool isLarge = store.Images.Length >= FewestDividedImages && store.Bytes >= ImageClassificationTask.LargeBytes;
-        ReadingGroup? owners = isLarge && !options.NeedsAllRows && options.Group.Size > 1 ? options.Group : null;
+        ReadingGroup? owners = settings.ChooseOwners(isLarge);
         var training = new SegmentationDataset(store, augmentation, patchSide, owners)
         {
             Checksum = ComputeChecksum(store.Images),
@@ -104,7 +105,7 @@ internal sealed class SegmentationData(PreparedSegmentation images, TaskOptions 
 
     private SliceStore CreateStore(MaskedImage[] side)
     {
-        Action<string>? report = images.Scale.AreVolumes && options.Group.Rank == 0 ? options.ImageProgress : null;
+        Action<string>? report = images.Scale.AreVolumes ? settings.Progress : null;
         return new(side, Spec, DataCache.ReadSize(RowMemory.Variable) ?? SliceStore.MemoryBytes, report);
     }
 }

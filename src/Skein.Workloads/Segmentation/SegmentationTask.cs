@@ -29,21 +29,6 @@ internal sealed class SegmentationTask : LearningTask
     public static SegmenterSpec SpecOf(ModelDescription description) =>
         SegmenterSpec.FromJson(description.Preprocessing, description.Labels);
 
-    /// <summary>Returns how a job's images are read and split.</summary>
-    public static ImageTask SettingsOf(TaskOptions options) => new()
-    {
-        TestData = options.TestData,
-        ValidationSplit = options.ValidationSplit,
-        GroupColumn = options.GroupColumn,
-        Group = options.Group,
-        Size = options.ImageSize,
-        PixelRange = options.PixelRange,
-        SkipBadImages = options.SkipBadRows,
-        Seed = options.Seed,
-        Rules = options.Rules,
-        Progress = options.Group.Rank == 0 ? options.ImageProgress : null,
-    };
-
     public static ModelDescription Describe(SegmenterSpec spec) => new()
     {
         Architecture = new(ModelTasks.Segmentation, UNet.Model),
@@ -87,7 +72,7 @@ internal sealed class SegmentationTask : LearningTask
     public override TaskData Prepare(TaskOptions options)
     {
         InitialModel? initial = options.Initial;
-        var images = PreparedSegmentation.Open(options.Data, SettingsOf(options), initial is null ? null : SpecOf(initial.Description));
+        var images = PreparedSegmentation.Open(options.Data, ImageSettings.Of(options), initial is null ? null : SpecOf(initial.Description));
         SegmenterSpec spec = images.Spec;
         var data = new SegmentationData(images, options);
         bool continuesModel = initial?.HasAllOutputs(spec.Classes.Count) == true;

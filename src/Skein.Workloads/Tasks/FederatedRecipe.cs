@@ -109,7 +109,7 @@ internal sealed record PartyListing(SplitSides<ImageEntry> Sides, Func<PartyFile
                 $"--group-column {groups} gives no image of {path} a group: give each group a folder, and pass {ImageGroups.Subfolder}");
         }
 
-        Dictionary<ImageEntry, T> labeled = sides.Training.Concat(sides.Validation).Concat(sides.Test).ToDictionary(entryOf);
+        Dictionary<ImageEntry, T> labeled = sides.Join().ToDictionary(entryOf);
         var entries = new SplitSides<ImageEntry>(
             [.. sides.Training.Select(entryOf)], [.. sides.Validation.Select(entryOf)], [.. sides.Test.Select(entryOf)]);
         return new(entries, file => read(Array.ConvertAll(file.Images!, image => labeled[image]), groups, file))
@@ -191,9 +191,9 @@ internal sealed record PartySamples(double[] Targets, Func<ModelDescription, int
     public long[]? Hashes => Images is null ? null : Array.ConvertAll(Images, static image => image.Hash);
 
     /// <summary>Whether a group column declares the groups of <see cref="Images"/>. Without one, they are only subfolders.</summary>
-    public bool HasImageGroups { get; init; }
+    public bool HasImageGroups => GroupColumn is not null;
 
-    /// <summary>The name of those groups, if the files may declare them without an option; otherwise null.</summary>
+    /// <summary>The name of those groups, which the files may declare without an option; or null.</summary>
     public string? GroupColumn { get; init; }
 
     /// <summary>The number of rows that <see cref="Encode"/> makes of each sample, such as a volume's slices; null for one each.</summary>

@@ -5,6 +5,7 @@ using Skein.Data.Schemas;
 using Skein.Data.Segmentation;
 using Skein.Data.Tests.Images;
 using Skein.TestKit;
+using Skein.Workloads.Images;
 using Skein.Workloads.Segmentation;
 using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
@@ -87,7 +88,7 @@ public sealed class ScanGeometryTests : IDisposable
         using var scope = NewDisposeScope();
         for (int number = 0; number < 10; number++) WriteSeries(number, number % 2 == 0 ? Supine : Prone);
         var options = new TaskOptions { Data = Data, Augment = augment };
-        var prepared = PreparedSegmentation.Open(Data, SegmentationTask.SettingsOf(options), initial: null);
+        var prepared = PreparedSegmentation.Open(Data, ImageSettings.Of(options), initial: null);
         using var training = (SegmentationDataset)new SegmentationData(prepared, options).Load("").Train;
 
         (Tensor images, Tensor masks) = training.ForEpoch(1, 1).Gather([.. Enumerable.Range(0, training.Count)], CPU);

@@ -5,6 +5,10 @@ internal static class UnusedFiles
 {
     public const string NoImages = "not read as images";
 
+    /// <summary>Returns the note about the images that <c>--skip-bad-rows</c> has skipped.</summary>
+    public static Notice DescribeBad(long count, string example) =>
+        new(NoticeCode.BadRows, $"skipped {Plural.Count(count, "bad image")}, such as {example}");
+
     /// <summary>Raises one note for all paths, or none if there are none. Their order does not matter.</summary>
     public static void Note(IEnumerable<string> paths, string reason, Action<Notice>? notify)
     {

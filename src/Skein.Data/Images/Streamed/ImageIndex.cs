@@ -73,7 +73,7 @@ internal sealed record ImageIndex(ImageShare Training, ImageShare Validation, Im
             if (unlabeled.Count == 0) return images;
             string path = unlabeled.FindFirstPath();
             if (!task.SkipBadImages) throw new ImageEntry(path, null).Unlabeled();
-            notices.Add(NoticeCode.BadRows, $"skipped {Plural.Count(unlabeled.Count, "bad image")}, such as {path}");
+            notices.Add(UnusedFiles.DescribeBad(unlabeled.Count, path));
             return labeled;
         }
     }

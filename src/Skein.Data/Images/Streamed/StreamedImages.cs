@@ -127,8 +127,7 @@ internal sealed record StreamedImages(
             SampleKeys trained = keys.Collect(training);
             SampleKeys validated = keys.Collect(validating.Images, ImageKeys.ValidationName);
             SampleKeys? tested = testing is null ? null : keys.Collect(testing.Images, task.TestData ?? ImageKeys.TestName);
-            if (tested is null && !hasValidationFiles) ImageGroups.WarnOfSubfolders(trained, validated, request);
-            return SplitAudit.Run(trained, validated, tested, request);
+            return ImageKeys.Audit(trained, validated, tested, isDrawn: !hasValidationFiles, request);
         }
 
         // No other image may stand in for a held-out one, so those that are to be skipped must be known beforehand. So must one

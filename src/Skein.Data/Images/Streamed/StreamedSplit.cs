@@ -57,7 +57,7 @@ internal sealed class StreamedSplit(
         images.Owners.Together(() => access.ForEach(isDamaged.Length, Check));
         (ImageShare damaged, ImageShare intact) = images.Divide(at => isDamaged[at]);
         if (damaged.Count == 0) return this;
-        notices.Add(NoticeCode.BadRows, $"skipped {Plural.Count(damaged.Count, "bad image")}, such as {damaged.FindFirstPath()}");
+        notices.Add(UnusedFiles.DescribeBad(damaged.Count, damaged.FindFirstPath()));
         var rest = new StreamedSplit(intact, shape, classes, access, keepsPixels);
         kept?.Where((_, at) => !isDamaged[at]).ToArray().CopyTo(rest.kept!, 0);
         return rest;

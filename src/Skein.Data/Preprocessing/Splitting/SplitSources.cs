@@ -5,6 +5,9 @@ internal sealed record SplitSides<T>(T[] Training, T[] Validation, T[] Test)
 {
     /// <summary>Returns the sides in which the validation split takes the place of an absent test split.</summary>
     public SplitSides<T> EnsureScored() => Test is [] ? new(Training, [], Test: Validation) : this;
+
+    /// <summary>Returns all three sides, one after another.</summary>
+    public T[] Join() => [.. Training, .. Validation, .. Test];
 }
 
 /// <summary>Chooses the files of each split, by their names and by <c>--test-data</c>. It opens none, and calls no other rank.</summary>

@@ -26,7 +26,7 @@ internal sealed class PartyBoxes(DataSchema schema, ImageShape shape, DetectionL
         SplitSides<AnnotatedImage> sides = AnnotatedImage.ChooseSplits(all, testData, task, notices.Add);
         if (sides.Training is []) throw new InvalidDataException($"{path} has no annotated training image: name the folder to train on");
         ShapeCheck.CheckTraining(sides.Training, shape, notices.Add);
-        ImageEntry[] entries = ListEntries([.. sides.Training, .. sides.Validation, .. sides.Test]);
+        ImageEntry[] entries = ListEntries(sides.Join());
         string? groups = ImageGroups.AssignPatients(entries, task.GroupColumn, notices.Add);
         return PartyListing.Create(path, sides, static image => image.Entry, groups, Read);
     }
@@ -67,7 +67,6 @@ internal sealed class PartyBoxes(DataSchema schema, ImageShape shape, DetectionL
         {
             Images = Array.ConvertAll(images, static image => image.Scanned!),
             Origins = keys.Origins,
-            HasImageGroups = groupColumn is not null,
             GroupColumn = groupColumn,
         };
     }

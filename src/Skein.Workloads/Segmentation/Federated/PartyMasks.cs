@@ -69,7 +69,6 @@ internal sealed class PartyMasks(SegmenterSpec spec, ImageAugmentation augmentat
         return new(strata, (agreed, samples) => Encode(agreed, Array.ConvertAll(samples, sample => images[sample])))
         {
             Images = Array.ConvertAll(images, static image => image.Scanned),
-            HasImageGroups = groupColumn is not null,
             GroupColumn = groupColumn,
             Sizes = hasVolumes ? Array.ConvertAll(images, static image => image.Facts.Slices) : null,
         };

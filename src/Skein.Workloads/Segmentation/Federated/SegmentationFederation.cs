@@ -49,7 +49,7 @@ internal static class SegmentationFederation
     /// <inheritdoc cref="LearningTask.DraftSchema"/>
     public static DataSchema DraftSchema(TaskOptions options, Action<Notice> notify)
     {
-        var images = PreparedSegmentation.Open(options.Data, SegmentationTask.SettingsOf(options), initial: null);
+        var images = PreparedSegmentation.Open(options.Data, ImageSettings.Of(options), initial: null);
         foreach (Notice notice in images.Notices.Where(ImageFederation.ConcernsSchema)) notify(notice);
         SegmenterSpec spec = images.Spec with { Classes = AddNamedClasses(images.Spec.Classes, MaskNames.Merge(images.Sides.Training)) };
         return MaskSchema.Describe(spec, images.Scale.ChoosePatch(spec.Input.Shape));

@@ -1,0 +1,25 @@
+using Skein.Data.Images;
+using Skein.Workloads.Tasks;
+
+namespace Skein.Workloads.Images;
+
+/// <summary>Converts a job's options to the settings that classifiers, detectors and segmenters share.</summary>
+internal static class ImageSettings
+{
+    public static ImageTask Of(TaskOptions options) => new()
+    {
+        TestData = options.TestData,
+        ValidationSplit = options.ValidationSplit,
+        GroupColumn = options.GroupColumn,
+        Group = options.Group,
+        Kept = options.Kept as KeptImages,
+        Size = options.ImageSize,
+        PixelRange = options.PixelRange,
+        SkipBadImages = options.SkipBadRows,
+        Seed = options.Seed,
+        Rules = options.Rules,
+        NeedsAllImages = options.NeedsAllRows,
+        CacheBytes = ImageFootprint.ReadCacheBytes(),
+        Progress = options.Group.Rank == 0 ? options.ImageProgress : null,
+    };
+}
