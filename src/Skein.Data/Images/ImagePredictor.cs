@@ -68,7 +68,8 @@ public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[],
         IEnumerable<ImageEntry[]> chunks =
             hasCases ? images.GroupBy(static image => image.Case, static (_, one) => one.ToArray()) : images.Chunk(ChunkImages);
         string[] files = [.. listed.Select(static image => image.File).Distinct()];
-        return new(files, [new("path", ColumnKind.Text)], chunks.Select(chunk => (Func<PredictedRows>)(() => Run(chunk, labels, cases))))
+        var work = chunks.Select<ImageEntry[], Func<PredictedRows>>(chunk => () => Run(chunk, labels, cases));
+        return new(files, [new("path", ColumnKind.Text)], work)
         {
             EvaluateCases = cases is null ? null : deciding => cases.Finish(deciding, group),
         };

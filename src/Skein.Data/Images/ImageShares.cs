@@ -49,7 +49,8 @@ internal static class ImageShares
         var isGood = new bool[share.Length];
         group.Together(() => InParallel(share.Length, at => isGood[at] = Passes(share[at])));
         ImageEntry[] good = [.. share.Where((_, at) => isGood[at])];
-        if (group.Total(share.Length - good.Length) is > 0 and var skipped)
+        long skipped = group.Total(share.Length - good.Length);
+        if (skipped > 0)
         {
             string first = group.AllGather(share.Except(good).FirstOrDefault()?.Path ?? "").First(static path => path != "");
             notify(UnusedFiles.DescribeBad(skipped, first));
@@ -78,7 +79,8 @@ internal static class ImageShares
         int[] own = [.. Enumerable.Range(0, images.Count).Where(at => images[at].Owner == group.Rank)];
         var values = new T[own.Length];
         group.Together(() => InParallel(own.Length, at => values[at] = compute(own[at])));
-        (T[][] byOwner, int[] taken) = (group.Gather(values), new int[group.Size]);
+        T[][] byOwner = group.Gather(values);
+        var taken = new int[group.Size];
         return [.. images.Select(image => byOwner[image.Owner][taken[image.Owner]++])];
     }
 
@@ -148,9 +150,13 @@ internal static class ImageShares
         int Ranks, string[] Paths, string?[] Labels, ulong[] Groups, ulong[] Origins, string?[] Cases, bool[] AreChosen)
     {
         public static Host Describe(int ranks, ImageEntry[] images) => new(
-            ranks, Array.ConvertAll(images, static image => image.Path), Array.ConvertAll(images, static image => image.Label),
-            Array.ConvertAll(images, static image => image.Group), Array.ConvertAll(images, static image => image.Origin),
-            Array.ConvertAll(images, static image => image.Case), Array.ConvertAll(images, static image => image.IsChosen));
+            ranks,
+            Array.ConvertAll(images, static image => image.Path),
+            Array.ConvertAll(images, static image => image.Label),
+            Array.ConvertAll(images, static image => image.Group),
+            Array.ConvertAll(images, static image => image.Origin),
+            Array.ConvertAll(images, static image => image.Case),
+            Array.ConvertAll(images, static image => image.IsChosen));
 
         public ImageEntry[] ToEntries() => [.. Paths.Select(ToEntry)];
 

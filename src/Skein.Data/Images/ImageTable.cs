@@ -34,7 +34,8 @@ internal sealed partial record ImageTable(TableOptions Reading, string? Target, 
         try
         {
             var table = Table.Open(path, Reading);
-            string[] inputs = [.. Inputs(table)], named = Array.FindAll(inputs, static name => !TypeRules.KeyName().IsMatch(name));
+            string[] inputs = [.. Inputs(table)];
+            string[] named = Array.FindAll(inputs, static name => !TypeRules.KeyName().IsMatch(name));
             if (named is []) return FindColumn(table, path) is not null;
             if (named.Length == 1 && FindPaths(table, named) is not null) return true;
             return named.All(CaseName().IsMatch) && FindCaseColumn(table, path) is not null;

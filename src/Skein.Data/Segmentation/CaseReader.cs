@@ -52,10 +52,16 @@ internal sealed class CaseReader
     {
         // The check of a fixed range follows, and would otherwise open the scan again.
         if (cache.IsUsed && input.Range is { IsRelative: false }) ValueSummary.OfDeep(new(size, image.Image), () => Stored);
-        IEnumerable<byte[]> previews = Volume.Modalities.Select(
-            (modality, at) => MaskScan.DecodePreview(modality, input with { Range = SliceStack.ChooseRange(input.Range, at) }));
-        ImageStatistics[] all = [.. previews.Select(one => ScannedImage.Of(image.Image, one, MaskScan.Preview, keep: false).Statistics)];
-        return all[0] with { Hash = all.Aggregate(0L, static (hash, next) => long.RotateLeft(hash, 1) ^ next.Hash) };
+        ImageStatistics[] all = [.. Volume.Modalities.Select(Measure)];
+        long hash = all.Aggregate(0L, static (sum, next) => long.RotateLeft(sum, 1) ^ next.Hash);
+        return all[0] with { Hash = hash };
+
+        ImageStatistics Measure(ImageVolume modality, int at)
+        {
+            ImageShape shape = input with { Range = SliceStack.ChooseRange(input.Range, at) };
+            byte[] preview = MaskScan.DecodePreview(modality, shape);
+            return ScannedImage.Of(image.Image, preview, MaskScan.Preview, keep: false).Statistics;
+        }
     });
 
     /// <summary>Refuses an image without its <see cref="MaskedImage.Modalities"/>.</summary>
@@ -87,8 +93,11 @@ internal sealed class CaseReader
         return indices;
     }
 
-    private VolumeOutline MeasureOutline() =>
-        VolumeOutline.Of(Volume) with { Flaws = Volume.Flaws | (Mask.IsMisplaced ? ScanFlaws.MisplacedMask : ScanFlaws.None) };
+    private VolumeOutline MeasureOutline()
+    {
+        var measured = VolumeOutline.Of(Volume);
+        return Mask.IsMisplaced ? measured with { Flaws = measured.Flaws | ScanFlaws.MisplacedMask } : measured;
+    }
 
     // Training reads volumes in their own planes before it knows the model's, and those entries must serve the model too.
     private string Name(string result)

@@ -24,7 +24,8 @@ internal sealed class MaskFiles
         // The mask of a DICOM slice has that file's rows and columns.
         stored = (view as TurnedVolume)?.Stored ?? view;
         files = Array.ConvertAll(image.Masks, file => file.OpenMask(stored));
-        if (image is { Grid.KeepsScale: true, Image.Parts: null } && files is [{ Geometry: null }]) frames = stored as DicomVolume;
+        bool followsFrames = image is { Grid.KeepsScale: true, Image.Parts: null } && files is [{ Geometry: null }];
+        if (followsFrames) frames = stored as DicomVolume;
         string expected = DescribeSize(stored, stored.Slices / files.Length);
         if (Array.Find(files, mask => DescribeSize(mask, mask.Slices) != expected) is not { } other) return;
         bool hasGaps = stored.Flaws.HasFlag(ScanFlaws.MissingSlices);

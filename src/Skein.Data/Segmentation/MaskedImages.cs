@@ -24,7 +24,8 @@ internal static class MaskedImages
             Model = model,
         };
         MaskedImage[] listed = Open(path, request);
-        request = request with { Names = request.Names.UnionBy(MaskNames.Merge(listed), static name => name.Key).ToDictionary() };
+        var names = request.Names.UnionBy(MaskNames.Merge(listed), static name => name.Key);
+        request = request with { Names = names.ToDictionary() };
         MaskedImage[]? testData = task.TestData is null ? null : ListScored(task.TestData, request);
         SplitSides<MaskedImage> sides = CreateSources(notices.Add).Choose(listed, testData, task.ValidationSplit);
         if (sides.Training is []) throw new InvalidDataException($"{path} has no training split with masks: name the folder to train on");
@@ -79,7 +80,12 @@ internal static class MaskedImages
 
         Action<Notice> notify = request.Notify;
         MaskedImage[] images = folder.Images;
-        if (request.Rules.ReadsMaskLayouts) images = MaskLists.Apply(SeriesMasks.RemoveOthers(images, notify), folder, request);
+        if (request.Rules.ReadsMaskLayouts)
+        {
+            images = SeriesMasks.RemoveOthers(images, notify);
+            images = MaskLists.Apply(images, folder, request);
+        }
+
         MaskedImage[] masked = Array.FindAll(images, HasMask);
         if (masked.GroupBy(static image => image.Masks[0]).FirstOrDefault(static users => users.Count() > 1) is { } shared)
         {

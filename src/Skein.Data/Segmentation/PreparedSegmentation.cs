@@ -45,8 +45,8 @@ internal sealed record PreparedSegmentation(SegmenterSpec Spec, SplitSides<Maske
         ScanModalities modalities = initial?.Modalities ?? ScanModalities.FindUsual(training.Images);
         bool areMixed = training.Images.Any(image => image.Facts.Outline.Modalities != modalities.Count);
         if (areMixed) training = MaskScan.Run(modalities.Require(training.Images), shape, task, notices);
-        var validation = MaskScan.Run(SlicePlanes.Assign(modalities.Require(listed.Validation), grid), shape, task, notices);
-        var test = MaskScan.Run(SlicePlanes.Assign(modalities.Require(listed.Test), grid), shape, task, notices);
+        MaskScan validation = ScanHeldOut(listed.Validation);
+        MaskScan test = ScanHeldOut(listed.Test);
         if (DeepRange.CompareFitted(fitted, shape, task.Group) is { } outside) notices.Add(outside);
         if (DeepRange.Compare(entries[fitted.Length..], shape, task.TestData ?? path, task.Group) is { } unlike) notices.Add(unlike);
         if (task.TestData is not null && test.Images is []) throw new InvalidDataException($"{task.TestData} has only bad images or masks");
@@ -55,14 +55,15 @@ internal sealed record PreparedSegmentation(SegmenterSpec Spec, SplitSides<Maske
         // Earlier rules took no names from the test data.
         MaskedImage[] naming = task.Rules.ReadsMaskLayouts ? listed.Join() : listed.Training;
         Dictionary<int, string> names = MaskNames.Merge(naming);
-        var fit = new MaskClassFit(MaskScan.Join(training, validation, test), names, notices);
+        var all = MaskScan.Join(training, validation, test);
+        var fit = new MaskClassFit(all, names, notices);
         MaskClasses classes = initial is null ? fit.Fit() : fit.Extend(initial.Classes);
         var scale = ObjectScale.Measure(sides.Training, classes, task.Group);
         ImagePreprocessing input = initial?.Input ?? FitInput(sides.Training, scale.Resize(shape, task.CheckSize(), notices), task);
         int neighbors = initial?.Neighbors ?? (scale.AreVolumes && input.Shape.Channels == 1 ? SegmenterSpec.UsualNeighbors : 0);
         if (initial is null) grid = grid with { Spacing = scale.ChooseSpacing(input.Shape) };
         var spec = new SegmenterSpec(input, classes, neighbors) { Grid = grid, Modalities = modalities };
-        notices.AddRange(spec.DescribeFlaws([.. training.Images, .. validation.Images, .. test.Images]));
+        notices.AddRange(spec.DescribeFlaws(all.Images));
 
         bool hasValidationFiles = validation.Images is not [];
         SplitAudit audit = ImageKeys.Audit(path, sides, CollectKeys, isDrawn: !hasValidationFiles, task, notices);
@@ -74,6 +75,12 @@ internal sealed record PreparedSegmentation(SegmenterSpec Spec, SplitSides<Maske
             Shares = MeasureShares(training, classes, notices),
             Notices = notices,
         };
+
+        MaskScan ScanHeldOut(MaskedImage[] side)
+        {
+            MaskedImage[] sliced = SlicePlanes.Assign(modalities.Require(side), grid);
+            return MaskScan.Run(sliced, shape, task, notices);
+        }
     }
 
     /// <summary>Returns the keys of scanned images, whose class says whether their mask marks anything.</summary>

@@ -18,7 +18,8 @@ internal sealed record ScanModalities(string[] Names)
     /// <summary>Returns the channels that most scanned images have, with the names from their <c>dataset.json</c>.</summary>
     public static ScanModalities FindUsual(MaskedImage[] images)
     {
-        int count = images.CountBy(static image => image.Facts.Outline.Modalities).DefaultIfEmpty().MaxBy(static one => one.Value).Key;
+        var counts = images.CountBy(static image => image.Facts.Outline.Modalities);
+        int count = counts.DefaultIfEmpty().MaxBy(static one => one.Value).Key;
         if (count <= 1) return One;
         string[]? names = MaskNames.Collect(images).Select(static file => file.Channels).FirstOrDefault(all => all.Length == count);
         return new(names ?? [.. Enumerable.Range(0, count).Select(static channel => $"{channel}")]);

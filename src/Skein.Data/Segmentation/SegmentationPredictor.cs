@@ -35,7 +35,8 @@ internal sealed class SegmentationPredictor(SegmenterSpec spec, Func<byte[], flo
     public MaskOverlap[] Compare(MaskedImage[] images, PredictionOptions options, bool warns = false)
     {
         ReadingGroup group = options.Group;
-        double[] local = [.. RunEach(group.ShareOf(images), options, warns, CompareOne).SelectMany(static sums => sums)];
+        double[][] ofImages = RunEach(group.ShareOf(images), options, warns, CompareOne);
+        double[] local = [.. ofImages.SelectMany(static sums => sums)];
         double[] all = group.Concat(local);
         MaskOverlap[] results = Array.ConvertAll(images, _ => new MaskOverlap(spec.Classes.Labels));
         foreach ((int at, MaskOverlap result) in results.Index()) result.Add(all.AsSpan(at * result.Sums.Length));
@@ -78,8 +79,9 @@ internal sealed class SegmentationPredictor(SegmenterSpec spec, Func<byte[], flo
         ImageEntry[] share = ImageShares.ShareOf(listed, chunk: 1, data, group);
         if (options.Table.SkipBadRows) share = ImageShares.SkipBad(share, Check, group, options.Notify);
         if (DeepRange.CompareShare(share, Shape, data, group) is { } unlike) options.Notify(unlike);
-        long written = RunEach(Array.ConvertAll(share, static image => new MaskedImage(image, [])), options, warns: true, WriteOne).Sum();
-        written = group.Total(written);
+        MaskedImage[] images = Array.ConvertAll(share, static image => new MaskedImage(image, []));
+        long[] files = RunEach(images, options, warns: true, WriteOne);
+        long written = group.Total(files.Sum());
         return written > 0 ? written : throw new InvalidDataException($"{data} has only bad images: omit --skip-bad-rows to see why");
 
         void Check(ImageEntry image) => CaseReader.Read(new(image, []) { Grid = spec.Grid }, reader => spec.Decode(reader.Volume));

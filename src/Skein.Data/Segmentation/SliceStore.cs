@@ -126,7 +126,9 @@ internal sealed class SliceStore : IDisposable
 
         ImageShape shape = MeasureMask(image);
         byte[] masks = Place(reader.ReadClasses(Spec.Classes), outline.Slices, boxes[image], shape);
-        return new Block(Keep(reader.Decode(Spec)), Keep(masks), [.. Enumerable.Range(0, outline.Slices).Where(IsMarked)]);
+        byte[] pixels = reader.Decode(Spec);
+        int[] marked = [.. Enumerable.Range(0, outline.Slices).Where(IsMarked)];
+        return new Block(Keep(pixels), Keep(masks), marked);
 
         bool IsMarked(int slice) => masks.AsSpan(slice * shape.Length, shape.Length).ContainsAnyExcept<byte>(0, MaskClasses.Ignored);
     });

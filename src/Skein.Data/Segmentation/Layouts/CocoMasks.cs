@@ -117,7 +117,8 @@ internal sealed class CocoMasks
         Array.Fill(labels, background);
 
         // Smaller objects lie on top, so that an organ hides no lesion.
-        foreach (var (value, runs) in objects.OrderByDescending(static one => one.Runs.Sum(static run => (long)run.End - run.Start)))
+        var largestFirst = objects.OrderByDescending(static one => one.Runs.Sum(static run => (long)run.End - run.Start));
+        foreach (var (value, runs) in largestFirst)
         {
             foreach ((int start, int end) in runs)
             {

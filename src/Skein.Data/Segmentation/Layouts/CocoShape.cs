@@ -44,7 +44,8 @@ internal sealed class CocoShape(int height, int width)
             if (code >= Continues) continue;
             long signed = number << (LongBits - filled) >> (LongBits - filled);
             lengths.Add(lengths.Count > 2 ? lengths[^2] + signed : signed);
-            number = filled = 0;
+            number = 0;
+            filled = 0;
         }
 
         return [.. lengths];

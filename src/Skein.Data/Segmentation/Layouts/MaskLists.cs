@@ -14,8 +14,11 @@ internal sealed class MaskLists
     private MaskLists(MaskedImage[] images, MaskFolder folder)
     {
         this.folder = folder;
-        byEnding = images.SelectMany(one => ListNames(one).SelectMany(ListEndings).Distinct().Select(ending => (Ending: ending, one.Image)))
-            .ToLookup(static one => one.Ending, static one => one.Image, StringComparer.OrdinalIgnoreCase);
+        var endings =
+            from one in images
+            from ending in ListNames(one).SelectMany(ListEndings).Distinct()
+            select (Ending: ending, one.Image);
+        byEnding = endings.ToLookup(static one => one.Ending, static one => one.Image, StringComparer.OrdinalIgnoreCase);
     }
 
     /// <summary>Gives the listed images their splits. Returns the images without those that a list of training images omits.</summary>

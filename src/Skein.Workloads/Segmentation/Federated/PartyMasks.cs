@@ -82,7 +82,9 @@ internal sealed class PartyMasks(SegmenterSpec spec, ImageAugmentation augmentat
 
     private void CheckValues(MaskScan scan)
     {
-        if (scan.Pixels.Keys.Where(value => spec.Classes.FindIndex(value) < 0).Order().ToArray() is not [var unknown, ..]) return;
+        int[] strays = [.. scan.Pixels.Keys.Where(value => spec.Classes.FindIndex(value) < 0)];
+        if (strays is []) return;
+        int unknown = strays.Min();
         MaskedImage marked = scan.Images.First(image => CaseReader.Read(image, reader => reader.Runs.Any(run => run.Value == unknown)));
         ImageEntry mask = CaseReader.Read(marked, reader => reader.Mask.FindFile(unknown));
         throw new InvalidDataException(
