@@ -1,4 +1,5 @@
 using System.ComponentModel;
+using System.Numerics;
 using Skein.Data.Prediction;
 using Skein.Data.Preprocessing;
 
@@ -113,6 +114,17 @@ public sealed record ImageTask
     /// <inheritdoc cref="ImageScan"/>
     internal ImageScan PlanScan(ImageShape shape, bool keep, bool isDivided) =>
         new(shape, keep, SkipBadImages, Group, isDivided) { Earlier = Kept, Progress = Progress };
+
+    /// <summary>Returns the checksum that a resume compares. It omits <see cref="TestData"/>, which a resume may replace.</summary>
+    internal uint ComputeChecksum<T>(SplitSides<T> sides, Func<T[], uint> ofSide)
+    {
+        uint checksum = ofSide(sides.Training);
+        if (!Rules.ChecksumsHeldOutImages) return checksum;
+        checksum = Append(sides.Validation);
+        return TestData is null ? Append(sides.Test) : checksum;
+
+        uint Append(T[] side) => BitOperations.Crc32C(0, ((ulong)checksum << 32) | ofSide(side));
+    }
 
     /// <exception cref="ArgumentException">The <see cref="Size"/> is out of range.</exception>
     internal int? CheckSize() => Size is < 1 or > ImagePreprocessing.MaxSide

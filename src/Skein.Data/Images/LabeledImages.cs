@@ -20,7 +20,7 @@ public sealed class LabeledImages
     internal IReadOnlyList<ScannedImage> Scanned => images;
 
     /// <summary>Returns a checksum of the pixels and the labels. It ignores their order, which may depend on the ranks.</summary>
-    internal uint Checksum() => images.Aggregate(
+    internal static uint ComputeChecksum(ScannedImage[] images) => images.Aggregate(
         0u, static (sum, image) => sum + (uint)ValidationSplit.Mix((ulong)image.Hash + Identifier.Of(image.Entry.Label).Hash));
 
     /// <summary>Writes one image's pixels [height, width, channels], from memory or by decoding its file.</summary>

@@ -65,6 +65,7 @@ public sealed class PreparedImages
         Training = Labeled(training);
         Validation = Labeled(validation);
         Test = test.Length == 0 ? null : Labeled(test);
+        Checksum = task.ComputeChecksum<ScannedImage>(new(training, validation, test), LabeledImages.ComputeChecksum);
         long[] counts = ValidationSplit.CountClasses(Training.Classes.Select(static label => (double)label), target.Width);
         Target = target with { Shares = [.. counts.Select(count => (double)count / training.Length)] };
         ShareDifference = CompareShares(classOf);
@@ -125,6 +126,9 @@ public sealed class PreparedImages
 
     /// <summary>The audit of the images that this rank uses.</summary>
     internal SplitAudit Audit { get; }
+
+    /// <summary>The checksum that a resume compares.</summary>
+    internal uint Checksum { get; }
 
     internal IReadOnlyList<Notice> Findings => notices;
 

@@ -116,9 +116,21 @@ internal static class MaskedImages
             return;
         }
 
+        RefuseFurtherChannel(unmasked[0].Image, folder);
         string others = unmasked.Length > 1 ? $", like {Plural.Count(unmasked.Length - 1, "other image")}" : "";
         throw new InvalidDataException(
             $"{first} has no mask{others}: add one of the same name (all zeros if it shows nothing), or pass --skip-bad-rows");
+    }
+
+    // For a model of one channel, each of nnU-Net's files is an image, and only a case's first finds the mask.
+    private static void RefuseFurtherChannel(ImageEntry unmasked, MaskFolder folder)
+    {
+        IEnumerable<ImageEntry> withoutOwnMask = ListEntries(folder.Images).Where(static image => !image.IsChosen);
+        ImageEntry[]? channels = ChannelFiles.Find(withoutOwnMask).FirstOrDefault(files => files.Skip(1).Contains(unmasked));
+        if (channels is null) return;
+        throw new InvalidDataException(
+            $"the case of {channels[0].Path} has {channels.Length} channels, but the model reads 1: keep only the channel that it has "
+            + $"learned, as NAME{ChannelFiles.FirstSuffix}, or train a new model on all");
     }
 
     private static bool HasMask(MaskedImage image) => image.Masks.Length > 0;

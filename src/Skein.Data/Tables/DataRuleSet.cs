@@ -142,6 +142,7 @@ internal sealed record DataRuleSet(int Version)
     public bool KeepsScanGeometry => Since(7);
     public bool LeavesOutScouts => Since(7);
     public bool ReadsMaskLayouts => Since(7);
+    public bool ChecksumsHeldOutImages => Since(7);
     public bool FitsBlackLevel => Since(6);
     public bool ListsScansAmongImages => Since(6);
     public bool DecodesCompressedDicom => Since(7);

@@ -111,9 +111,10 @@ internal sealed class DetectionTask : LearningTask
         {
             var layout = new DetectionDataset.Layout(spec.Input, images.IsLarge, images.Owners) { Changes = changes };
             var validation = new DetectionDataset(layout, images.Validation, loss);
+            var sides = new SplitSides<AnnotatedImage>(images.Training, images.Validation, images.Test);
             var training = new DetectionDataset(layout, images.Training, loss, augmentation)
             {
-                Checksum = ChecksumOf(images.Training, withLabels: options.Rules.ChecksumsBoxLabels),
+                Checksum = SettingsOf(options).ComputeChecksum(sides, side => ChecksumOf(side, options.Rules.ChecksumsBoxLabels)),
                 IsLarge = images.IsLarge,
                 HasAlikeShares = true,
                 PreprocessingDigest = Describe(images.Spec with { Baseline = [] }, model).DigestPreprocessing(),

@@ -91,7 +91,7 @@ internal sealed record ImageData(string Name, Target Target, ImagePreprocessing 
             Training = new PreparedImageDataset(images, images.Training)
             {
                 Augmentation = augmentation,
-                Checksum = images.Training.Checksum(),
+                Checksum = images.Checksum,
                 IsLarge = images.IsLarge,
                 HasAlikeShares = images.ShareDifference is null,
             },

@@ -77,7 +77,7 @@ internal sealed class SegmentationData(PreparedSegmentation images, TaskOptions 
         ReadingGroup? owners = settings.ChooseOwners(isLarge);
         var training = new SegmentationDataset(store, augmentation, patchSide, owners)
         {
-            Checksum = ComputeChecksum(store.Images),
+            Checksum = settings.ComputeChecksum(images.Sides, ComputeChecksum),
             IsLarge = isLarge,
             HasAlikeShares = true,
             PreprocessingDigest = preprocessingDigest,

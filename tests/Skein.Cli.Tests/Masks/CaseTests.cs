@@ -58,6 +58,21 @@ public sealed class CaseTests : IDisposable
     }
 
     [Fact]
+    public async Task A_model_of_one_channel_names_the_further_channels_of_both_layouts()
+    {
+        WriteScans();
+        string plain = Phantom.Write($"{folder}/plain", Enumerable.Range(0, 4).Select(static number => new Phantom(number)));
+        await NewTaskTests.TrainAsync(new() { Workload = plain, Task = "segmentation", MaxSteps = 1, RunDirectory = Run });
+
+        foreach (string data in (string[])[$"{folder}/apart", $"{folder}/stacked"])
+        {
+            const string Refusal = "…has 2 channels, but the model reads 1…";
+            await InProcess.RefusesAsync(Refusal, "train", data, "--init-from", Run, "--run-dir", $"{folder}/next");
+            await InProcess.RefusesAsync(Refusal, "evaluate", Run, data);
+        }
+    }
+
+    [Fact]
     public async Task Patients_are_scored_as_wholes_and_no_annotated_slice_is_shown()
     {
         string table = $"{folder}/labels.csv";

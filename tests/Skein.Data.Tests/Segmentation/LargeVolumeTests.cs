@@ -84,6 +84,15 @@ public sealed class LargeVolumeTests : IDisposable
     }
 
     [Fact]
+    public void A_stalled_wait_fails_and_leaves_the_whole_budget()
+    {
+        var budget = new VolumeBudget(capacity: 100) { StallTimeout = TimeSpan.Zero };
+
+        Assert.Throws<IOException>(() => budget.Run(60, () => budget.Run(41, static () => true)));
+        Assert.True(budget.Run(60, () => budget.Run(40, static () => true)));
+    }
+
+    [Fact]
     public void A_long_pass_reports_its_progress()
     {
         var time = new ManualClock();

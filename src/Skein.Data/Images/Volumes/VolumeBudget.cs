@@ -1,3 +1,5 @@
+using Skein.Core.Units;
+
 namespace Skein.Data.Images;
 
 /// <summary>Limits the volumes that a process has open by its memory, however many cores it has. Thread-safe.</summary>
@@ -13,20 +15,19 @@ internal sealed class VolumeBudget(long capacity)
 
     public static VolumeBudget Shared { get; } = new(Math.Min(MostBytes, GC.GetGCMemoryInfo().TotalAvailableMemoryBytes / MemoryParts));
 
+    /// <summary>The longest wait during which no volume is closed.</summary>
+    public TimeSpan StallTimeout { get; init; } = TimeSpan.FromMinutes(30);
+
     /// <summary>Returns the most bytes in use while all cores work on volumes of these sizes.</summary>
     public long EstimatePeak(long[] volumes) =>
         Math.Max(volumes.Max(), Math.Min(capacity, volumes.OrderDescending().Take(Environment.ProcessorCount).Sum()));
 
-    /// <summary>Runs work once its bytes are free. The work must wait for no other volume or rank, so that every wait here ends.</summary>
+    /// <summary>Runs work once its bytes are free. The work must wait for no other volume or rank.</summary>
+    /// <exception cref="IOException">The wait has exceeded the <see cref="StallTimeout"/>.</exception>
     public T Run<T>(long bytes, Func<T> work)
     {
         if (bytes == 0) return work();
-        lock (gate)
-        {
-            while (used > 0 && used + bytes > capacity) Monitor.Wait(gate);
-            used += bytes;
-        }
-
+        Reserve(bytes);
         long before = GC.GetTotalAllocatedBytes();
         try
         {
@@ -42,6 +43,22 @@ internal sealed class VolumeBudget(long capacity)
                 used -= bytes;
                 Monitor.PulseAll(gate);
             }
+        }
+    }
+
+    private void Reserve(long bytes)
+    {
+        lock (gate)
+        {
+            while (used > 0 && used + bytes > capacity)
+            {
+                if (Monitor.Wait(gate, StallTimeout)) continue;
+                throw new IOException(
+                    $"a scan has waited {StallTimeout.TotalMinutes:0} minutes for {Quantity.FormatBytes(bytes)} of memory, and none of the "
+                    + "open scans was finished in that time: check the disk or the network share that holds them");
+            }
+
+            used += bytes;
         }
     }
 }
