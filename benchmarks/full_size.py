@@ -2,7 +2,7 @@
 """Measures detection and segmentation on generated inputs of full size.
 
 polygons, boxes: a detector's peak memory with a COCO file of 200 MiB, over its estimate.
-export: the peak memory of exporting a segmenter of 512 pixels, over that of its training.
+export: the peak memory of exporting a segmenter of 512 pixels, over that of its training on whole images and on patches.
 patches: that segmenter's augmented patches a CPU second.
 
 Needs Linux, numpy, Pillow, and for `patches` a release build of Skein.Benchmarks.
@@ -56,12 +56,12 @@ def write_coco(data: Path, points: int) -> int:
     return count
 
 
-def write_masks(data: Path) -> None:
+def write_masks(data: Path, thickness: int = 100) -> None:
     noise = np.random.default_rng(0)
     for index in range(12):
         mask = np.zeros((512, 512), np.uint8)
         top, left = noise.integers(0, 400, 2)
-        mask[top:top + 100, left:left + 100] = 1
+        mask[top:top + thickness, left:left + 100] = 1
         pixels = noise.integers(0, 100, (512, 512, 3), np.uint8) + 100 * mask[..., None]
         for name, values in (("images", pixels), ("masks", mask)):
             (data / name).mkdir(exist_ok=True)
@@ -95,7 +95,9 @@ def main() -> None:
             return
         write_masks(Path(data))
         if arguments.benchmark == "export":
-            measure_export(arguments.skein, Path(data), run)
+            measure_export(arguments.skein, Path(data), f"{run}/whole")
+            write_masks(Path(data), thickness=4)
+            measure_export(arguments.skein, Path(data), f"{run}/patches")
         else:
             subprocess.run(["dotnet", str(BENCHMARKS), "patches", data], check=True)
 

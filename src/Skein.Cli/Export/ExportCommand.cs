@@ -79,6 +79,7 @@ internal static class ExportCommand
             Quantization = format,
             Prune = prune,
             FineTuningSteps = steps,
+            Progress = static line => Messages.Inform(line),
             CancellationToken = interruption.Token,
         });
 

@@ -161,7 +161,7 @@ internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
     }
 
     private DetectionImages FindImages(TrainedModel model, ModelExportOptions options) =>
-        data ??= DetectionImages.Find(model.Folder, spec, options.CalibrationData);
+        data ??= DetectionImages.Find(model.Folder, spec, options);
 
     private IEnumerable<OnnxTensor[]> ReadCalibrationBatches(TrainedModel model, ModelExportOptions options)
     {

@@ -13,9 +13,9 @@ internal sealed record DetectionImages(AnnotatedImage[] Scored, AnnotatedImage[]
     private const int MostScored = 500, MostCalibrating = 128;
 
     /// <summary>Lists the given images, or else those of the run that wrote a model folder.</summary>
-    public static DetectionImages Find(string folder, DetectorSpec spec, string? given)
+    public static DetectionImages Find(string folder, DetectorSpec spec, ModelExportOptions options)
     {
-        if (given is not null)
+        if (options.CalibrationData is { } given)
         {
             AnnotatedImage[] images = AnnotatedImages.OpenHeldOut(given, skipBad: false, static _ => { });
             return new(Sample(images, MostScored), Sample(images, MostCalibrating));
@@ -23,7 +23,7 @@ internal sealed record DetectionImages(AnnotatedImage[] Scored, AnnotatedImage[]
 
         try
         {
-            var run = TaskOptions.OfRun(folder);
+            var run = TaskOptions.OfRun(folder) with { ImageProgress = options.Progress };
             if (run.Data == "") return new([], [], ExportData.NoticeOfMissingData(null));
             var data = new PreparedDetection(run.Data, DetectionTask.SettingsOf(run) with { CacheBytes = 0 }, spec);
             return new(Sample(data.Test.Length > 0 ? data.Test : data.Validation, MostScored), Sample(data.Training, MostCalibrating));

@@ -85,7 +85,7 @@ internal sealed record ExportData(IReadOnlyList<Batch> Real, Batch Synthetic, IR
     }
 
     private static RunSplit SplitOf(TrainedModel model, ModelExportOptions options, bool isTraining) => new(
-        RunOf(model, isTraining),
+        RunOf(model, isTraining) with { ImageProgress = options.Progress },
         (options.Workload ?? Workload.Find(model.Description.Architecture.Workload))?.AsIn(model.Description), isTraining);
 
     public static bool IsUnreadable(Exception error) =>

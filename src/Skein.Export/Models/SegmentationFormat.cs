@@ -1,5 +1,6 @@
 using System.Text.Json;
 using Onnx;
+using Skein.Data.Images;
 using Skein.Data.Prediction;
 using Skein.Data.Segmentation;
 using Skein.Edge;
@@ -10,13 +11,14 @@ using Skein.Workloads;
 using Skein.Workloads.Images;
 using Skein.Workloads.Segmentation;
 using Skein.Workloads.Tasks;
+using static TorchSharp.torch;
 
 namespace Skein.Export.Models;
 
 /// <summary>A segmenter's file: it takes slices at the model's size, each with its neighbors, and returns their logits.</summary>
 internal sealed class SegmentationFormat(ModelDescription description) : TaskFormat
 {
-    private const int MostPhotos = 100, MostVolumes = 10, SyntheticSlices = 2;
+    private const int MostPhotos = 100, MostVolumes = 10, SyntheticSlices = 1, TracedSlices = 2;
 
     private readonly SegmenterSpec spec = SegmentationTask.SpecOf(description);
 
@@ -24,8 +26,11 @@ internal sealed class SegmentationFormat(ModelDescription description) : TaskFor
 
     public override ModelProto Build(TrainedModel model, Dictionary<string, string> metadata)
     {
-        Batch example = Input.Synthesize(SyntheticSlices);
-        ModelProto network = ModelCapture.Run(model.Module, [example.Features()], new() { DynamicAxes = Input.DynamicAxes }).Model;
+        // Tracing keeps every activation, so it takes small slices. Verify then checks the graph at the real size.
+        long[] traced = [TracedSlices, spec.Stack.Channels, UNet.ShrinkSide(spec.Stack.Height), UNet.ShrinkSide(spec.Stack.Width)];
+        using var random = new Generator(0);
+        using Tensor example = randn(traced, generator: random);
+        ModelProto network = ModelCapture.Run(model.Module, [example], new() { DynamicAxes = Input.DynamicAxes }).Model;
         var graph = new GraphBuilder([.. Input.Names, EdgeSegmenter.Logits]) { Scope = "preprocessing" };
         Value logits = graph.Inline(network, Input.Preprocess(graph))[0];
         long[] shape = [spec.Classes.Count, spec.Stack.Height, spec.Stack.Width];
@@ -38,7 +43,7 @@ internal sealed class SegmentationFormat(ModelDescription description) : TaskFor
     // Rounding may decide a pixel between two classes, so the logits are compared, and the masks only by their metrics.
     public override ExportCheck Verify(TrainedModel model, OnnxModel export, ModelExportOptions options)
     {
-        (MaskedImage[] all, string? notice) = FindImages(model, options.CalibrationData);
+        (MaskedImage[] all, string? notice) = FindImages(model, options);
         int most = spec.Neighbors > 0 ? MostVolumes : MostPhotos;
         MaskedImage[] images = [.. TensorFormat.Spread(all.Length, most).Select(index => all[index])];
         byte[] synthetic = Input.Synthesize(SyntheticSlices).Inputs.Values.Single().As<byte>();
@@ -48,7 +53,7 @@ internal sealed class SegmentationFormat(ModelDescription description) : TaskFor
         using var exported = new SegmentationPredictor(spec, RunBoth);
 
         RunBoth(synthetic);
-        var metrics = new OriginalAndExport<IReadOnlyDictionary<string, double>>(Measure(original), Measure(exported));
+        var metrics = new OriginalAndExport<IReadOnlyDictionary<string, double>>(Measure(original, "model"), Measure(exported, "export"));
         return new(difference, images.Length, metrics, SyntheticSlices, () => RunOriginal(synthetic), () => runExport(synthetic))
         {
             Notices = notice is null ? [] : [notice],
@@ -67,19 +72,24 @@ internal sealed class SegmentationFormat(ModelDescription description) : TaskFor
             return logits;
         }
 
-        IReadOnlyDictionary<string, double> Measure(SegmentationPredictor predictor) =>
-            images is [] ? new Dictionary<string, double>() : predictor.Summarize(predictor.Compare(images, new())).Metrics;
+        IReadOnlyDictionary<string, double> Measure(SegmentationPredictor predictor, string name)
+        {
+            if (images is []) return new Dictionary<string, double>();
+            var progress = new ImageProgress(options.Progress, done => $"scoring the {name}: {done} of {images.Length}");
+            MaskOverlap[] results = [.. images.SelectMany(image => progress.Count(() => predictor.Compare([image], new())))];
+            return predictor.Summarize(results).Metrics;
+        }
     }
 
     public override Predictor CreatePredictor(OnnxModel export) =>
         new SegmentationPredictor(spec, new EdgeSegmenter(export).ComputeLogits, export);
 
-    private (MaskedImage[] Images, string? Notice) FindImages(TrainedModel model, string? given)
+    private (MaskedImage[] Images, string? Notice) FindImages(TrainedModel model, ModelExportOptions options)
     {
-        if (given is not null) return (MaskedImages.ListScored(given, skipBad: false, static _ => { }, spec), null);
+        if (options.CalibrationData is { } given) return (MaskedImages.ListScored(given, skipBad: false, static _ => { }, spec), null);
         try
         {
-            var run = TaskOptions.OfRun(model.Folder);
+            var run = TaskOptions.OfRun(model.Folder) with { ImageProgress = options.Progress };
             if (run.Data == "") return ([], ExportData.NoticeOfMissingData(null));
             var data = PreparedSegmentation.Open(run.Data, ImageSettings.Of(run), spec);
             if (data.Spec.Classes.Count != spec.Classes.Count) throw new InvalidDataException($"{run.Data} has changed since the training");

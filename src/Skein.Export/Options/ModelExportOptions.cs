@@ -37,6 +37,9 @@ public sealed record ModelExportOptions
     /// </summary>
     public Workload? Workload { get; init; }
 
+    /// <summary>Takes a line every few seconds of a long pass over images or scans, on any thread. Default null.</summary>
+    public Action<string>? Progress { get; init; }
+
     /// <summary>Stops the export between its steps. No file is written.</summary>
     public CancellationToken CancellationToken { get; init; }
 }

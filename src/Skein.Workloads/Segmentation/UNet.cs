@@ -16,7 +16,7 @@ internal sealed class UNet : Layer
 {
     public const string Model = "unet";
 
-    private const int Stride = 2, Subpixels = Stride * Stride, SmallSide = 64;
+    private const int Stride = 2, Subpixels = Stride * Stride, SmallSide = 64, DeepestStride = 16;
     private const double BackgroundLogit = 3;
 
     private readonly ModuleList<Layer> encoders = [], laterals = [], decoders = [];
@@ -60,6 +60,9 @@ internal sealed class UNet : Layer
         return size;
     }
 
+    /// <summary>Returns a small side on which the network runs the same operators as on a given one.</summary>
+    public static int ShrinkSide(int side) => Math.Min(side, (2 * DeepestStride) + (side % DeepestStride));
+
     /// <summary>Maps images [n, channels, height, width] to logits [n, classes, height, width].</summary>
     public override Tensor forward(Tensor input)
     {
@@ -83,9 +86,9 @@ internal sealed class UNet : Layer
     {
         using var scope = NewDisposeScope();
         Tensor enlarged = nn.functional.interpolate(laterals[level].call(coarser), scale_factor: [Stride, Stride]);
-        // The encoder has rounded an odd side up.
-        bool isTooLarge = enlarged.size(2) > skip.size(2) || enlarged.size(3) > skip.size(3);
-        if (isTooLarge) enlarged = enlarged.narrow(2, 0, skip.size(2)).narrow(3, 0, skip.size(3));
+        // The encoder has rounded an odd side up. Counting from the end keeps the side's length out of an exported graph.
+        if (enlarged.size(2) > skip.size(2)) enlarged = enlarged.slice(2, 0, -1, 1);
+        if (enlarged.size(3) > skip.size(3)) enlarged = enlarged.slice(3, 0, -1, 1);
         return (skip + enlarged).MoveToOuterDisposeScope();
     }
 

@@ -82,6 +82,20 @@ public sealed class ExportedMaskTests : IDisposable
             [.. (one with { Gain = 1 }).Values.Take(Area).Select(static value => new SKColor((byte)value, (byte)(200 - value), 30))];
     }
 
+    // One side of 72×64 is odd at the third level, and both exceed the traced ones.
+    [Fact]
+    public async Task A_graph_that_was_traced_on_small_slices_equals_the_model_at_its_size()
+    {
+        Write(Data, Series[..4]);
+        await NewTaskTests.TrainAsync(new() { Workload = Data, Task = "segmentation", ImageSize = 72, MaxSteps = 1, RunDirectory = Run });
+
+        JsonElement export = await NewTaskTests.JsonAsync("export", Run, "--output", Onnx);
+
+        JsonElement shape = export.GetProperty("outputs")[0].GetProperty("shape");
+        Assert.Equal([-1, 3, 64, 72], shape.EnumerateArray().Select(static size => size.GetInt32()));
+        Assert.InRange(export.GetProperty("max_difference").GetDouble(), 0, 1e-4);
+    }
+
     /// <summary>Compares the masks of a prone series with other pixels, which needs padding and tiles.</summary>
     private async Task CheckTurnedCropAsync(EdgeSegmenter edge)
     {
