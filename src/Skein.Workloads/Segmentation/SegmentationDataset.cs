@@ -120,6 +120,8 @@ internal sealed class SegmentationDataset(
         view.WritePixels(pixels, store.Spec.Input, values);
         if (augments) Lighting.Change(values, patch, ref random);
         view.WriteClasses(mask, maskShape, classes);
+        // Without a spacing, a cropped image is enlarged instead of padded.
+        if (augments && store.Spec.Grid.Spacing is not null) RandomCrop.Apply(values, classes, patch, ref random);
         ArrayPool<byte>.Shared.Return(mask);
         ArrayPool<byte>.Shared.Return(pixels);
     }

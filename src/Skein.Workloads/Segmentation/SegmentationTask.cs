@@ -72,7 +72,8 @@ internal sealed class SegmentationTask : LearningTask
     public override TaskData Prepare(TaskOptions options)
     {
         InitialModel? initial = options.Initial;
-        var images = PreparedSegmentation.Open(options.Data, ImageSettings.Of(options), initial is null ? null : SpecOf(initial.Description));
+        SegmenterSpec? kept = initial is null ? null : SpecOf(initial.Description);
+        var images = PreparedSegmentation.Open(options.Data, ImageSettings.Of(options), kept);
         SegmenterSpec spec = images.Spec;
         var data = new SegmentationData(images, options);
         bool continuesModel = initial?.HasAllOutputs(spec.Classes.Count) == true;

@@ -5,6 +5,7 @@ using Skein.Data.Schemas;
 using Skein.Data.Segmentation;
 using Skein.Data.Tests.Images;
 using Skein.TestKit;
+using Skein.Training;
 using Skein.Workloads.Images;
 using Skein.Workloads.Segmentation;
 using Skein.Workloads.Tasks;
@@ -93,11 +94,43 @@ public sealed class ScanGeometryTests : IDisposable
 
         (Tensor images, Tensor masks) = training.ForEpoch(1, 1).Gather([.. Enumerable.Range(0, training.Count)], CPU);
 
-        Assert.All([images.select(1, 2), masks.to(float32)], patches =>
+        Assert.All([images.select(1, 2), masks.eq(1).to(float32)], patches =>
         {
-            Tensor halves = patches.reshape(-1, Side, 2, Side / 2).sum([1, 3]);
-            Assert.Equal(mirrors, halves.argmax(1).any().item<bool>());
+            Tensor halves = patches.reshape(-1, Side, 2, Side / 2).mean([1, 3]);
+            Tensor rise = halves.select(1, 1) - halves.select(1, 0);
+            Assert.Equal(mirrors, rise.gt(0.5).any().item<bool>());
         });
+    }
+
+    [Fact]
+    public void A_random_crop_is_centered_and_padded_and_keeps_each_pixel_with_its_class()
+    {
+        const int Height = 10;
+        HashSet<int> areas = [];
+        for (int seed = 0; seed < 40; seed++)
+        {
+            var random = new SplitMix64(seed, 0);
+            byte[] classes = [.. Enumerable.Range(0, Height * Side).Select(static at => (byte)at)];
+            float[] values = [.. classes.SelectMany(static at => new float[] { at / Side, at % Side })];
+
+            RandomCrop.Apply(values, classes, new(Height, Side, 2), ref random);
+
+            byte[] kept = Array.FindAll(classes, static label => label != MaskClasses.Ignored);
+            IEnumerable<float> expected =
+                from y in Center(kept[0] / Side, kept[^1] / Side, Height)
+                from x in Center(kept[0] % Side, kept[^1] % Side, Side)
+                from value in new float[] { y, x }
+                select value;
+            Assert.Equal(expected, values);
+            Assert.All(kept, label => Assert.Equal(label % Side, values[(2 * Array.IndexOf(classes, label)) + 1]));
+            areas.Add(kept.Length);
+        }
+
+        Assert.Contains(Height * Side, areas);
+        Assert.InRange(areas.Min(), Height * Side / 4, 2 * Height * Side / 3);
+
+        static IEnumerable<int> Center(int first, int last, int side) =>
+            Enumerable.Range(first - ((side - (last - first + 1)) / 2), side).Select(at => Math.Clamp(at, first, last));
     }
 
     [Theory]
