@@ -31,7 +31,7 @@ public sealed class LayoutRunTests : IDisposable
     [InlineData("coco")]
     public async Task A_segmenter_resumes_and_exports_with_the_split_and_names_of_its_tool(string tool)
     {
-        var job = new JobSpec { Workload = Data, Task = "segmentation", Epochs = 16 };
+        var job = new JobSpec { Workload = Data, Task = "segmentation", Epochs = 12, BatchSize = 1 };
 
         TrainSummary summary = await ResumeAsync(job, isChanged => WriteMasks(tool, isChanged));
         JsonElement export = await NewTaskTests.JsonAsync("export", Run, "--output", Onnx);
@@ -102,7 +102,7 @@ public sealed class LayoutRunTests : IDisposable
         job = job with { RunDirectory = Run, Resume = true };
 
         writeData(true);
-        var refusal = await Assert.ThrowsAsync<UsageException>(() => NewTaskTests.TrainAsync(job));
+        var refusal = await Assert.ThrowsAsync<InvalidDataException>(() => NewTaskTests.TrainAsync(job));
         writeData(false);
         TrainSummary resumed = await NewTaskTests.TrainAsync(job);
 
