@@ -28,6 +28,14 @@ internal sealed class SegmentationPredictor(SegmenterSpec spec, Func<byte[], flo
     /// <summary>Returns the predicted counterpart of <see cref="CaseReader.ReadClasses"/>.</summary>
     public byte[] Segment(CaseReader reader) => Segment(spec.Plan(reader.Outline), reader.Decode(spec));
 
+    /// <summary>Compares one image's predicted and true mask, on the calling thread.</summary>
+    public MaskOverlap MeasureOverlap(CaseReader reader)
+    {
+        var overlap = new MaskOverlap(spec.Classes.Labels);
+        overlap.Add(reader.ReadClasses(spec.Classes), Segment(reader));
+        return overlap;
+    }
+
     /// <summary>Returns the result of each image. The ranks of the options divide the work, and all get every result.</summary>
     /// <param name="images">Images with masks.</param>
     /// <param name="options">Has the ranks.</param>
@@ -42,12 +50,7 @@ internal sealed class SegmentationPredictor(SegmenterSpec spec, Func<byte[], flo
         foreach ((int at, MaskOverlap result) in results.Index()) result.Add(all.AsSpan(at * result.Sums.Length));
         return results;
 
-        (double[], VolumeOutline) CompareOne(CaseReader reader)
-        {
-            var overlap = new MaskOverlap(spec.Classes.Labels);
-            overlap.Add(reader.ReadClasses(spec.Classes), Segment(reader));
-            return (overlap.Sums, reader.Outline);
-        }
+        (double[], VolumeOutline) CompareOne(CaseReader reader) => (MeasureOverlap(reader).Sums, reader.Outline);
     }
 
     /// <summary>Sums the results of <see cref="Compare"/>.</summary>

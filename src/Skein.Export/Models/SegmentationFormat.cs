@@ -1,5 +1,6 @@
 using System.Text.Json;
 using Onnx;
+using Skein.Collectives.Memory;
 using Skein.Data.Images;
 using Skein.Data.Prediction;
 using Skein.Data.Segmentation;
@@ -7,6 +8,7 @@ using Skein.Edge;
 using Skein.Export.Capture;
 using Skein.Export.Graphs;
 using Skein.Export.Verification;
+using Skein.Training.LibTorch;
 using Skein.Workloads;
 using Skein.Workloads.Images;
 using Skein.Workloads.Segmentation;
@@ -43,9 +45,11 @@ internal sealed class SegmentationFormat(ModelDescription description) : TaskFor
     // Rounding may decide a pixel between two classes, so the logits are compared, and the masks only by their metrics.
     public override ExportCheck Verify(TrainedModel model, OnnxModel export, ModelExportOptions options)
     {
+        // The tuned allocator would keep the activations of whole slices while ONNX Runtime allocates its own.
+        if (ProcessTuning.IsOn) NativePages.ReturnLargeBlocks();
         (MaskedImage[] all, string? notice) = FindImages(model, options);
         int most = spec.Neighbors > 0 ? MostVolumes : MostPhotos;
-        MaskedImage[] images = [.. TensorFormat.Spread(all.Length, most).Select(index => all[index])];
+        MaskedImage[] images = [.. TensorFormat.Spread(all.Length, most).Select(index => all[index] with { Grid = spec.Grid })];
         byte[] synthetic = Input.Synthesize(SyntheticSlices).Inputs.Values.Single().As<byte>();
         Func<byte[], float[]> runExport = new EdgeSegmenter(export).ComputeLogits;
         using var original = new SegmentationPredictor(spec, RunOriginal);
@@ -76,7 +80,8 @@ internal sealed class SegmentationFormat(ModelDescription description) : TaskFor
         {
             if (images is []) return new Dictionary<string, double>();
             var progress = new ImageProgress(options.Progress, done => $"scoring the {name}: {done} of {images.Length}");
-            MaskOverlap[] results = [.. images.SelectMany(image => progress.Count(() => predictor.Compare([image], new())))];
+            // One thread does all of it, because each has a heap of its own.
+            MaskOverlap[] results = Array.ConvertAll(images, one => progress.Count(() => CaseReader.Read(one, predictor.MeasureOverlap)));
             return predictor.Summarize(results).Metrics;
         }
     }

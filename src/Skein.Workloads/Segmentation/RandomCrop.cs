@@ -11,7 +11,7 @@ namespace Skein.Workloads.Segmentation;
 /// </summary>
 internal static class RandomCrop
 {
-    // For each axis: the probability of a cut, and the largest share that it removes.
+    // For each axis: the probability of a cut, and the largest share that it removes. Twice the probability gains nothing.
     private const double CutShare = 0.3, MostCut = 0.5;
 
     /// <summary>Changes a patch's values [height, width, channels] and classes [height, width] in place.</summary>
