@@ -31,7 +31,7 @@ public sealed class LayoutRunTests : IDisposable
     [InlineData("coco")]
     public async Task A_segmenter_resumes_and_exports_with_the_split_and_names_of_its_tool(string tool)
     {
-        var job = new JobSpec { Workload = Data, Task = "segmentation", Epochs = 12, BatchSize = 1 };
+        var job = new JobSpec { Workload = Data, Task = "segmentation", Epochs = 40 };
 
         TrainSummary summary = await ResumeAsync(job, isChanged => WriteMasks(tool, isChanged));
         JsonElement export = await NewTaskTests.JsonAsync("export", Run, "--output", Onnx);
