@@ -26,7 +26,7 @@ internal readonly record struct ImageHeader((int Height, int Width) Size, int Or
             DicomHeader header = DicomFile.ReadHeader(file);
             try
             {
-                return DicomVolume.TurnFrames(header.Frames.FirstOrDefault(header), count: 1);
+                return DicomVolume.TurnFirstFrame(header);
             }
             catch (InvalidDataException)
             {

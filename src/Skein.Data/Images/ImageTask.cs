@@ -115,13 +115,14 @@ public sealed record ImageTask
     internal ImageScan PlanScan(ImageShape shape, bool keep, bool isDivided) =>
         new(shape, keep, SkipBadImages, Group, isDivided) { Earlier = Kept, Progress = Progress };
 
-    /// <summary>Returns the checksum that a resume compares. It omits <see cref="TestData"/>, which a resume may replace.</summary>
+    /// <summary>Returns the checksum for resumes. It omits <see cref="TestData"/>, which a resume may add or replace.</summary>
     internal uint ComputeChecksum<T>(SplitSides<T> sides, Func<T[], uint> ofSide)
     {
         uint checksum = ofSide(sides.Training);
         if (!Rules.ChecksumsHeldOutImages) return checksum;
         checksum = Append(sides.Validation);
-        return TestData is null ? Append(sides.Test) : checksum;
+        bool hasOwnTest = TestData is null && sides.Test is not [];
+        return hasOwnTest ? Append(sides.Test) : checksum;
 
         uint Append(T[] side) => BitOperations.Crc32C(0, ((ulong)checksum << 32) | ofSide(side));
     }

@@ -72,8 +72,11 @@ internal sealed record SampleOrder(long Seed, bool Shuffle, int Samples, uint? F
     }
 
     /// <summary>Describes how the samples differ from those of an earlier order; null if they are not known to.</summary>
-    public string? ChangeSince(SampleOrder saved) =>
-        Samples != saved.Samples ? $"the training data changed from {saved.Samples} to {Samples} samples"
-        : Fingerprint is { } now && saved.Fingerprint is { } before && now != before ? "the training data changed"
-        : null;
+    public string? ChangeSince(SampleOrder saved)
+    {
+        if (Samples != saved.Samples) return $"the training data changed from {saved.Samples} to {Samples} samples";
+        if (Fingerprint is null || saved.Fingerprint is null || Fingerprint == saved.Fingerprint) return null;
+        // The checksum of a user's files may cover their held-out splits too.
+        return Preprocessing is null ? "the training data changed" : "the training or held-out data changed";
+    }
 }

@@ -107,7 +107,8 @@ internal sealed class Detector : Layer
     /// <summary>Maps images [n, 3, height, width] to the candidates [n, cells, 4 + classes] of <see cref="BoxSelection"/>.</summary>
     public override Tensor forward(Tensor input)
     {
-        (int rows, int columns) = ((int)input.shape[2] / Stride, (int)input.shape[3] / Stride);
+        int rows = (int)input.shape[2] / Stride;
+        int columns = (int)input.shape[3] / Stride;
         Tensor[] heads = RunHeads(input);
         Tensor cell = PinnedMemory.Upload(tensor(new[] { 1f / columns, 1f / rows }), input.device);
         Tensor middles = PinnedMemory.Upload(tensor(ListMiddles(rows, columns), [rows * columns, 2]), input.device);
@@ -121,15 +122,22 @@ internal sealed class Detector : Layer
     public static float[] ListMiddles(int rows, int columns)
     {
         var middles = new float[rows * columns * 2];
-        for (int at = 0; at < rows * columns; at++) (middles[2 * at], middles[(2 * at) + 1]) = (at % columns + 0.5f, at / columns + 0.5f);
+        for (int at = 0; at < rows * columns; at++)
+        {
+            middles[2 * at] = (at % columns) + 0.5f;
+            middles[(2 * at) + 1] = (at / columns) + 0.5f;
+        }
+
         return middles;
     }
 
     /// <summary>Returns the boxes' offsets and logarithmic sizes [n, cells, 4], and the logits [n, cells, classes].</summary>
     public Tensor[] RunHeads(Tensor input)
     {
-        Tensor fine = stages[0].call(input), medium = stages[1].call(fine), merged = laterals[2].call(stages[2].call(medium));
-        merged = Merge(0, fine, Merge(1, medium, merged));
+        Tensor fine = stages[0].call(input);
+        Tensor medium = stages[1].call(fine);
+        Tensor coarse = laterals[2].call(stages[2].call(medium));
+        Tensor merged = Merge(0, fine, Merge(1, medium, coarse));
         return [ByCell(boxes), ByCell(classes)];
 
         Tensor ByCell(Conv2d head) => head.call(merged).to(float32).flatten(2).transpose(1, 2);

@@ -1,6 +1,7 @@
 using System.Globalization;
 using System.Numerics;
 using System.Text.Json;
+using Microsoft.Extensions.DependencyInjection;
 using Skein.Data.Detection;
 using Skein.Data.Tests.Images;
 using Skein.Edge;
@@ -28,6 +29,8 @@ public sealed class TurnedSliceTests : IDisposable
         string onnx = await TrainAndExportAsync("--task", "detection", "--image-size", "64", "--epochs", "25");
         using var edge = EdgeDetector.Open(onnx, threads: 1);
         using var file = OnnxModel.Open(onnx, threads: 1);
+        using ServiceProvider services = Serve(onnx);
+        var served = services.GetRequiredService<ServedModel>();
 
         Assert.Equal([-1, 32, 64, 3], Assert.Single(file.Inputs).Shape);
         Assert.False(edge.Distorts(64, 32));
@@ -40,7 +43,7 @@ public sealed class TurnedSliceTests : IDisposable
             {
                 string row = File.ReadLines($"{folder}/boxes.csv").First(line => line.Contains(slice.Name, StringComparison.Ordinal));
                 float[] values = [.. row.Split(',')[2..].Select(static cell => float.Parse(cell, CultureInfo.InvariantCulture))];
-                DetectedObject found = edge.Detect(slice.Draw(), slice.Height, slice.Width, slice.Axes)[0];
+                DetectedObject found = served.Detect(slice.Draw(), slice.Height, slice.Width, slice.Axes)[0];
                 Assert.Equal(slice.Label, found.Label);
                 Assert.Equal(values, [found.Score, found.X, found.Y, found.Width, found.Height], static (a, b) => Math.Abs(a - b) < 1e-2);
                 Assert.Equal([slice.Corner.X, slice.Corner.Y, Side, Side], values[1..], static (a, b) => Math.Abs(a - b) < 3);
@@ -58,13 +61,14 @@ public sealed class TurnedSliceTests : IDisposable
             TestImages.Save($"{folder}/data/{slice.Label}/{slice.Name}.dcm", slice.ToDicom().Encode());
         }
 
-        using var edge = EdgePredictor.Open(await TrainAndExportAsync("--image-size", "16", "--max-steps", "2"), threads: 1);
-        Prediction upright = edge.Predict(new Slice(1, Turn: 0).Draw(), 32, 64);
+        using ServiceProvider services = Serve(await TrainAndExportAsync("--image-size", "16", "--max-steps", "2"));
+        var served = services.GetRequiredService<ServedModel>();
+        Prediction upright = served.Predict(new Slice(1, Turn: 0).Draw(), 32, 64);
 
         foreach (Slice slice in Enumerable.Range(1, Turns - 1).Select(static turn => new Slice(1, turn)))
         {
-            Assert.Equal(upright.Probabilities, edge.Predict(slice.Draw(), slice.Height, slice.Width, slice.Axes).Probabilities);
-            Assert.NotEqual(upright.Probabilities, edge.Predict(slice.Draw(), slice.Height, slice.Width).Probabilities);
+            Assert.Equal(upright.Probabilities, served.Predict(slice.Draw(), slice.Height, slice.Width, slice.Axes).Probabilities);
+            Assert.NotEqual(upright.Probabilities, served.Predict(slice.Draw(), slice.Height, slice.Width).Probabilities);
         }
     }
 
@@ -87,6 +91,9 @@ public sealed class TurnedSliceTests : IDisposable
         Assert.Equal(["unused-file", "unused-file"], notices.Select(static notice => notice.Code));
         Assert.Equal(4, AnnotatedImages.Open($"{folder}/data", skipBad: false, notices.Add, keepsScouts: true).Length);
     }
+
+    private static ServiceProvider Serve(string onnx) =>
+        new ServiceCollection().AddLogging().AddSkeinModel(onnx, new() { Threads = 1 }).BuildServiceProvider();
 
     private void Annotate(string set, IEnumerable<Slice> slices)
     {

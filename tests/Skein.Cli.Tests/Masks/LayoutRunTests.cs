@@ -79,10 +79,34 @@ public sealed class LayoutRunTests : IDisposable
     }
 
     [Fact]
-    public Task A_classifier_resumes_only_with_its_validation_images() => ResumeAsync(new() { Workload = Data, Epochs = 2 }, isChanged =>
+    public Task A_classifier_resumes_only_with_its_validation_images() => ResumeAsync(new() { Workload = Data, Epochs = 2 }, WriteClasses);
+
+    [Fact]
+    public async Task A_resume_may_add_test_data()
     {
-        for (int at = 0; at < Images; at++) SaveImage($"{NameSplit(at)}/{"ab"[at % 2]}/{at}.png", MeasureBand(at, isChanged));
-    });
+        WriteClasses(isChanged: false);
+        for (int at = 0; at < 2; at++) SaveImage($"../new/{"ab"[at]}/{at}.png", band: 2 + at);
+        var job = new JobSpec { Workload = Data, Epochs = 2, RunDirectory = Run };
+        TrainSummary whole = await NewTaskTests.TrainAsync(job with { RunDirectory = $"{folder}/whole" });
+        await NewTaskTests.TrainAsync(job with { PauseAt = 0.5 });
+
+        TrainSummary resumed = await NewTaskTests.TrainAsync(job with { Resume = true, TestData = $"{folder}/new" });
+
+        Assert.Equal(whole.ParameterChecksum, resumed.ParameterChecksum);
+    }
+
+    [Fact]
+    public async Task A_federation_refuses_a_table_of_cases()
+    {
+        string table = $"{folder}/labels.csv";
+        string schema = $"{folder}/schema.json";
+        WriteClasses(isChanged: false);
+        File.WriteAllLines(table, ["folder,finding", "data/train/a,a", "data/train/b,b"]);
+        await InProcess.SucceedsAsync("data", "inspect", Data, "--write-schema", schema);
+
+        await InProcess.RefusesAsync(
+            "…labels.csv…reads no table of images or cases…", "federated", "simulate", table, "--schema", schema, "--run-dir", Run);
+    }
 
     [Fact]
     public Task A_detector_resumes_only_with_its_validation_boxes() =>
@@ -110,6 +134,11 @@ public sealed class LayoutRunTests : IDisposable
         Assert.Equal(whole.ParameterChecksum, resumed.ParameterChecksum);
         Assert.Equal(whole.TestMetrics, resumed.TestMetrics);
         return resumed;
+    }
+
+    private void WriteClasses(bool isChanged)
+    {
+        for (int at = 0; at < Images; at++) SaveImage($"{NameSplit(at)}/{"ab"[at % 2]}/{at}.png", MeasureBand(at, isChanged));
     }
 
     private void WriteMasks(string tool, bool isChanged)

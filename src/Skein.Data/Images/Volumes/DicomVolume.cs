@@ -42,6 +42,9 @@ internal sealed class DicomVolume(DicomFrame[] frames)
     public static VoxelOrder TurnFrames(DicomHeader header, int count) =>
         new VolumeGeometry(header.Directions, Center: default).TurnFrames([header.Size.Width, header.Size.Height, count]);
 
+    /// <summary>Returns that view given a file's header. Enhanced DICOM stores the orientation with each frame.</summary>
+    public static VoxelOrder TurnFirstFrame(DicomHeader file) => TurnFrames(file.Frames.FirstOrDefault(file), count: 1);
+
     /// <summary>Returns the index that a slice has among the frames of its file.</summary>
     public int FindFrame(int slice) => frames[slice].Index;
 

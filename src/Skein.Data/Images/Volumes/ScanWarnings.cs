@@ -51,7 +51,7 @@ internal static class ScanWarnings
         {
             if (!image.IsDicom) return ScanFlaws.None;
             DicomHeader header = image.Read(DicomFile.ReadHeader);
-            return DicomVolume.TurnFrames(header, count: 1).IsStored ? ScanFlaws.None : ScanFlaws.Unturned;
+            return DicomVolume.TurnFirstFrame(header).IsStored ? ScanFlaws.None : ScanFlaws.Unturned;
         }
         catch (InvalidDataException)
         {
@@ -82,7 +82,7 @@ internal static class ScanWarnings
                 $"this model stretches images to one shape, which distorts {images}: frame them like its training images, {Retrain}"),
             ScanFlaws.DefaultSpacing => new(NoticeCode.ImageGeometry,
                 $"the pixels of {images} measure exactly 1 mm, which gives them an unusual size for this model: if they were saved with "
-                + "an identity matrix, save them with their true spacing"),
+                + "an identity matrix, save them with their true spacing; crops whose pixels do measure 1 mm need no change"),
             _ => new(NoticeCode.ImageGeometry,
                 $"the pixel spacing of {images} is absent or implausible, so they are taken to be as wide as the model's usual scan: "
                 + "save them with their spacing in millimeters"),

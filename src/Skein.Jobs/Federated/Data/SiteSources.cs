@@ -44,6 +44,7 @@ internal sealed record SiteSources(SchemaFederation Task, OwnFiles Files, TableO
     public string? FindUnit()
     {
         if (Task.ListImages is not null) return List(groupColumn: null, notices: []).FindUnit();
+        RefuseLabelTable();
         IReadOnlyList<ImageEntry> listed = Usage.OfData(() => ImageSet.Open(Files.Train, groupColumn: null, Rules));
         listed = ImageSplits.RemoveSources(listed, notify: static _ => { });
         ImageEntry[] training = [.. listed.Where(static image => image.Split is null or RowRole.Training)];
@@ -88,6 +89,7 @@ internal sealed record SiteSources(SchemaFederation Task, OwnFiles Files, TableO
 
     private SiteSplit ReadImages(PartyFile training)
     {
+        RefuseLabelTable();
         if (Options.IsolatesRows) Usage.Refusing(Usage.IsBadDataOrArgument, CheckListing);
         SplitSides<ImageEntry> images = Usage.OfData(() => ListImages(training.Roles?.Group));
         if (!Rules.SharesHoldOut)
@@ -98,6 +100,17 @@ internal sealed record SiteSources(SchemaFederation Task, OwnFiles Files, TableO
         return ReadSides(images, training, Task.Read);
 
         void CheckListing() => PrivateImages.CheckListing(ImageSet.Open(Named.Data, groupColumn: null, Rules));
+    }
+
+    private void RefuseLabelTable()
+    {
+        foreach (string? path in (string?[])[Named.Data, Named.Test])
+        {
+            if (path is null || !ImageTable.IsOne(path)) continue;
+            throw new UsageException(
+                $"{path} is not a folder or shard of images, and a federation reads no table of images or cases: put each image or "
+                + "patient into a folder that is named after its class");
+        }
     }
 
     private SiteSplit ReadListed(PartyFile training)

@@ -20,9 +20,10 @@ internal sealed class PartyBoxes(DataSchema schema, ImageShape shape, DetectionL
     public PartyListing List(string path, ImageTask task, List<Notice> notices)
     {
         DetectionTask.CheckGroupColumn(task.GroupColumn);
-        AnnotatedImage[] all = AnnotatedImages.Open(
-            path, task.SkipBadImages, notices.Add, isolates: task.IsolatesImages, keepsScouts: !task.Rules.LeavesOutScouts);
-        AnnotatedImage[]? testData = task.TestData is null ? null : ListScored(task.TestData, task.SkipBadImages, notices.Add);
+        bool keepsScouts = !task.Rules.LeavesOutScouts;
+        AnnotatedImage[] all =
+            AnnotatedImages.Open(path, task.SkipBadImages, notices.Add, isolates: task.IsolatesImages, keepsScouts: keepsScouts);
+        AnnotatedImage[]? testData = task.TestData is null ? null : ListScored(task.TestData, task.SkipBadImages, notices.Add, keepsScouts);
         SplitSides<AnnotatedImage> sides = AnnotatedImage.ChooseSplits(all, testData, task, notices.Add);
         if (sides.Training is []) throw new InvalidDataException($"{path} has no annotated training image: name the folder to train on");
         ShapeCheck.CheckTraining(sides.Training, shape, notices.Add);
@@ -34,13 +35,13 @@ internal sealed class PartyBoxes(DataSchema schema, ImageShape shape, DetectionL
     /// <summary>Reads the images that <c>skein evaluate</c> would score.</summary>
     public PartySamples ReadScored(PartyFile file)
     {
-        AnnotatedImage[] images = ListScored(file.Path, file.Options.SkipBadRows, file.Notice);
+        AnnotatedImage[] images = ListScored(file.Path, file.Options.SkipBadRows, file.Notice, keepsScouts: false);
         string? groups = ImageGroups.AssignPatients(ListEntries(images), file.Roles?.Group, file.Notice);
         return Read(images, groups, file);
     }
 
-    private static AnnotatedImage[] ListScored(string path, bool skipBad, Action<Notice> notify) =>
-        AnnotatedImage.CreateSources(notify).ChooseScored(AnnotatedImages.Open(path, skipBad, notify));
+    private static AnnotatedImage[] ListScored(string path, bool skipBad, Action<Notice> notify, bool keepsScouts) =>
+        AnnotatedImage.CreateSources(notify).ChooseScored(AnnotatedImages.Open(path, skipBad, notify, keepsScouts: keepsScouts));
 
     private static ImageEntry[] ListEntries(AnnotatedImage[] images) => Array.ConvertAll(images, static image => image.Entry);
 
