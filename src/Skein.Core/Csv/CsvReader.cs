@@ -33,6 +33,7 @@ public sealed class CsvReader : IDisposable
         char? trained = settings.Trained?.Separator;
         bool hasTrained = trained is { } known && head.IndexOfAny((byte)known, (byte)'\n') is >= 0 and var at && head[at] == known;
         Separator = settings.Separator ?? (hasTrained ? trained!.Value : Detect(head, settings));
+        if (settings is { Separator: null, Table: { } table } && !hasTrained) Separator = FollowTable(Separator, head, table);
     }
 
     /// <summary>The position in the file.</summary>
@@ -181,6 +182,16 @@ public sealed class CsvReader : IDisposable
     {
         int end = text.IndexOfAny("\r\n"u8);
         return end < 0 ? text : text[..(end + 1)];
+    }
+
+    // A single row such as "1,a;b" fits two separators.
+    private static char FollowTable(char own, ReadOnlySpan<byte> head, ITableLayout table)
+    {
+        ReadOnlySpan<byte> line = TakeFirstLine(head);
+        bool hasRival = false;
+        foreach (byte separator in "\t;|,"u8) hasRival |= separator != own && line.Contains(separator);
+        if (!hasRival || head.Count((byte)'\n') >= CsvTable.FewRecords || table.JoinFirstRows() is not { } start) return own;
+        return line.Count((byte)start.Separator) + 1 == start.Table.Header.Width ? start.Separator : own;
     }
 
     // The separator that gives the most records one width. Commas lose ties, because they are also decimal marks.

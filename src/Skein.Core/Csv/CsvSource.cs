@@ -86,7 +86,7 @@ internal sealed class CsvSource
         (this.open, this.name, this.settings) = (open, name, settings with { Separator = reader.Separator });
         Table = new CsvTable(reader, name, settings, keepsRowNames: true);
         IsUnquoted = reader.Blocks.Style.Quote == QuoteStyle.NoQuote;
-        footer = new(() => ReadRecords(null), NoteFooter);
+        footer = new(() => ReadRecords(null), NoteFooter) { HasOtherFiles = settings.Table is not null };
         endOfValues = new(FindEndOfValues);
     }
 

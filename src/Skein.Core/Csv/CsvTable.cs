@@ -6,6 +6,10 @@ namespace Skein.Data.Csv;
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class CsvTable
 {
+    /// <summary>A file with fewer records may be too short to show its layout.</summary>
+    internal const int FewRecords = 20;
+
+    private readonly string[][] headerRecords;
     private readonly string name;
     private readonly long firstLine;
     private readonly bool quotesEverything, quotesAllText, keepsMissingWords, dropsOpeningQuotes;
@@ -28,7 +32,10 @@ public sealed class CsvTable
         if (reader.Count > 0 && reader.WidthOf(0).Fields == 0) throw new InvalidDataException(FindProblem(reader, 0));
         string[][] sample = [.. Enumerable.Range(0, Math.Min(reader.Count, 200)).Select(reader.FieldsOf)];
         bool quotesFirstField = sample.Length > 1 && reader.WidthOf(1).Fields > 0 && reader.IsQuoted(1, 0);
+        IsWholeFile = reader.Blocks.IsLast;
         Header = new TableHeader(sample, name, settings, quotesFirstField, keepsRowNames);
+        if (IsWholeFile && settings.Table is { } table) Header = FollowTable(Header, sample, table);
+        headerRecords = sample[..Header.Records];
         firstLine = Header.Records == 0 ? 0 : reader.LineOf(Header.Records - 1) + 1;
         string[][] evidence = settings.IsolatesRows ? sample[..Header.Records] : sample;
         quotesEverything = !settings.IsolatesRows && sample.Index().All(row =>
@@ -58,6 +65,9 @@ public sealed class CsvTable
 
     /// <summary>The note for a number whose mark the file leaves open, or null.</summary>
     internal Notice? MarkDoubt { get; }
+
+    /// <summary>Whether the file ends with the block from which its layout was detected.</summary>
+    internal bool IsWholeFile { get; }
 
     /// <summary>Each column's own evidence.</summary>
     internal MarkSample[] MarkSamples { get; }
@@ -108,6 +118,21 @@ public sealed class CsvTable
     {
         ReadOnlySpan<char> cell = reader[record, field];
         return quotesWords[field] && CellText.IsMissing(cell) && !reader.IsQuoted(record, field) ? default : cell;
+    }
+
+    private static TableHeader FollowTable(TableHeader own, string[][] sample, ITableLayout table)
+    {
+        bool isPlain = own.Findings.Count == 0 && sample is [var names, var values, ..] && values.Length == names.Length
+            && Array.Exists(values, static cell => NumberParser.IsNumber(cell));
+        if (isPlain || sample.Length >= FewRecords || table.JoinFirstRows()?.Table is not { } start) return own;
+
+        string[][] expected = start.headerRecords;
+        bool startsAlike = sample.Length >= expected.Length && expected.Zip(sample).All(static two => two.First.SequenceEqual(two.Second));
+        if (!startsAlike) return own;
+        if (start.Header.UnnamedFields is not { } fields) return start.Header;
+
+        bool mayLackHeader = own.UnnamedFields is not null || sample.Length == 1;
+        return mayLackHeader && sample[0].Length == fields ? start.Header : own;
     }
 
     private bool QuotesWords(CsvReader reader, string[][] sample, int field)

@@ -17,6 +17,7 @@ internal delegate ReadOnlySpan<char> ColumnCell(int row);
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class NumberParser(char mark = '\0', char fallback = '.')
 {
+    private const int LongestFormatted = 48;
     private const string Signs = "$€£¥₹%", Decoration = " \t\u00A0\u202F" + Signs, Dashes = "-\u2013\u2014\u2212\uFF0D";
     private static readonly SearchValues<char> AnySign = SearchValues.Create(Signs + "\uFF04\uFF05");
 
@@ -26,8 +27,11 @@ public sealed class NumberParser(char mark = '\0', char fallback = '.')
     /// <summary>The decimal mark, or 0 while it is unknown.</summary>
     internal char Mark => mark;
 
-    /// <summary>Takes the mark that the first number with one suggests, or 0, and returns the mark of the whole column.</summary>
-    private Func<char, char>? Settle { get; init; }
+    /// <summary>Whether any cell so far had a currency or percent sign.</summary>
+    internal bool HasSeenSign { get; private set; }
+
+    /// <summary>Takes the mark that the first number with one suggests, or 0, and whether both fit. Returns the column's mark.</summary>
+    private Func<char, bool, char>? Settle { get; init; }
 
     /// <summary>If set, <c>450,-</c> is negative, as under data rules 1 to 5, and this is called for each such number.</summary>
     private Action? OnDashAsMinus { get; init; }
@@ -66,6 +70,7 @@ public sealed class NumberParser(char mark = '\0', char fallback = '.')
     public bool TryParse(ReadOnlySpan<char> cell, out double value)
     {
         if (mark != 0 && TryParsePlain(cell, mark, out value)) return true;
+        if (!HasSeenSign && cell.Length <= LongestFormatted && cell.ContainsAny(AnySign)) HasSeenSign = true;
         if (!HasDashedCents(cell)) return TryParseAsWritten(cell, out value);
         if (OnDashAsMinus is null) return TryParseAsWritten(cell.TrimEnd(Decoration).TrimEnd(Dashes), out value);
         bool isNumber = TryParseAsWritten(cell, out value);
@@ -92,12 +97,12 @@ public sealed class NumberParser(char mark = '\0', char fallback = '.')
         if (!cell.ContainsAny('.', ',')) return TryParse(cell, '.', out value);
         bool point = TryParse(cell, '.', out _), comma = TryParse(cell, ',', out _);
         char own = point && comma && cell.Contains(',') ? fallback : point ? '.' : comma ? ',' : '\0';
-        if (point || comma) mark = Settle?.Invoke(own) ?? own;
+        if (point || comma) mark = Settle?.Invoke(own, point && comma) ?? own;
         return mark != 0 && TryParse(cell, mark, out value);
     }
 
     /// <summary>Returns a parser in the same state, which leaves an unknown mark to <see cref="Settle"/> if that is given.</summary>
-    internal NumberParser Copy(Func<char, char>? settle = null, Action? onDashAsMinus = null) =>
+    internal NumberParser Copy(Func<char, bool, char>? settle = null, Action? onDashAsMinus = null) =>
         new(mark, fallback) { Settle = settle, OnDashAsMinus = onDashAsMinus ?? OnDashAsMinus };
 
     /// <summary>Returns the currency or percent sign of a number, or 0 if it has none.</summary>
@@ -164,7 +169,7 @@ public sealed class NumberParser(char mark = '\0', char fallback = '.')
 
     private static bool TryParse(ReadOnlySpan<char> cell, char point, out double value) =>
         TryParsePlain(cell, point, out value)
-        || (cell.Length is > 0 and <= 48 && !cell.ContainsAny(NotInNumbers) && TryParseFormatted(cell, point, out value));
+        || (cell.Length is > 0 and <= LongestFormatted && !cell.ContainsAny(NotInNumbers) && TryParseFormatted(cell, point, out value));
 
     private static bool TryParseFormatted(ReadOnlySpan<char> cell, char point, out double value)
     {

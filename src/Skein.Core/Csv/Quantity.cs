@@ -20,6 +20,9 @@ internal readonly ref partial struct Quantity
     /// <summary>The text around the number, so that <c>EUR 12</c> and <c>12 EUR</c> have the same unit.</summary>
     public string Unit => string.Concat(Prefix, Gap, Suffix);
 
+    /// <summary>Whether the number has two readings, as 1.250 has.</summary>
+    public bool FitsBothMarks => Number.ContainsAny('.', ',') && TryParse('.', out _) && TryParse(',', out _);
+
     private ReadOnlySpan<char> Prefix { get; init; }
 
     private ReadOnlySpan<char> Suffix { get; init; }

@@ -14,6 +14,9 @@ internal sealed partial class TableFooter(Func<IEnumerable<(long Number, string[
     private readonly Lock gate = new();
     private long? start;
 
+    /// <summary>Whether the table has other files, so that a total may be that of a single row.</summary>
+    public bool HasOtherFiles { get; init; }
+
     /// <summary>Returns the number of the footer's first row, or <see cref="long.MaxValue"/> if a batch cannot contain any of it.</summary>
     /// <param name="lastRow">The last row of the batch.</param>
     /// <param name="later">The rows after the batch, if they can be read without those before them.</param>
@@ -53,8 +56,9 @@ internal sealed partial class TableFooter(Func<IEnumerable<(long Number, string[
         }
 
         if (notes > MaxNotes) return long.MaxValue;
+        int fewestRows = HasOtherFiles ? 1 : MinSamples;
         // The sums include the last row. Exports round each cell, so the totals are not exact.
-        bool hasTotals = rows > MinSamples && IsLabeledTotal(last.Cells) && Enumerable.Range(0, last.Cells.Length).Any(at =>
+        bool hasTotals = rows > fewestRows && IsLabeledTotal(last.Cells) && Enumerable.Range(0, last.Cells.Length).Any(at =>
             ValueOf(last.Cells, at) is not 0 and var total && Math.Abs(columns[at].Sum - (2 * total)) <= 1e-3 * Math.Abs(total));
         if (hasTotals) notify(last.Number, "a row of totals");
         if (notes > 0) notify(firstNote, $"{Plural.Count(notes, "row")} of notes");

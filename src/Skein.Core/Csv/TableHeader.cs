@@ -62,7 +62,8 @@ public sealed class TableHeader
         }
 
         // A later file may start with a row of placeholders.
-        HasUnitsRow = isNamed && hasHeader is null && StartsWithUnits(rows) && settings.Table?.HasUnitsRow() != false;
+        HasUnitsRow = isNamed && hasHeader is null && StartsWithUnits(rows)
+            && settings.Table?.JoinFirstRows()?.Table.Header.HasUnitsRow != false;
         if (HasUnitsRow)
         {
             notices.Add(NoticeCode.TableLayout, $"skipped a row of units below the header of {file} (--header true reads it as data)");

@@ -61,6 +61,7 @@ internal sealed class BatchConverter(
             if (options.IsolatesRows) RefuseOtherNotation(at, batch, row);
             if (!options.SkipBadRows) throw BadCell(at, batch, row);
             if (options.ReadsMembers) NoteSkippedWord(at, batch.Columns[at].TextOf(row));
+            NoteSkippedMark(spec, batch.Columns[at], row);
             (bad ??= new bool[batch.Count])[row] = true;
         })))];
         if (Array.FindIndex(specs, static spec => spec.IsWeight) is >= 0 and var weights)
@@ -88,6 +89,13 @@ internal sealed class BatchConverter(
         if (hasNotedWord[at] || !Placeholders.MayBe(text) || !firstValues.Repeats(indices[at], text)) return;
         hasNotedWord[at] = true;
         notify(Placeholders.NoteSkipped(text, options));
+    }
+
+    private void NoteSkippedMark(ColumnSpec spec, Cells cells, int row)
+    {
+        if (spec.Kind != ColumnKind.Number || options.DecimalMark is not null || cells.Text is null) return;
+        ReadOnlySpan<char> text = cells.TextOf(row);
+        if (NumberParser.IsNumber(text) && !cells.Numbers.TryParse(text, out _)) notify(LateMarks.NoteSkipped(spec.Name));
     }
 
     // Skipping such a cell would leave those that fit both notations, and misread them.
@@ -217,7 +225,8 @@ internal sealed class BatchConverter(
 
         double[] numbers = GC.AllocateUninitializedArray<double>(count);
         ColumnUnit? unit = units[at];
-        if (kind == ColumnKind.Number && unit is null && cells.TryParseAll?.Invoke(numbers) == true) return new(name, kind, numbers);
+        bool isParsed = kind == ColumnKind.Number && unit is null && cells.TryParseAll?.Invoke(numbers) == true;
+        if (isParsed && !(options.ReadsMembers && cells.Numbers.HasSeenSign)) return new(name, kind, numbers);
         if (cells.Typed?.Kind == ColumnKind.WholeNumber && kind == ColumnKind.Number)
         {
             ReadOnlySpan<long?> stored = cells.Typed.Integers;
@@ -241,6 +250,8 @@ internal sealed class BatchConverter(
                 _ when unit is not null && ColumnUnit.Applies(text) => ReadQuantity(at, unit, text, out value),
                 _ => CellConverter.ReadNumber(text, cells.Numbers, out value),
             };
+            // $5 is a number, but not in a column of R$.
+            if (options.ReadsMembers && NumberParser.SignOf(text) != 0) problem ??= FindMemberUnit(at, text)?.Explain(text);
             if (problem is not null && kind == ColumnKind.Number && TryReadTime(at, text, ref value)) continue;
             if (problem is not null && options.ReadsMembers && TryReadMember(at, text, ref value)) continue;
             if (problem is not null) reject(row);
@@ -282,6 +293,8 @@ internal sealed class BatchConverter(
         if (FindMemberUnit(at, text) is not { } unit) return false;
         if (!isNoted[at]) notify(firstValues.DescribeUnit(indices[at]));
         isNoted[at] = true;
+        bool isGuessed = unit.DecimalMark is null && Quantity.TrySplit(text, out Quantity quantity) && quantity.FitsBothMarks;
+        if (isGuessed) notify(LateMarks.NoteGuess(specs[at].Name));
         value = unit.Read(text);
         return !double.IsNaN(value);
     }

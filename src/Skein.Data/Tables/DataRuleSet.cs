@@ -52,6 +52,7 @@ internal sealed record DataRuleSet(int Version)
     public bool InfersUnits => Since(6);
     public bool ReadsDashedCents => Since(6);
     public bool SettlesNotationPerTable => Since(7);
+    public bool InfersKeysFromValues => Since(7);
 
     // The split of images and texts. The earlier draws are in the Compatibility folders.
     public bool SharesHoldOut => Since(6);

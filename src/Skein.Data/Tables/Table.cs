@@ -443,17 +443,20 @@ public sealed class Table
 
     private Notice[] FindingsOf(ReadingGroup group)
     {
-        Noticed[] all = group.AllGather(new Noticed(
-            source.Notices,
-            [.. Slices.SelectMany(static slice => slice.Reader.ReadingNotices, static (slice, notice) =>
-                KeyValuePair.Create(slice.Reader.Name, notice)).DistinctBy(static pair => pair.Value).Take(MaxReadingNotices)],
-            [.. conversionNotices.Keys],
-            Options.Evidence?.Used.List() ?? []));
+        // Two notices of a cause show that it recurs.
+        IEnumerable<KeyValuePair<string, Notice>> local = Readers
+            .SelectMany(static reader => reader.ReadingNotices, static (reader, notice) => KeyValuePair.Create(reader.Name, notice))
+            .GroupBy(static pair => FooterNotices.FindCause(pair.Value))
+            .Take(MaxReadingNotices)
+            .SelectMany(static same => same.Take(2));
+        UsedMark[] marks = Options.Evidence?.Used.List() ?? [];
+        Noticed[] all = group.AllGather(new Noticed(source.Notices, [.. local], [.. conversionNotices.Keys], marks));
+        IEnumerable<Notice> ofFiles =
+            all.SelectMany(static rank => rank.ByFile).GroupBy(static pair => pair.Key, static pair => pair.Value).SelectMany(InOrder);
         return ColumnNotices.Merge(
         [
             .. all.SelectMany(static rank => rank.Listing).Distinct(), .. Schema.Notices,
-            .. all.SelectMany(static rank => rank.ByFile).GroupBy(static pair => pair.Key, static pair => pair.Value).SelectMany(InOrder)
-                .Distinct().Take(MaxReadingNotices),
+            .. FooterNotices.Merge(ofFiles).Take(MaxReadingNotices),
             .. UsedMarks.DescribeConflict(all.SelectMany(static rank => rank.Marks)),
             .. InOrder(all.SelectMany(static rank => rank.Conversion)),
         ]);

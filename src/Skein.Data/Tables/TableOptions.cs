@@ -106,6 +106,9 @@ public sealed record TableOptions
     /// <summary>Whether a file that leaves its notation open follows the others. Under data rules 1 to 6, it decides alone.</summary>
     internal bool SettlesNotationPerTable { get; init; } = true;
 
+    /// <summary>Whether serial numbers and codes are recognized under any name, and a name that decides a type gets a note.</summary>
+    internal bool InfersKeysFromValues { get; init; }
+
     /// <summary>The evidence of the table's other files, or null. A <see cref="Table"/> sets it for its readers.</summary>
     internal TableEvidence? Evidence { get; init; }
 
@@ -251,5 +254,6 @@ public sealed record TableOptions
         InfersUnits = rules.InfersUnits,
         ReadsDashedCents = rules.ReadsDashedCents,
         SettlesNotationPerTable = rules.SettlesNotationPerTable,
+        InfersKeysFromValues = rules.InfersKeysFromValues,
     };
 }

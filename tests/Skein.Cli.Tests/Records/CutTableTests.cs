@@ -1,3 +1,4 @@
+using System.ComponentModel.DataAnnotations.Schema;
 using System.Globalization;
 using System.Text.RegularExpressions;
 using Skein.Data;
@@ -7,10 +8,14 @@ namespace Skein.Cli.Tests;
 /// <summary>A table's values and notes depend neither on how it is cut into files nor on the language of its columns.</summary>
 public sealed partial class CutTableTests : IDisposable
 {
-    private const int Rows = 1000;
+    private const int Rows = 1000, Keys = 4;
 
-    private static readonly string[] English = ["Amount", "Stock", "Rain", "Wind", "Speed", "Fee", "Day", "Stamp"];
-    private static readonly string[] Foreign = ["Betrag", "庫存", "pluie", "ветер", "velocidade", "opłata", "päivä", "zaman"];
+    private static readonly string[] English =
+        ["Amount", "Stock", "Rain", "Wind", "Speed", "Fee", "Day", "Stamp", "userId", "PolicyNumber", "zip", "order_date"];
+
+    private static readonly string[] Foreign =
+        ["Betrag", "庫存", "pluie", "ветер", "velocidade", "opłata", "päivä", "zaman", "Nutzer", "Vertrag", "PLZ", "bestellt"];
+
     private static readonly NumberFormatInfo German = new() { NumberDecimalSeparator = ",", NumberGroupSeparator = "." };
     private static readonly TableOptions WithGaps = new() { Missing = ["mq"] };
 
@@ -39,19 +44,38 @@ public sealed partial class CutTableTests : IDisposable
         TableWriter.Convert(table, TableProfile.Infer(table), converted);
         Assert.Equal(truth, ReadAsTraining(converted));
 
-        Assert.Equal(truth, await MapAsync(Write(truth, English, files, random), WithGaps));
+        Assert.Equal(truth, await MapAsync(renamed, WithGaps));
     }
 
     [Fact]
     public async Task Map_names_a_placeholder_instead_of_skipping_its_rows()
     {
         var random = new Random(5);
-        string input = Write(Generate(random), English, 20, random);
+        string input = Write(Generate(random), Foreign, 20, random);
 
         Exception error = await Assert.ThrowsAnyAsync<Exception>(() => MapAsync(input, new()));
 
         Assert.Contains("Reading.Missing = [\"mq\"]", error.Message, StringComparison.Ordinal);
         Assert.DoesNotContain("SkipBadRows", error.Message, StringComparison.Ordinal);
+    }
+
+    [Theory]
+    [InlineData(1)]
+    [InlineData(Rows)]
+    public async Task Map_refuses_a_stray_currency(int files)
+    {
+        var random = new Random(6);
+        Report[] rows = Generate(random);
+        rows[0] = rows[0] with { Fee = 9999 };
+        string input = Write(rows, Foreign, files, random);
+        string first = Path.Combine(input, "0.csv");
+        string text = await File.ReadAllTextAsync(first, TestContext.Current.CancellationToken);
+        text = text.Replace("R$ 9.999", "$5", StringComparison.Ordinal);
+        await File.WriteAllTextAsync(first, text, TestContext.Current.CancellationToken);
+
+        Exception error = await Assert.ThrowsAnyAsync<Exception>(() => MapAsync(input, WithGaps));
+
+        Assert.Contains("'$5' is not a number in the column's unit 'R$'", error.Message, StringComparison.Ordinal);
     }
 
     // Few amounts have cents, and no stock has: most small files prove nothing.
@@ -72,7 +96,14 @@ public sealed partial class CutTableTests : IDisposable
 
     private static string Spell(Report row) => string.Join(';',
         Spell(row.Amount), Spell(row.Stock), Spell(row.Rain), Spell(row.Wind), $"{Spell(row.Speed)} km/h", $"R$ {Spell((double)row.Fee)}",
-        FormattableString.Invariant($"{row.Day:dd/MM/yyyy};{row.Stamp:yyyyMMddHHmmss}"));
+        FormattableString.Invariant($"{row.Day:dd/MM/yyyy};{row.Stamp:yyyyMMddHHmmss}"), SpellKeys(row));
+
+    private static string SpellKeys(Report row)
+    {
+        long serial = row.Stamp.Ticks / TimeSpan.TicksPerHour;
+        string extension = serial % 50 == 0 ? "-6789" : "";
+        return FormattableString.Invariant($"{serial};{serial * 3 / 2};{70_000 + row.Speed}{extension};{row.Day.ToOADate()}");
+    }
 
     private static string Spell(double? number) => number?.ToString("#,0.##", German) ?? "mq";
 
@@ -89,7 +120,8 @@ public sealed partial class CutTableTests : IDisposable
     {
         Table share = Table.Open(path, WithGaps.Under(DataRuleSet.Latest)).ShareOf(ReadingGroup.Alone);
         List<Report> rows = [];
-        foreach (TableBatch batch in share.Read([.. TableProfile.Infer(share).Columns.Select(static column => column.ToSpec())]))
+        ColumnSpec[] members = [.. TableProfile.Infer(share).Columns.SkipLast(Keys).Select(static column => column.ToSpec())];
+        foreach (TableBatch batch in share.Read(members))
         {
             rows.AddRange(Enumerable.Range(0, batch.RowCount).Select(row => ToReport([.. batch.Columns.Select(one => one.Numbers[row])])));
         }
@@ -134,5 +166,12 @@ public sealed partial class CutTableTests : IDisposable
     }
 
     private sealed record Report(
-        double Amount, int Stock, double? Rain, double? Wind, int Speed, decimal Fee, DateTime Day, DateTime Stamp);
+        [property: Column("Betrag")] double Amount,
+        [property: Column("庫存")] int Stock,
+        [property: Column("pluie")] double? Rain,
+        [property: Column("ветер")] double? Wind,
+        [property: Column("velocidade")] int Speed,
+        [property: Column("opłata")] decimal Fee,
+        [property: Column("päivä")] DateTime Day,
+        [property: Column("zaman")] DateTime Stamp);
 }

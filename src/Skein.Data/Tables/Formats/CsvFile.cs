@@ -9,6 +9,7 @@ internal sealed class CsvFile : FileReader
     private readonly CsvSource source;
     private readonly bool holdsRecords;
     private bool? contradictsTable;
+    private LateMarks? lateMarks;
 
     public CsvFile(DataFile file, TableOptions options) : base(file.Name, options, file.Folder)
     {
@@ -37,8 +38,11 @@ internal sealed class CsvFile : FileReader
         IsUnquoted = source.IsUnquoted;
         TableHeader header = source.Table.Header;
         (Names, IndexColumn, UnnamedFields) = (header.Names, header.IndexColumn, header.UnnamedFields);
-        Notices = options.Evidence is null ? Layout.Findings : header.Findings;
+        bool isInDoubt = options.Evidence is null && Layout.MarkDoubt is not null && SearchMarks() is not { ByColumn.Count: > 0 };
+        Notices = isInDoubt ? Layout.Findings : header.Findings;
     }
+
+    public CsvSource Source => source;
 
     public CsvTable Layout => source.Table;
 
@@ -104,10 +108,27 @@ internal sealed class CsvFile : FileReader
     protected override NumberParser Detect(int column, int? rows, Func<int, ReadOnlySpan<char>> text)
     {
         MarkSample own = SampleMark(column);
-        if (Options is not { Evidence: { } table, DecimalMark: null } || own == default) return Layout.Numbers[column].Copy();
+        // Without a mark from the other columns, the parser asks at its first number with one.
+        bool canWait = own == default && (Layout.IsWholeFile || Layout.Numbers[column].Mark == 0);
+        if (Options is not { Evidence: { } table, DecimalMark: null } || canWait) return Layout.Numbers[column].Copy();
         char mark = own.Proven != 0 ? own.Proven : ChooseMark(column, table);
         table.Used.Add(Names[column], mark, Name);
         return mark == 0 ? Layout.Numbers[column].Copy() : new(mark);
+    }
+
+    protected override char FindLateMark(int column, bool fitsBoth)
+    {
+        if (SearchMarks() is not { } late) return '\0';
+        char mark = late.Choose(Names[column], source.Separator);
+        bool isRisky = late.HasReachedLimit || late.ByColumn.Count > 0 || source.Separator == ';';
+        if (mark == 0 && fitsBoth && isRisky && Layout.MarkDoubt is null) Notify(LateMarks.NoteGuess(Names[column]));
+        return mark;
+    }
+
+    private LateMarks? SearchMarks()
+    {
+        if (holdsRecords || Options is not { SettlesNotationPerTable: true, IsolatesRows: false }) return null;
+        return lateMarks ??= Options.Evidence?.SearchMarks(source.Separator) ?? LateMarks.Search(Layout.IsWholeFile ? [] : [source]);
     }
 
     // As in a single file, the column itself counts first, then a model's training data, and then the other columns.
@@ -123,6 +144,7 @@ internal sealed class CsvFile : FileReader
         if (TrainedMarkOf(column) is not null) return ofFile;
 
         (char ofTable, Notice? doubt) = table.FindSharedMark(source.Separator);
+        if (ofTable == 0 && ofFile == 0) ofTable = FindLateMark(column, fitsBoth: true);
         if (ofTable != 0) return ofTable;
         if (Layout.MarkDoubt is not null) Notify(doubt ?? Layout.MarkDoubt);
         return ofFile;

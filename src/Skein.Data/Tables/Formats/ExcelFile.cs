@@ -79,7 +79,10 @@ internal sealed class ExcelFile : FileReader
                 $"reading the sheet '{sheets[sheet].Name}' of {Name}, which has {all} (--sheet selects another)"), .. header.Findings];
         footer = new(
             () => DataRows(keepsEmpty: false).Select(static row => (row.Number, Array.ConvertAll(row.Cells, Spell))),
-            NoteFooter);
+            NoteFooter)
+        {
+            HasOtherFiles = options.Evidence is not null,
+        };
         string[][] sample = sheets[sheet].Sample[header.Records..];
         marks = DetectMarks(sample);
         object?[][] stored = sheets[sheet].Cells[header.Records..];

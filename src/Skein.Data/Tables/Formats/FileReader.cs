@@ -105,6 +105,11 @@ internal abstract class FileReader(string name, TableOptions options, string fol
     /// <summary>The decimal mark that a column had in a model's training data, if it can apply to this file's values.</summary>
     protected virtual char? TrainedMarkOf(int column) => options.Trained?.Find(Names[column])?.DecimalMark;
 
+    /// <summary>Returns the mark that later rows prove for a column, or 0.</summary>
+    /// <param name="column">A column whose first rows prove none.</param>
+    /// <param name="fitsBoth">Whether the number that is being read allows both marks, so that a guess may need a note.</param>
+    protected virtual char FindLateMark(int column, bool fitsBoth) => '\0';
+
     protected Cells CellsOf(int index, Column column)
     {
         if (column.Digits is { } digits && !options.RoundsDecimals) return new(null, row => digits[row], new NumberParser('.'));
@@ -168,10 +173,11 @@ internal abstract class FileReader(string name, TableOptions options, string fol
         char? proven = null;
         return parser.Copy(Settle, CreateDashNotifier(column));
 
-        char Settle(char own)
+        char Settle(char own, bool fitsBoth)
         {
             proven ??= FindProvenMark(column);
             char mark = proven.Value;
+            if (mark == 0) mark = FindLateMark(column, fitsBoth);
             if (mark == 0) mark = own != 0 && !settlesLate ? own : SearchMark(column);
             if (Separator is not null || StoresText(column)) options.Evidence?.Used.Add(Names[column], mark, name);
             return mark;

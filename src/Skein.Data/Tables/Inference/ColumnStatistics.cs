@@ -32,6 +32,9 @@ internal sealed partial class ColumnStatistics(string name, int columns, bool? d
     /// <inheritdoc cref="TableOptions.InfersFormatsAlike"/>
     public bool InfersFormatsAlike { get; init; }
 
+    /// <inheritdoc cref="TableOptions.InfersKeysFromValues"/>
+    public bool InfersKeysFromValues { get; init; }
+
     public string Name => name;
     public long Missing => seen.Missing;
     public long Values => seen.Values;
@@ -42,6 +45,7 @@ internal sealed partial class ColumnStatistics(string name, int columns, bool? d
     public long Vectors => seen.Vectors;
     public long Words => seen.Words;
     public long OtherNotation => seen.OtherNotation;
+    public bool HasFractions => seen.Fractions > 0;
     public double Min { get; private set; } = double.PositiveInfinity;
     public double Max { get; private set; } = double.NegativeInfinity;
     public Spellings Spellings { get; } = new(CapacityFor(columns) / 16);

@@ -14,6 +14,9 @@ internal sealed partial class Spellings(int capacity)
     /// <summary>The only value, or null if there are none or several.</summary>
     public string? Sole => values is [var only] ? only : null;
 
+    /// <summary>Returns whether there are values, and all match a pattern.</summary>
+    public bool AllMatch(Regex pattern) => values.Count > 0 && values.TrueForAll(pattern.IsMatch);
+
     public void Add(ReadOnlySpan<char> text)
     {
         if (values.Count < capacity && text.Length <= MaxLength && known.Add(text)) values.Add(text.ToString());

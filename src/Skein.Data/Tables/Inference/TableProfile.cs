@@ -58,6 +58,7 @@ public sealed class TableProfile
         ColumnType[] types = Array.ConvertAll(indices, column => survey.ChooseType(column, given[column], notices));
         SurveyedColumns usable = survey.ExcludeBadRows(all, types);
         NotePlaceholders(table.Options, all, types, given, notices);
+        NoteOtherMarks(table.Options, all, types, notices);
         NoteCells(table, usable, types, notices);
         if (table.IgnoresSheet()) notices.Add(NoticeCode.OptionEffect, $"--sheet has no effect on {table.Name}, which is not a workbook");
 
@@ -140,6 +141,15 @@ public sealed class TableProfile
         }
 
         notices.AddRange(Placeholders.Describe(texts, options));
+    }
+
+    private static void NoteOtherMarks(TableOptions options, SurveyedColumns all, ColumnType[] types, List<Notice> notices)
+    {
+        if (options is not { SkipBadRows: true, DecimalMark: null }) return;
+        foreach ((ColumnStatistics column, ColumnType type) in all.Statistics.Zip(types))
+        {
+            if (type == ColumnType.Number && column.OtherNotation > 0) notices.Add(LateMarks.NoteSkipped(column.Name));
+        }
     }
 
     private static void NoteCells(Table table, SurveyedColumns usable, ColumnType[] types, List<Notice> notices)

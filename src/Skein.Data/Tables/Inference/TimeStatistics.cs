@@ -15,6 +15,10 @@ internal sealed partial class TimeStatistics
     // Excel's serial numbers of 1 January 1970 and 2050.
     private const double FirstSerial = 25_569, LastSerial = 54_789;
 
+    // Those of 1990 and 2035.
+    private const double FirstRecentSerial = 32_874, LastRecentSerial = 49_310;
+    private const int FewestDays = 28, DaysPerWeek = 7;
+
     private long twoParts, versions, shortPeriods;
     private double firstShort = double.PositiveInfinity, lastShort = double.NegativeInfinity;
     private int leastShortYear = int.MaxValue, greatestShortYear;
@@ -30,6 +34,8 @@ internal sealed partial class TimeStatistics
     public long DottedMonths { get; private set; }
 
     public bool HasTimesWithoutDate => Times > OnFirstDays;
+
+    public static bool FitsSerialDates(ColumnStatistics column) => column is { Min: >= FirstSerial, Max: <= LastSerial };
 
     public void AddTime(ReadOnlySpan<char> text, int occurrences)
     {
@@ -96,15 +102,24 @@ internal sealed partial class TimeStatistics
     public string? Describe(ColumnStatistics column, ColumnType type) => type switch
     {
         ColumnType.Number when Times > 0 => DescribeTimes(column.Numbers),
-        ColumnType.Number when column is { Min: >= FirstSerial, Max: <= LastSerial } && DateName().IsMatch(column.Name) =>
-            $"is read as a number, but may hold Excel's serial dates from {FormatSerial(column.Min)} to {FormatSerial(column.Max)}: to "
-            + "use their calendar, format the cells as dates, or write them as 2024-01-31",
+        ColumnType.Number when FitsSerialDates(column) => DescribeSerials(column),
         ColumnType.DateTime when shortPeriods > 0 =>
             $"has dates such as {dateExample}, which are read as the months from {DateText.Format(firstShort)[..7]} to "
             + $"{DateText.Format(lastShort)[..7]}; otherwise write the years with four digits, or pass --column "
             + ShellWord.Quote($"{column.Name}:category"),
         _ => null,
     };
+
+    private static string? DescribeSerials(ColumnStatistics column)
+    {
+        // Amounts rarely stay in so narrow a range, and codes rarely fill it.
+        bool fillsCalendar = column is { IsInteger: true, Min: >= FirstRecentSerial, Max: <= LastRecentSerial, Distinct: >= FewestDays }
+            && column.Max - column.Min < DaysPerWeek * column.Distinct;
+        if (!fillsCalendar && !DateName().IsMatch(column.Name)) return null;
+        return $"is read as a number, but {(fillsCalendar ? "may hold" : "its name suggests")} Excel's serial dates from "
+            + $"{FormatSerial(column.Min)} to {FormatSerial(column.Max)}: to use their calendar, format the cells as dates, or write them "
+            + "as 2024-01-31";
+    }
 
     private static string FormatSerial(double serial) => DateText.Format(Math.Floor(serial - FirstSerial) * Day);
 

@@ -5,7 +5,7 @@ namespace Skein.Data;
 /// <summary>Chooses a column's type from its statistics and name. docs/reference/data-formats.md states the rules.</summary>
 internal static partial class TypeRules
 {
-    public static ColumnType Choose(ColumnStatistics column, List<Notice> notices)
+    public static ColumnType Choose(ColumnStatistics column, bool usesName, List<Notice> notices)
     {
         long known = column.Known;
         if (known == 0) return ColumnType.Category;
@@ -28,19 +28,19 @@ internal static partial class TypeRules
         }
 
         if (hasDates || column.HasDottedMonths) return ColumnType.DateTime;
-        bool isNamedAsKey = KeyName().IsMatch(column.Name), isNearlyUnique = column.Distinct >= 0.9 * column.Values;
+        string name = usesName ? column.Name : "";
+        bool isNamedAsKey = KeyName().IsMatch(name);
+        bool isNearlyUnique = column.Distinct >= 0.9 * column.Values;
         long numbers = column.Numbers - column.StrayTimes;
         if (numbers + column.OtherNotation == known && !column.HasCodes)
         {
             if (!column.IsInteger) return ColumnType.Number;
             if (isNamedAsKey) return isNearlyUnique ? ColumnType.Identifier : ColumnType.Category;
-            bool countsRows = known >= 100 && column.Min is 0 or 1 && column.Max - column.Min + 1 == known;
-            return column.IsUnique && (countsRows || (known >= 20 && SerialName().IsMatch(column.Name)))
-                ? ColumnType.Identifier
-                : ColumnType.Number;
+            bool isSerial = KeyValues.AreSerial(column) || (known >= 20 && SerialName().IsMatch(name));
+            return column.IsUnique && isSerial ? ColumnType.Identifier : ColumnType.Number;
         }
 
-        if (!column.HasCodes && !isNamedAsKey && !CodeName().IsMatch(column.Name))
+        if (!column.HasCodes && !KeyValues.AreCodes(column) && !isNamedAsKey && !CodeName().IsMatch(name))
         {
             // Reading the column as numbers then reports, or skips, its other cells.
             if (IsMostly(numbers) || (column.FirstOther?.NumbersBefore >= 1000 && column.Distinct > 20)) return ColumnType.Number;
@@ -76,15 +76,15 @@ internal static partial class TypeRules
     /// <summary>Chooses the type of pandas' index or R's row names, which name their rows unless they are dates or measurements.</summary>
     public static ColumnType ChooseForIndex(ColumnStatistics column, List<Notice> notices)
     {
-        ColumnType type = Choose(column, notices);
+        ColumnType type = Choose(column, usesName: true, notices);
         bool namesRows = column.IsInteger || (type is ColumnType.Category or ColumnType.Text && column.Distinct >= 0.9 * column.Values);
         return namesRows ? ColumnType.Identifier : type;
     }
 
     /// <summary>Chooses the type of a column that a program declares as a string, which is a number only if it holds times.</summary>
-    public static ColumnType ChooseForString(ColumnStatistics column, List<Notice> notices)
+    public static ColumnType ChooseForString(ColumnStatistics column, bool usesName, List<Notice> notices)
     {
-        ColumnType type = Choose(column, notices);
+        ColumnType type = Choose(column, usesName, notices);
         if (type != ColumnType.Number || column.Times.Times == column.Numbers) return type;
         type = ChooseForText(column, isNamedAsKey: false, isNearlyUnique: column.Distinct >= 0.9 * column.Values);
         notices.Add(NoticeCode.ColumnType,
@@ -97,9 +97,9 @@ internal static partial class TypeRules
     /// Chooses the type of a column that a file's schema declares as strings. Raw exports store amounts that way too, so it is a number
     /// unless that would merge two strings, or refuse a word among repeated codes.
     /// </summary>
-    public static ColumnType ChooseForStoredString(ColumnStatistics column, bool skipsBadRows, List<Notice> notices)
+    public static ColumnType ChooseForStoredString(ColumnStatistics column, bool usesName, bool skipsBadRows, List<Notice> notices)
     {
-        ColumnType type = Choose(column, notices);
+        ColumnType type = Choose(column, usesName, notices);
         if (type != ColumnType.Number) return type;
         bool mayBeCodes = !skipsBadRows && column.Distinct * 2 <= column.Values;
         string? reason = mayBeCodes ? column.FirstOther?.Description : null;

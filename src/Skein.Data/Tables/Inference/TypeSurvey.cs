@@ -92,10 +92,23 @@ internal sealed class TypeSurvey(Table table, bool? infersTimeSpellings = null)
         if (table.Options.Trained?.Find(statistics.Name)?.Unit is not null) return ColumnType.Number;
         if (column < table.KnownTypes.Length) return table.KnownTypes[column];
         if (statistics.Name == table.IndexColumn) return TypeRules.ChooseForIndex(statistics, notices);
-        if (table.IsProgramString(statistics.Name)) return TypeRules.ChooseForString(statistics, notices);
+
+        ColumnType chosen = ApplyRules(column, usesName: true, notices);
+        ColumnType ofValues = statistics.InfersKeysFromValues ? ApplyRules(column, usesName: false, notices: []) : chosen;
+        if (ofValues == chosen) return chosen;
+        notices.Add(NoticeCode.ColumnType,
+            $"column '{statistics.Name}' is read as {chosen.ToName()} because of its name: if it holds no keys or codes, pass --column "
+            + ShellWord.Quote($"{statistics.Name}:{ofValues.ToName()}"));
+        return chosen;
+    }
+
+    private ColumnType ApplyRules(int column, bool usesName, List<Notice> notices)
+    {
+        ColumnStatistics statistics = scanned[column];
+        if (table.IsProgramString(statistics.Name)) return TypeRules.ChooseForString(statistics, usesName, notices);
         if (table.IsLakeString(column) && HasOnlyAmbiguousDates(statistics)) return TypeRules.ChooseForAmbiguousDates(statistics, notices);
-        if (statistics.NumberSpellings is not null) return TypeRules.ChooseForStoredString(statistics, table.Options.SkipBadRows, notices);
-        return TypeRules.Choose(statistics, notices);
+        if (statistics.NumberSpellings is null) return TypeRules.Choose(statistics, usesName, notices);
+        return TypeRules.ChooseForStoredString(statistics, usesName, table.Options.SkipBadRows, notices);
     }
 
     /// <summary>Returns the statistics of the rows whose cells all fit the types. That takes another scan if some may not.</summary>
@@ -160,6 +173,7 @@ internal sealed class TypeSurvey(Table table, bool? infersTimeSpellings = null)
         isString: table.Options.KeepsStringsApart && table.IsDeclaredAsText(column))
     {
         Units = table.Options.InfersUnits ? new() : null,
+        InfersKeysFromValues = table.Options.InfersKeysFromValues,
         InfersFormatsAlike = table.Options.InfersFormatsAlike,
         InfersTimeSpellings = infersTimeSpellings ?? !table.Options.SkipsTimeSpellings,
     };

@@ -13,7 +13,7 @@ internal sealed class UnitRules(ColumnStatistics column, UnitTally main, char? s
     private const double LeastShare = 0.95;
 
     /// <summary>Whether the column holds numbers, unless the user gives it a type.</summary>
-    public bool IsNumber => IsVaried && HasOneUnit && !MayBeCodes;
+    public bool IsNumber => IsVaried && HasOneUnit && !MayBeCodes && !TypeRules.KeyName().IsMatch(column.Name);
 
     private bool IsVaried =>
         column.Distinct >= FewestValues || column.Distinct * 2 > Math.Max(4, column.Known) || Quantity.IsCurrency(main.Unit);
@@ -36,7 +36,7 @@ internal sealed class UnitRules(ColumnStatistics column, UnitTally main, char? s
     {
         get
         {
-            if (main.Padded > 0 || TypeRules.KeyName().IsMatch(column.Name)) return true;
+            if (main.Padded > 0) return true;
             if (main.Attached < main.Cells || main.FirstMarked is not null || !main.Unit.All(char.IsAsciiLetter)) return false;
             if (main.Unit is [var letter]) return letter is not ('g' or 'h' or 'k' or 'l' or 'm' or 's' or 't');
             return column.IsUnique && main.Unit.All(char.IsAsciiLetterUpper) && !Quantity.IsCurrency(main.Unit);
@@ -76,6 +76,7 @@ internal sealed class UnitRules(ColumnStatistics column, UnitTally main, char? s
         if (!IsVaried || AreOrdinals) return null;
         string start = $"column '{column.Name}' is read as {type.ToName()}", unit = CellText.Quote(main.Unit);
         string option = FormatOption(ColumnType.Number);
+        if (HasOneUnit && !MayBeCodes) start += " because of its name";
         if (HasOneUnit) return $"{start}, since its numbers with {unit} may be codes: if that is a unit, pass {option}";
         return $"{start}, since only {Readable} of its {column.Known} values are numbers in {unit}: convert the others, or pass {option}, "
             + "which reads only those and plain numbers";

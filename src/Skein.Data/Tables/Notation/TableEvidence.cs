@@ -9,12 +9,15 @@ namespace Skein.Data;
 /// </summary>
 internal sealed class TableEvidence : ITableLayout
 {
-    private const int TableBytes = 1 << 20, FileBytes = 256 << 10;
+    private const int TableBytes = 1 << 20;
 
     private readonly List<Lazy<Witness>> witnesses = [];
     private readonly ConcurrentDictionary<(char? Separator, string Column), char> columnMarks = [];
     private readonly ConcurrentDictionary<char, (char Mark, Notice? Doubt)> sharedMarks = [];
     private readonly ConcurrentDictionary<char, CsvDialect> dialects = [];
+    private readonly ConcurrentDictionary<char, LateMarks> lateMarks = [];
+    private readonly IEnumerable<FileReader> allReaders;
+    private readonly Lazy<CsvSource?> firstRows;
 
     private TableEvidence(DataFile[] files, TableOptions options)
     {
@@ -23,9 +26,12 @@ internal sealed class TableEvidence : ITableLayout
         {
             // A failed download must not be remembered.
             witnesses.Add(new(() => new(file, FileFormats.Open(file, options)), LazyThreadSafetyMode.PublicationOnly));
-            bytes += Math.Min(file.Length, FileBytes);
+            bytes += Math.Min(file.Length, FileStarts.MostBytes);
             if (bytes >= TableBytes) break;
         }
+
+        allReaders = files.Select((file, at) => at < witnesses.Count ? witnesses[at].Value.Reader : FileFormats.Open(file, options));
+        firstRows = new(() => FileStarts.Join(files.Zip(allReaders), options), LazyThreadSafetyMode.PublicationOnly);
     }
 
     /// <summary>The marks with which this process has read the files so far.</summary>
@@ -36,7 +42,7 @@ internal sealed class TableEvidence : ITableLayout
     {
         if (options.Evidence is not null) options = options with { Evidence = null };
         bool isNeeded = files.Length > 1 && options is { SettlesNotationPerTable: true, IsolatesRows: false };
-        return isNeeded ? options with { Evidence = new(files, options) } : options;
+        return isNeeded ? options with { Evidence = new(files, options with { SettlesNotationPerTable = false }) } : options;
     }
 
     /// <summary>Returns the first decimal mark that a column proves, or 0.</summary>
@@ -50,10 +56,15 @@ internal sealed class TableEvidence : ITableLayout
     {
         CsvTable[] files = [.. ListWitnesses(separator).Select(static witness => ((CsvFile)witness.Reader).Layout)];
         HashSet<char> proven = [.. files.SelectMany(static file => file.MarkSamples, static (_, sample) => sample.Proven)];
-        return (".,".FirstOrDefault(proven.Contains), files.Select(static file => file.MarkDoubt).OfType<Notice>().FirstOrDefault());
+        Notice? doubt = files.Select(static file => file.MarkDoubt).OfType<Notice>().FirstOrDefault();
+        return (".,".FirstOrDefault(proven.Contains), doubt);
     });
 
-    public bool HasUnitsRow() => witnesses[0].Value.Reader is not CsvFile first || first.Layout.Header.HasUnitsRow;
+    /// <summary>Searches the CSV files with a separator beyond their starts.</summary>
+    public LateMarks SearchMarks(char separator) => lateMarks.GetOrAdd(separator, _ =>
+        LateMarks.Search(allReaders.OfType<CsvFile>().Select(static file => file.Source).Where(file => file.Separator == separator)));
+
+    public CsvSource? JoinFirstRows() => firstRows.Value;
 
     public CsvDialect FindDialect(char separator, CsvSettings settings) =>
         dialects.GetOrAdd(separator, _ => new(() => JoinStarts(separator, settings.Encoding), separator, settings));
@@ -64,13 +75,9 @@ internal sealed class TableEvidence : ITableLayout
     private MemoryStream JoinStarts(char separator, string? encoding)
     {
         var joined = new MemoryStream();
-        var buffer = new byte[FileBytes];
         foreach ((DataFile file, _) in ListWitnesses(separator))
         {
-            using Stream text = TextInput.Open(DecompressedStream.Wrap(file).Open(), file.Name, encoding);
-            ReadOnlySpan<byte> start = buffer.AsSpan(0, text.ReadAtLeast(buffer, FileBytes, throwOnEndOfStream: false));
-            if (start.Length == FileBytes) start = start[..(start.LastIndexOfAny("\r\n"u8) + 1)];
-            joined.Write(start.StartsWith("\uFEFF"u8) ? start[3..] : start);
+            joined.Write(FileStarts.Read(file, encoding));
             joined.WriteByte((byte)'\n');
             if (joined.Length >= TableBytes) break;
         }

@@ -73,7 +73,7 @@ internal sealed class MapInput
     {
         const int MostNotices = 10;
         IEnumerable<Notice> local = readers.Where(static file => file.IsValueCreated).SelectMany(static file => file.Value.ReadingNotices);
-        Notice[][] ofRanks = share.Group.AllGather(local.Take(MostNotices).ToArray());
+        Notice[][] ofRanks = share.Group.AllGather(FooterNotices.Merge(local).Take(MostNotices).ToArray());
         List<Notice> notices = [.. share.GatherFindings()];
         notices.AddRange(ofRanks.SelectMany(static some => some).Take(MostNotices));
         foreach (string value in hasReadAll ? share.GatherUnseenMissing() : [])
@@ -81,7 +81,7 @@ internal sealed class MapInput
             notices.Add(NoticeCode.OptionEffect, $"no mapped cell of {share.Name} is {CellText.Quote(value)}, which --missing names");
         }
 
-        return notices;
+        return [.. FooterNotices.Merge(notices)];
     }
 
     // An object store checks the version with each request. A lake table appends its own version to the file's.

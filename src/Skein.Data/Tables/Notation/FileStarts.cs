@@ -1,0 +1,57 @@
+using System.Buffers;
+using System.Text;
+using Skein.Data.Csv;
+
+namespace Skein.Data;
+
+/// <summary>Reads the first lines of a table's CSV files.</summary>
+internal static class FileStarts
+{
+    public const int MostBytes = 256 << 10;
+
+    private const int MostFiles = 32, EnoughLines = 200;
+
+    /// <summary>Returns a file's first whole lines, without a byte order mark.</summary>
+    public static ReadOnlySpan<byte> Read(DataFile file, string? encoding)
+    {
+        using Stream text = TextInput.Open(DecompressedStream.Wrap(file).Open(), file.Name, encoding);
+        byte[] buffer = ArrayPool<byte>.Shared.Rent(MostBytes);
+        int length = text.ReadAtLeast(buffer.AsSpan(0, MostBytes), MostBytes, throwOnEndOfStream: false);
+        ReadOnlySpan<byte> start = buffer.AsSpan(0, length).ToArray();
+        ArrayPool<byte>.Shared.Return(buffer);
+        if (length == MostBytes) start = start[..(start.LastIndexOfAny("\r\n"u8) + 1)];
+        return start.StartsWith("\uFEFF"u8) ? start[3..] : start;
+    }
+
+    /// <summary>Returns the first file, continued by the rows of those that repeat its header; null unless it is CSV.</summary>
+    public static CsvSource? Join(IEnumerable<(DataFile File, FileReader Reader)> files, TableOptions options)
+    {
+        if (files.First() is not (var firstFile, CsvFile first)) return null;
+        string[] firstLines = ReadLines(firstFile, options.Encoding);
+        List<string> lines = [.. firstLines];
+        // A single line does not show whether it is a header.
+        int headerLines = firstLines.Length > 1 ? first.Layout.Header.Records : 0;
+        foreach ((DataFile file, _) in files.Take(MostFiles).Skip(1).Where(static one => one.Reader is CsvFile))
+        {
+            if (lines.Count >= EnoughLines) break;
+            string[] own = ReadLines(file, options.Encoding);
+            int repeated = own.AsSpan().CommonPrefixLength(firstLines);
+            if (repeated >= headerLines) lines.AddRange(own.Skip(repeated));
+        }
+
+        byte[] joined = Encoding.Latin1.GetBytes(string.Join('\n', lines));
+        try
+        {
+            return new CsvFile(new(first.Name, joined.Length, () => new MemoryStream(joined)), options with { Encoding = null }).Source;
+        }
+        catch (InvalidDataException)
+        {
+            // Files in different encodings can be read only one by one.
+            return first.Source;
+        }
+    }
+
+    // Latin-1 keeps every byte.
+    private static string[] ReadLines(DataFile file, string? encoding) =>
+        Encoding.Latin1.GetString(Read(file, encoding)).Split(['\r', '\n'], StringSplitOptions.RemoveEmptyEntries);
+}

@@ -1,0 +1,66 @@
+using Skein.Data.Csv;
+
+namespace Skein.Data;
+
+/// <summary>The decimal marks in the first block of CSV files that proves any, for a table whose start proves none.</summary>
+/// <param name="ByColumn">The mark of each column that proves one.</param>
+/// <param name="HasReachedLimit">Whether the search gave up before the table's end.</param>
+internal sealed record LateMarks(Dictionary<string, char> ByColumn, bool HasReachedLimit = false)
+{
+    // Each rank searches for itself.
+    private const long MostBytes = 64 << 20;
+
+    public static LateMarks Search(IEnumerable<CsvSource> files)
+    {
+        long bytes = 0;
+        foreach (CsvSource file in files)
+        {
+            using CsvReader reader = file.Open();
+            while (reader.ReadBlock())
+            {
+                Dictionary<string, char> marks = FindProofs(file.Table, reader);
+                if (marks.Count > 0) return new(marks);
+                bytes += reader.Blocks.Bytes.Length;
+                if (bytes > MostBytes) return new([], HasReachedLimit: true);
+            }
+        }
+
+        return new(ByColumn: []);
+    }
+
+    /// <summary>Returns the note for a column whose mark is only assumed.</summary>
+    public static Notice NoteGuess(string column) => new(NoticeCode.AmbiguousValues,
+        $"column '{column}' has numbers like 1.250 or 1,250, whose decimal mark is a guess; state it with --decimal");
+
+    /// <summary>Returns the note for skipped cells that may prove the column's other numbers wrong.</summary>
+    public static Notice NoteSkipped(string column) => new(NoticeCode.AmbiguousValues,
+        $"column '{column}' has numbers with another decimal mark, whose rows are skipped; if theirs is right, a number like 1.250 is "
+        + "misread: state the mark with --decimal");
+
+    /// <summary>Returns a column's mark, or else that of the others, or 0.</summary>
+    public char Choose(string column, char separator)
+    {
+        if (ByColumn.TryGetValue(column, out char own)) return own;
+        if (ByColumn.ContainsValue('.')) return '.';
+        // In a comma-separated file, another column's "1,2" may well be a list.
+        return ByColumn.Count > 0 && separator != ',' ? ',' : '\0';
+    }
+
+    private static Dictionary<string, char> FindProofs(CsvTable layout, CsvReader reader)
+    {
+        int[] rows = [.. Enumerable.Range(0, reader.Count).Where(row => layout.IsData(reader, row))];
+        Dictionary<string, char> marks = [];
+        foreach ((string name, int field) in layout.Header.Names.Zip(layout.Header.Fields))
+        {
+            char mark = MarkSample.Take(rows.Length, at => reader[rows[at], field]).Proven;
+            if (mark == 0) continue;
+
+            // A stray number among texts proves nothing.
+            int numbers = rows.Count(row => NumberParser.IsNumber(reader[row, field]));
+            int filled = rows.Count(row => !CellText.IsMissingNumber(reader[row, field]));
+            if (2 * numbers > filled) marks[name] = mark;
+        }
+
+        return marks;
+    }
+}
