@@ -40,7 +40,7 @@ public sealed partial class CutTableTests : IDisposable
         Assert.Equal(truth, ReadAsTraining(renamed));
 
         string converted = Path.Combine(folder, "all.parquet");
-        var table = Table.Open(renamed, WithGaps);
+        var table = Table.Open(renamed, WithGaps.Under(DataRuleSet.Latest) with { InfersUnits = false });
         TableWriter.Convert(table, TableProfile.Infer(table), converted);
         Assert.Equal(truth, ReadAsTraining(converted));
 
