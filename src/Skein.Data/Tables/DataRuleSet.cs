@@ -82,6 +82,7 @@ internal sealed record DataRuleSet(int Version)
     public bool NormalizesText => Since(5);
     public bool CountsCategoriesExactly => Since(5);
     public bool FindsIntegerKeys => Since(6);
+    public bool SamplesKeysAndRareOutcomes => Since(7);
     public bool TestsTailsForOutliers => Since(6);
 
     // Fitting and scoring
@@ -108,6 +109,7 @@ internal sealed record DataRuleSet(int Version)
     public bool GrowsDetectorBatch => Since(3);
     public bool StoresNeighborRows => Since(3);
     public bool FlagsTrainingOutliers => Since(4);
+    public bool SamplesDriftAtRandom => Since(7);
     public bool LeavesOutRowNames => Since(4);
 
     // Forecasts

@@ -80,7 +80,7 @@ internal sealed class AnomalyTask : DetectorTask
             stored = [.. RowSample.Of(data.Train, count, options.Group).Chunk(preprocessor.Width)];
             settings = settings with
             {
-                Drift = initial?.Drift ?? Drift.Of(preprocessor, data.Train, times, levels, options.Group),
+                Drift = initial?.Drift ?? Drift.Of(preprocessor, data.Train, times, levels, options.Group, options.Rules),
                 Levels = levels?.Counts,
                 StoredRows = count,
             };

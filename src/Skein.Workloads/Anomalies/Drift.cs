@@ -24,14 +24,15 @@ internal static class Drift
     /// <param name="times">The times of those that this rank owns; null if they have none.</param>
     /// <param name="levels">The levels from which drift is measured, or null.</param>
     /// <param name="peers">The ranks.</param>
+    /// <param name="rules">The rules of the run.</param>
     public static OrderedDictionary<string, float> Of(
         TablePreprocessor preprocessor, Dataset<(Tensor Features, Tensor Labels)> rows, double[]? times, LevelFit? levels,
-        ReadingGroup peers)
+        ReadingGroup peers, DataRuleSet rules)
     {
         if (times is null || rows.Count < FewestRows) return [];
         using var scope = NewDisposeScope();
         int count = Math.Min(rows.Count, MostRows);
-        long[] sample = SampleByTime(times, rows.Owned.First, count, rows.OwnersAmong(peers));
+        long[] sample = SampleByTime(times, rows.Owned.First, count, rows.OwnersAmong(peers), rules);
         AnomalyFeature[] features = AnomalyFeatures.Of(preprocessor);
         Tensor raw = rows.Collect(sample, peers).Features;
         float[] values = [.. raw.data<float>().ToArray().Chunk(preprocessor.Width)
@@ -71,13 +72,16 @@ internal static class Drift
         }
     }
 
-    /// <summary>Returns evenly spaced rows in the order of their times. Each rank sorts one period.</summary>
-    private static long[] SampleByTime(double[] times, long firstRow, int count, ReadingGroup owners)
+    /// <summary>Returns rows of all periods in the order of their times. Each rank sorts one period.</summary>
+    private static long[] SampleByTime(double[] times, long firstRow, int count, ReadingGroup owners, DataRuleSet rules)
     {
         (double Time, long Row)[] keys = [.. times.Select((time, row) => (time, firstRow + row))];
         Array.Sort(keys = Route.ByRange(owners, keys).Send(keys));
         long[] starts = owners.Starts(keys.Length);
-        IEnumerable<long> places = Enumerable.Range(0, count).Select(at => (at * starts[^1] / count) - starts[owners.Rank]);
+        IEnumerable<long> chosen = rules.SamplesDriftAtRandom
+            ? SpreadRows.Choose(starts[^1], count)
+            : Enumerable.Range(0, count).Select(at => at * starts[^1] / count);
+        IEnumerable<long> places = chosen.Select(place => place - starts[owners.Rank]);
         return owners.Concat(places.Where(place => place >= 0 && place < keys.Length).Select(place => keys[place].Row).ToArray());
     }
 }

@@ -1,3 +1,4 @@
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Anomalies;
@@ -40,7 +41,7 @@ internal sealed class Neighbors : nn.Module
         Tensor counts = present.sum(dim: 0).clamp_min(1), center = (x * present).sum(dim: 0) / counts;
         get_buffer("scaling")!.copy_(stack([center, ((((x - center) * present).square().sum(dim: 0) / counts) + noise).rsqrt()]));
         Tensor rows = get_buffer("rows")!.copy_(Scale(x, present));
-        Tensor some = tensor(RowSample.Places((int)x.shape[0], MeasuredRows));
+        Tensor some = tensor(SpreadRows.Choose(x.shape[0], MeasuredRows));
         // A stored row is its own nearest neighbour.
         get_buffer("typical")!.copy_(Distances(rows.index_select(0, some), present.index_select(0, some), skipped: 1).mean([0]));
     }

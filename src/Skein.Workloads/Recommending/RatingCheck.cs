@@ -1,9 +1,7 @@
-using System.Text.RegularExpressions;
-
 namespace Skein.Workloads.Recommending;
 
 /// <summary>Warns if the weights of interactions look like ratings, because a low one still counts in an item's favour.</summary>
-internal static partial class RatingCheck
+internal static class RatingCheck
 {
     private const int ShortestScale = 4, LongestScale = 10;
 
@@ -12,13 +10,16 @@ internal static partial class RatingCheck
     /// <param name="weights">A sample of the positive weights, in ascending order.</param>
     public static Notice[] Warn(string? column, float[] weights)
     {
-        // Without any in the lower half of the scale, the bad ratings have been removed.
-        if (column is null || weights is not [var lowest, .., var highest] || 2 * lowest > highest) return [];
+        // Repeated rows add up, so a few weights can exceed the scale.
+        float[] usual = weights[..^(weights.Length / 50)];
 
-        // Most quantities are small, whereas most ratings are good.
-        bool isScale = highest is >= ShortestScale and <= LongestScale && weights.All(static weight => float.IsInteger(2 * weight));
-        bool leansHigh = weights.Average() > 0.55 * (lowest + highest);
-        if (!(isScale && leansHigh) && !RatingName().IsMatch(column)) return [];
+        // Without any in the lower half of the scale, the bad ratings have been removed.
+        if (column is null || usual is not [var lowest, .., var highest] || 2 * lowest > highest) return [];
+
+        // Most quantities are small, whereas ratings reach the middle of their scale on average.
+        bool isScale = highest is >= ShortestScale and <= LongestScale && usual.All(static weight => float.IsInteger(2 * weight));
+        bool leansLow = usual.Average() < 0.45 * (lowest + highest);
+        if (!isScale || leansLow) return [];
         return
         [
             new(NoticeCode.RatingsAsWeights,
@@ -26,7 +27,4 @@ internal static partial class RatingCheck
                 + "to 0, which only marks the item as seen, or predict ratings with --task regression"),
         ];
     }
-
-    [GeneratedRegex("(?<![A-Za-z])(?i:ratings?|stars?)(?![A-Za-z])|Rating|Stars")]
-    private static partial Regex RatingName();
 }

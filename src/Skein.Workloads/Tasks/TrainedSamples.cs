@@ -21,6 +21,9 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
 {
     internal const string FileName = "trained-samples.json";
     private const int MostKept = 1024, MostCompared = 16_384;
+
+    // A large run records one in so many samples, so that a few thousand scored ones still show an overlap.
+    private const int SamplesPerHash = 256, MostHashes = 32_768;
     private const double NotableOverlap = 0.05;
 
     /// <summary>The smallest hashes of the groups that this run and its initial models trained on, sorted; null if unknown.</summary>
@@ -31,7 +34,7 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
 
     public static TrainedSamples Of(SampleData data, ReadingGroup peers)
     {
-        var samples = new TrainedSamples(data.Rows, HashesOf(data.Splits!.Train, MostKept, static features => features, peers));
+        var samples = new TrainedSamples(data.Rows, HashTrained(data.Splits!.Train, static features => features, peers));
         TrainedSamples? earlier = data.Options.Initial is { } initial ? Find(initial.Folder) : null;
         samples = samples with { Text = data.Splits.Audit?.Texts?.Trained.Join(earlier?.Text) };
         if (data.Options.GroupColumn is null || data.Splits.Split is not { } split) return samples;
@@ -41,7 +44,7 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
 
     /// <summary>Returns the <see cref="Hashes"/> for a model with placeholders, or null for any other. Collective.</summary>
     public static long[]? HashWithoutPlaceholders(ScoreContext trained) => FindPlaceholders(trained.Description) is { } placeholders
-        ? HashesOf(trained.Splits.Train, MostKept, features => Hide(features, placeholders), trained.Peers)
+        ? HashTrained(trained.Splits.Train, features => Hide(features, placeholders), trained.Peers)
         : null;
 
     public void Write(string directory) =>
@@ -57,7 +60,7 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
         InitialModel initial = data.Options.Initial!;
         bool[]? placeholders = FindPlaceholders(initial.Description);
         Func<Tensor, Tensor> toInput = data.Task.InputOf(initial);
-        long[] heldOut = HashesOf(data.Scored, MostCompared, features => Hide(toInput(features), placeholders), peers);
+        long[] heldOut = HashScored(data.Scored, features => Hide(toInput(features), placeholders), peers);
         RowKeys? keys = data.Splits!.Split?.Of(data.IsCrossValidated ? RowRole.Training : RowRole.Test);
         // The last collective call: the hosts may differ in what they have of the earlier run.
         int[] groups = keys is { HasGroups: true } ? SmallestGroups(keys, MostCompared) : [];
@@ -84,7 +87,7 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
         if (text is not null) return [new(NoticeCode.ScoreCaveat, Incomparable)];
 
         // Next month's rows are new, but their customers are not.
-        Notice[] notes = trained is null ? [new(NoticeCode.ScoreCaveat, Unknown)] : [];
+        Notice[] notes = trained is null ? [new(NoticeCode.ScoreCaveat, Unknown)] : trained.NoteBlindSpot(heldOut.Length);
         if (data.Options.GroupColumn is not { } column || keys is not { HasGroups: true }) return notes;
         bool isSame = NameLookup.Simplify(earlier.GroupColumn ?? "") == NameLookup.Simplify(column);
         double? share = isSame ? trained?.ShareOfGroups(groups) : null;
@@ -106,9 +109,9 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
         }
 
         bool[]? placeholders = FindPlaceholders(model.Description);
-        long[] hashes = HashesOf(scored, MostCompared, features => Hide(features, placeholders), ReadingGroup.Alone);
+        long[] hashes = HashScored(scored, features => Hide(features, placeholders), ReadingGroup.Alone);
         double share = trained.ShareOf(hashes, allowsChance: true);
-        return share < NotableOverlap ? [] : [new(NoticeCode.AlreadyTrained,
+        return share < NotableOverlap ? trained.NoteBlindSpot(hashes.Length) : [new(NoticeCode.AlreadyTrained,
             $"the model was trained on about {100 * share:0}% of the scored rows, so the metrics are too good: score newer data")];
     }
 
@@ -153,6 +156,17 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
         return excess > 3 * Math.Sqrt(chance + 1) ? Math.Min(1, excess / others.Length * Samples / Hashes.Length) : 0;
     }
 
+    /// <summary>Returns a note if so few samples could all have been trained on without matching enough hashes.</summary>
+    private Notice[] NoteBlindSpot(int compared)
+    {
+        const int FewestMatches = 8;
+        double expectedMatches = (double)compared * Hashes.Length / Samples;
+        if (Samples <= MostKept || expectedMatches >= FewestMatches) return [];
+        return [new(NoticeCode.ScoreCaveat,
+            $"the earlier run recorded {Hashes.Length:N0} of its {Samples:N0} training rows, too few to show whether it learned the "
+            + "scored ones; if it did, the metrics are too good")];
+    }
+
     /// <summary>Estimates the share of other groups that are among these; null if they are unknown.</summary>
     private double? ShareOfGroups(IEnumerable<int> others)
     {
@@ -162,12 +176,21 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
         return comparable.Length == 0 ? null : comparable.Intersect(Groups).Count() / (double)comparable.Length;
     }
 
-    // One at a time, because a batch of texts is padded to its longest.
-    private static long[] HashesOf(Dataset<(Tensor Features, Tensor Labels)> data, int most, Func<Tensor, Tensor> input, ReadingGroup peers)
+    private static long[] HashTrained(Dataset<(Tensor Features, Tensor Labels)> data, Func<Tensor, Tensor> input, ReadingGroup peers)
     {
-        int count = Math.Min(most, data.Count);
+        int wanted = Math.Clamp(data.Count / SamplesPerHash, MostKept, MostHashes);
+        int count = Math.Min(wanted, data.Count);
+        return Hash(data, [.. Enumerable.Range(0, count).Select(at => (long)at * data.Count / count)], input, peers);
+    }
+
+    // A second fixed stride could miss every recorded sample.
+    private static long[] HashScored(Dataset<(Tensor Features, Tensor Labels)> data, Func<Tensor, Tensor> input, ReadingGroup peers) =>
+        Hash(data, SpreadRows.Choose(data.Count, MostCompared), input, peers);
+
+    // One at a time, because a batch of texts is padded to its longest.
+    private static long[] Hash(Dataset<(Tensor Features, Tensor Labels)> data, long[] rows, Func<Tensor, Tensor> input, ReadingGroup peers)
+    {
         (int first, int share) = data.ShareOf(peers);
-        IEnumerable<long> rows = Enumerable.Range(0, count).Select(i => (long)i * data.Count / count);
         return peers.Concat(Array.ConvertAll([.. rows.Where(row => row >= first && row < first + share)], row =>
         {
             using var scope = NewDisposeScope();

@@ -139,6 +139,21 @@ public sealed class ImageGroupTests : IDisposable
         Assert.All(found.Pairs, static pair => Assert.Equal(TestClips.ClipOf(pair.HeldOut.Path), TestClips.ClipOf(pair.Trained.Path)));
     }
 
+    [Theory]
+    [InlineData(true)]
+    [InlineData(false)]
+    [Trait("Tier", "Full")]
+    public void Near_copies_are_found_among_far_more_clips_than_a_streamed_sample_has(bool areStill)
+    {
+        string path = new TestClips(folder) { AreStill = areStill }.Write("flat", "set", ..400);
+
+        Notice[] warnings = ListWarnings(Open(path, Plan("flat", "streamed", column: null)));
+
+        Assert.Equal(areStill ? 1 : 0, warnings.Length);
+        // Most held-out frames precede a training frame of their clip.
+        Assert.All(warnings, static warning => Assert.Matches("^(1[6-9]|[23][0-9]) of 32 ", warning.Text));
+    }
+
     [Fact]
     [Trait("Tier", "Full")]
     public void Chance_gives_no_more_near_copies_among_ten_times_the_images()

@@ -86,7 +86,7 @@ public sealed class LeakageTests : TableTest
     [Fact]
     public void The_only_input_is_not_to_be_ignored()
     {
-        string path = Write("x,y\n" + string.Concat(Enumerable.Range(0, 200).Select(static row => $"{row}.5,{row / 100}\n")));
+        string path = Write("x,y\n" + string.Concat(Enumerable.Range(0, 200).Select(static row => $"{200 - row}.5,{row / 100}\n")));
 
         string warning = Assert.Single(new PreparedTable(Table.Open(path), new("y")).Warnings);
 

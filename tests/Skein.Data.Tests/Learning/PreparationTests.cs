@@ -12,12 +12,14 @@ public sealed class PreparationTests : TableTest
     private static readonly TablePlan Plan = new(new("y") { Ignored = ["customer", "step"] });
 
     [Theory]
-    [InlineData(null, null, 5)]
-    [InlineData("customer", "step", 4)]
-    public void Training_reads_the_rows_four_times_and_once_more_for_undeclared_groups(string? group, string? time, int expected)
+    [InlineData(Rows, null, null, 4)]
+    [InlineData(Rows, "customer", "step", 4)]
+    [InlineData(20_000, "customer", null, 4)]
+    [InlineData(20_000, null, null, 5)]
+    public void Training_reads_four_times_and_once_more_to_sample_undeclared_groups(int rows, string? group, string? time, int expected)
     {
         int passes = 0;
-        var table = Table.Open(WriteRows(), new() { Progress = rows => passes += rows == Rows ? 1 : 0 });
+        var table = Table.Open(WriteRows(rows), new() { Progress = read => passes += read == rows ? 1 : 0 });
         TablePlan plan = Plan with { Roles = Plan.Roles with { Group = group, Time = time } };
 
         Assert.NotEmpty(PreparedTable.Prepare(plan, new(table), ReadingGroup.Alone).Read().ToList());
@@ -33,7 +35,7 @@ public sealed class PreparationTests : TableTest
     public void A_stage_gets_the_usable_rows_of_all_ranks_in_order(int ranks)
     {
         // Row 100 has a bad input, and row 300 no target. The bad cell of row 500 is in an ignored column, so that row is usable.
-        string path = WriteRows((100, "c1,100,oops,a"), (300, "c1,300,1.5,"), (500, "c1,oops,2.5,a"));
+        string path = WriteRows(Rows, (100, "c1,100,oops,a"), (300, "c1,300,1.5,"), (500, "c1,oops,2.5,a"));
         IEnumerable<double> steps = Enumerable.Range(0, Rows).Except([100, 300]).Select(static row => row == 500 ? 1.0 / 0 : row);
 
         TableDraft[] drafts = ThreadGroup.Run(ranks, group =>
@@ -76,9 +78,9 @@ public sealed class PreparationTests : TableTest
         }
     }
 
-    private string WriteRows(params (int Row, string Line)[] odd)
+    private string WriteRows(int rows, params (int Row, string Line)[] odd)
     {
-        string[] lines = [.. Enumerable.Range(0, Rows).Select(static row => $"c{row / 5},{row},{row * 7 % 601}.25,{"ab"[row % 2]}")];
+        string[] lines = [.. Enumerable.Range(0, rows).Select(static row => $"c{row / 5},{row},{row * 7 % 601}.25,{"ab"[row % 2]}")];
         foreach ((int row, string line) in odd) lines[row] = line;
         return Write($"customer,step,x,y\n{string.Join('\n', lines)}\n");
     }

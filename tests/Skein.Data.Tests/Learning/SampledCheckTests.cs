@@ -12,6 +12,15 @@ public sealed class SampledCheckTests : TableTest
     [InlineData("numbered groups", "--group-column t")]
     [InlineData("large groups", "--group-column t")]
     [InlineData("few subjects", "--group-column t")]
+    [InlineData("weak groups", "--group-column t")]
+    [InlineData("weak numbered groups", "--group-column t")]
+    [InlineData("weak kinds", null)]
+    [InlineData("mostly zero", null)]
+    [InlineData("births", null)]
+    [InlineData("decades", "--time-column t")]
+    [InlineData("elapsed seconds", "--time-column t")]
+    [InlineData("shuffled steps", "--time-column t")]
+    [InlineData("row numbers", null)]
     [InlineData("unrelated groups", null)]
     [InlineData("temperature", null)]
     [InlineData("short episodes", "--time-column t")]
@@ -72,6 +81,16 @@ public sealed class SampledCheckTests : TableTest
             "numbered groups" => $"{row / 3},{Draw(row / 3, 2) + noise}",
             "large groups" => $"c{row % 50},{(2 * Draw(row % 50, 2)) + noise}",
             "few subjects" => $"c{10 * row / rows},{(3 * Draw(10 * row / rows, 2)) + noise}",
+            // These groups explain a tenth of the variance.
+            "weak groups" => $"c{row % 500},{Draw(row % 500, 2) + (3 * noise)}",
+            "weak numbered groups" => $"{row % 500},{Draw(row % 500, 2) + (3 * noise)}",
+            "weak kinds" => $"{"abcdefgh"[(row % 8)..]}{row % 200},{Draw(row % 200, 2) + (3 * noise)}",
+            "mostly zero" => row % 2 == 0 ? $"0,{noise}" : $"{1 + (int)(255 * Draw(row, 2))},{0.7 + noise}",
+            "births" => $"{DateTime.UnixEpoch.AddDays(15_000 * Draw(row, 2)):yyyy-MM-dd},{Draw(row, 2) + noise}",
+            "decades" => $"{DateTime.UnixEpoch.AddDays(15_000.0 * row / rows):yyyy-MM-dd},{((double)row / rows) + noise}",
+            "elapsed seconds" => $"{row + Draw(row, 2)},{((double)row / rows) + noise}",
+            "shuffled steps" => $"{(int)(700 * Draw(row, 2))},{Draw(row, 2) + noise}",
+            "row numbers" => $"{row},{((double)row / rows) + noise}",
             "unrelated groups" => $"c{customer},{noise < 0.002}",
             "temperature" => $"{200 + (int)(120 * Draw(row, 2))},{Draw(row, 2) + noise}",
             "short episodes" => $"{1_700_000_000 + (60 * row)},{Draw(row / 8, 2) + noise}",

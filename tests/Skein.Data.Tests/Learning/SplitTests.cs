@@ -203,7 +203,7 @@ public sealed class SplitTests : TableTest
     [InlineData("created_at", null, true)]
     [InlineData("hour", null, true)]
     [InlineData("month", "MMM", false)]
-    [InlineData("birth_date", "yyyyMMdd", false)]
+    [InlineData("Stunde", null, true)]
     public void Drift_is_noticed_along_periods_and_numbers(string name, string? format, bool isTime)
     {
         var random = new Random(5);

@@ -9,7 +9,10 @@ internal sealed class FolderPart(FolderListing folder, (string Name, string? Lab
 {
     public override IEnumerable<RemoteObject> Objects => files.Select(file => folder.FindStored(file.Name)?.Remote).OfType<RemoteObject>();
 
-    public override string FindPath(IndexedImage image) => folder.Locate(files[image.Number].Name);
+    /// <summary>Returns an image's relative name, which is the same on every host.</summary>
+    public string GetName(IndexedImage image) => files[image.Number].Name;
+
+    public override string FindPath(IndexedImage image) => folder.Locate(GetName(image));
 
     protected override IndexedImage[] ListImages(string? groupColumn)
     {

@@ -67,6 +67,13 @@ internal sealed record ImageShare(IndexedImage[] Local, long[] Starts, ReadingGr
     /// <summary>Returns the path of the first image, of one or more.</summary>
     public string FindFirstPath() => Owners.AllGather(Local.FirstOrDefault()?.FindPath()).OfType<string>().First();
 
+    /// <summary>Returns this rank's images of a <see cref="Sample"/> of so many. Not collective.</summary>
+    public IndexedImage[] ListSampled(int count)
+    {
+        IEnumerable<long> places = Enumerable.Range(0, count).Select(at => (at * Count / count) - First);
+        return [.. places.Where(place => place >= 0 && place < Local.Length).Select(place => Local[place])];
+    }
+
     /// <summary>Returns evenly spaced images, each of which only its <see cref="ImageEntry.Owner"/> can read. Not collective.</summary>
     /// <param name="most">Their number, unless there are fewer.</param>
     /// <param name="heldBytes">The most bytes to keep after their first reading.</param>

@@ -104,7 +104,7 @@ internal sealed record StreamedImages(
         bool readsBlocks = layout.BlockImages > 1 && (task.Group.Size > 1 || task.Workers.Total == 1);
         StreamedMemory memory = StreamedMemory.Measure(training, areShards, bufferedImages: readsBlocks ? layout.WindowImages : 0);
         SplitAudit audit = RunAudit();
-        sample.WarnOfNearCopies(index.Test.Count > 0 ? index.Test : validation, task, notices);
+        sample.WarnOfNearCopies(training, index.Test.Count > 0 ? index.Test : validation, task, notices);
         return new(name, target, preprocessing, layout, notices)
         {
             Training = new(training, preprocessing.Shape, classes, index.Access, TryReserve(training))

@@ -23,10 +23,15 @@ internal sealed record StreamedSample(ImageShape Shape, ScannedImage[] Images)
         ImageInput.Fit(Array.ConvertAll(Images, static image => image.Statistics), Shape, task);
 
     /// <summary>Compares it with a sample of the scored images. A damaged one among those is reported when it is scored.</summary>
-    public void WarnOfNearCopies(ImageShare scored, ImageTask task, List<Notice> notices)
+    public void WarnOfNearCopies(ImageShare training, ImageShare scored, ImageTask task, List<Notice> notices)
     {
         ImageEntry[] sample = scored.Sample(Images.Length / 2, heldBytes: 0);
-        NearCopies.Warn(Images, Scan(sample, Shape, skipsBad: true, task.Group), task.GroupColumn, task.Group, notices);
+        ScannedImage[] heldOut = Scan(sample, Shape, skipsBad: true, task.Group);
+
+        // Two samples of a large set rarely share a clip, but a clip's frames are usually stored together.
+        ImageShare following = FollowingImages.Find(training, scored.ListSampled(sample.Length));
+        ScannedImage[] neighbors = Scan(following.Sample(sample.Length, heldBytes: 0), Shape, skipsBad: true, task.Group);
+        NearCopies.Warn([.. Images, .. neighbors], heldOut, task.GroupColumn, task.Group, notices);
     }
 
     private static ScannedImage[] Scan(ImageEntry[] images, ImageShape shape, bool skipsBad, ReadingGroup group)

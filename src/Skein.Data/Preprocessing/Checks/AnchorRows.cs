@@ -14,12 +14,12 @@ internal sealed class AnchorRows
     private readonly double[] quantiles;
     private readonly bool hasClasses;
 
-    public AnchorRows(SplitSuspect[] suspects, KeySample sample, SamplingRates rates, Target target)
+    public AnchorRows(SplitSuspect[] suspects, KeySample sample, Target target)
     {
         Suspects = suspects;
         Sample = sample;
         Targets = sample.CopyTargets();
-        Weights = Array.ConvertAll(Targets, rates.GetInterval);
+        Weights = Array.ConvertAll(Targets, sample.GetInterval);
         hasClasses = target.IsClassification;
         Width = hasClasses ? Math.Min(target.Width, MostPlaces) : 1;
         quantiles = [.. Targets.Order().Where((_, rank) => rank % (1 + (Targets.Length / Quantiles)) == 0)];

@@ -1,6 +1,9 @@
 namespace Skein.Data.Preprocessing;
 
-/// <summary>Sets the <see cref="AnchorRows"/>. It also looks at the ignored columns, because identifiers are often among them.</summary>
+/// <summary>
+/// Sets the <see cref="SplitSuspect"/>s, and the <see cref="AnchorRows"/> of a table that is too large to take whole. It also looks at the
+/// ignored columns, because identifiers are often among them.
+/// </summary>
 internal sealed class AnchorStage : StatisticStage<KeySample>
 {
     private const int SampledRows = 20_000, RareRows = 1000, MostColumns = 16, MostIgnored = 64, FewestRows = 40;
@@ -9,9 +12,10 @@ internal sealed class AnchorStage : StatisticStage<KeySample>
 
     public override IEnumerable<string> ListTypedColumns(TableDraft draft) => SplitCheck.IsSplitAtRandom(draft) ? ListIgnored(draft) : [];
 
-    protected override IEnumerable<KeySample> CreateStatistics(TableDraft draft)
+    /// <summary>Returns an empty sample of the suspects; none if there are no suspects.</summary>
+    public static IEnumerable<KeySample> CreateSample(TableDraft draft, IEnumerable<SplitSuspect> suspects)
     {
-        ColumnSpec[] columns = [.. FindSuspects(draft).Select(static suspect => suspect.Spec)];
+        ColumnSpec[] columns = [.. suspects.Select(static suspect => suspect.Spec)];
         if (columns is []) yield break;
         long interval = 1 + (draft.ClassRows.Sum() / SampledRows);
         yield return new(columns, interval, draft.Split.FirstRow)
@@ -23,9 +27,14 @@ internal sealed class AnchorStage : StatisticStage<KeySample>
         };
     }
 
+    protected override IEnumerable<KeySample> CreateStatistics(TableDraft draft) =>
+        draft.ClassRows.Sum() < SampledRows ? [] : CreateSample(draft, FindSuspects(draft));
+
     protected override void Apply(TableDraft draft, KeySample[] statistics)
     {
-        if (statistics is [{ Rates: { } rates } sample]) draft.Set(new AnchorRows([.. FindSuspects(draft)], sample, rates, draft.Target));
+        SplitSuspect[] suspects = [.. FindSuspects(draft)];
+        draft.Set(suspects);
+        if (statistics is [var sample]) draft.Set(new AnchorRows(suspects, sample, draft.Target));
     }
 
     private static IEnumerable<string> ListIgnored(TableDraft draft)
@@ -44,8 +53,9 @@ internal sealed class AnchorStage : StatisticStage<KeySample>
         return used.Select(column => SplitSuspect.From(column, rows, isIgnored: false))
             .Concat(ignored.Select(column => SplitSuspect.From(column, rows, isIgnored: true)))
             .Where(static suspect => suspect.IsPlausible)
-            .OrderByDescending(static suspect => suspect.LooksLikeTime || suspect.IsIgnored)
+            .OrderByDescending(static suspect => suspect.Time.IsDated || suspect.IsIgnored)
             .ThenBy(static suspect => suspect.Profile.Type == ColumnType.Number)
+            .ThenByDescending(static suspect => suspect.Repeats)
             .ThenByDescending(static suspect => suspect.Profile.Distinct)
             .Take(MostColumns);
     }

@@ -53,11 +53,18 @@ internal sealed class GroupTally : IRowStatistic
         double[] targets = rows.Split.Targets;
         for (int row = 0; row < targets.Length; row++)
         {
-            if (split.IsCopy(localRow++) || !indices.TryGetValue(findGroup(SplitSuspect.ReadKey(cells, row)), out int group)) continue;
-            (int place, int value) = anchors.Encode(targets[row]);
-            Span<long> ofGroup = GetSums(group);
-            ofGroup[place] += value;
-            ofGroup[^1]++;
+            if (split.IsCopy(localRow++)) continue;
+            double key = SplitSuspect.ReadKey(cells, row);
+            if (indices.TryGetValue(findGroup(key), out int group)) AddTarget(group, targets[row]);
+        }
+    }
+
+    /// <summary>Adds the sampled rows, which replaces a pass if they are the whole table.</summary>
+    public void AddAnchors()
+    {
+        for (int row = 0; row < anchorGroups.Length; row++)
+        {
+            if (anchorGroups[row] >= 0) AddTarget(anchorGroups[row], anchors.Targets[row]);
         }
     }
 
@@ -104,11 +111,24 @@ internal sealed class GroupTally : IRowStatistic
         return within > StandardErrors * standardError ? (within / squares, withNext / squares) : default;
     }
 
+    private void AddTarget(int group, double target)
+    {
+        (int place, int value) = anchors.Encode(target);
+        Span<long> ofGroup = GetSums(group);
+        ofGroup[place] += value;
+        ofGroup[^1]++;
+    }
+
     private bool HasCompany(int row) => anchorGroups[row] >= 0 && GetSums(anchorGroups[row])[^1] > 1;
 
     // A few rows of a rare outcome can meet in one group by chance.
-    private bool AreEnough(int[] rows) => rows.DistinctBy(row => anchorGroups[row]).Count() >= SplitSuspect.FewestGroups
-        && rows.Length - rows.CountBy(row => anchors.Targets[row]).Max(static same => same.Value) > SplitSuspect.FewestGroups;
+    private bool AreEnough(int[] rows)
+    {
+        int groups = rows.DistinctBy(row => anchorGroups[row]).Count();
+        if (groups < SplitSuspect.FewestGroups) return false;
+        int ofCommonestTarget = rows.CountBy(row => anchors.Targets[row]).Max(static same => same.Value);
+        return rows.Length - ofCommonestTarget > SplitSuspect.FewestGroups;
+    }
 
     private double[] Average(int[] rows, double allRows)
     {

@@ -6,25 +6,14 @@ namespace Skein.Data.Preprocessing;
 /// Finds columns that give away the target, in the sample of the training rows: those that predict it alone, those with a
 /// <see cref="FillingPattern"/>, and those of a <see cref="TargetFormula"/>.
 /// </summary>
-internal sealed class LeakageCheck : StatisticStage<KeySample>
+internal sealed class LeakageCheck : DecisionStage
 {
     // A column predicts the target alone if it leaves less than this share of the errors of chance.
     private const double ClassErrorRatio = 0.03, SquaredErrorRatio = 0.01;
 
-    private const int RareRows = 250;
-
-    public override TablePass Pass => TablePass.Training;
-
-    // The sample of the fitting stages is enough, unless it has too few rows of an outcome.
-    protected override IEnumerable<KeySample> CreateStatistics(TableDraft draft)
+    protected override void Apply(TableDraft draft)
     {
-        var rates = new SamplingRates(draft, TrainingSampleStage.ChooseInterval(draft), RareRows);
-        return rates.AreEqual ? [] : [TrainingSampleStage.CreateSample(draft, rates)];
-    }
-
-    protected override void Apply(TableDraft draft, KeySample[] statistics)
-    {
-        KeySample sample = statistics.SingleOrDefault() ?? draft.Get<KeySample>();
+        KeySample sample = draft.Get<StratifiedSample>().Rows;
         double[] targets = sample.CopyTargets();
         if (targets is []) return;
         var filling = new FillingPattern(draft.Target, targets);

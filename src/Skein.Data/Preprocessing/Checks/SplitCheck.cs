@@ -4,7 +4,7 @@ namespace Skein.Data.Preprocessing;
 /// Warns when a random split flatters a model: when rows with the same identifier, or close in time, have similar targets. It compares each
 /// of the <see cref="AnchorRows"/> with all other rows of its group, so the size of the table does not change the estimate.
 /// </summary>
-internal sealed class SplitCheck : StatisticStage<GroupTally>
+internal sealed class SplitCheck : StatisticStage<IRowStatistic>
 {
     private const int FewestRows = 40, Periods = 20, Neighbors = 4;
 
@@ -16,16 +16,18 @@ internal sealed class SplitCheck : StatisticStage<GroupTally>
     public static bool IsSplitAtRandom(TableDraft draft) =>
         draft is { Files.Test: null, Roles: { Group: null, Time: null }, Plan: { Fold: null, Window: null }, Table.Window: null };
 
-    protected override IEnumerable<GroupTally> CreateStatistics(TableDraft draft) => draft.Find<AnchorRows>() is { } anchors
-        ? Enumerable.Range(0, anchors.Suspects.Length).SelectMany(column => CreateTallies(anchors, column, draft.Split))
-        : [];
+    // A small table has no anchors yet: this pass takes all its rows, which saves an earlier one.
+    protected override IEnumerable<IRowStatistic> CreateStatistics(TableDraft draft) => draft.Find<AnchorRows>() is { } anchors
+        ? CreateTallies(anchors, draft.Split)
+        : AnchorStage.CreateSample(draft, draft.Get<SplitSuspect[]>());
 
-    protected override void Apply(TableDraft draft, GroupTally[] statistics)
+    protected override void Apply(TableDraft draft, IRowStatistic[] statistics)
     {
         draft.Remove<AnchorRows>();
+        GroupTally[] tallies = statistics is [KeySample allRows] ? TallyInMemory(draft, allRows) : [.. statistics.Cast<GroupTally>()];
         GroupTally[] strongestFirst =
         [
-            .. from tally in statistics
+            .. from tally in tallies
                let evidence = WeighEvidence(tally)
                where evidence >= 1
                orderby evidence descending
@@ -51,14 +53,30 @@ internal sealed class SplitCheck : StatisticStage<GroupTally>
         }
     }
 
+    private static GroupTally[] TallyInMemory(TableDraft draft, KeySample allRows)
+    {
+        var anchors = new AnchorRows(draft.Get<SplitSuspect[]>(), allRows, draft.Target);
+        GroupTally[] tallies = CreateTallies(anchors, draft.Split);
+        foreach (GroupTally tally in tallies) tally.AddAnchors();
+        return tallies;
+    }
+
+    private static GroupTally[] CreateTallies(AnchorRows anchors, TableSplit split) =>
+        [.. Enumerable.Range(0, anchors.Suspects.Length).SelectMany(column => CreateTallies(anchors, column, split))];
+
     private static IEnumerable<GroupTally> CreateTallies(AnchorRows anchors, int column, TableSplit split)
     {
         SplitSuspect suspect = anchors.Suspects[column];
         double[] keys = anchors.Sample.CopyKeys(column);
         double[] known = Array.FindAll(keys, double.IsFinite);
         if (known.Length < FewestRows) yield break;
-        if (suspect.FindLeastShare(known) is { } least) yield return Create(Grouping.EqualValues, least, static key => key);
-        if (!suspect.MayBeTime(known)) yield break;
+        if (suspect.FindLeastShare(known) is { } least)
+        {
+            HashSet<double> common = suspect.FindCommonValues(known);
+            yield return Create(Grouping.EqualValues, least, key => common.Contains(key) ? double.NaN : key);
+        }
+
+        if (!suspect.Time.IsConfirmedBy(known)) yield break;
 
         var ranks = new TimeRanks(keys, anchors.Weights);
         long periodRows = Math.Max(Neighbors, ranks.Rows / Periods);

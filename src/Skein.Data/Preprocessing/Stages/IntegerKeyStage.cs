@@ -1,4 +1,5 @@
 using Skein.Data.Csv;
+using Skein.Data.Prediction;
 
 namespace Skein.Data.Preprocessing;
 
@@ -6,26 +7,42 @@ namespace Skein.Data.Preprocessing;
 /// Finds the columns of repeated integers that are keys, such as stores or users, in a sample of the training rows. Rows with the same key
 /// have similar targets, but rows with neighboring keys do not. A clear key becomes a category, and a doubtful one gets a note.
 /// </summary>
-internal sealed class IntegerKeyStage : StatisticStage<KeySample>
+internal sealed class IntegerKeyStage : StatisticStage<IRowStatistic>
 {
     // The piecewise-linear encoding of a number tells fewer values apart anyway.
     private const int FewestValues = 17;
     private const int MostCells = 500_000, FewestRows = 500, MostRows = 50_000;
     private const double LeastShareOfVariance = 0.02;
 
+    // In standard errors.
+    private const double Doubtful = 2, Clear = 3;
+
     public override TablePass Pass => TablePass.Screening;
 
-    protected override IEnumerable<KeySample> CreateStatistics(TableDraft draft)
+    protected override IEnumerable<IRowStatistic> CreateStatistics(TableDraft draft)
     {
-        if (ListCandidates(draft).Count == 0) yield break;
+        HashSet<string> candidates = ListCandidates(draft);
+        if (candidates.Count == 0) yield break;
         ColumnProfile[] sampled = ListSampled(draft);
         long interval = 1 + (draft.Split.Sides.TrainingRows / Math.Clamp(MostCells / sampled.Length, FewestRows, MostRows));
-        yield return new(Array.ConvertAll(sampled, static input => input.ToSpec()), interval, draft.Split.FirstTrainingRow);
+        yield return new KeySample(Array.ConvertAll(sampled, static input => input.ToSpec()), interval, draft.Split.FirstTrainingRow)
+        {
+            Rates = draft.Plan.Rules.SamplesKeysAndRareOutcomes ? new(draft, interval, StratifiedSample.RareRows) : null,
+        };
+
+        // A split by groups does not record the duplicates.
+        if (!draft.Plan.Rules.SamplesKeysAndRareOutcomes || draft.Split.Keys.HasGroups) yield break;
+        foreach (ColumnProfile input in sampled.Where(input => candidates.Contains(input.Name)))
+        {
+            var ranges = new KeyRangeSample(input, draft.Split, interval);
+            if (ranges.IsNeeded) yield return ranges;
+        }
     }
 
-    protected override void Apply(TableDraft draft, KeySample[] statistics)
+    protected override void Apply(TableDraft draft, IRowStatistic[] statistics)
     {
-        if (statistics is not [var sample]) return;
+        if (statistics is not [KeySample sample, ..]) return;
+        var rangesByColumn = statistics.OfType<KeyRangeSample>().ToDictionary(static ranges => ranges.Columns[0].Name);
         ColumnProfile[] sampled = ListSampled(draft);
         HashSet<string> candidates = ListCandidates(draft);
         int[] rows = ListOriginalRows(sample, sampled);
@@ -33,31 +50,48 @@ internal sealed class IntegerKeyStage : StatisticStage<KeySample>
         List<(string Name, ColumnType Type)> found = [];
         foreach ((int column, ColumnProfile input) in sampled.Index().Where(input => candidates.Contains(input.Item.Name)))
         {
-            double[] keys = sample.CopyKeys(column);
-            IGrouping<double, int>[] byValue =
-                [.. rows.Where(row => double.IsFinite(keys[row])).GroupBy(row => keys[row]).OrderBy(static same => same.Key)];
-            if (Judge(draft, input, byValue, variance) is { } type) found.Add((input.Name, type));
+            IGrouping<double, int>[] byValue = GroupByValue(sample.CopyKeys(column), rows);
+            KeyRangeSample? ranges = rangesByColumn.GetValueOrDefault(input.Name);
+            double evidence = WeighEvidence(byValue, variance);
+            if (ranges is not null) evidence = Math.Max(evidence, WeighEvidence(ranges, draft.Target));
+            if (evidence < Doubtful) continue;
+
+            // Ranges are sampled where the single rows lack many of the values.
+            bool isNumbering = ranges is null
+                ? IsNumbering(byValue[0].Key, byValue[^1].Key, byValue.Length)
+                : IsNumbering(input.Min!.Value, input.Max!.Value, input.Distinct);
+            bool isKey = evidence >= Clear && isNumbering && MayChangeType(draft, input);
+            if (isKey) MakeCategory(draft, input);
+            found.Add((input.Name, isKey ? ColumnType.Category : ColumnType.Number));
         }
 
         foreach (var alike in found.GroupBy(static key => key.Type, static key => key.Name)) Note(draft, [.. alike], alike.Key);
     }
 
-    /// <summary>Makes a clear key a category. Returns the column's type, or null if it is no key.</summary>
-    private static ColumnType? Judge(TableDraft draft, ColumnProfile input, IGrouping<double, int>[] byValue, ExplainedVariance variance)
+    private static IGrouping<double, int>[] GroupByValue(double[] keys, IEnumerable<int> rows) =>
+        [.. rows.Where(row => double.IsFinite(keys[row])).GroupBy(row => keys[row]).OrderBy(static same => same.Key)];
+
+    private static double WeighEvidence(KeyRangeSample ranges, Target target)
+    {
+        var variance = new ExplainedVariance([.. ranges.Targets], target.IsClassification);
+        return WeighEvidence(GroupByValue([.. ranges.Keys], Enumerable.Range(0, ranges.Keys.Count)), variance);
+    }
+
+    /// <summary>Returns the standard errors by which neighboring values differ in their targets; 0 if they explain too little.</summary>
+    private static double WeighEvidence(IGrouping<double, int>[] byValue, ExplainedVariance variance)
     {
         int[][] sets = Array.ConvertAll(byValue, static same => same.ToArray());
         double explained = variance.Between(sets);
-        if (explained < LeastShareOfVariance) return null;
+        if (explained < LeastShareOfVariance) return 0;
         (double unordered, double standardErrors) = variance.BetweenNeighbors(sets);
-        if (unordered < Math.Max(LeastShareOfVariance, explained / 2) || standardErrors < 2) return null;
+        return unordered < Math.Max(LeastShareOfVariance, explained / 2) ? 0 : standardErrors;
+    }
 
-        bool isClear = standardErrors >= 3 && IsNumbering(byValue[0].Key, byValue[^1].Key, byValue.Length);
-        if (!isClear || !MayChangeType(draft, input)) return ColumnType.Number;
-
+    private static void MakeCategory(TableDraft draft, ColumnProfile input)
+    {
         ColumnProfile key = input with { Type = ColumnType.Category };
         draft.Inputs = [.. draft.Inputs.Select(other => other == input ? key : other)];
         draft.Set(draft.Profile.With(key));
-        return ColumnType.Category;
     }
 
     private static void Note(TableDraft draft, string[] names, ColumnType type)

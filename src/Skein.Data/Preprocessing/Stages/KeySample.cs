@@ -30,6 +30,9 @@ internal sealed class KeySample(ColumnSpec[] columns, long interval, long firstR
     /// <summary>Says whether to leave out a row, given its index among those that this rank offers; or null.</summary>
     public Predicate<int>? Skips { get; init; }
 
+    /// <summary>Returns the number of rows for which a sampled one with this target stands.</summary>
+    public long GetInterval(double target) => Rates?.GetInterval(target) ?? interval;
+
     public double[] CopyTargets() => [.. targets];
 
     public double[] CopyKeys(int column) => [.. keys[column]];
@@ -42,7 +45,7 @@ internal sealed class KeySample(ColumnSpec[] columns, long interval, long firstR
         {
             if (!IncludesHeldOut && split.Roles[row] != RowRole.Training) continue;
             int index = offered++;
-            long oneIn = Rates?.GetInterval(split.Targets[row]) ?? interval;
+            long oneIn = GetInterval(split.Targets[row]);
             bool isTaken = ValidationSplit.Mix((ulong)(firstRow + index)) % (ulong)oneIn == 0;
             if (!isTaken || Skips?.Invoke(index) == true) continue;
             targets.Add(split.Targets[row]);

@@ -2,26 +2,39 @@ using Skein.Data.Csv;
 
 namespace Skein.Data.Preprocessing;
 
-/// <summary>Sets a <see cref="KeySample"/> of the training rows, with all <see cref="TableDraft.Inputs"/>.</summary>
+/// <summary>A sample of the training rows that has enough of each rare outcome.</summary>
+internal sealed record StratifiedSample(KeySample Rows)
+{
+    public const int RareRows = 250;
+}
+
+/// <summary>Sets a uniform <see cref="KeySample"/> of the training rows and a <see cref="StratifiedSample"/>, with all inputs.</summary>
 internal sealed class TrainingSampleStage : StatisticStage<KeySample>
 {
     private const int MostCells = 1_000_000, FewestRows = 200, MostRows = 5000;
 
     public override TablePass Pass => TablePass.Training;
 
-    /// <summary>Returns the number of training rows for each sampled one.</summary>
-    public static long ChooseInterval(TableDraft draft) =>
-        1 + (draft.Split.Sides.TrainingRows / Math.Clamp(MostCells / draft.Inputs.Count, FewestRows, MostRows));
+    protected override IEnumerable<KeySample> CreateStatistics(TableDraft draft)
+    {
+        int wanted = Math.Clamp(MostCells / draft.Inputs.Count, FewestRows, MostRows);
+        long interval = 1 + (draft.Split.Sides.TrainingRows / wanted);
+        ColumnSpec[] columns = [.. draft.Inputs.Select(static input => input.ToSpec())];
+        yield return new(columns, interval, draft.Split.FirstTrainingRow);
 
-    public static KeySample CreateSample(TableDraft draft, SamplingRates? rates = null) =>
-        new([.. draft.Inputs.Select(static one => one.ToSpec())], ChooseInterval(draft), draft.Split.FirstTrainingRow) { Rates = rates };
+        var rates = new SamplingRates(draft, interval, StratifiedSample.RareRows);
+        if (!rates.AreEqual) yield return new(columns, interval, draft.Split.FirstTrainingRow) { Rates = rates };
+    }
 
-    protected override IEnumerable<KeySample> CreateStatistics(TableDraft draft) => [CreateSample(draft)];
-
-    protected override void Apply(TableDraft draft, KeySample[] statistics) => draft.Set(statistics[0]);
+    protected override void Apply(TableDraft draft, KeySample[] statistics)
+    {
+        draft.Set(statistics[0]);
+        draft.Set(new StratifiedSample(statistics[^1]));
+    }
 }
 
 /// <summary>Marks the dates along which the class changes rarely: at most a tenth as often as in shuffled rows.</summary>
+/// <remarks>Only episodes that are long within the sample count, since thousands of them are enough for a flexible model.</remarks>
 internal sealed class EpisodeStage : DecisionStage
 {
     private const double ChangeRatio = 0.1;
@@ -29,7 +42,7 @@ internal sealed class EpisodeStage : DecisionStage
     protected override void Apply(TableDraft draft)
     {
         if (!draft.Target.IsClassification) return;
-        KeySample sample = draft.Get<KeySample>();
+        KeySample sample = draft.Plan.Rules.SamplesKeysAndRareOutcomes ? draft.Get<StratifiedSample>().Rows : draft.Get<KeySample>();
         ColumnEncoder?[] encoders = draft.Get<FittedColumns>().Encoders;
         List<string> dates = [];
         for (int column = 0; column < encoders.Length; column++)

@@ -1,5 +1,6 @@
 using Skein.Data.Prediction;
 using Skein.Training.Data;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Jobs;
@@ -7,7 +8,7 @@ namespace Skein.Jobs;
 /// <summary>Looks for signs that the shared model contradicts a site's labels. It sends nothing.</summary>
 internal static class ModelChecks
 {
-    private const int MostRows = 2000, FewestOfClass = 5;
+    private const int MostRows = 2000, FewestOfClass = 5, RareRows = 100;
 
     // In standard errors: predictions that are unrelated to the labels fall below it once in 160 times.
     private const double WorstAgreement = -2.5;
@@ -15,10 +16,10 @@ internal static class ModelChecks
     private const double UnlearnedProbability = 0.01, UnlearnedShare = 0.1;
 
     /// <summary>Returns warnings if the model is worse than chance, or has not learned one of the site's classes.</summary>
-    public static IEnumerable<Notice> Run(PooledScoring scoring, Target target, nn.Module<Tensor, Tensor> model, SiteRows rows)
+    public static IEnumerable<Notice> Run(Target target, SiteRows rows, Action<InMemoryDataset, RowAction> predict)
     {
-        ScoredRow[] tested = rows.Test is null ? [] : Predict(scoring, model, rows.Test);
-        ScoredRow[] all = [.. tested, .. Predict(scoring, model, rows.Train)];
+        ScoredRow[] tested = rows.Test is null ? [] : PredictSample(target, rows.Test, predict);
+        ScoredRow[] all = [.. tested, .. PredictSample(target, rows.Train, predict)];
 
         // Test rows alone are few, and training rows may have been memorized.
         if (MeasureAgreement(tested, target) < WorstAgreement || MeasureAgreement(all, target) < WorstAgreement)
@@ -28,10 +29,11 @@ internal static class ModelChecks
         }
 
         if (!target.IsClassification) yield break;
+        double allRows = all.Sum(static row => row.Weight);
         foreach (IGrouping<int, ScoredRow> same in all.GroupBy(static row => (int)row.Truth))
         {
             double probability = same.Average(row => row.Prediction[same.Key]);
-            double least = Math.Min(UnlearnedProbability, UnlearnedShare * same.Count() / all.Length);
+            double least = Math.Min(UnlearnedProbability, UnlearnedShare * same.Sum(static row => row.Weight) / allRows);
             if (same.Count() < FewestOfClass || probability >= least) continue;
             yield return new(NoticeCode.RareClass,
                 $"the shared model has not learned the class '{target.Labels[same.Key]}', whose rows here get a probability of "
@@ -39,13 +41,32 @@ internal static class ModelChecks
         }
     }
 
-    private static ScoredRow[] Predict(PooledScoring scoring, nn.Module<Tensor, Tensor> model, InMemoryDataset rows)
+    private static ScoredRow[] PredictSample(Target target, InMemoryDataset rows, Action<InMemoryDataset, RowAction> predict)
     {
-        int count = Math.Min(rows.Count, MostRows);
-        using InMemoryDataset sample = rows.Subset([.. Enumerable.Range(0, count).Select(row => (long)row * rows.Count / count)]);
+        int fewest = Math.Clamp(MostRows / target.Width, FewestOfClass, RareRows);
+        List<(long Row, double Weight)> chosen = [];
+        foreach (int[] members in GroupByClass(target, rows))
+        {
+            int proportional = (int)((long)MostRows * members.Length / rows.Count);
+            long[] places = SpreadRows.Choose(members.Length, Math.Max(fewest, proportional));
+            foreach (long place in places) chosen.Add((members[place], (double)members.Length / places.Length));
+        }
+
+        using InMemoryDataset sample = rows.Subset([.. chosen.Select(static one => one.Row)]);
         List<ScoredRow> scored = [];
-        scoring.Predict(model, sample, (_, prediction, truth) => scored.Add(new(prediction.ToArray(), truth)));
+        predict(sample, (row, prediction, truth) => scored.Add(new(prediction.ToArray(), truth, chosen[(int)row].Weight)));
         return [.. scored];
+    }
+
+    /// <summary>Returns the rows of each class; all rows together if there are no classes in memory.</summary>
+    private static int[][] GroupByClass(Target target, InMemoryDataset rows)
+    {
+        if (rows.Count == 0) return [];
+        IEnumerable<int> all = Enumerable.Range(0, rows.Count);
+        if (!target.IsClassification || !rows.IsInMemory) return [[.. all]];
+        using var scope = NewDisposeScope();
+        (double[] classes, _) = RowLabels.Read(rows.Labels.to(CPU, copy: true), target);
+        return [.. all.GroupBy(row => classes[row]).Select(static same => same.ToArray())];
     }
 
     /// <summary>Returns the covariance of predictions and labels, in its standard errors under chance; NaN if one is constant.</summary>
@@ -75,5 +96,6 @@ internal static class ModelChecks
         static double Dot(double[] first, double[] second) => first.Zip(second, static (one, other) => one * other).Sum();
     }
 
-    private sealed record ScoredRow(float[] Prediction, double Truth);
+    /// <summary>A sampled row, whose weight is the number of rows for which it stands.</summary>
+    private sealed record ScoredRow(float[] Prediction, double Truth, double Weight);
 }

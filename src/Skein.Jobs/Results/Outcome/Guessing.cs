@@ -1,5 +1,6 @@
 using Skein.Data.Prediction;
 using Skein.Training.Data;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Jobs;
@@ -23,15 +24,12 @@ internal sealed record Guessing(double Loss, double Accuracy, long Labels)
         return new(loss, known.Max(static label => label.Value) / total, evaluation.Rows);
     }
 
-    /// <summary>Counts the labels of evenly spaced test samples of this rank; null if it has none, or if they are not classes.</summary>
+    /// <summary>Counts the labels of this rank's test samples, or of some; null if it has none, or if they are not classes.</summary>
     public static Guessing? Estimate(Dataset<(Tensor Features, Tensor Labels)> test)
     {
-        (int first, int count) = test.Owned;
-        int taken = Math.Min(count, MostSamples);
-        if (taken == 0) return null;
-        long[] samples = [.. Enumerable.Range(0, taken).Select(sample => first + ((long)sample * count / taken))];
+        if (test.Owned.Count == 0) return null;
         using var scope = NewDisposeScope();
-        Tensor labels = test.Gather(samples, CPU).Labels;
+        Tensor labels = ReadLabels(test);
         if (labels.dtype != ScalarType.Int64) return null;
 
         // A negative label marks padding.
@@ -40,5 +38,14 @@ internal sealed record Guessing(double Loss, double Accuracy, long Labels)
         if (counts.Length < 2) return null;
         double total = counts.Sum();
         return new(counts.Sum(one => -one / total * Math.Log(one / total)), counts.Max() / total, (long)total);
+    }
+
+    private static Tensor ReadLabels(Dataset<(Tensor Features, Tensor Labels)> test)
+    {
+        // A sample could miss a rare class.
+        if (test is InMemoryDataset { IsInMemory: true, Labels.Dimensions: 1 } whole) return whole.Labels.to(CPU, copy: true);
+        (int first, int count) = test.Owned;
+        long[] samples = Array.ConvertAll(SpreadRows.Choose(count, MostSamples), sample => first + sample);
+        return test.Gather(samples, CPU).Labels;
     }
 }
