@@ -10,6 +10,7 @@ public sealed class SampledCheckTests : TableTest
     [InlineData("rare groups", "--group-column t")]
     [InlineData("rare amounts", "--group-column t")]
     [InlineData("numbered groups", "--group-column t")]
+    [InlineData("long keys", "--group-column t")]
     [InlineData("large groups", "--group-column t")]
     [InlineData("few subjects", "--group-column t")]
     [InlineData("weak groups", "--group-column t")]
@@ -79,6 +80,7 @@ public sealed class SampledCheckTests : TableTest
             "rare groups" => $"c{customer},{isRareCustomer}",
             "rare amounts" => $"c{customer},{(isRareCustomer ? 1 + noise : 0)}",
             "numbered groups" => $"{row / 3},{Draw(row / 3, 2) + noise}",
+            "long keys" => $"{1_582_218_195_625_938_945 + customer},{Draw(customer, 2) + noise}",
             "large groups" => $"c{row % 50},{(2 * Draw(row % 50, 2)) + noise}",
             "few subjects" => $"c{10 * row / rows},{(3 * Draw(10 * row / rows, 2)) + noise}",
             // These groups explain a tenth of the variance.

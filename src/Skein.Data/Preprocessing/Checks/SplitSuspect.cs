@@ -16,10 +16,13 @@ internal sealed record SplitSuspect(ColumnProfile Profile, bool IsIgnored, bool 
 
     public bool IsNumber => Profile.Min is not null;
 
-    public ColumnSpec Spec => IsNumber ? new(Profile.Name, ColumnKind.Number) : Profile.ToSpec();
+    public ColumnSpec Spec => IsNumber && !HasLongKeys ? new(Profile.Name, ColumnKind.Number) : Profile.ToSpec();
 
     /// <summary>Whether the column is worth sampling.</summary>
     public bool IsPlausible => Profile.Distinct >= FewestGroups && (Repeats || Time.IsDated || Time.MayBeElapsed);
+
+    // As doubles, neighboring keys beyond 2^53 would merge.
+    private bool HasLongKeys => Repeats && (Profile.Max > 1L << 53 || Profile.Min < -(1L << 53));
 
     // Codes from c1 to c999 differ less in length than the names of towns or products do.
     private bool LooksLikeCodes => IsNumber || Profile.Distinct >= MostKinds || Profile.MaxLength - Profile.MinLength <= 2;
