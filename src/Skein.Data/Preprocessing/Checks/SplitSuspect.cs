@@ -16,7 +16,7 @@ internal sealed record SplitSuspect(ColumnProfile Profile, bool IsIgnored, bool 
 
     public bool IsNumber => Profile.Min is not null;
 
-    public ColumnSpec Spec => IsNumber && !HasLongKeys ? new(Profile.Name, ColumnKind.Number) : Profile.ToSpec();
+    public ColumnSpec Spec => IsNumber ? new(Profile.Name, HasLongKeys ? ColumnKind.Text : ColumnKind.Number) : Profile.ToSpec();
 
     /// <summary>Whether the column is worth sampling.</summary>
     public bool IsPlausible => Profile.Distinct >= FewestGroups && (Repeats || Time.IsDated || Time.MayBeElapsed);
