@@ -61,9 +61,11 @@ public sealed class SampledCheckTests : TableTest
 
     private static double Draw(int key, int stream) => ValidationSplit.Mix((ulong)((8 * key) + stream)) % 1_000_000 / 1e6;
 
+    private static Table OpenAsJob(string path) => Table.Open(path, new TableOptions().Under(DataRuleSet.Latest));
+
     private static string[] Advise(string path, ReadingGroup ranks) =>
     [
-        .. from notice in new PreparedTable(Table.Open(path), new("y") { Group = ranks }).Findings
+        .. from notice in new PreparedTable(OpenAsJob(path), new("y") { Group = ranks }).Findings
            where notice.Code.EndsWith("-leakage", StringComparison.Ordinal)
            select notice.Text.Split("pass ")[^1],
     ];
