@@ -68,6 +68,7 @@ public sealed class CsvReader : IDisposable
     public (int Fields, int Filled) WidthOf(int record) => (records[record].Fields, records[record].Filled);
 
     /// <summary>A record's fields as strings.</summary>
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     public string[] FieldsOf(int record)
     {
         var fields = new string[records[record].Fields];

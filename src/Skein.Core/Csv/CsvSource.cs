@@ -88,9 +88,13 @@ internal sealed class CsvSource
         IsUnquoted = reader.Blocks.Style.Quote == QuoteStyle.NoQuote;
         footer = new(() => ReadRecords(null), NoteFooter) { HasOtherFiles = settings.Table is not null };
         endOfValues = new(FindEndOfValues);
+        KnownLines = reader.Blocks.IsLast && reader.Count > 0 ? reader.Blocks.LastLine : null;
     }
 
     public CsvTable Table { get; }
+
+    /// <summary>The number of lines, if detecting the layout has read them all; otherwise null.</summary>
+    public long? KnownLines { get; }
 
     public char Separator => settings.Separator!.Value;
 

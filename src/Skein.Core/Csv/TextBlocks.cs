@@ -55,6 +55,9 @@ public sealed partial class TextBlocks : IDisposable
     /// <summary>The number of the first line after the current block.</summary>
     internal long NextLine { get; private set; } = 1;
 
+    /// <summary>The number of the current block's last line.</summary>
+    internal long LastLine => NextLine - (Bytes.Span is [.., (byte)'\n' or (byte)'\r'] ? 1 : 0);
+
     internal long NextOffset => Offset + length;
 
     /// <summary>The file's quoting; null for <see cref="QuoteStyle.Default"/>.</summary>

@@ -140,4 +140,7 @@ internal enum NoticeCode
 
     // Notes on the backend.
     [Note] UnusedNccl,
+
+    // Warnings about a map.
+    [Warning(IsOperational = true)] RoundedValues,
 }

@@ -121,7 +121,7 @@ public sealed class Column
     /// <summary>The distinct values of a text column, and each row's index among them; null if they are not known.</summary>
     internal (int[] Codes, string?[] Values)? Coded { get; init; }
 
-    /// <summary>The exact cells of a decimal column, if its <see cref="Numbers"/> would spell some differently; else null.</summary>
+    /// <summary>The exact text of decimals or of lists of uint64, if float64 would spell some cells differently; else null.</summary>
     internal string?[]? Digits { get; init; }
 
     /// <summary>Creates a column of numbers, in which NaN is missing.</summary>
@@ -161,7 +161,7 @@ public sealed class Column
         ColumnKind.Boolean => Numbers[row] == 0 ? "false" : "true",
         ColumnKind.DateTime => DateText.Format(Numbers[row]),
         ColumnKind.WholeNumber => Integers[row]!.Value.ToString(System.Globalization.CultureInfo.InvariantCulture),
-        _ => $"[{string.Join(", ", Vectors[row]!.Select(FormatNumber))}]",
+        _ => Digits?[row] ?? $"[{string.Join(", ", Vectors[row]!.Select(FormatNumber))}]",
     };
 
     internal Column Rename(string name) => name == Name ? this : new(name, Kind, values);

@@ -48,6 +48,7 @@ internal sealed record DataRuleSet(int Version)
     public bool AllowsLocalData => Since(3);
     public bool DetectsCsvDialect => Since(4);
     public bool ReadsFormatsAlike => Since(5);
+    public bool ReadsUnsignedVectors => Since(7);
     public bool InfersTimeSpellings => Since(5);
     public bool InfersUnits => Since(6);
     public bool ReadsDashedCents => Since(6);

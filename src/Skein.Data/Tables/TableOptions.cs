@@ -85,6 +85,9 @@ public sealed record TableOptions
     /// <summary>Whether decimals are rounded to float64 even where they are read as text, as under data rules 1 to 4.</summary>
     internal bool RoundsDecimals { get; init; }
 
+    /// <summary>Whether lists of uint64 are text instead of vectors, as under data rules 1 to 6.</summary>
+    internal bool SpellsUnsignedLists { get; init; }
+
     /// <summary>Whether Delta Lake partition values have their declared types, unless <see cref="Trained"/> decides that.</summary>
     internal bool TypesPartitionValues { get; init; }
 
@@ -247,6 +250,7 @@ public sealed record TableOptions
         KeepsStringsApart = rules.KeepsStringsApart,
         InfersFormatsAlike = rules.ReadsFormatsAlike,
         RoundsDecimals = !rules.ReadsFormatsAlike,
+        SpellsUnsignedLists = !rules.ReadsUnsignedVectors,
         TypesPartitionValues = rules.TypesPartitionValues,
         KeepsPadding = !rules.ReadsFormatsAlike,
         KeepsUnderline = !rules.ReadsFormatsAlike,

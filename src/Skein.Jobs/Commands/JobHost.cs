@@ -23,10 +23,12 @@ internal static class JobHost
 
     public static void Report(JobProgress progress) => Progress.Value?.Report(progress);
 
-    /// <summary>Raises a warning that must be seen, so it goes to standard error if the runner has no logger.</summary>
-    public static void WarnAlways(NoticeCode code, string text)
+    /// <summary>Raises a notice that must be seen, so it goes to standard error if the runner has no logger.</summary>
+    public static void RaiseAlways(Notice notice)
     {
-        Messages.Warn(code, text);
-        if (DropsMessages.Value) Console.Error.WriteLine($"{Messages.Prefix}warning: {LocalPath.HidePasswords(text)}");
+        notice = notice with { Text = LocalPath.HidePasswords(notice.Text) };
+        string level = notice.Level == NoticeLevel.Note ? Notice.NotePrefix : Notice.WarningPrefix;
+        if (DropsMessages.Value && !NoticeLog.All.Contains(notice)) Console.Error.WriteLine(Messages.Prefix + level + notice.Text);
+        NoticeLog.Raise(notice);
     }
 }

@@ -49,28 +49,9 @@ public sealed partial class MappedTypeTests
         {
             string written = await WriteAsync(values.Select(static value =>
                 new { Inherited = value, Private = value, Init = value, GetOnly = value, Backed = value, Field = value }));
-            List<Entity<T>> rows = await ReadAsync<Entity<T>>(written);
+            List<Entity<T>> rows = await ReadAsync<Entity<T>>(written, Exact);
             Assert.Equal(values.SelectMany(static value => Enumerable.Repeat(value, 6)), rows.SelectMany(static row => row.ListAll()));
             expected[await WriteAsync(rows)] = stored;
-        }
-    }
-
-    [Fact]
-    public async Task A_value_that_would_be_rounded_is_refused_unless_that_is_allowed()
-    {
-        await CheckAsync(1 / 3m, 0.333333333333333333m);
-        await CheckAsync(DateTime.MaxValue, DateTime.MaxValue.AddTicks(-9));
-        await CheckAsync(new TimeSpan(11), new TimeSpan(10));
-        await CheckAsync("a😀"[..2], "a\uFFFD");
-        await CheckAsync<decimal[]>([1 / 3m], [0.3333333333333333m]);
-
-        async Task CheckAsync<T>(T value, T rounded)
-        {
-            Cell<T>[] records = [new(value)];
-            var skipping = new MapOptions { Reading = new() { SkipBadRows = true } };
-            await AssertRefusedAsync("line 2…'Value'…AllowRounding", WriteAsync(records, skipping));
-            string mapped = await WriteAsync(records, new() { AllowRounding = true });
-            Assert.Equal(rounded, Assert.Single(await ReadAsync<Cell<T>>(mapped)).Value);
         }
     }
 
@@ -89,7 +70,7 @@ public sealed partial class MappedTypeTests
         {
             string csv = Path.Combine(folder, $"{Guid.NewGuid():N}.csv");
             await File.WriteAllTextAsync(csv, $"value,other\n{cell},1\n", Token);
-            return Assert.Single(await ReadAsync<Cell<T>>(csv)).Value;
+            return Assert.Single(await ReadAsync<Cell<T>>(csv, Exact)).Value;
         }
     }
 

@@ -1,3 +1,5 @@
+using Skein.Data;
+
 namespace Skein.Cli.Tests;
 
 public sealed partial class MappedTypeTests
@@ -35,7 +37,17 @@ public sealed partial class MappedTypeTests
         string output = await RepeatAsync(WriteCsv("value,zip,price\n1,7,2\n1,8,3\n"));
 
         Assert.Equal([new("7", 2, 0), new("8", 3, 0)], await ReadAsync<Address>(output));
-        await AssertRefusedAsync("'price'…delete the folder", RepeatAsync(WriteCsv("value,zip,price\n1,7,2\n1,8,3.5\n")));
+        await AssertRefusedAsync("'price'…int64…double…delete the folder", RepeatAsync(WriteCsv("value,zip,price\n1,7,2\n1,8,3.5\n")));
+    }
+
+    [Fact]
+    public async Task Kept_numbers_and_dates_do_not_depend_on_the_notation_of_the_input()
+    {
+        string csv = WriteCsv("value;zip;amount;price;day\n1;007;1.250;3;01/02/2024\n0;1,5;980;1.299,99;03/02/2024\n");
+
+        string output = await RepeatAsync(csv, new() { DayFirst = true });
+
+        Assert.Equal([new("007", 1250, new(2024, 2, 1))], await ReadAsync<Payment>(output));
     }
 
     [Fact]
@@ -46,14 +58,16 @@ public sealed partial class MappedTypeTests
         await AssertRefusedAsync("await", WriteAsync<ValueTask<int>>([]));
     }
 
-    private static async Task<string> RepeatAsync(string input)
+    private static async Task<string> RepeatAsync(string input, TableOptions? reading = null)
     {
         string output = $"{input}.kept";
         await new JobRunner().MapAsync(
             input, output, static (Cell<int> row) => Enumerable.Range(0, row.Value).Select(static copy => new { Copy = copy }),
-            new() { KeepColumns = true, Workers = 2 }, Token);
+            new() { KeepColumns = true, Workers = 2, Reading = reading ?? new() }, Token);
         return output;
     }
 
     private sealed record Address(string Zip, double Price, int Copy);
+
+    private sealed record Payment(string Zip, double Amount, DateOnly Day);
 }

@@ -111,7 +111,7 @@ public sealed partial class MappedTypeTests : IDisposable
             Area = $"{10 + (at % 7)}",
             Level = (Level)(at % 2),
             Day = new DateOnly(2024, 1, 1).AddDays(at % 31),
-            Price = at % 17 / 4m,
+            Price = at % 17 / 3m,
             Floats = new[] { at % 3 / 7f, at % 11 },
             Longs = new[] { (ulong)at % 4, (ulong)at % 9 },
             IsNew = at % 5 == 0,

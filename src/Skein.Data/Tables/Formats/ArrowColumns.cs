@@ -212,15 +212,17 @@ internal static class ArrowColumns
     private static Column Lists(
         string name, IArrowArray array, IArrowArray flat, DeltaField[]? members, Func<int, (int Start, int Length)> range)
     {
-        Column elements = flat is UInt64Array unsigned ? Floats(name, unsigned) : ToColumn(name, flat, members);
-        if (KindOf(array.Data.DataType) == ColumnKind.Vector)
-        {
-            return Column.FromVectors(name, Map(array, row => elements.Kind == ColumnKind.Number
-                ? elements.Numbers.Slice(range(row).Start, range(row).Length).ToArray()
-                : [.. Rows(row).Select(at => elements.Integers[at] ?? double.NaN)]));
-        }
+        Column elements = ToColumn(name, flat, members);
+        if (KindOf(array.Data.DataType) != ColumnKind.Vector) return Column.FromTexts(name, Spell());
+        if (flat is not UInt64Array unsigned) return Column.FromVectors(name, Split(elements));
+        // Models of data rules 1 to 6 have learned these lists as text.
+        return new(name, ColumnKind.Vector, Split(Floats(name, unsigned))) { Digits = Spell() };
 
-        return Column.FromTexts(name, Map(array, row => $"[{string.Join(", ", Rows(row).Select(at => Json(elements, flat, at)))}]"));
+        string?[] Spell() => Map(array, row => $"[{string.Join(", ", Rows(row).Select(at => Json(elements, flat, at)))}]");
+
+        double[]?[] Split(Column numbers) => Map(array, row => numbers.Kind == ColumnKind.Number
+            ? numbers.Numbers.Slice(range(row).Start, range(row).Length).ToArray()
+            : [.. Rows(row).Select(at => numbers.Integers[at] ?? double.NaN)]);
 
         IEnumerable<int> Rows(int row) => Enumerable.Range(range(row).Start, range(row).Length);
     }

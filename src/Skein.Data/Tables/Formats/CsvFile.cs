@@ -88,12 +88,17 @@ internal sealed class CsvFile : FileReader
 
     public override IEnumerable<(FileBlock Start, long LastLine)> ListBlocks()
     {
+        if (source.KnownLines is { } lines)
+        {
+            yield return (default, lines);
+            yield break;
+        }
+
         using CsvReader reader = source.Open();
         TextBlocks blocks = reader.Blocks;
         while (blocks.MoveNext(reader.Separator))
         {
-            bool endsLine = blocks.Bytes.Span is [.., (byte)'\n' or (byte)'\r'];
-            yield return (blocks.CanSeek ? new FileBlock(blocks.Offset, blocks.Line) : default, blocks.NextLine - (endsLine ? 1 : 0));
+            yield return (blocks.CanSeek ? new FileBlock(blocks.Offset, blocks.Line) : default, blocks.LastLine);
         }
     }
 

@@ -112,7 +112,12 @@ internal abstract class FileReader(string name, TableOptions options, string fol
 
     protected Cells CellsOf(int index, Column column)
     {
-        if (column.Digits is { } digits && !options.RoundsDecimals) return new(null, row => digits[row], new NumberParser('.'));
+        if (column.Digits is { } digits)
+        {
+            if (column.Kind == ColumnKind.Number && !options.RoundsDecimals) return new(null, row => digits[row], new NumberParser('.'));
+            if (column.Kind == ColumnKind.Vector && options.SpellsUnsignedLists) column = Column.FromTexts(column.Name, digits);
+        }
+
         if (column.Kind == ColumnKind.DateTime)
         {
             return new(WithinCalendar(column), null, null!) { Zone = Zones is null ? TimeZoneInfo.Utc : Zones[index] };

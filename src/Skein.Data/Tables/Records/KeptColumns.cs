@@ -16,9 +16,11 @@ internal static class KeptColumns
     /// <param name="table">This rank's share.</param>
     /// <param name="replaced">The columns that the function returns.</param>
     /// <param name="earlier">The result of <see cref="ListTypes"/> for the finished parts; null if there are none.</param>
+    /// <param name="notices">Receives notes on the types.</param>
     /// <param name="cancellationToken">Stops the pass.</param>
     /// <exception cref="InvalidDataException">Two files declare different types for a column, or a row is bad.</exception>
-    public static ColumnSpec[] Choose(Table table, ColumnSpec[] replaced, KeptType[]? earlier, CancellationToken cancellationToken)
+    public static ColumnSpec[] Choose(
+        Table table, ColumnSpec[] replaced, KeptType[]? earlier, List<Notice> notices, CancellationToken cancellationToken)
     {
         string[] names = [.. table.ColumnNames.Except(replaced.Select(column => table.FindColumn(column.Name)).OfType<string>())];
         Declaration[] local =
@@ -26,19 +28,27 @@ internal static class KeptColumns
         Declaration[][] ofRanks = table.Group.AllGather(local);
         ILookup<string, Declaration> declared = ofRanks.SelectMany(static some => some).ToLookup(static one => one.Column);
 
-        ColumnSpec[] texts = [.. names.Where(name => !declared.Contains(name))
-            .Select(static name => new ColumnSpec(name, ColumnKind.Text) { IsKey = true, IsCopied = true })];
-        Dictionary<string, ColumnSpec> surveyed =
-            KeyTypes.AddTypes(table, texts, cancellationToken).ToDictionary(static column => column.Name, KeepStrings);
+        ColumnSpec[] texts = [.. names.Where(name => !declared.Contains(name)).Select(AsText)];
+        ColumnSpec[] spelled = KeyTypes.AddTypes(table, texts, cancellationToken);
+        ColumnSpec[] typed = new KeptNotation(table, notices).AddTypes(spelled, cancellationToken);
+        string stringType = Serialize(StringType.Default);
+        HashSet<KeptType> earlierTypes = [.. earlier ?? []];
+        Dictionary<string, ColumnSpec> surveyed = typed.ToDictionary(static column => column.Name, KeepStrings);
         return [.. names.Select(name => surveyed.GetValueOrDefault(name) ?? Describe(name, Agree(declared[name])))];
 
         ColumnSpec KeepStrings(ColumnSpec column)
         {
             bool hasOffsets = column.Stored?.Zone is not null && !table.HasTypedValues;
-            // Correcting the only bad cell of a column must not change its type.
-            bool wasString = earlier?.Contains(new(column.Name, Serialize(StringType.Default))) == true;
-            return hasOffsets || wasString ? column with { Stored = null } : column;
+            if (hasOffsets || ParquetOutput.TypeOf(column) is StringType) return AsText(column.Name);
+            if (!earlierTypes.Contains(new(column.Name, stringType))) return column;
+
+            // Correcting the only bad cell of a column must not cost the finished parts.
+            notices.Add(NoticeCode.ColumnType,
+                $"column '{column.Name}' is kept as text, like in the finished parts; delete the output to store it with its type");
+            return AsText(column.Name);
         }
+
+        static ColumnSpec AsText(string name) => new(name, ColumnKind.Text) { IsKey = true, IsCopied = true };
 
         ColumnSpec Describe(string name, IArrowType type) => new(name, ArrowColumns.KindOf(type) ?? ColumnKind.Text)
         {
@@ -56,7 +66,11 @@ internal static class KeptColumns
     {
         if (earlier.SequenceEqual(now)) return null;
         KeptType? changed = now.Except(earlier).Concat(earlier.Except(now)).FirstOrDefault();
-        return changed is null ? "the kept columns have another order" : $"the kept column '{changed.Column}' is new, gone or retyped";
+        if (changed is null) return "the kept columns have another order";
+        return $"the kept column '{changed.Column}' was {NameType(earlier)}, and is now {NameType(now)}";
+
+        string NameType(KeptType[] types) =>
+            types.FirstOrDefault(kept => kept.Column == changed.Column) is { } found ? Deserialize(found.Type).Name : "absent";
     }
 
     private static IEnumerable<Declaration> ListDeclared(FileReader file, string[] columns)

@@ -43,10 +43,10 @@ internal sealed partial class MemberCells
     private long ToTicks<T>(int row, long nanoseconds)
     {
         (long ticks, long rest) = Math.DivRem(nanoseconds, TimeSpan.NanosecondsPerTick);
-        if (rest == 0 || AllowsRounding || typeof(T) == typeof(DateOnly)) return rest < 0 ? ticks - 1 : ticks;
+        if (rest == 0 || typeof(T) == typeof(DateOnly) || TryAccept(ValueLoss.Nanoseconds)) return rest < 0 ? ticks - 1 : ticks;
         throw new UnstorableValueException(
             $"column '{column.Name}' has nanoseconds at {CellText.Quote(stored.TextOf(FindStored(row)))}, which {typeof(T).Name} cannot "
-            + "hold: set MapOptions.AllowRounding");
+            + "hold: set MapOptions.AllowRounding to true");
     }
 
     /// <summary>Returns the fraction of a time such as 14:35:07.25; zero if it has none.</summary>

@@ -13,16 +13,14 @@ internal sealed class MisfitException(string message) : Exception(message);
 /// <param name="column">The converted cells.</param>
 /// <param name="stored">The stored cells, which have the offsets and digits that a float64 lacks.</param>
 /// <param name="storedRows">Each row's index among the stored cells; null if no row was skipped.</param>
-internal sealed partial class MemberCells(Column column, Cells stored, int[]? storedRows)
+/// <param name="rounding">Decides about a value that would change.</param>
+internal sealed partial class MemberCells(Column column, Cells stored, int[]? storedRows, Rounding rounding)
 {
     private const double LargestExact = 1e15, LargestDecimal = 7.9e28, SmallestDecimal = 1e-28;
 
     private readonly double[] numbers = column.Values as double[] ?? [];
     private readonly string?[] texts = column.Kind == ColumnKind.Text ? column.As<string?>() : [];
     private Dictionary<string, object?>? parsed;
-
-    /// <summary>Whether nanoseconds and tiny decimals are rounded, instead of being refused.</summary>
-    public bool AllowsRounding { get; set; }
 
     /// <summary>Returns the kind of column that a type is read from, and the method that reads it; null if there is none.</summary>
     public static (ColumnKind Kind, string Method, Type[] Generic)? FindReader(Type type)
@@ -50,33 +48,26 @@ internal sealed partial class MemberCells(Column column, Cells stored, int[]? st
 
     public bool IsMissing(int row) => double.IsNaN(ReadNumber(row));
 
-    /// <summary>Like <see cref="IsMissing"/>, but false for a NaN that the file tells from null.</summary>
-    public bool IsNull(int row) => IsMissing(row) && FindSource(row) is not { IsNull: false, Data.DataType: FloatingPointType };
+    /// <summary>Like <see cref="IsMissing"/>, but false for a stored NaN that must stay exact.</summary>
+    public bool IsNull(int row)
+    {
+        if (!IsMissing(row)) return false;
+        bool isNaN = FindSource(row) is { IsNull: false, Data.DataType: FloatingPointType };
+        return !isNaN || TryAccept(ValueLoss.NaN);
+    }
 
     public double ReadNumber(int row) => numbers[row];
 
     public T ReadFloat<T>(int row) where T : INumberBase<T> => Narrow<T>(row, numbers[row]);
 
-    public string? ReadText(int row) => texts[row] ?? (stored.Typed is null && !FindSource(row).IsNull ? "" : null);
+    public string? ReadText(int row)
+    {
+        if (texts[row] is { } text) return text;
+        bool isEmpty = stored.Typed is null && !FindSource(row).IsNull;
+        return isEmpty && !TryAccept(ValueLoss.EmptyString) ? "" : null;
+    }
 
     public bool ReadBoolean(int row) => Require<bool>(row) != 0;
-
-    public long EstimateBytes(int row) => column.Values is object?[] cells ? StoredValues.EstimateBytes(cells[row]) : 0;
-
-    /// <summary>Copies some rows of a kept column, which then outlive the batch.</summary>
-    /// <exception cref="InvalidDataException">Other files store the column with a type, but this one does not.</exception>
-    public Column Copy(ColumnSpec spec, int[] rows)
-    {
-        if (spec.Encoding is null) return column.Take(rows);
-        if (stored.Source is null && !Array.TrueForAll(rows, column.IsMissing))
-        {
-            throw new InvalidDataException(
-                $"column '{spec.Name}' cannot be kept, since only some files declare its type: return a member of that name");
-        }
-
-        Apache.Arrow.ArrayData copy = ArrowCopy.Gather(spec.Encoding.Type, Array.ConvertAll(rows, FindSource));
-        return new(spec.Name, spec.Kind, rows.Select((_, at) => new ArrowRun(copy, at)).ToArray());
-    }
 
     [MethodImpl(MethodImplOptions.AggressiveInlining)]
     public T ReadInteger<T>(int row) where T : IBinaryInteger<T>
@@ -127,6 +118,8 @@ internal sealed partial class MemberCells(Column column, Cells stored, int[]? st
         return fits ? (T)value! : throw Misfit(row, typeof(T));
     }
 
+    private bool TryAccept(ValueLoss loss) => rounding.TryAccept(column.Name, loss);
+
     private int FindStored(int row) => storedRows?[row] ?? row;
 
     private ArrowRun FindSource(int row) => stored.Source?[FindStored(row)] ?? new(null, 0);
@@ -152,8 +145,12 @@ internal sealed partial class MemberCells(Column column, Cells stored, int[]? st
     private decimal ReadExactly<T>(int row)
     {
         double number = Require<T>(row);
-        bool vanishes = Math.Abs(number) is > 0 and < SmallestDecimal && !AllowsRounding;
-        if (vanishes || Math.Abs(number) > LargestDecimal) throw Misfit(row, typeof(T));
+        if (Math.Abs(number) > LargestDecimal) throw Misfit(row, typeof(T));
+        if (Math.Abs(number) is > 0 and < SmallestDecimal)
+        {
+            return typeof(T) == typeof(decimal) && TryAccept(ValueLoss.DecimalPlaces) ? 0 : throw Misfit(row, typeof(T));
+        }
+
         if (stored.Typed?.Kind == ColumnKind.WholeNumber) return stored.Typed.Integers[FindStored(row)]!.Value;
         if (stored.Typed is not null && Math.Abs(number) < LargestExact) return (decimal)number;
         ReadOnlySpan<char> text = stored.TextOf(FindStored(row));

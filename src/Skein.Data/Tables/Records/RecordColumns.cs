@@ -11,10 +11,10 @@ internal sealed class RecordColumns<T>
     private readonly ParameterExpression record = Expression.Parameter(typeof(T));
     private readonly Type[] cellTypes;
 
-    /// <param name="allowsRounding">Whether a value that its column cannot hold is rounded, instead of being refused.</param>
+    /// <param name="allowsRounding">The value of <c>MapOptions.AllowRounding</c>.</param>
     /// <param name="hasExactTypes">False to continue a map of release 0.3.0, which stores all lists as float64 and NaN as null.</param>
     /// <exception cref="InvalidDataException">The type is not a record, or one of its members cannot be a column.</exception>
-    public RecordColumns(bool allowsRounding, bool hasExactTypes)
+    public RecordColumns(bool? allowsRounding, bool hasExactTypes)
     {
         if (typeof(T).GetMethod(nameof(Task.GetAwaiter), Type.EmptyTypes) is not null)
         {
@@ -29,6 +29,7 @@ internal sealed class RecordColumns<T>
                 + "MapOptions.KeepColumns adds the input's columns to them");
         }
 
+        Rounding = new(allowsRounding, hasExactTypes);
         RecordMember<T>[] members = RecordType<T>.Shared.Bind(declared.Select(RecordMember.ColumnOf));
         Columns = Array.ConvertAll(members, Describe);
         Signature = string.Join(", ", members.Select(static member => $"{RecordMember.Describe(member.PlainType)} {member.Name}"));
@@ -36,7 +37,7 @@ internal sealed class RecordColumns<T>
         for (int at = 0; at < cells.Length; at++)
         {
             Expression value = Expression.MakeMemberAccess(record, declared[at]);
-            var stored = new StoredValues(members[at].Name, allowsRounding);
+            var stored = new StoredValues(members[at].Name, Rounding);
             EncodedCell? exact = ReadTime(value, Columns[at], stored) ?? (hasExactTypes ? ReadNumbers(members[at], value) : null);
             cells[at] = exact?.Cell ?? ReadCell(members[at], value, Columns[at].Kind, stored);
             Columns[at] = Columns[at] with { Encoding = exact?.Encoding };
@@ -59,6 +60,8 @@ internal sealed class RecordColumns<T>
     }
 
     public ColumnSpec[] Columns { get; }
+
+    public Rounding Rounding { get; }
 
     /// <summary>The members' types and names.</summary>
     public string Signature { get; }

@@ -8,8 +8,8 @@ namespace Skein.Data.Records;
 /// <summary>A value would change between a member and its column. Its row is valid, so it is never skipped.</summary>
 internal sealed class UnstorableValueException(string message) : Exception(message);
 
-/// <summary>Converts one member's values to those that Parquet stores, and refuses any that would change. Thread-safe.</summary>
-internal sealed class StoredValues(string column, bool allowsRounding)
+/// <summary>Converts one member's values to those that Parquet stores. Thread-safe.</summary>
+internal sealed class StoredValues(string column, Rounding rounding)
 {
     /// <summary>The decimal places of a stored decimal. Spark gives the same precision and scale to a program's decimals.</summary>
     public const int DecimalScale = 18;
@@ -23,12 +23,9 @@ internal sealed class StoredValues(string column, bool allowsRounding)
     public string? CheckText(string? text)
     {
         bool hasSurrogates = text.AsSpan().ContainsAnyInRange('\uD800', '\uDFFF');
-        if (hasSurrogates && Encoding.UTF8.GetString(Encoding.UTF8.GetBytes(text!)) != text)
-        {
-            RefuseRounding("has half of a surrogate pair, which UTF-8 cannot hold: cut strings between characters");
-        }
-
-        return text;
+        bool isValid = !hasSurrogates || Encoding.UTF8.GetString(Encoding.UTF8.GetBytes(text!)) == text;
+        if (isValid || rounding.TryAccept(column, ValueLoss.Surrogate)) return text;
+        throw Refuse("has half of a surrogate pair, which UTF-8 cannot hold: cut strings between characters");
     }
 
     public string? FormatDecimal(decimal? number)
@@ -41,8 +38,8 @@ internal sealed class StoredValues(string column, bool allowsRounding)
         }
 
         decimal rounded = decimal.Round(value, DecimalScale);
-        if (rounded != value) RefuseRounding($"is {RecordValues.TextOf(value)}, but {DecimalScale} decimal places are stored: round it");
-        return rounded.ToString(CultureInfo.InvariantCulture);
+        if (rounded == value || rounding.TryAccept(column, ValueLoss.DecimalPlaces)) return rounded.ToString(CultureInfo.InvariantCulture);
+        throw Refuse($"is {RecordValues.TextOf(value)}, but {DecimalScale} decimal places are stored: round it");
     }
 
     public long? CountMicroseconds(DateTime? time) =>
@@ -62,11 +59,12 @@ internal sealed class StoredValues(string column, bool allowsRounding)
         if (list is IEnumerable<float> floats) return [.. floats.Select(static number => (double)number)];
         object?[] elements = [.. ((IEnumerable)list).Cast<object?>()];
         double[] numbers = CellValues.ParseVector(RecordValues.TextOf(elements))!;
-        for (int at = 0; !allowsRounding && at < elements.Length; at++)
+        for (int at = 0; at < elements.Length; at++)
         {
             if (elements[at] is not { } element) continue;
             if (RecordValues.TryConvert(numbers[at], element.GetType(), out object? back) && element.Equals(back)) continue;
-            RefuseRounding($"has the element {RecordValues.TextOf(element)}, but such a list is stored as float64: use long or double");
+            if (rounding.TryAccept(column, ValueLoss.ListDigits)) break;
+            throw Refuse($"has the element {RecordValues.TextOf(element)}, but such a list is stored as float64: use long or double");
         }
 
         return numbers;
@@ -74,19 +72,21 @@ internal sealed class StoredValues(string column, bool allowsRounding)
 
     private long? SinceEpoch(long? ticks) => ToMicroseconds(ticks) - (DateTime.UnixEpoch.Ticks / TimeSpan.TicksPerMicrosecond);
 
-    // Truncates, so that the last instant of a day, or of the calendar, does not move into the next.
     private long? ToMicroseconds(long? ticks)
     {
-        if (ticks % TimeSpan.TicksPerMicrosecond is not (null or 0))
+        if (ticks is null) return null;
+        (long whole, long rest) = Math.DivRem(ticks.Value, TimeSpan.TicksPerMicrosecond);
+        if (rest == 0) return whole;
+        if (!rounding.TryAccept(column, ValueLoss.Ticks))
         {
-            RefuseRounding("has a fraction of a microsecond, but whole microseconds are stored: return its Ticks");
+            throw Refuse("has a fraction of a microsecond, but whole microseconds are stored: return its Ticks");
         }
 
-        return ticks / TimeSpan.TicksPerMicrosecond;
+        // The last instant of a day must not move into the next, nor the longest duration out of its range.
+        long nearest = whole + (2 * rest / TimeSpan.TicksPerMicrosecond);
+        bool overflows = nearest % TimeSpan.MicrosecondsPerDay == 0 || Math.Abs(nearest) > long.MaxValue / TimeSpan.TicksPerMicrosecond;
+        return overflows ? whole : nearest;
     }
 
-    private void RefuseRounding(string problem)
-    {
-        if (!allowsRounding) throw new UnstorableValueException($"'{column}' {problem}, or set MapOptions.AllowRounding");
-    }
+    private UnstorableValueException Refuse(string problem) => new($"'{column}' {problem}, or set MapOptions.AllowRounding to true");
 }

@@ -35,6 +35,8 @@ internal sealed class SpillFile(int localRanks)
     {
         lock (writing)
         {
+            // This format has no room for the text of uint64 lists, so later passes read their files again.
+            IsFull |= Array.Exists(batch.Columns, static cells => cells.Typed is { Kind: ColumnKind.Vector, Digits: not null });
             if (IsFull) return null;
             ReadOnlyMemory<byte>[] parts = [BytesOf<long>(batch.Places.Numbers), .. batch.Columns.Select(BytesOf)];
             var segments = new Segment[parts.Length];

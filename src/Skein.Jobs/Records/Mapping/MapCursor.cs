@@ -1,5 +1,4 @@
 using Skein.Data;
-using Skein.Data.Records;
 
 namespace Skein.Jobs;
 
@@ -23,7 +22,7 @@ internal sealed class MapCursor(MapInput input) : IDisposable
 
     /// <summary>Reads a part, and then records the <see cref="RowDigest"/> of its rows in the receipt.</summary>
     /// <exception cref="InvalidDataException">A row is bad, or a file has changed since it was listed.</exception>
-    public IEnumerable<MapBatch> Read(MapPart part, PartReceipt receipt, CancellationToken token)
+    public IEnumerable<InputBatch> Read(MapPart part, PartReceipt receipt, CancellationToken token)
     {
         var digest = new RowDigest(converter.Indices.Length);
         foreach ((int file, long first, long end) in input.Lines.Split(part))
@@ -47,7 +46,7 @@ internal sealed class MapCursor(MapInput input) : IDisposable
     public string? Digest(MapPart part, CancellationToken token)
     {
         var receipt = new PartReceipt(Guid.Empty);
-        foreach (MapBatch _ in Read(part, receipt, token)) continue;
+        foreach (InputBatch _ in Read(part, receipt, token)) continue;
         return receipt.Input;
     }
 
@@ -74,7 +73,7 @@ internal sealed class MapCursor(MapInput input) : IDisposable
         lastLine = stored.Count == 0 ? firstLine : stored.Places.NumberOf(stored.Count - 1);
     }
 
-    private MapBatch Select(RawBatch batch, long first, long end, RowDigest digest)
+    private InputBatch Select(RawBatch batch, long first, long end, RowDigest digest)
     {
         if (converted is null)
         {
@@ -86,7 +85,7 @@ internal sealed class MapCursor(MapInput input) : IDisposable
         int[]? kept = null;
         TableBatch rows = isWhole ? converted : Cut(batch, converted, first, end, out kept);
         digest.Add(rows, batch.Columns, kept);
-        return new(rows, [.. rows.Columns.Zip(batch.Columns, (column, cells) => new MemberCells(column, cells, kept))]);
+        return new(rows, batch.Columns, kept);
     }
 
     private TableBatch Cut(RawBatch batch, TableBatch whole, long first, long end, out int[] kept)

@@ -28,6 +28,9 @@ internal sealed class MapFolder(string path, string? endpoint)
 
     public bool IsFinished() => state.Files("").ContainsKey(ManifestFile) && !parts.Files("").ContainsKey(MappedParts.Unfinished);
 
+    /// <summary>Returns false if the folder has the marker, or a part of an earlier plan, which would repeat rows.</summary>
+    public bool HoldsOnly(MapPart[] planned) => !ListOthers(planned).Any();
+
     /// <summary>Refuses a folder whose parts the input would include.</summary>
     public void RefuseInside(string input)
     {
@@ -75,7 +78,7 @@ internal sealed class MapFolder(string path, string? endpoint)
     public void RefuseRewritten(MapManifest wanted, MapManifest? stored)
     {
         MapManifest? current = ReadManifest(wanted);
-        if (JsonSerializer.Serialize(current, Json) == JsonSerializer.Serialize(stored, Json)) return;
+        if (current == stored || JsonSerializer.Serialize(current, Json) == JsonSerializer.Serialize(stored, Json)) return;
         throw new InvalidDataException($"another program has just written {path}: run this one again, or choose another folder");
     }
 
@@ -121,12 +124,18 @@ internal sealed class MapFolder(string path, string? endpoint)
         Write(ReceiptOf(name), receipt);
     }
 
-    /// <exception cref="IOException">The folder was deleted during the map, and so lacks the earlier parts.</exception>
+    /// <exception cref="IOException">The folder or a part was deleted during the map.</exception>
     public void Finish(MapManifest manifest)
     {
-        if (!parts.Files("").ContainsKey(MappedParts.Unfinished))
+        IReadOnlyDictionary<string, long> written = parts.Files("");
+        if (!written.ContainsKey(MappedParts.Unfinished))
         {
             throw new IOException($"files of {path} were deleted during the map: delete the folder, and run the program again");
+        }
+
+        if (Array.Find(manifest.Parts, part => !written.ContainsKey(part.Name)) is { } lost)
+        {
+            throw new IOException($"{lost.Name} has disappeared from {path} during the map: run the program again");
         }
 
         // A worker of an earlier launch may have outlived its rank 0.
@@ -138,11 +147,13 @@ internal sealed class MapFolder(string path, string? endpoint)
 
     private void DeleteAllBut(MapPart[] kept)
     {
-        string[] names = Array.ConvertAll(kept, static part => part.Name);
         IEnumerable<string> receipts = state.Files("").Keys.Where(static name => name.StartsWith("part-", StringComparison.Ordinal));
-        state.Delete("", [.. receipts.Except(names.Select(ReceiptOf))]);
-        parts.Delete("", [.. parts.Files("").Keys.Where(MappedParts.Includes).Except([.. names, MappedParts.Unfinished])]);
+        state.Delete("", [.. receipts.Except(kept.Select(static part => ReceiptOf(part.Name)))]);
+        parts.Delete("", [.. ListOthers(kept).Where(static name => name != MappedParts.Unfinished)]);
     }
+
+    private IEnumerable<string> ListOthers(MapPart[] planned) =>
+        parts.Files("").Keys.Where(MappedParts.Includes).Except(planned.Select(static part => part.Name));
 
     private InvalidDataException Damaged(string file, Exception? cause = null) =>
         new($"{state.Name}/{file} is damaged: delete {path}, and run the program again", cause);

@@ -1,11 +1,13 @@
 using Skein.Data;
 using Skein.Data.Csv;
-using Skein.Data.Records;
 
 namespace Skein.Jobs;
 
-/// <summary>Consecutive rows, with one entry of <paramref name="Cells"/> for each member. Valid until the next batch is read.</summary>
-internal sealed record MapBatch(TableBatch Rows, MemberCells[] Cells);
+/// <summary>Consecutive rows. Only <paramref name="Rows"/> stays valid after the next batch is read.</summary>
+/// <param name="Rows">The converted rows.</param>
+/// <param name="Stored">The stored cells of each column.</param>
+/// <param name="StoredRows">Each row's index among those; null if they are the same rows.</param>
+internal sealed record InputBatch(TableBatch Rows, Cells[] Stored, int[]? StoredRows);
 
 /// <summary>The files of a map's input. A rank opens its share of them, and any other once it reads a part. Thread-safe.</summary>
 internal sealed class MapInput

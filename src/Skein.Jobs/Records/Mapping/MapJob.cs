@@ -1,6 +1,7 @@
 using Skein.Collectives;
 using Skein.Collectives.Files;
 using Skein.Data;
+using Skein.Data.Records;
 using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
@@ -113,7 +114,8 @@ internal sealed class MapJob(string input, string output, IRecordFunction functi
         return new MapPlanner(folder, function, options, ranks).Plan(table, mayRecut, cancellationToken);
     }
 
-    private bool IsUpToDate(MapPlan plan) => plan.Change is null && plan.Kept.Count == plan.Manifest.Parts.Length && folder.IsFinished();
+    private bool IsUpToDate(MapPlan plan) =>
+        plan.Change is null && plan.Kept.Count == plan.Manifest.Parts.Length && folder.HoldsOnly(plan.Manifest.Parts);
 
     private void Begin(MapPlan plan)
     {
@@ -129,9 +131,9 @@ internal sealed class MapJob(string input, string output, IRecordFunction functi
         string parts = Plural.Count(plan.Manifest.Parts.Length, "part");
         if (plan.Kept.Count > 0) Messages.Inform($"{output} already has {plan.Kept.Count} of {parts}");
         if (reusedRows is not > 0) return;
-        JobHost.WarnAlways(NoticeCode.ReusedOutput,
+        JobHost.RaiseAlways(new(NoticeCode.ReusedOutput,
             $"{output} keeps an earlier run's results for {Plural.Count(reusedRows.Value, "row")}: if a captured value, a file or a "
-            + "service that the function uses has changed, delete the folder");
+            + "service that the function uses has changed, delete the folder"));
     }
 
     private PartReceipt WritePart(MapCursor cursor, MapPart part, CancellationToken token)
@@ -152,8 +154,24 @@ internal sealed class MapJob(string input, string output, IRecordFunction functi
             ReusedRows = reusedRows ?? rows,
         };
         if (result.SkippedRows > 0) notices.Add(NoticeCode.BadRows, $"skipped {Plural.Count(result.SkippedRows, "bad row")} of {input}");
-        foreach (Notice notice in notices) NoticeLog.Raise(notice with { Text = MapOptions.Explain(notice.Text) });
+        foreach (Notice notice in notices.Reword(MapOptions.Explain))
+        {
+            bool mayBeMisread = notice.Kind is NoticeCode.AmbiguousValues or NoticeCode.MissingValues;
+            if (mayBeMisread) JobHost.RaiseAlways(notice);
+            else NoticeLog.Raise(notice);
+        }
+
+        WarnOfLosses(parts);
         Messages.Inform($"mapped {Plural.Count(result.Rows, "row")} to {Plural.Count(result.Records, "record")} in {output}");
         return result;
+    }
+
+    private void WarnOfLosses(PartReceipt[] parts)
+    {
+        string[] losses = [.. parts.SelectMany(static part => part.Losses).Distinct().Order(StringComparer.Ordinal)];
+        if (losses is []) return;
+        JobHost.RaiseAlways(new(NoticeCode.RoundedValues,
+            $"in the map to {output}, {string.Join(", ", losses.Take(Rounding.MostNamed))}: set MapOptions.AllowRounding to true to accept "
+            + "this, or to false to require exact values"));
     }
 }

@@ -105,6 +105,9 @@ internal sealed record PartReceipt(Guid Build)
     /// <summary>The <see cref="RowDigest"/> of the part's rows; null if a <see cref="ByteCutMap"/> wrote it.</summary>
     public string? Input { get; set; }
 
+    /// <summary>The <see cref="Rounding.ListLosses"/> of the process so far, for the warning of the call that finishes the map.</summary>
+    public string[] Losses { get; set; } = [];
+
     public long Rows { get; set; }
 
     public long Records { get; set; }

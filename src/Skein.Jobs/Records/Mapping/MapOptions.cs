@@ -22,10 +22,11 @@ public sealed partial record MapOptions
     public bool KeepColumns { get; init; }
 
     /// <summary>
-    /// Whether to round a value that its column or member cannot hold, such as a decimal of over 18 places or a fraction of a
-    /// microsecond. By default it stops the map.
+    /// Whether a value may change between a column and a member. Default null: decimals are rounded to 18 places and times to
+    /// microseconds, and empty strings and NaN are read as null, with one warning; any other loss stops the map. True accepts all losses
+    /// without a warning. False keeps each value exactly, or stops the map.
     /// </summary>
-    public bool AllowRounding { get; init; }
+    public bool? AllowRounding { get; init; }
 
     /// <summary>How the input is read. A row is also bad if a member cannot hold its cell. Default: everything is detected.</summary>
     public TableOptions Reading { get; init; } = new();

@@ -39,7 +39,8 @@ internal sealed class MapPlanner(MapFolder folder, IRecordFunction function, Map
         MapPart[] kept = change is null
             ? Array.FindAll(earlier.Parts, part => receipts.ContainsKey(part.Name))
             : new PartSearch(earlier, wanted, input, options.Reading).FindUnchanged(receipts, ranks, token);
-        if (kept is []) RefuseOtherTable(earlier, files);
+        // A part without rows, such as one of title lines, also matches another table.
+        if (Array.TrueForAll(kept, part => receipts[part.Name].Rows == 0)) RefuseOtherTable(earlier, files);
 
         MapManifest manifest = earlier;
         if (change is not null || (mayRecut && workers > earlier.Workers))

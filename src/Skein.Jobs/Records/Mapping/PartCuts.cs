@@ -8,6 +8,9 @@ internal sealed class PartCuts(MapManifest manifest)
     // A failure interrupts one part on each worker, which is then 4 % of the rows.
     private const int PartsPerWorker = 25;
 
+    // Each column of each part costs a header and an encoder, which outweigh a few very wide rows.
+    private const int ChunksPerWorker = 25_000;
+
     // The parts' numbers have five digits. This applies once to the cuts by lines, and once to those by bytes.
     private const int MostParts = 20_000;
     private const long UsualBytes = 32 << 20;
@@ -19,7 +22,8 @@ internal sealed class PartCuts(MapManifest manifest)
     public MapPart[] Fill(MapPart[] kept)
     {
         double missing = lines.Count - kept.Sum(static part => part.To - part.From);
-        double perWorker = Math.Min(missing, (double)lines.Count / PartsPerWorker) / manifest.Workers;
+        int partsPerWorker = Math.Clamp(ChunksPerWorker / Math.Max(1, manifest.KeptTypes.Length), 1, PartsPerWorker);
+        double perWorker = Math.Min(missing, (double)lines.Count / partsPerWorker) / manifest.Workers;
         long mostLines = (long)Math.Ceiling(Math.Max(perWorker, missing / MostParts));
         MapPart?[] borders = [null, .. kept, null];
         List<long>[] gaps = [.. borders.Zip(borders[1..], (before, after) => Cut(before?.To ?? 0, after?.From ?? lines.Count, mostLines))];

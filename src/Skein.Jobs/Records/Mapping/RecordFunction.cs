@@ -3,31 +3,8 @@ using Skein.Data.Records;
 
 namespace Skein.Jobs;
 
-/// <summary>A program's function from rows to records, as one from batches to batches.</summary>
-internal interface IRecordFunction
-{
-    IReadOnlyList<ColumnSpec> Inputs { get; }
-
-    IReadOnlyList<ColumnSpec> Outputs { get; }
-
-    /// <summary>The types and names of the output's members.</summary>
-    string Signature { get; }
-
-    /// <summary>The input's columns that the output has too.</summary>
-    KeptType[] KeptTypes { get; }
-
-    /// <summary>Identifies the build of the function's assembly.</summary>
-    Guid Build { get; }
-
-    /// <summary>Settles the inputs and outputs for a table. Collective.</summary>
-    /// <param name="table">This rank's share.</param>
-    /// <param name="stored">The manifest of the finished parts, whose column types continue; null if there are none.</param>
-    /// <param name="token">Stops the pass that finds the types of kept columns.</param>
-    void Bind(Table table, MapManifest? stored, CancellationToken token);
-
-    /// <summary>Maps one part lazily for the Parquet writer, and adds its counts to the receipt.</summary>
-    IEnumerable<Column[]> Apply(IEnumerable<MapBatch> batches, PartReceipt receipt, bool skipsBadRows, CancellationToken token);
-}
+/// <summary>Consecutive rows, with one entry of <paramref name="Cells"/> for each member, and then for each kept column.</summary>
+internal sealed record MapBatch(TableBatch Rows, MemberCells[] Cells);
 
 /// <summary>Applies a function of <see cref="TableMapping"/>.</summary>
 /// <param name="function">The program's own delegate, which is called unless it is asynchronous.</param>
@@ -44,7 +21,6 @@ internal sealed class RecordFunction<TRow, TResult>(
     private RecordReader<TRow> reader = null!;
     private RecordColumns<TResult> writer = new(options.AllowRounding, hasExactTypes: true);
     private ColumnSpec[] kept = [];
-    private bool allowsRounding;
 
     public IReadOnlyList<ColumnSpec> Inputs { get; private set; } = [];
 
@@ -59,30 +35,31 @@ internal sealed class RecordFunction<TRow, TResult>(
 
     public void Bind(Table table, MapManifest? stored, CancellationToken token)
     {
-        bool hasExactTypes = stored?.ExactTypes ?? true;
-        allowsRounding = options.AllowRounding || !hasExactTypes;
-        if (!hasExactTypes) writer = new(allowsRounding, hasExactTypes);
+        if (stored is { ExactTypes: false }) writer = new(options.AllowRounding, hasExactTypes: false);
         reader = new(column => table.FindColumn(column) is not null);
-        if (reader.Unread is not [] && table.Group.Rank == 0)
+        List<Notice> notices = [];
+        if (reader.Unread is not [])
         {
-            Messages.Warn(NoticeCode.UnusedColumn,
+            notices.Add(NoticeCode.UnusedColumn,
                 $"{RecordMember.Describe(typeof(TRow))} does not read {string.Join(", ", reader.Unread)} from {table.Name}: give each a "
                 + "setter and the name of a column, or mark it [NotMapped]");
         }
 
-        kept = options.KeepColumns ? KeptColumns.Choose(table, writer.Columns, stored?.KeptTypes, token) : [];
+        kept = options.KeepColumns ? KeptColumns.Choose(table, writer.Columns, stored?.KeptTypes, notices, token) : [];
         Inputs = [.. reader.Columns, .. kept];
         Outputs = [.. kept, .. writer.Columns];
+        if (table.Group.Rank > 0) return;
+        foreach (Notice notice in ColumnNotices.Merge(notices)) JobHost.RaiseAlways(notice);
     }
 
-    public IEnumerable<Column[]> Apply(IEnumerable<MapBatch> batches, PartReceipt receipt, bool skipsBadRows, CancellationToken token)
+    public IEnumerable<Column[]> Apply(IEnumerable<InputBatch> batches, PartReceipt receipt, bool skipsBadRows, CancellationToken token)
     {
+        IEnumerable<MapBatch> members = batches.Select(ToMembers);
         using RowCalls<TRow, TResult>? calls =
-            callAsync is null ? null : new(callAsync, reader, options.ConcurrentCalls ?? DefaultConcurrentCalls, token);
+            callAsync is null ? null : new(members, callAsync, reader, options.ConcurrentCalls ?? DefaultConcurrentCalls, token);
         using var cursor = new Cursor { Arrays = writer.Allocate(BatchRecords), Calls = calls };
-        foreach (MapBatch batch in batches)
+        foreach (MapBatch batch in calls?.ReadBatches() ?? members)
         {
-            foreach (MemberCells cells in batch.Cells) cells.AllowsRounding = allowsRounding;
             cursor.Row = 0;
             cursor.Misfits = 0;
             while (cursor.Row < batch.Rows.RowCount)
@@ -97,7 +74,23 @@ internal sealed class RecordFunction<TRow, TResult>(
             receipt.SkippedRows += batch.Rows.SkippedRows + cursor.Misfits;
         }
 
+        // A function that catches its cancellation may have returned a fallback for the last row.
+        token.ThrowIfCancellationRequested();
+        receipt.Losses = writer.Rounding.ListLosses();
         if (cursor.Stored > 0) yield return Take(cursor, [], receipt);
+    }
+
+    private MapBatch ToMembers(InputBatch batch)
+    {
+        var cells = new MemberCells[Inputs.Count];
+        for (int at = 0; at < cells.Length; at++)
+        {
+            cells[at] = new(batch.Rows[at], batch.Stored[at], batch.StoredRows, writer.Rounding);
+            // Asynchronous calls read the next batch before the last records of this one are stored.
+            if (callAsync is not null && at >= reader.Columns.Count) cells[at] = cells[at].Detach(Inputs[at]);
+        }
+
+        return new(batch.Rows, cells);
     }
 
     private Column[] Take(Cursor cursor, MemberCells[] cells, PartReceipt receipt)
@@ -167,7 +160,7 @@ internal sealed class RecordFunction<TRow, TResult>(
     }
 
     private IEnumerable<TResult>? Call(Cursor cursor, MapBatch batch) =>
-        cursor.Calls is { } calls ? calls.Await(batch, cursor.Row) : call!(reader.Create(batch.Cells, cursor.Row));
+        cursor.Calls is { } calls ? calls.AwaitNext() : call!(reader.Create(batch.Cells, cursor.Row));
 
     private void Store(Cursor cursor, MapBatch batch, TResult record)
     {

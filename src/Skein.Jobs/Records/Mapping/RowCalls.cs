@@ -1,29 +1,47 @@
+using System.Runtime.ExceptionServices;
+using Skein.Collectives;
 using Skein.Data.Records;
 
 namespace Skein.Jobs;
 
 /// <summary>The calls of an asynchronous function for one part. They start ahead of their turn, and are returned in order.</summary>
 internal sealed class RowCalls<TRow, TResult>(
-    Func<TRow, CancellationToken, Task<IEnumerable<TResult>>> function, RecordReader<TRow> reader, int limit, CancellationToken token)
-    : IDisposable
+    IEnumerable<MapBatch> batches, Func<TRow, CancellationToken, Task<IEnumerable<TResult>>> function, RecordReader<TRow> reader,
+    int limit, CancellationToken token) : IDisposable
 {
     // A function that ignores its token must not hold up a failure or a cancellation.
     private const int StopMilliseconds = 1000;
 
     private readonly CancellationTokenSource stopping = CancellationTokenSource.CreateLinkedTokenSource(token);
     private readonly Queue<Task<IEnumerable<TResult>>> started = [];
+    private readonly IEnumerator<MapBatch> unread = batches.GetEnumerator();
+    private readonly Queue<MapBatch> prefetched = [];
+    private ExceptionDispatchInfo? readFailure;
 
-    /// <summary>Blocks until a row's call ends. It must be called once for each row of a batch, in order.</summary>
-    public IEnumerable<TResult> Await(MapBatch batch, int row)
+    // The rows at the end of the last batch that was read.
+    private int unstartedRows;
+
+    /// <summary>Returns the part's batches. Later ones may already have been read, so the cells of their members are invalid.</summary>
+    public IEnumerable<MapBatch> ReadBatches()
     {
-        while (started.Count < limit && row + started.Count < batch.Rows.RowCount)
+        while (prefetched.Count > 0 || TryPrefetch()) yield return prefetched.Dequeue();
+        readFailure?.Throw();
+    }
+
+    /// <summary>Blocks until the next row's call ends. It must be called once for each row of each batch.</summary>
+    public IEnumerable<TResult> AwaitNext()
+    {
+        while (started.Count < limit && (unstartedRows > 0 || TryPrefetch()))
         {
             token.ThrowIfCancellationRequested();
-            started.Enqueue(CallAsync(batch, row + started.Count));
+            if (unstartedRows == 0) continue;
+            MapBatch batch = unread.Current;
+            started.Enqueue(CallAsync(batch, batch.Rows.RowCount - unstartedRows));
+            unstartedRows--;
         }
 
         _ = Task.WaitAny([started.Peek()], token);
-        return started.Dequeue().GetAwaiter().GetResult();
+        return started.Dequeue().Block();
     }
 
     /// <summary>Cancels the calls that are still running, and waits for them.</summary>
@@ -39,6 +57,25 @@ internal sealed class RowCalls<TRow, TResult>(
         }
 
         stopping.Dispose();
+        unread.Dispose();
+    }
+
+    private bool TryPrefetch()
+    {
+        try
+        {
+            if (readFailure is not null || !unread.MoveNext()) return false;
+        }
+        catch (Exception error)
+        {
+            // Thrown here, it would count as a failure of the function in an earlier row.
+            readFailure = ExceptionDispatchInfo.Capture(error);
+            return false;
+        }
+
+        prefetched.Enqueue(unread.Current);
+        unstartedRows = unread.Current.Rows.RowCount;
+        return true;
     }
 
     // The task holds any error of reading the row, which is then reported in the row's turn.

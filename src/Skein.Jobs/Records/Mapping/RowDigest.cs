@@ -33,6 +33,8 @@ internal sealed class RowDigest(int columns)
 
     public string Finish() => $"{values.Concat(details).Concat(sources).Aggregate(Mix(Mix(0, rows), skipped), MixHash):x16}";
 
+    // After opening many files, tiered compilation would reach these loops late.
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     private static ulong AddValues(ulong hash, Column column)
     {
         switch (column.Kind)
@@ -52,6 +54,7 @@ internal sealed class RowDigest(int columns)
     }
 
     // Members also read what the conversion drops: long digits, offsets from UTC, and words such as None.
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     private static ulong AddDetails(ulong hash, Column column, Cells stored, int[]? storedRows)
     {
         if (stored.Typed is { Kind: ColumnKind.WholeNumber } integers)
@@ -100,12 +103,14 @@ internal sealed class RowDigest(int columns)
         return hash;
     }
 
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     private static ulong MixNumbers(ulong hash, ReadOnlySpan<double> numbers)
     {
         foreach (long bits in MemoryMarshal.Cast<double, long>(numbers)) hash = Mix(hash, bits);
         return hash;
     }
 
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     private static ulong MixText(ulong hash, ReadOnlySpan<char> text)
     {
         const int CharsInWord = sizeof(long) / sizeof(char);

@@ -1,0 +1,63 @@
+using Skein.Data;
+using Skein.TestKit;
+
+namespace Skein.Cli.Tests;
+
+/// <summary>Accidents that must neither lose nor repeat a row.</summary>
+public sealed partial class TableMappingTests
+{
+    [Fact]
+    public async Task The_fallback_of_a_cancelled_function_is_not_stored()
+    {
+        using var cancellation = new CancellationTokenSource();
+        await Assert.ThrowsAnyAsync<OperationCanceledException>(
+            () => new JobRunner().MapAsync<Row, Copy>(input, Output, DropLastRow, null, cancellation.Token));
+
+        await MapAsync(Repeat);
+
+        Assert.Equal(Expected, ReadIds());
+
+        IEnumerable<Copy> DropLastRow(Row row)
+        {
+            if (row.Id == Rows - 1) cancellation.Cancel();
+            return cancellation.IsCancellationRequested ? [] : Repeat(row);
+        }
+    }
+
+    [Fact]
+    public async Task A_part_that_disappears_leaves_the_map_unfinished()
+    {
+        string first = MappedParts.NameOf(0, 25);
+        JobFailedException error = await Assert.ThrowsAsync<JobFailedException>(() => MapAsync(row =>
+        {
+            if (row.Id == LateRow) File.Delete(Path.Combine(Output, first));
+            return Repeat(row);
+        }));
+
+        MessageAssert.Names(first, error.Message);
+        Assert.InRange((await MapAsync(Repeat)).ReusedRows, Rows * 0.95, Rows - 1);
+        Assert.Equal(Expected, ReadIds());
+    }
+
+    [Fact]
+    public async Task A_part_of_another_plan_is_deleted_from_a_finished_output()
+    {
+        await MapAsync(Repeat);
+        File.Copy(Directory.GetFiles(Output)[0], Path.Combine(Output, MappedParts.NameOf(3, 50)));
+
+        await MapAsync(static _ => null!);
+
+        Assert.Equal(Expected, ReadIds());
+    }
+
+    [Fact]
+    public async Task A_part_without_rows_does_not_let_another_table_replace_the_output()
+    {
+        await File.WriteAllTextAsync(input, "id\n1\n\n4\n", Token);
+        await MapAsync(Repeat);
+        input = Path.Combine(folder, "other.csv");
+        await File.WriteAllTextAsync(input, "id\n7\n\n10\n", Token);
+
+        await AssertRefusedAsync("another table", MapAsync(Repeat));
+    }
+}
