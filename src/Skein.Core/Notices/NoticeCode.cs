@@ -143,4 +143,5 @@ internal enum NoticeCode
 
     // Warnings about a map.
     [Warning(IsOperational = true)] RoundedValues,
+    [Warning(IsOperational = true)] JoinedSplits,
 }

@@ -37,13 +37,13 @@ public sealed partial class MappedTypeTests
         Task map = new JobRunner().MapAsync<Cell<int>, Cell<int>>(WriteNumbers(), Path.Combine(folder, "mapped"), async (row, token) =>
         {
             given = token;
-            if (fails && row.Value == 0) throw new TimeoutException("no answer");
+            if (fails && row.Value == 2) throw new TimeoutException("no answer");
             if (!fails && row.Value == 1) await cancellation.CancelAsync();
             await Task.Delay(Timeout.Infinite, token);
             return [];
         }, null, cancellation.Token).WaitAsync(Ranks.Limit, Token);
 
-        if (fails) MessageAssert.Names("line 2…no answer", (await Assert.ThrowsAsync<JobFailedException>(() => map)).Message);
+        if (fails) MessageAssert.Names("line 4…no answer", (await Assert.ThrowsAsync<JobFailedException>(() => map)).Message);
         else await Assert.ThrowsAnyAsync<OperationCanceledException>(() => map);
         Assert.True(given.IsCancellationRequested);
     }

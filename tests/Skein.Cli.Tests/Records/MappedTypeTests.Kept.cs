@@ -30,14 +30,32 @@ public sealed partial class MappedTypeTests
     }
 
     [Fact]
-    public async Task A_corrected_cell_keeps_the_schema_and_another_type_is_refused()
+    public async Task Finished_parts_follow_the_new_types_of_kept_columns_without_a_call()
     {
-        await RepeatAsync(WriteCsv("value,zip,price\n1,7,2\n1,unknown,3\n"));
+        string output = Path.Combine(folder, "mapped");
+        await MapAsync("2,4OO,3,");
 
-        string output = await RepeatAsync(WriteCsv("value,zip,price\n1,7,2\n1,8,3\n"));
+        Assert.Equal(1, (await MapAsync("2,400,3.5,2.5")).ReusedRows);
 
-        Assert.Equal([new("7", 2, 0), new("8", 3, 0)], await ReadAsync<Address>(output));
-        await AssertRefusedAsync("'price'…int64…double…delete the folder", RepeatAsync(WriteCsv("value,zip,price\n1,7,2\n1,8,3.5\n")));
+        Assert.Equal(
+            "int64 [1 2]; int64 [7 400]; double [2.0 3.5]; double [None 2.5]; float [[1.0 nan] [2.0 nan]]",
+            Assert.Single(await AskPyarrowAsync("describe", output)));
+        await AssertRefusedAsync("'price'…double…utf8…delete the folder", MapAsync("2,400,free,2.5"));
+
+        Task<MapResult> MapAsync(string lastRow) => new JobRunner().MapAsync(
+            WriteCsv($"value,zip,price,late\n1,7,2,\n{lastRow}\n"), output,
+            static (Cell<int> row) => new[] { new { List = new[] { row.Value, float.NaN } } }, new() { KeepColumns = true }, Token);
+    }
+
+    [Fact]
+    public async Task A_file_with_only_empty_lists_takes_the_type_of_the_others()
+    {
+        string input = Directory.CreateDirectory(Path.Combine(folder, "lists")).FullName;
+        await AskPyarrowAsync("lists", Path.Combine(input, "1.parquet"), Path.Combine(input, "2.parquet"));
+
+        string output = await RepeatAsync(input);
+
+        Assert.Equal("int64 [1 1]; double [[] [0.5]]; int64 [0 0]", Assert.Single(await AskPyarrowAsync("describe", output)));
     }
 
     [Fact]

@@ -50,12 +50,14 @@ public sealed partial class TableMappingTests
         Assert.Equal(Expected, ReadIds());
     }
 
-    [Fact]
-    public async Task A_part_without_rows_does_not_let_another_table_replace_the_output()
+    [Theory]
+    [InlineData("in/other.csv")]
+    [InlineData("rows.csv")]
+    public async Task Another_table_with_the_same_blank_line_or_file_name_is_refused(string other)
     {
         await File.WriteAllTextAsync(input, "id\n1\n\n4\n", Token);
         await MapAsync(Repeat);
-        input = Path.Combine(folder, "other.csv");
+        input = Path.Combine(folder, other);
         await File.WriteAllTextAsync(input, "id\n7\n\n10\n", Token);
 
         await AssertRefusedAsync("another table", MapAsync(Repeat));

@@ -62,6 +62,9 @@ def main() -> None:
     if command == "write":
         pq.write_table(create_table(), paths[0])
         pyarrow.feather.write_feather(create_table(), paths[1])
+    if command == "lists":
+        pq.write_table(pa.table({"value": [1], "items": [[]]}), paths[0])
+        pq.write_table(pa.table({"value": [1], "items": [[0.5]]}), paths[1])
     for path in paths:
         if command == "kept":
             check_kept(path)

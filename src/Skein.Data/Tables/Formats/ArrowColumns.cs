@@ -17,6 +17,8 @@ internal static class ArrowColumns
     public static ColumnKind? KindOf(IArrowType type) => type switch
     {
         NullType => null,
+        // pyarrow gives this type to a column whose lists are all empty.
+        ListType { ValueDataType: NullType } or LargeListType { ValueDataType: NullType } => null,
         DictionaryType dictionary => KindOf(dictionary.ValueType),
         BooleanType => ColumnKind.Boolean,
         IntegerType and not UInt64Type => ColumnKind.WholeNumber,

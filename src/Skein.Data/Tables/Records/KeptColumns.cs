@@ -40,7 +40,8 @@ internal static class KeptColumns
         {
             bool hasOffsets = column.Stored?.Zone is not null && !table.HasTypedValues;
             if (hasOffsets || ParquetOutput.TypeOf(column) is StringType) return AsText(column.Name);
-            if (!earlierTypes.Contains(new(column.Name, stringType))) return column;
+            bool wasString = earlierTypes.Contains(new(column.Name, stringType));
+            if (!wasString || RetypedPart.CanConvert(StringType.Default, column)) return column;
 
             // Correcting the only bad cell of a column must not cost the finished parts.
             notices.Add(NoticeCode.ColumnType,
@@ -61,13 +62,21 @@ internal static class KeptColumns
     public static KeptType[] ListTypes(ColumnSpec[] columns) =>
         [.. columns.Select(static column => new KeptType(column.Name, Serialize(ParquetOutput.TypeOf(column))))];
 
-    /// <summary>Describes the first difference between two results of <see cref="ListTypes"/>; null if there is none.</summary>
-    public static string? FindChange(KeptType[] earlier, KeptType[] now)
+    /// <summary>Describes the first difference between two results of <see cref="ListTypes"/> that finished parts cannot follow.</summary>
+    /// <param name="earlier">The types of the finished parts.</param>
+    /// <param name="now">The wanted types.</param>
+    /// <param name="outputs">The wanted columns, which start with the kept ones.</param>
+    /// <returns>Null if there is none.</returns>
+    public static string? FindChange(KeptType[] earlier, KeptType[] now, IReadOnlyList<ColumnSpec> outputs)
     {
-        if (earlier.SequenceEqual(now)) return null;
-        KeptType? changed = now.Except(earlier).Concat(earlier.Except(now)).FirstOrDefault();
+        KeptType[] converted = [.. earlier.Select((old, at) => IsConvertible(old, at) ? now[at] : old)];
+        if (converted.SequenceEqual(now)) return null;
+        KeptType? changed = now.Except(converted).Concat(converted.Except(now)).FirstOrDefault();
         if (changed is null) return "the kept columns have another order";
         return $"the kept column '{changed.Column}' was {NameType(earlier)}, and is now {NameType(now)}";
+
+        bool IsConvertible(KeptType old, int at) =>
+            at < now.Length && old != now[at] && old.Column == now[at].Column && RetypedPart.CanConvert(Deserialize(old.Type), outputs[at]);
 
         string NameType(KeptType[] types) =>
             types.FirstOrDefault(kept => kept.Column == changed.Column) is { } found ? Deserialize(found.Type).Name : "absent";

@@ -124,6 +124,20 @@ internal sealed class MapFolder(string path, string? endpoint)
         Write(ReceiptOf(name), receipt);
     }
 
+    /// <summary>Replaces a finished part by what the action makes of a local copy, and then its receipt.</summary>
+    public void RewritePart(string name, PartReceipt receipt, Action<string, string> convert)
+    {
+        using var staging = new TemporaryDirectory("skein-map-");
+        string copy = Path.Combine(staging.FullPath, name);
+        using (Stream stored = parts.OpenRead("", name, 0, receipt.Bytes))
+        {
+            using FileStream local = File.Create(copy);
+            stored.CopyTo(local);
+        }
+
+        WritePart(name, receipt, file => convert(copy, file));
+    }
+
     /// <exception cref="IOException">The folder or a part was deleted during the map.</exception>
     public void Finish(MapManifest manifest)
     {

@@ -52,14 +52,14 @@ internal sealed class MapJob(string input, string output, IRecordFunction functi
             if (ranks.Rank == 0) Begin(plan);
         });
 
-        MapPart[] missing = [.. plan.Manifest.Parts.Except(plan.Kept.Keys)];
-        int kept = plan.Kept.Count;
+        MapPart[] missing = [.. plan.Manifest.Parts.Except(plan.Finished.Keys)];
+        int kept = plan.Finished.Count;
         int count = plan.Manifest.Parts.Length;
-        var workers = new MapWorkers(group, ranks, plan.Input, WritePart);
+        var workers = new MapWorkers(group, ranks, plan.Input, (cursor, part, token) => WritePart(plan, cursor, part, token));
         PartReceipt[] mapped = workers.Run(missing, options.Workers, done => ReportProgress(kept + done, count), cancellationToken);
         if (mapped.Length < missing.Length) return null;
 
-        List<Notice> notices = plan.Input.GatherNotices(hasReadAll: kept == 0);
+        List<Notice> notices = plan.Input.GatherNotices(hasReadAll: plan.Kept.Count == 0);
         return ranks.RunOnFirst(() => Finish(plan, mapped, notices));
 
         void ReportProgress(long done, int total)
@@ -111,11 +111,12 @@ internal sealed class MapJob(string input, string output, IRecordFunction functi
     {
         Table table = OpenTable(ranks);
         table.CheckCopies(ranks);
+        if (ranks.Rank == 0) MapWarnings.WarnOfSplits(output, table.StoredFiles);
         return new MapPlanner(folder, function, options, ranks).Plan(table, mayRecut, cancellationToken);
     }
 
     private bool IsUpToDate(MapPlan plan) =>
-        plan.Change is null && plan.Kept.Count == plan.Manifest.Parts.Length && folder.HoldsOnly(plan.Manifest.Parts);
+        plan.Change is null && plan.Finished.Count == plan.Manifest.Parts.Length && folder.HoldsOnly(plan.Manifest.Parts);
 
     private void Begin(MapPlan plan)
     {
@@ -130,15 +131,19 @@ internal sealed class MapJob(string input, string output, IRecordFunction functi
         if (plan.Change is not null) Messages.Inform($"{plan.Change}, so the affected parts are mapped again");
         string parts = Plural.Count(plan.Manifest.Parts.Length, "part");
         if (plan.Kept.Count > 0) Messages.Inform($"{output} already has {plan.Kept.Count} of {parts}");
-        if (reusedRows is not > 0) return;
-        JobHost.RaiseAlways(new(NoticeCode.ReusedOutput,
-            $"{output} keeps an earlier run's results for {Plural.Count(reusedRows.Value, "row")}: if a captured value, a file or a "
-            + "service that the function uses has changed, delete the folder"));
+        MapWarnings.WarnOfReuse(output, reusedRows ?? 0);
     }
 
-    private PartReceipt WritePart(MapCursor cursor, MapPart part, CancellationToken token)
+    private PartReceipt WritePart(MapPlan plan, MapCursor cursor, MapPart part, CancellationToken token)
     {
-        var receipt = new PartReceipt(function.Build);
+        PartReceipt? earlier = plan.Kept.GetValueOrDefault(part);
+        PartReceipt receipt = (earlier ?? new(function.Build)) with { TypeRevision = plan.Manifest.TypeRevision };
+        if (earlier is not null)
+        {
+            folder.RewritePart(part.Name, receipt, (source, target) => RetypedPart.Write(source, target, function.Outputs));
+            return receipt;
+        }
+
         IEnumerable<Column[]> records = function.Apply(cursor.Read(part, receipt, token), receipt, options.Reading.SkipBadRows, token);
         folder.WritePart(part.Name, receipt, file => TableWriter.Write(file, function.Outputs, records));
         return receipt;
@@ -147,7 +152,7 @@ internal sealed class MapJob(string input, string output, IRecordFunction functi
     private MapResult Finish(MapPlan plan, PartReceipt[] mapped, List<Notice> notices)
     {
         if (folderLock is not null) folder.Finish(plan.Manifest);
-        PartReceipt[] parts = [.. plan.Kept.Values, .. mapped];
+        PartReceipt[] parts = [.. plan.Finished.Values, .. mapped];
         long rows = parts.Sum(static part => part.Rows);
         var result = new MapResult(rows, parts.Sum(static part => part.Records), parts.Sum(static part => part.SkippedRows))
         {
@@ -161,17 +166,8 @@ internal sealed class MapJob(string input, string output, IRecordFunction functi
             else NoticeLog.Raise(notice);
         }
 
-        WarnOfLosses(parts);
+        MapWarnings.WarnOfLosses(output, parts);
         Messages.Inform($"mapped {Plural.Count(result.Rows, "row")} to {Plural.Count(result.Records, "record")} in {output}");
         return result;
-    }
-
-    private void WarnOfLosses(PartReceipt[] parts)
-    {
-        string[] losses = [.. parts.SelectMany(static part => part.Losses).Distinct().Order(StringComparer.Ordinal)];
-        if (losses is []) return;
-        JobHost.RaiseAlways(new(NoticeCode.RoundedValues,
-            $"in the map to {output}, {string.Join(", ", losses.Take(Rounding.MostNamed))}: set MapOptions.AllowRounding to true to accept "
-            + "this, or to false to require exact values"));
     }
 }

@@ -34,6 +34,12 @@ internal sealed record MapManifest(MappedFile[] Files, string Reading, string Co
     /// <summary>The columns of <see cref="MapOptions.KeepColumns"/>.</summary>
     public KeptType[] KeptTypes { get; init; } = [];
 
+    /// <summary>How often the <see cref="KeptTypes"/> have changed.</summary>
+    public int TypeRevision { get; init; }
+
+    /// <summary>The input's full path or URL, which tells a corrected table from another with the same file names; or null.</summary>
+    public string? Place { get; init; }
+
     /// <summary>Describes the public options that differ from the defaults.</summary>
     public static string Describe(TableOptions options)
     {
@@ -107,6 +113,9 @@ internal sealed record PartReceipt(Guid Build)
 
     /// <summary>The <see cref="Rounding.ListLosses"/> of the process so far, for the warning of the call that finishes the map.</summary>
     public string[] Losses { get; set; } = [];
+
+    /// <summary>The <see cref="MapManifest.TypeRevision"/> with which the part was written.</summary>
+    public int TypeRevision { get; init; }
 
     public long Rows { get; set; }
 

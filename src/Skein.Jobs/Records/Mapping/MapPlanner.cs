@@ -1,3 +1,4 @@
+using Skein.Collectives.Files;
 using Skein.Data;
 using Skein.Data.Records;
 
@@ -10,7 +11,12 @@ namespace Skein.Jobs;
 /// <param name="Kept">The finished parts that are still valid.</param>
 /// <param name="Change">How the input differs from that of the stored manifest; null if it does not.</param>
 internal sealed record MapPlan(
-    MapInput Input, MapManifest Manifest, MapManifest? Stored, Dictionary<MapPart, PartReceipt> Kept, string? Change);
+    MapInput Input, MapManifest Manifest, MapManifest? Stored, Dictionary<MapPart, PartReceipt> Kept, string? Change)
+{
+    /// <summary>The kept parts that need no conversion to new types either.</summary>
+    public Dictionary<MapPart, PartReceipt> Finished { get; } =
+        Kept.Where(part => part.Value.TypeRevision == Manifest.TypeRevision).ToDictionary();
+}
 
 /// <summary>Decides which parts of a folder are kept, and which are mapped. It changes no file.</summary>
 internal sealed class MapPlanner(MapFolder folder, IRecordFunction function, MapOptions options, ReadingGroup ranks)
@@ -27,11 +33,12 @@ internal sealed class MapPlanner(MapFolder folder, IRecordFunction function, Map
         FileIndex?[] known = stored?.Reading == wanted.Reading ? stored.FindIndexes(files) : new FileIndex?[files.Length];
         var input = MapInput.Open(table, known, ChooseColumns, ranks, token);
         int workers = int.CreateSaturating(ranks.Total(options.Workers));
-        wanted = wanted with { Indexes = input.Indexes, Workers = workers };
+        string place = LocalPath.HidePasswords(new FileListing(table.Name).Place);
+        wanted = wanted with { Indexes = input.Indexes, Workers = workers, Place = place };
         wanted = wanted with { ExactTypes = stored?.ExactTypes ?? true, KeptTypes = function.KeptTypes };
         if (stored is null) return new(input, wanted with { Parts = new PartCuts(wanted).Fill([]) }, null, [], null);
 
-        if (KeptColumns.FindChange(stored.KeptTypes, wanted.KeptTypes) is { } retyped) throw folder.RefuseEarlier(retyped);
+        if (KeptColumns.FindChange(stored.KeptTypes, wanted.KeptTypes, function.Outputs) is { } retyped) throw folder.RefuseEarlier(retyped);
         MapManifest earlier = ByteCutMap.Upgrade(stored, wanted);
         Dictionary<string, PartReceipt> receipts = ranks.RunOnFirst(() => folder.ReadReceipts(earlier.Parts));
         RefuseOtherBuild(receipts.Values);
@@ -39,14 +46,14 @@ internal sealed class MapPlanner(MapFolder folder, IRecordFunction function, Map
         MapPart[] kept = change is null
             ? Array.FindAll(earlier.Parts, part => receipts.ContainsKey(part.Name))
             : new PartSearch(earlier, wanted, input, options.Reading).FindUnchanged(receipts, ranks, token);
-        // A part without rows, such as one of title lines, also matches another table.
-        if (Array.TrueForAll(kept, part => receipts[part.Name].Rows == 0)) RefuseOtherTable(earlier, files);
+        bool losesMost = 2 * kept.Sum(part => receipts[part.Name].Rows) <= receipts.Values.Sum(static receipt => receipt.Rows);
+        if (losesMost) RefuseOtherTable(earlier, wanted);
 
-        MapManifest manifest = earlier;
+        int revision = earlier.TypeRevision + (earlier.KeptTypes.SequenceEqual(wanted.KeptTypes) ? 0 : 1);
+        MapManifest manifest = wanted with { Parts = earlier.Parts, Workers = earlier.Workers, TypeRevision = revision };
         if (change is not null || (mayRecut && workers > earlier.Workers))
         {
-            MapPart[] parts = new PartCuts(wanted).Fill(kept);
-            manifest = earlier with { Files = files, Reading = wanted.Reading, Indexes = input.Indexes, Workers = workers, Parts = parts };
+            manifest = manifest with { Parts = new PartCuts(wanted).Fill(kept), Workers = workers };
         }
 
         return new(input, manifest, stored, kept.ToDictionary(static part => part, part => receipts[part.Name]), change);
@@ -70,9 +77,13 @@ internal sealed class MapPlanner(MapFolder folder, IRecordFunction function, Map
     }
 
     // A mistyped output must not delete the work of another map.
-    private void RefuseOtherTable(MapManifest earlier, MappedFile[] files)
+    private void RefuseOtherTable(MapManifest earlier, MapManifest wanted) => ranks.Together(() =>
     {
-        if (files.IntersectBy(earlier.Files.Select(static file => file.Name), static file => file.Name).Any()) return;
-        throw folder.RefuseEarlier($"its input was another table, with the file {earlier.Files[0].Name}");
-    }
+        // Other hosts may have the input at another path.
+        if (ranks.Rank > 0 || wanted.Files.SequenceEqual(earlier.Files)) return;
+        bool sharesName = wanted.Files.IntersectBy(earlier.Files.Select(static file => file.Name), static file => file.Name).Any();
+        if (sharesName && wanted.Place == earlier.Place) return;
+        string place = earlier.Place is null ? "" : $" at {earlier.Place}";
+        throw folder.RefuseEarlier($"its input was another table{place}, with the file {earlier.Files[0].Name}");
+    });
 }

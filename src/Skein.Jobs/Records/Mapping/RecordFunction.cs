@@ -10,7 +10,7 @@ internal sealed record MapBatch(TableBatch Rows, MemberCells[] Cells);
 /// <param name="function">The program's own delegate, which is called unless it is asynchronous.</param>
 /// <param name="callAsync">Calls it if it is; otherwise null.</param>
 /// <param name="options">The map's options.</param>
-internal sealed class RecordFunction<TRow, TResult>(
+internal sealed partial class RecordFunction<TRow, TResult>(
     Delegate function, Func<TRow, CancellationToken, Task<IEnumerable<TResult>>>? callAsync, MapOptions options) : IRecordFunction
 {
     // Both keep a column off the large object heap.
@@ -121,12 +121,18 @@ internal sealed class RecordFunction<TRow, TResult>(
         {
             throw new InvalidDataException($"{batch.Rows.Locate(cursor.Row)}: {error.Message}");
         }
+        catch (EarlyFailureException failure)
+        {
+            throw Failed(failure.Message, failure.InnerException!);
+        }
         // The function's own timeout is a failure of its row.
         catch (Exception error) when (error is not OperationCanceledException || !token.IsCancellationRequested)
         {
-            throw new JobFailedException(
-                $"{batch.Rows.Locate(cursor.Row)}: the function failed with {error.GetType().Name}: {error.Message}", error);
+            throw Failed(batch.Rows.Locate(cursor.Row), error);
         }
+
+        static JobFailedException Failed(string place, Exception error) =>
+            new($"{place}: the function failed with {error.GetType().Name}: {error.Message}", error);
     }
 
     /// <summary>Stores records until the batch ends or the arrays are full, which may be in the middle of a row's records.</summary>
@@ -170,30 +176,4 @@ internal sealed class RecordFunction<TRow, TResult>(
     }
 
     private static InvalidOperationException NullResult() => new("it returned null; to drop a row, return []");
-
-    private sealed class Cursor : IDisposable
-    {
-        public required Array[] Arrays { get; set; }
-
-        public int Stored { get; set; }
-
-        /// <summary>The size of the stored strings and lists.</summary>
-        public long Bytes { get; set; }
-
-        public bool IsFull => Stored == BatchRecords || Bytes >= BatchBytes;
-
-        /// <summary>The row of each stored record.</summary>
-        public int[] Sources { get; } = new int[BatchRecords];
-
-        public RowCalls<TRow, TResult>? Calls { get; init; }
-
-        public int Row { get; set; }
-
-        public int Misfits { get; set; }
-
-        /// <summary>The remaining records of the row; null before the function is called for it.</summary>
-        public IEnumerator<TResult>? Records { get; set; }
-
-        public void Dispose() => Records?.Dispose();
-    }
 }

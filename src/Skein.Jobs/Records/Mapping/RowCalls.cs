@@ -4,6 +4,9 @@ using Skein.Data.Records;
 
 namespace Skein.Jobs;
 
+/// <summary>An asynchronous call has failed, possibly before its turn. The message is the place of its row.</summary>
+internal sealed class EarlyFailureException(string place, Exception cause) : Exception(place, cause);
+
 /// <summary>The calls of an asynchronous function for one part. They start ahead of their turn, and are returned in order.</summary>
 internal sealed class RowCalls<TRow, TResult>(
     IEnumerable<MapBatch> batches, Func<TRow, CancellationToken, Task<IEnumerable<TResult>>> function, RecordReader<TRow> reader,
@@ -16,6 +19,7 @@ internal sealed class RowCalls<TRow, TResult>(
     private readonly Queue<Task<IEnumerable<TResult>>> started = [];
     private readonly IEnumerator<MapBatch> unread = batches.GetEnumerator();
     private readonly Queue<MapBatch> prefetched = [];
+    private readonly TaskCompletionSource<EarlyFailureException> firstFailure = new();
     private ExceptionDispatchInfo? readFailure;
 
     // The rows at the end of the last batch that was read.
@@ -40,7 +44,9 @@ internal sealed class RowCalls<TRow, TResult>(
             unstartedRows--;
         }
 
-        _ = Task.WaitAny([started.Peek()], token);
+        _ = Task.WaitAny([started.Peek(), firstFailure.Task], token);
+        token.ThrowIfCancellationRequested();
+        if (firstFailure.Task.IsCompleted) throw firstFailure.Task.Block();
         return started.Dequeue().Block();
     }
 
@@ -79,6 +85,17 @@ internal sealed class RowCalls<TRow, TResult>(
     }
 
     // The task holds any error of reading the row, which is then reported in the row's turn.
-    private async Task<IEnumerable<TResult>> CallAsync(MapBatch batch, int row) =>
-        await function(reader.Create(batch.Cells, row), stopping.Token);
+    private async Task<IEnumerable<TResult>> CallAsync(MapBatch batch, int row)
+    {
+        TRow record = reader.Create(batch.Cells, row);
+        try
+        {
+            return await function(record, stopping.Token);
+        }
+        catch (Exception error)
+        {
+            firstFailure.TrySetResult(new(batch.Rows.Locate(row), error));
+            throw;
+        }
+    }
 }

@@ -1,0 +1,36 @@
+using Skein.Data;
+using Skein.Data.Preprocessing;
+using Skein.Data.Records;
+
+namespace Skein.Jobs;
+
+/// <summary>The warnings of a map, which a program sees even without a logger.</summary>
+internal static class MapWarnings
+{
+    public static void WarnOfReuse(string output, long rows)
+    {
+        if (rows == 0) return;
+        JobHost.RaiseAlways(new(NoticeCode.ReusedOutput,
+            $"{output} keeps an earlier run's results for {Plural.Count(rows, "row")}: if a captured value, a file or a service that the "
+            + "function uses has changed, delete the folder"));
+    }
+
+    public static void WarnOfLosses(string output, PartReceipt[] parts)
+    {
+        string[] losses = [.. parts.SelectMany(static part => part.Losses).Distinct().Order(StringComparer.Ordinal)];
+        if (losses is []) return;
+        JobHost.RaiseAlways(new(NoticeCode.RoundedValues,
+            $"in the map to {output}, {string.Join(", ", losses.Take(Rounding.MostNamed))}: set MapOptions.AllowRounding to true to accept "
+            + "this, or to false to require exact values"));
+    }
+
+    public static void WarnOfSplits(string output, DataFile[] files)
+    {
+        bool hasTraining = files.Any(static file => SplitFiles.RoleOf(file, anywhere: true) == RowRole.Training);
+        DataFile[] heldOut = Array.FindAll(files, file => SplitFiles.RoleOf(file, hasTraining) is RowRole.Test or RowRole.Validation);
+        if (heldOut.Length == 0 || heldOut.Length == files.Length) return;
+        JobHost.RaiseAlways(new(NoticeCode.JoinedSplits,
+            $"{SplitFiles.NameOf(heldOut)} is held-out data by its name, but {output} joins it with the other files, so a model would "
+            + "train on it: map each split to its own folder, such as features/train and features/test"));
+    }
+}
