@@ -38,7 +38,8 @@ internal sealed class MapPlanner(MapFolder folder, IRecordFunction function, Map
         wanted = wanted with { ExactTypes = stored?.ExactTypes ?? true, KeptTypes = function.KeptTypes };
         if (stored is null) return new(input, wanted with { Parts = new PartCuts(wanted).Fill([]) }, null, [], null);
 
-        if (KeptColumns.FindChange(stored.KeptTypes, wanted.KeptTypes, function.Outputs) is { } retyped) throw folder.RefuseEarlier(retyped);
+        string? retyped = KeptColumns.FindChange(stored.KeptTypes, wanted.KeptTypes, function.Outputs);
+        if (retyped is not null) throw folder.RefuseEarlier(retyped);
         MapManifest earlier = ByteCutMap.Upgrade(stored, wanted);
         Dictionary<string, PartReceipt> receipts = ranks.RunOnFirst(() => folder.ReadReceipts(earlier.Parts));
         RefuseOtherBuild(receipts.Values);
