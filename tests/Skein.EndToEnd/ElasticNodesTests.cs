@@ -74,13 +74,14 @@ public sealed class ElasticNodesTests(RedisServer redis) : IClassFixture<RedisSe
     public async Task With_the_store_on_Redis_the_first_node_may_be_lost_as_well()
     {
         redis.SkipIfMissing();
+        steps = 1_000_000;
         SkeinProcess[] nodes = await StartAsync(onRedis: true);
         nodes[0].Signal(SkeinProcess.Kill);
         await SizesAsync(3, 2);
         await nodes[0].NothingLeftAsync(SkeinProcess.Prompt);
         nodes[0] = Node(0, onRedis: true);
-        await EndAsync(nodes, Run);
-        Assert.Equal([3, 2, 3], Sizes(Run));
+        await SizesAsync(3, 2, 3);
+        await StopAndFinishAsync(nodes);
     }
 
     [Fact]
@@ -121,11 +122,7 @@ public sealed class ElasticNodesTests(RedisServer redis) : IClassFixture<RedisSe
             await SizesAsync([.. sizes]);
         }
 
-        foreach (SkeinProcess node in nodes) node.Signal(SkeinProcess.Terminate);
-        foreach (SkeinProcess node in nodes) Assert.Equal(75, await node.ExitAsync());
-        steps = (int)Checkpoint.Open(new FolderStorage(Path.Combine(Run, "checkpoints"))).Index.Step + 5;
-        Assert.True(steps > Members(Run)[^1].GetProperty("step").GetInt64());
-        await EndAsync([.. Enumerable.Range(0, Nodes).Select(node => Node(node, options: ["--resume"]))], Run);
+        await StopAndFinishAsync(nodes);
     }
 
     [Fact]
@@ -196,6 +193,16 @@ public sealed class ElasticNodesTests(RedisServer redis) : IClassFixture<RedisSe
             Assert.False(limit.IsCancellationRequested, $"{string.Join(", ", sizes)} expected, but {string.Join(", ", Sizes(RunOf(0)))}");
             await Task.Delay(20);
         }
+    }
+
+    /// <summary>Stops an endless job, and resumes it for a few last steps.</summary>
+    private async Task StopAndFinishAsync(SkeinProcess[] nodes)
+    {
+        foreach (SkeinProcess node in nodes) node.Signal(SkeinProcess.Terminate);
+        foreach (SkeinProcess node in nodes) Assert.Equal(75, await node.ExitAsync());
+        steps = (int)Checkpoint.Open(new FolderStorage(Path.Combine(Run, "checkpoints"))).Index.Step + 5;
+        Assert.True(steps > Members(Run)[^1].GetProperty("step").GetInt64());
+        await EndAsync([.. Enumerable.Range(0, Nodes).Select(node => Node(node, options: ["--resume"]))], Run);
     }
 
     private async Task EndAsync(SkeinProcess[] nodes, string run)
