@@ -2,7 +2,6 @@ using Apache.Arrow;
 using Apache.Arrow.Ipc;
 using Apache.Arrow.Types;
 using Skein.Data.Csv;
-using Skein.Data.Prediction;
 
 namespace Skein.Data.Records;
 
@@ -29,7 +28,7 @@ internal static class KeptColumns
         ILookup<string, Declaration> declared = ofRanks.SelectMany(static some => some).ToLookup(static one => one.Column);
 
         ColumnSpec[] texts = [.. names.Where(name => !declared.Contains(name)).Select(AsText)];
-        ColumnSpec[] spelled = KeyTypes.AddTypes(table, texts, cancellationToken);
+        ColumnSpec[] spelled = KeySurvey.AddTypes(table, texts, cancellationToken);
         ColumnSpec[] typed = new KeptNotation(table, notices).AddTypes(spelled, cancellationToken);
         string stringType = Serialize(StringType.Default);
         HashSet<KeptType> earlierTypes = [.. earlier ?? []];
