@@ -39,7 +39,8 @@ internal sealed class TransformerMiniature(
         using var scope = NewDisposeScope();
         return new(ShrinkTokens(samples.Features), shape.Encoder is null ? ShrinkTokens(samples.Labels) : samples.Labels.clone());
 
-        Tensor ShrinkTokens(Tensor ids) => ids.narrow(-1, 0, Math.Min(ids.shape[^1], MostTokens)).remainder(MostVocabulary);
+        // Unlike remainder, fmod keeps the negative ids of padding and ignored labels.
+        Tensor ShrinkTokens(Tensor ids) => ids.narrow(-1, 0, Math.Min(ids.shape[^1], MostTokens)).fmod(MostVocabulary);
     }
 
     /// <summary>Turns the stand-in's times and traffic into those of the model, on samples of so many tokens.</summary>
