@@ -39,7 +39,7 @@ internal sealed class TransformerMiniature(
         using var scope = NewDisposeScope();
         return new(ShrinkTokens(samples.Features), shape.Encoder is null ? ShrinkTokens(samples.Labels) : samples.Labels.clone());
 
-        // Unlike remainder, fmod keeps the negative ids of padding and ignored labels.
+        // Unlike remainder, fmod keeps the -100 of an ignored label.
         Tensor ShrinkTokens(Tensor ids) => ids.narrow(-1, 0, Math.Min(ids.shape[^1], MostTokens)).fmod(MostVocabulary);
     }
 
