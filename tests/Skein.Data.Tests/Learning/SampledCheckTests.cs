@@ -10,6 +10,12 @@ public sealed class SampledCheckTests : TableTest
     [InlineData("rare groups", "--group-column t")]
     [InlineData("rare amounts", "--group-column t")]
     [InlineData("numbered groups", "--group-column t")]
+    [InlineData("scattered keys", "--group-column t")]
+    [InlineData("weak scattered keys", "--group-column t")]
+    [InlineData("survey weights", null)]
+    [InlineData("capital gains", null)]
+    [InlineData("rounded prices", null)]
+    [InlineData("sorted prices", null)]
     [InlineData("long keys", "--group-column t")]
     [InlineData("large groups", "--group-column t")]
     [InlineData("few subjects", "--group-column t")]
@@ -37,6 +43,40 @@ public sealed class SampledCheckTests : TableTest
         Assert.Equal(expected, Advise(WriteTable(kind, rows: 10_000, files: 1), ReadingGroup.Alone));
         string large = WriteTable(kind, rows: 60_000, files: 5);
         Assert.All(ThreadGroup.Run(2, group => Advise(large, group)), found => Assert.Equal(expected, found));
+    }
+
+    [Theory]
+    [InlineData(1, 1)]
+    [InlineData(950, 1)]
+    [InlineData(0, 7919)]
+    [InlineData(-2_000_000_000, 20_000_003)]
+    public void Integer_keys_of_a_wide_table_are_found_under_any_name(long first, long step)
+    {
+        IEnumerable<int> others = Enumerable.Range(1, 20);
+        string header = string.Join(',', others.Select(static other => $"c{other}"));
+        string rows = string.Concat(Enumerable.Range(0, 600).Select(CreateRow));
+
+        foreach (string name in (string[])["customerId", "Kunde"])
+        {
+            Assert.Equal([$"--group-column {name}"], Advise(Write($"{name},y,{header}\n{rows}"), ReadingGroup.Alone));
+        }
+
+        string CreateRow(int row)
+        {
+            int customer = row % 200;
+            IEnumerable<string> kinds = others.Select(other => $"k{(int)(10 * Draw((20 * row) + other, 3))}");
+            return $"{first + (customer * step)},{Draw(customer, 2) + Draw(row, 1)},{string.Join(',', kinds)}\n";
+        }
+    }
+
+    [Fact]
+    public void A_numbered_key_is_named_instead_of_an_amount_that_belongs_to_it()
+    {
+        string path = Write("x,t,y,z\n" + string.Concat(Enumerable.Range(0, 900).Select(static row => CreateRow(row, row % 300))));
+
+        Assert.Equal(["--group-column t"], Advise(path, ReadingGroup.Alone));
+
+        static string CreateRow(int row, int key) => $"{(int)(1e6 * Draw(key, 3))},{key},{Draw(key, 2) + Draw(row, 1)},{Draw(row, 4)}\n";
     }
 
     [Fact]
@@ -82,14 +122,20 @@ public sealed class SampledCheckTests : TableTest
             "rare groups" => $"c{customer},{isRareCustomer}",
             "rare amounts" => $"c{customer},{(isRareCustomer ? 1 + noise : 0)}",
             "numbered groups" => $"{row / 3},{Draw(row / 3, 2) + noise}",
+            "scattered keys" => $"{37 * customer},{Draw(customer, 2) + noise}",
+            "rounded prices" => $"{500 * (int)Math.Exp(6 * Draw(row, 2))},{Draw(row, 2) + noise}",
+            "sorted prices" => $"{500 * (int)Math.Exp(6.0 * row / rows)},{((double)row / rows) + noise}",
             "long keys" => $"{1_582_218_195_625_938_945 + customer},{Draw(customer, 2) + noise}",
             "large groups" => $"c{row % 50},{(2 * Draw(row % 50, 2)) + noise}",
             "few subjects" => $"c{10 * row / rows},{(3 * Draw(10 * row / rows, 2)) + noise}",
             // These groups explain a tenth of the variance.
             "weak groups" => $"c{row % 500},{Draw(row % 500, 2) + (3 * noise)}",
             "weak numbered groups" => $"{row % 500},{Draw(row % 500, 2) + (3 * noise)}",
+            "weak scattered keys" => $"{37 * (row % 500)},{Draw(row % 500, 2) + (3 * noise)}",
             "weak kinds" => $"{"abcdefgh"[(row % 8)..]}{row % 200},{Draw(row % 200, 2) + (3 * noise)}",
             "mostly zero" => row % 2 == 0 ? $"0,{noise}" : $"{1 + (int)(255 * Draw(row, 2))},{0.7 + noise}",
+            "capital gains" => row % 7 > 0 ? $"0,{noise}" : $"{37 * (row % 120)},{Draw(row % 120, 2) + noise}",
+            "survey weights" => $"{37 * (2 * row / 3)},{Draw(2 * row / 3, 2) + (1.7 * noise)}",
             "births" => $"{DateTime.UnixEpoch.AddDays(15_000 * Draw(row, 2)):yyyy-MM-dd},{Draw(row, 2) + noise}",
             "decades" => $"{DateTime.UnixEpoch.AddDays(15_000.0 * row / rows):yyyy-MM-dd},{((double)row / rows) + noise}",
             "elapsed seconds" => $"{row + Draw(row, 2)},{((double)row / rows) + noise}",

@@ -6,7 +6,7 @@ namespace Skein.Data.Preprocessing;
 /// </summary>
 internal sealed class AnchorStage : StatisticStage<KeySample>
 {
-    private const int SampledRows = 20_000, RareRows = 1000, MostColumns = 16, MostIgnored = 64, FewestRows = 40;
+    private const int SampledRows = 20_000, RareRows = 1000, MostOfOneKind = 16, MostIgnored = 64, FewestRows = 40;
 
     public override TablePass Pass => TablePass.Screening;
 
@@ -50,14 +50,15 @@ internal sealed class AnchorStage : StatisticStage<KeySample>
         if (!SplitCheck.IsSplitAtRandom(draft) || rows < FewestRows) return [];
         IEnumerable<ColumnProfile> used = draft.Profile.Columns.Where(column => column.Name != draft.Labeling[^1].Name);
         ColumnProfile[] ignored = [.. ListIgnored(draft).Select(name => TryInfer(draft.Types, name)).OfType<ColumnProfile>()];
-        return used.Select(column => SplitSuspect.From(column, rows, isIgnored: false))
-            .Concat(ignored.Select(column => SplitSuspect.From(column, rows, isIgnored: true)))
+        return used.Select(column => new SplitSuspect(column, rows, IsIgnored: false))
+            .Concat(ignored.Select(column => new SplitSuspect(column, rows, IsIgnored: true)))
             .Where(static suspect => suspect.IsPlausible)
             .OrderByDescending(static suspect => suspect.Time.IsDated || suspect.IsIgnored)
-            .ThenBy(static suspect => suspect.Profile.Type == ColumnType.Number)
+            .ThenBy(static suspect => suspect.IsNumber)
             .ThenByDescending(static suspect => suspect.Repeats)
             .ThenByDescending(static suspect => suspect.Profile.Distinct)
-            .Take(MostColumns);
+            .GroupBy(static suspect => (suspect.IsNumber, suspect.IsScattered))
+            .SelectMany(static alike => alike.Take(MostOfOneKind));
     }
 
     // A column may have been ignored because it cannot be read, which must not fail the job.

@@ -11,6 +11,9 @@ internal sealed class SplitCheck : StatisticStage<IRowStatistic>
     // The share of the variance that must lie between the periods, or between small sets of consecutive rows.
     private const double OfPeriods = 0.05, OfNeighbors = 0.25;
 
+    // A customer's income explains as much as their number, which is the column to name.
+    private const double ScatteredWeight = 0.5;
+
     public override TablePass Pass => TablePass.Training;
 
     public static bool IsSplitAtRandom(TableDraft draft) =>
@@ -30,7 +33,7 @@ internal sealed class SplitCheck : StatisticStage<IRowStatistic>
             .. from tally in tallies
                let evidence = WeighEvidence(tally)
                where evidence >= 1
-               orderby evidence descending
+               orderby evidence * (tally.Suspect.IsScattered ? ScatteredWeight : 1) descending
                select tally,
         ];
 
@@ -76,7 +79,7 @@ internal sealed class SplitCheck : StatisticStage<IRowStatistic>
             yield return Create(Grouping.EqualValues, least, key => common.Contains(key) ? double.NaN : key);
         }
 
-        if (!suspect.Time.IsConfirmedBy(known)) yield break;
+        if (!suspect.MayBeTime || !suspect.Time.IsConfirmedBy(known)) yield break;
 
         var ranks = new TimeRanks(keys, anchors.Weights);
         long periodRows = Math.Max(Neighbors, ranks.Rows / Periods);

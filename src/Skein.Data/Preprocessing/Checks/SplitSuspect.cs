@@ -2,10 +2,9 @@ namespace Skein.Data.Preprocessing;
 
 /// <summary>A column that may be a time or a repeated identifier.</summary>
 /// <param name="Profile">The column.</param>
+/// <param name="Rows">The number of the table's rows.</param>
 /// <param name="IsIgnored">Whether the user has left it out, as one does with an identifier.</param>
-/// <param name="Repeats">Whether its values repeat, and could name something.</param>
-/// <param name="Time">The signs that it is a time.</param>
-internal sealed record SplitSuspect(ColumnProfile Profile, bool IsIgnored, bool Repeats, TimeSigns Time)
+internal sealed record SplitSuspect(ColumnProfile Profile, long Rows, bool IsIgnored)
 {
     public const int FewestGroups = 8;
 
@@ -18,27 +17,32 @@ internal sealed record SplitSuspect(ColumnProfile Profile, bool IsIgnored, bool 
 
     public ColumnSpec Spec => IsNumber ? new(Profile.Name, HasLongKeys ? ColumnKind.Text : ColumnKind.Number) : Profile.ToSpec();
 
+    /// <summary>Whether its values repeat, and could name something.</summary>
+    public bool Repeats => MayHoldNames && Profile.Distinct <= 0.95 * Known;
+
+    /// <summary>Whether it has repeated integers that are no numbering, and so may be amounts as well as keys.</summary>
+    public bool IsScattered => Repeats && !IsIgnored && Profile is { IsInteger: true, Min: { } first, Max: { } last }
+        && !IntegerKeyStage.IsNumbering(first, last, Profile.Distinct);
+
+    /// <summary>The signs that it is a time.</summary>
+    public TimeSigns Time => new(Profile, Known, isNumbering: Repeats && !IsScattered);
+
     /// <summary>Whether the column is worth sampling.</summary>
-    public bool IsPlausible => Profile.Distinct >= FewestGroups && (Repeats || Time.IsDated || Time.MayBeElapsed);
+    public bool IsPlausible => Profile.Distinct >= FewestGroups && (Repeats || MayBeTime);
+
+    /// <summary>Whether the column is worth testing as a time. A table that is sorted by an amount does not drift.</summary>
+    public bool MayBeTime => (Repeats && !IsScattered) || Time.IsDated || Time.MayBeElapsed;
+
+    private long Known => Rows - Profile.Missing;
+
+    // The type of an integer column may follow from its English name, so it must not decide.
+    private bool MayHoldNames => Profile.IsInteger || Profile.Type is ColumnType.Category or ColumnType.Identifier or ColumnType.Text;
 
     // As doubles, neighboring keys beyond 2^53 would merge.
     private bool HasLongKeys => Repeats && (Profile.Max > 1L << 53 || Profile.Min < -(1L << 53));
 
     // Codes from c1 to c999 differ less in length than the names of towns or products do.
     private bool LooksLikeCodes => IsNumber || Profile.Distinct >= MostKinds || Profile.MaxLength - Profile.MinLength <= 2;
-
-    public static SplitSuspect From(ColumnProfile column, long rows, bool isIgnored)
-    {
-        bool isName = column.Type is ColumnType.Category or ColumnType.Identifier or ColumnType.Text;
-        if (column is { Type: ColumnType.Number, IsInteger: true, Min: { } first, Max: { } last })
-        {
-            isName = isIgnored || IntegerKeyStage.IsNumbering(first, last, column.Distinct);
-        }
-
-        long known = rows - column.Missing;
-        bool repeats = isName && column.Distinct <= 0.95 * known;
-        return new(column, isIgnored, repeats, new(column, known, repeats));
-    }
 
     public static double ReadKey(Column column, int row)
     {
@@ -59,6 +63,12 @@ internal sealed record SplitSuspect(ColumnProfile Profile, bool IsIgnored, bool 
     public double? FindLeastShare(double[] keys)
     {
         if (!Repeats || (!IsNumber && Time.IsConfirmedBy(keys))) return null;
+        if (IsScattered && IsSparseAmount(keys)) return null;
+
+        // Similar rows can share an amount, such as a survey's weight.
+        bool repeatsSeldom = 2 * Profile.Distinct > Known;
+        if (IsScattered && repeatsSeldom) return Strong;
+
         bool isLeftOut = IsIgnored || Profile.Type == ColumnType.Identifier;
         if (Profile.Distinct >= VeryManyValues) return isLeftOut || LooksLikeCodes ? Weak : Clear;
         if (isLeftOut && Profile.Distinct >= SeveralValues) return Clear;
@@ -67,4 +77,7 @@ internal sealed record SplitSuspect(ColumnProfile Profile, bool IsIgnored, bool 
         int changes = keys.Zip(keys.Skip(1)).Count(static pair => pair.First != pair.Second);
         return Profile.Distinct >= ManyValues || changes < Profile.Distinct ? Strong : null;
     }
+
+    // Capital gains are 0 for most people, and otherwise take a few telling values.
+    private bool IsSparseAmount(double[] keys) => Profile.Distinct < MostKinds && 2 * keys.Count(static key => key == 0) > keys.Length;
 }
