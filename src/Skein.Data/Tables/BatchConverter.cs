@@ -24,6 +24,8 @@ internal sealed class BatchConverter(
 
     public int[] Indices => indices;
 
+    public bool SkipsBadRows => options.SkipBadRows;
+
     /// <summary>The column whose type the task decides, so that an error must not advise <c>--column</c>; or null.</summary>
     public string? RegressionTarget { get; set; }
 
@@ -39,6 +41,9 @@ internal sealed class BatchConverter(
         return new([.. columns.Select(column => column.Take(kept))], kept.Length, batch.Places.Take(kept), skipped) { MissingWord = word };
     }
 
+    /// <summary>Converts a batch, but checks only its first rows. The values of later or skipped rows must not be used.</summary>
+    public TableBatch ConvertStart(RawBatch batch, int rows) => new(Convert(batch, out _, rows), batch.Count, batch.Places, batch.Skipped);
+
     public bool[]? FindBadRows(RawBatch batch)
     {
         Convert(batch, out bool[]? isBad);
@@ -52,12 +57,12 @@ internal sealed class BatchConverter(
         return [.. batch.Columns.Select((cells, at) => units[at] is null ? cells : new(columns[at], null, cells.Numbers))];
     }
 
-    private Column[] Convert(RawBatch batch, out bool[]? isBad)
+    private Column[] Convert(RawBatch batch, out bool[]? isBad, int checkedRows = int.MaxValue)
     {
         bool[]? bad = null;
         Column[] columns = [.. specs.Select((spec, at) => Follow(at, batch, Convert(at, batch.Columns[at], batch, row =>
         {
-            if (spec.IsWeight || spec.ReadsBadCellsAsMissing) return;
+            if (spec.IsWeight || spec.ReadsBadCellsAsMissing || row >= checkedRows) return;
             if (options.IsolatesRows) RefuseOtherNotation(at, batch, row);
             if (!options.SkipBadRows) throw BadCell(at, batch, row);
             if (options.ReadsMembers) NoteSkippedWord(at, batch.Columns[at].TextOf(row));

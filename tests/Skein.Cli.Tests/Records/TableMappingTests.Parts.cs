@@ -103,6 +103,29 @@ public sealed partial class TableMappingTests
     }
 
     [Fact]
+    public async Task A_bad_cell_lets_an_earlier_part_finish_that_ends_in_its_file()
+    {
+        List<long> ids = [.. Enumerable.Range(0, 2000)];
+        input = Path.Combine(folder, "days");
+        string[] files = [.. ids.Chunk(100).Select((ofDay, day) => WriteIds($"days/{day}.csv", ofDay))];
+        await File.AppendAllTextAsync(files[^1], "12..5\n", Token);
+        await AssertRefusedAsync("19.csv, line 102", MapAndCompareAsync(ids));
+
+        WriteIds("days/19.csv", ids[^100..]);
+
+        Assert.InRange(await MapAndCompareAsync(ids), 1, ids.Count / 20);
+    }
+
+    [Fact]
+    public async Task A_bad_cell_in_the_first_batch_is_named_before_any_call()
+    {
+        WriteInput("in/rows.csv", 0, 200);
+        await File.AppendAllTextAsync(input, "12..5,x\n", Token);
+
+        await AssertRefusedAsync("12..5", MapAsync(static _ => throw new InvalidOperationException()));
+    }
+
+    [Fact]
     public async Task An_interrupted_update_is_finished_by_other_ranks()
     {
         await MapAsync(Repeat);

@@ -75,17 +75,27 @@ internal sealed class MapCursor(MapInput input) : IDisposable
 
     private InputBatch Select(RawBatch batch, long first, long end, RowDigest digest)
     {
-        if (converted is null)
+        TableBatch whole = converted ?? Convert(batch, end, isUnderWay: digest.Rows > 0);
+        bool isWhole = isBad is null && first <= firstLine && lastLine < end;
+        int[]? kept = null;
+        TableBatch rows = isWhole ? whole : Cut(batch, whole, first, end, out kept);
+        digest.Add(rows, batch.Columns, kept);
+        return new(rows, batch.Columns, kept);
+    }
+
+    private TableBatch Convert(RawBatch batch, long end, bool isUnderWay)
+    {
+        try
         {
             converted = converter.Convert(batch);
             isBad = converted.RowCount < batch.Count ? converter.FindBadRows(batch) : null;
+            return converted;
         }
-
-        bool isWhole = isBad is null && first <= firstLine && lastLine < end;
-        int[]? kept = null;
-        TableBatch rows = isWhole ? converted : Cut(batch, converted, first, end, out kept);
-        digest.Add(rows, batch.Columns, kept);
-        return new(rows, batch.Columns, kept);
+        catch (InvalidDataException) when (isUnderWay && !converter.SkipsBadRows)
+        {
+            // A bad cell of a later part must not waste the calls of this one. The next part converts the batch again, and names the cell.
+            return converter.ConvertStart(batch, CountBefore(batch, end));
+        }
     }
 
     private TableBatch Cut(RawBatch batch, TableBatch whole, long first, long end, out int[] kept)

@@ -15,13 +15,14 @@ internal sealed class RowDigest(int columns)
     private readonly ulong[] values = new ulong[columns];
     private readonly ulong[] details = new ulong[columns];
     private readonly ulong[] sources = new ulong[columns];
-    private long rows;
     private long skipped;
+
+    public long Rows { get; private set; }
 
     /// <summary>Adds converted rows, which are the <paramref name="storedRows"/> of the stored cells; null for all.</summary>
     public void Add(TableBatch batch, Cells[] stored, int[]? storedRows)
     {
-        rows += batch.RowCount;
+        Rows += batch.RowCount;
         skipped += batch.SkippedRows;
         for (int at = 0; at < values.Length; at++)
         {
@@ -31,7 +32,7 @@ internal sealed class RowDigest(int columns)
         }
     }
 
-    public string Finish() => $"{values.Concat(details).Concat(sources).Aggregate(Mix(Mix(0, rows), skipped), MixHash):x16}";
+    public string Finish() => $"{values.Concat(details).Concat(sources).Aggregate(Mix(Mix(0, Rows), skipped), MixHash):x16}";
 
     // After opening many files, tiered compilation would reach these loops late.
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
