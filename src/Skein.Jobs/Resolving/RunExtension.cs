@@ -85,7 +85,7 @@ internal static class RunExtension
 
     // A model or a tokenizer may be a name or a path.
     private static bool NamesInput(JobOption option, JobSpec finished) =>
-        option.IsPath || option.Name is "--workload" or "--where" || Path.IsPathRooted(option.ValueIn(finished) as string);
+        option.IsPath || option.Name is "--workload" || Path.IsPathRooted(option.ValueIn(finished) as string);
 
     // ResumeRules judges a job that does find a checkpoint. A run too short to keep one starts over, as released scripts expect.
     private static bool WouldDiscardCheckpoints(TrainOptions job, string run)

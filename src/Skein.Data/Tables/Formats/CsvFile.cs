@@ -37,7 +37,9 @@ internal sealed class CsvFile : FileReader
         source = new(file.Open, Name, settings, Notify);
         IsUnquoted = source.IsUnquoted;
         TableHeader header = source.Table.Header;
-        (Names, IndexColumn, UnnamedFields) = (header.Names, header.IndexColumn, header.UnnamedFields);
+        Names = header.Names;
+        IndexColumn = header.IndexColumn;
+        UnnamedFields = header.UnnamedFields;
         bool isInDoubt = options.Evidence is null && Layout.MarkDoubt is not null && SearchMarks() is not { ByColumn.Count: > 0 };
         Notices = isInDoubt ? Layout.Findings : header.Findings;
     }
