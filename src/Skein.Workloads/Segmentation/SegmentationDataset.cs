@@ -116,12 +116,14 @@ internal sealed class SegmentationDataset(
             patch == whole ? default : ChooseMiddle(whole, mask.AsSpan(0, maskShape.Length), maskShape, isFocused, ref random);
         var view = SliceView.Around(middle, whole, patch);
         bool augments = EpochSeed is not null && augmentation != ImageAugmentation.None;
-        if (augments) view = view.Distort(mayMirror: augmentation == ImageAugmentation.Flip, ref random);
+        // At a known spacing, lengths locate a structure whose landmark has been cropped away. Zooming would blur them.
+        bool hasSpacing = store.Spec.Grid.Spacing is not null;
+        if (augments) view = view.Distort(mayMirror: augmentation == ImageAugmentation.Flip, mayZoom: !hasSpacing, ref random);
         view.WritePixels(pixels, store.Spec.Input, values);
         if (augments) Lighting.Change(values, patch, ref random);
         view.WriteClasses(mask, maskShape, classes);
         // Without a spacing, a cropped image is enlarged instead of padded.
-        if (augments && store.Spec.Grid.Spacing is not null) RandomCrop.Apply(values, classes, patch, ref random);
+        if (augments && hasSpacing) RandomCrop.Apply(values, classes, patch, ref random);
         ArrayPool<byte>.Shared.Return(mask);
         ArrayPool<byte>.Shared.Return(pixels);
     }

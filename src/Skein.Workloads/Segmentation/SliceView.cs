@@ -32,9 +32,9 @@ internal readonly unsafe record struct SliceView(ImageShape Slice, ImageShape Pa
     public static int MeasureBuffer(ImageShape slice) => slice.Length + ((slice.Width + 1) * slice.Channels) + Lanes;
 
     /// <summary>Returns this view with random changes.</summary>
-    public SliceView Distort(bool mayMirror, ref SplitMix64 random)
+    public SliceView Distort(bool mayMirror, bool mayZoom, ref SplitMix64 random)
     {
-        float zoom = random.Draw(MostZoom);
+        float zoom = random.Draw(mayZoom ? MostZoom : 0);
         int mirror = mayMirror && random.Next(2) == 1 ? -1 : 1;
         var scale = new Vector2(mirror * MathF.Exp(zoom + random.Draw(MostStretch)), MathF.Exp(zoom + random.Draw(MostStretch)));
         Vector2 middle = SizeOf(Patch) / 2;

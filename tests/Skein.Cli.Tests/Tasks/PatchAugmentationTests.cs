@@ -17,7 +17,7 @@ public sealed class PatchAugmentationTests
     {
         var shape = new ImageShape(11, width, channels);
         var random = new SplitMix64(1, width);
-        SliceView view = SliceView.Around(default, shape, shape).Distort(mayMirror: true, ref random);
+        SliceView view = SliceView.Around(default, shape, shape).Distort(mayMirror: true, mayZoom: true, ref random);
         var pixels = new byte[SliceView.MeasureBuffer(shape)];
         new Random(1).NextBytes(pixels);
         var values = new float[shape.Length + 1];
