@@ -43,8 +43,9 @@ public sealed class ElasticLaunchTests(RedisServer redis) : IClassFixture<RedisS
     public async Task A_node_that_is_told_to_end_and_saves_nothing_leaves_the_others_to_go_on()
     {
         redis.SkipIfMissing();
-        await using SkeinProcess first = NodeOnRedis(0, "echo ready; sleep 600"), second = NodeOnRedis(1, "sleep 600");
+        await using SkeinProcess first = NodeOnRedis(0, "echo ready; sleep 600"), second = NodeOnRedis(1, "echo ready; sleep 600");
         await first.WaitForLinesAsync(1, static line => line.Contains("ready", StringComparison.Ordinal));
+        await second.WaitForLinesAsync(1, static line => line.Contains("ready", StringComparison.Ordinal));
         first.Signal(SkeinProcess.Terminate);
         Assert.Equal(130, await first.ExitAsync(Soon));
 

@@ -22,11 +22,9 @@ public sealed class ElasticTests(TrainingRuns runs) : IDisposable
         [
             "digits", "--strategy", "sharded", "--elastic", "2:3", "--elastic-batch", "linear", "--straggler", "1:2", "--epochs", "10",
         ];
-        await using SkeinProcess job = SkeinProcess.Start(["train", .. training, "--run-dir", directory, "--json"]);
-        await TrainingResult.FirstStepAsync(directory);
-        // The one that writes the run's files.
-        SkeinProcess.Signal(job.Worker(0), SkeinProcess.Kill);
-        await GenerationsAsync(job, 2);
+        // Rank 0 writes the run's files. A signal from the test could arrive after the last step.
+        await using SkeinProcess job =
+            SkeinProcess.Start(["train", .. training, "--chaos", "kill:rank=0,step=24", "--run-dir", directory, "--json"]);
         JsonElement result = await TrainingResult.OfAsync(job);
         int steps = result.GetProperty("steps").GetInt32();
         Assert.InRange(steps, 301, 450);
@@ -90,9 +88,10 @@ public sealed class ElasticTests(TrainingRuns runs) : IDisposable
     {
         string[] training = ["digits", "--strategy", .. strategy, "--workers", "2", "--max-steps", "200"];
         await using SkeinProcess job = SkeinProcess.Start(
-            ["train", .. training, "--redundancy", "1", "--redundancy-every", "5", "--straggler", "0:5", "--run-dir", directory, "--json"]);
-        await TrainingResult.FirstStepAsync(directory);
-        SkeinProcess.Signal(job.Worker(1), SkeinProcess.Kill);
+        [
+            "train", .. training, "--redundancy", "1", "--redundancy-every", "5", "--straggler", "0:5", "--chaos", "kill:rank=1,step=25",
+            "--run-dir", directory, "--json",
+        ]);
         JsonElement result = await TrainingResult.OfAsync(job);
         Assert.Equal(1, result.GetProperty("members_lost").GetInt32());
         Assert.InRange(result.GetProperty("steps_lost").GetInt32(), 0, 5);

@@ -40,7 +40,7 @@ public sealed partial class ElasticTrainerTests : IDisposable
     [Fact]
     public async Task Parts_that_only_the_lost_rank_had_are_named_to_all()
     {
-        await using RankProcesses ranks = Start("sharded", 2, TimeSpan.FromSeconds(10));
+        await using RankProcesses ranks = Start("sharded", 2);
         ranks.WaitForAll("under way", Limit);
         ranks.Kill(1);
         await ranks.RestartAsync(1);
@@ -51,8 +51,8 @@ public sealed partial class ElasticTrainerTests : IDisposable
                 "InvalidDataException: the saved state does not match this model: it has no", rank.Output, StringComparison.Ordinal));
     }
 
-    private RankProcesses Start(string strategy, int worldSize, TimeSpan? timeout = null) =>
-        RankProcesses.StartProgram("Skein.TrainingWorker", worldSize, TransportKind.Tcp, timeout ?? Limit, "elastic", strategy, directory);
+    private RankProcesses Start(string strategy, int worldSize) =>
+        RankProcesses.StartProgram("Skein.TrainingWorker", worldSize, TransportKind.Tcp, Limit, "elastic", strategy, directory);
 
     private static string[] ParametersOf(RankOutcome[] ranks) => [.. ranks.Select(static rank =>
     {

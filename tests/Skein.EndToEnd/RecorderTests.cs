@@ -86,8 +86,10 @@ public sealed class RecorderTests : IDisposable
 
     private async Task<JsonElement> FailAsync(params string[] scenario)
     {
+        // The timeout also limits the rendezvous, so it is short only where nothing else ends the job.
+        string timeout = scenario is ["leave-out", "forever"] ? "3" : "60";
         await using var job = SkeinProcess.Start(
-            [("SKEIN_TIMEOUT_SECONDS", "3")],
+            [("SKEIN_TIMEOUT_SECONDS", timeout)],
             ["launch", "-n", "2", "--run-dir", directory, "--", "dotnet", Worker, .. scenario]);
         if (scenario is ["all-reduce-forever", ..])
         {
