@@ -51,15 +51,16 @@ internal sealed class PrometheusServer : IDisposable
         }
     }
 
-    /// <summary>Waits until there are so many series of a measurement, and returns what each is now.</summary>
-    public async Task<double[]> ReadAsync(string name, int series)
+    /// <summary>Waits until a PromQL query finds that many series, and returns their values.</summary>
+    public async Task<double[]> ReadAsync(string query, int series)
     {
+        string address = $"query?query={Uri.EscapeDataString(query)}";
         using var limit = new CancellationTokenSource(TimeSpan.FromSeconds(60));
         while (true)
         {
             try
             {
-                using JsonDocument answer = JsonDocument.Parse(await client.GetStringAsync($"query?query={name}", limit.Token));
+                using JsonDocument answer = JsonDocument.Parse(await client.GetStringAsync(address, limit.Token));
                 JsonElement found = answer.RootElement.GetProperty("data").GetProperty("result");
                 if (found.GetArrayLength() >= series)
                 {

@@ -33,16 +33,9 @@ public sealed class TelemetryTests(TrainingRuns runs) : IDisposable
             "--metrics-port", $"{metrics}", "--otlp", $"http://127.0.0.1:{otlp}"))
         {
             await TrainingResult.FirstStepAsync(run);
-            using var client = new HttpClient();
-            using var limit = new CancellationTokenSource(TimeSpan.FromSeconds(30));
             foreach (int rank in (int[])[0, 1])
             {
-                string text = "";
-                while (!text.Contains("skein_training_loss", StringComparison.Ordinal))
-                {
-                    text = await client.GetStringAsync($"http://localhost:{metrics + rank}/metrics", limit.Token);
-                }
-
+                string text = await ScrapeAsync(metrics + rank, static text => Sum(text, "skein_training_loss") > 0);
                 Assert.Matches(@"skein_training_phase_time_seconds_total\{[^}]*skein_training_phase=""backward""[^}]*\} [0-9.]+", text);
                 Assert.Matches(@"skein_collective_duration_seconds_count\{[^}]*skein_collective_name=""\w+""", text);
                 Assert.Matches(@"skein_training_native_memory_bytes\S* [1-9]\d{6}", text);
@@ -54,19 +47,19 @@ public sealed class TelemetryTests(TrainingRuns runs) : IDisposable
             isScraped = prometheus is not null;
             if (prometheus is not null)
             {
-                Assert.Equal(3, (await prometheus.ReadAsync("up", 3)).Sum());
+                // On a busy machine, a scrape may time out, and its target counts as down until the next one.
+                Assert.Equal(3, (await prometheus.ReadAsync("up == 1", 3)).Sum());
                 Assert.All(await prometheus.ReadAsync("skein_training_loss", 2), static loss => Assert.InRange(loss, 1e-9, 10));
                 Assert.True(Assert.Single(await prometheus.ReadAsync("skein_server_staleness_count", 1)) > 0);
             }
 
-            while (received.Count < 2) await Task.Delay(50, limit.Token);
+            await WaitForExportAsync(received, "/v1/metrics", "skein.training.loss");
+            await WaitForExportAsync(received, "/v1/traces", "skein.training.step");
         }
 
         // After Stop, disposing would bind the port again, which another test may have taken.
         collector.Close();
         await serving;
-        Assert.Contains("skein.training.loss", received["/v1/metrics"], StringComparison.Ordinal);
-        Assert.Contains("skein.training.step", received["/v1/traces"], StringComparison.Ordinal);
         Assert.SkipUnless(isScraped, "Prometheus is not installed (Debian: apt-get install prometheus)");
     }
 
@@ -187,7 +180,7 @@ public sealed class TelemetryTests(TrainingRuns runs) : IDisposable
             {
                 text = await client.GetStringAsync($"http://localhost:{port}/metrics", TestContext.Current.CancellationToken);
             }
-            catch (HttpRequestException)
+            catch (HttpRequestException error) when (error.StatusCode is null)
             {
                 // It does not listen yet.
             }
@@ -195,6 +188,12 @@ public sealed class TelemetryTests(TrainingRuns runs) : IDisposable
 
         return text;
     }
+
+    // The first exports may precede the first step.
+    private static Task WaitForExportAsync(ConcurrentDictionary<string, string> received, string path, string name) =>
+        TestCluster.UntilAsync(
+            () => Task.FromResult(received.GetValueOrDefault(path, "").Contains(name, StringComparison.Ordinal)),
+            () => $"the collector got no {name} at {path}");
 
     // Over all labels.
     private static double Sum(string metrics, string name) => Regex.Matches(metrics, $@"(?m)^{name}(?:\{{.*\}})? (\S+)")
