@@ -88,10 +88,10 @@ public sealed class ElasticTests(TrainingRuns runs) : IDisposable
     {
         string[] training = ["digits", "--strategy", .. strategy, "--workers", "2", "--max-steps", "200"];
         await using SkeinProcess job = SkeinProcess.Start(
-        [
-            "train", .. training, "--redundancy", "1", "--redundancy-every", "5", "--straggler", "0:5", "--chaos", "kill:rank=1,step=25",
-            "--run-dir", directory, "--json",
-        ]);
+            ["train", .. training, "--redundancy", "1", "--redundancy-every", "5", "--straggler", "0:5", "--run-dir", directory, "--json"]);
+        await TrainingResult.FirstStepAsync(directory);
+        // Unlike --chaos, a signal can arrive in the middle of a step.
+        SkeinProcess.Signal(job.Worker(1), SkeinProcess.Kill);
         JsonElement result = await TrainingResult.OfAsync(job);
         Assert.Equal(1, result.GetProperty("members_lost").GetInt32());
         Assert.InRange(result.GetProperty("steps_lost").GetInt32(), 0, 5);
