@@ -14,6 +14,8 @@ public sealed class SampledCheckTests : TableTest
     [InlineData("weak scattered keys", "--group-column t")]
     [InlineData("survey weights", null)]
     [InlineData("capital gains", null)]
+    [InlineData("list prices", null)]
+    [InlineData("skewed keys", "--group-column t")]
     [InlineData("rounded prices", null)]
     [InlineData("sorted prices", null)]
     [InlineData("long keys", "--group-column t")]
@@ -79,6 +81,29 @@ public sealed class SampledCheckTests : TableTest
         static string CreateRow(int row, int key) => $"{(int)(1e6 * Draw(key, 3))},{key},{Draw(key, 2) + Draw(row, 1)},{Draw(row, 4)}\n";
     }
 
+    [Theory]
+    [InlineData("many amounts")]
+    [InlineData("guests")]
+    [InlineData("seldom repeated")]
+    [InlineData("incomes")]
+    public void A_key_with_a_known_type_is_never_taken_for_an_amount(string kind)
+    {
+        IEnumerable<int> amounts = Enumerable.Range(1, kind == "many amounts" ? 16 : 1);
+        string header = string.Join(',', amounts.Select(static amount => $"a{amount}"));
+        string rows = string.Concat(Enumerable.Range(0, 3000).Select(CreateRow));
+
+        Assert.Equal(["--group-column customerId"], Advise(Write($"{header},customerId,y,z\n{rows}"), ReadingGroup.Alone));
+
+        string CreateRow(int row)
+        {
+            int customer = kind == "guests" && row > 1300 ? 0 : row % (kind == "seldom repeated" ? 2000 : 300);
+            IEnumerable<int> cells = kind == "incomes"
+                ? [(int)(1e6 * Draw(customer, 3))]
+                : amounts.Select(amount => (int)Math.Exp(10 * Draw((20 * row) + amount, 3)));
+            return $"{string.Join(',', cells)},{37 * customer},{Draw(customer, 2) + (1.5 * Draw(row, 1))},{Draw(row, 4)}\n";
+        }
+    }
+
     [Fact]
     public void Leaking_columns_share_one_warning()
     {
@@ -123,6 +148,7 @@ public sealed class SampledCheckTests : TableTest
             "rare amounts" => $"c{customer},{(isRareCustomer ? 1 + noise : 0)}",
             "numbered groups" => $"{row / 3},{Draw(row / 3, 2) + noise}",
             "scattered keys" => $"{37 * customer},{Draw(customer, 2) + noise}",
+            "skewed keys" => $"{(int)Math.Exp(6 + (row % 500 / 100.0))},{Draw(row % 500, 2) + noise}",
             "rounded prices" => $"{500 * (int)Math.Exp(6 * Draw(row, 2))},{Draw(row, 2) + noise}",
             "sorted prices" => $"{500 * (int)Math.Exp(6.0 * row / rows)},{((double)row / rows) + noise}",
             "long keys" => $"{1_582_218_195_625_938_945 + customer},{Draw(customer, 2) + noise}",
@@ -132,6 +158,7 @@ public sealed class SampledCheckTests : TableTest
             "weak groups" => $"c{row % 500},{Draw(row % 500, 2) + (3 * noise)}",
             "weak numbered groups" => $"{row % 500},{Draw(row % 500, 2) + (3 * noise)}",
             "weak scattered keys" => $"{37 * (row % 500)},{Draw(row % 500, 2) + (3 * noise)}",
+            "list prices" => $"{(int)Math.Exp(6 + (row % 500 / 100.0))},{Draw(row % 500, 2) + (3 * noise)}",
             "weak kinds" => $"{"abcdefgh"[(row % 8)..]}{row % 200},{Draw(row % 200, 2) + (3 * noise)}",
             "mostly zero" => row % 2 == 0 ? $"0,{noise}" : $"{1 + (int)(255 * Draw(row, 2))},{0.7 + noise}",
             "capital gains" => row % 7 > 0 ? $"0,{noise}" : $"{37 * (row % 120)},{Draw(row % 120, 2) + noise}",

@@ -20,8 +20,9 @@ internal sealed record SplitSuspect(ColumnProfile Profile, long Rows, bool IsIgn
     /// <summary>Whether its values repeat, and could name something.</summary>
     public bool Repeats => MayHoldNames && Profile.Distinct <= 0.95 * Known;
 
-    /// <summary>Whether it has repeated integers that are no numbering, and so may be amounts as well as keys.</summary>
-    public bool IsScattered => Repeats && !IsIgnored && Profile is { IsInteger: true, Min: { } first, Max: { } last }
+    /// <summary>Whether it has repeated integers that may be amounts, since neither their type nor a numbering makes them keys.</summary>
+    public bool IsScattered => Repeats && !IsIgnored
+        && Profile is { Type: ColumnType.Number, IsInteger: true, Min: { } first, Max: { } last }
         && !IntegerKeyStage.IsNumbering(first, last, Profile.Distinct);
 
     /// <summary>The signs that it is a time.</summary>
@@ -35,7 +36,7 @@ internal sealed record SplitSuspect(ColumnProfile Profile, long Rows, bool IsIgn
 
     private long Known => Rows - Profile.Missing;
 
-    // The type of an integer column may follow from its English name, so it must not decide.
+    // Without an English name, integer keys may have been typed as numbers.
     private bool MayHoldNames => Profile.IsInteger || Profile.Type is ColumnType.Category or ColumnType.Identifier or ColumnType.Text;
 
     // As doubles, neighboring keys beyond 2^53 would merge.
@@ -70,13 +71,17 @@ internal sealed record SplitSuspect(ColumnProfile Profile, long Rows, bool IsIgn
         if (IsScattered && repeatsSeldom) return Strong;
 
         bool isLeftOut = IsIgnored || Profile.Type == ColumnType.Identifier;
-        if (Profile.Distinct >= VeryManyValues) return isLeftOut || LooksLikeCodes ? Weak : Clear;
+        bool looksLikeKeys = IsScattered ? !IsSkewed(keys) : isLeftOut || LooksLikeCodes;
+        if (Profile.Distinct >= VeryManyValues) return looksLikeKeys ? Weak : Clear;
         if (isLeftOut && Profile.Distinct >= SeveralValues) return Clear;
 
         // A few subjects differ from a few kinds in that each one's rows are stored together.
         int changes = keys.Zip(keys.Skip(1)).Count(static pair => pair.First != pair.Second);
         return Profile.Distinct >= ManyValues || changes < Profile.Distinct ? Strong : null;
     }
+
+    // Most prices lie in the lowest fifth of their range, and similar products share one.
+    private bool IsSkewed(double[] keys) => 2 * keys.Count(key => key - Profile.Min < (Profile.Max - Profile.Min) / 5) > keys.Length;
 
     // Capital gains are 0 for most people, and otherwise take a few telling values.
     private bool IsSparseAmount(double[] keys) => Profile.Distinct < MostKinds && 2 * keys.Count(static key => key == 0) > keys.Length;
