@@ -46,9 +46,9 @@ public sealed partial class ElasticTrainerTests : IDisposable
         await ranks.RestartAsync(1);
         RankOutcome[] outcomes = await ranks.WaitForExitAsync(Limit);
         Assert.All(outcomes, static rank => Assert.Equal(1, rank.ExitCode));
-        Assert.All(outcomes, static rank =>
-            Assert.Contains(
-                "InvalidDataException: the saved state does not match this model: it has no", rank.Output, StringComparison.Ordinal));
+        Assert.All(outcomes, static rank => Assert.Matches(@"InvalidDataException: values of '\d\.(weight|bias)' were lost", rank.Output));
+        // The survivor still has its own shard, and must not wait for another replacement.
+        Assert.DoesNotContain(nameof(RendezvousException), outcomes[0].Output, StringComparison.Ordinal);
     }
 
     private RankProcesses Start(string strategy, int worldSize) =>

@@ -71,6 +71,21 @@ internal static class LearnedState
         return restored;
     }
 
+    /// <summary>
+    /// Fails on every rank if an elastic job's surviving state lacks a part of the model. A rank that still has its own shard would
+    /// otherwise wait for one replacement after another. Collective.
+    /// </summary>
+    /// <exception cref="InvalidDataException">A parameter is lost; names it.</exception>
+    public static void RequireWholeModel(TrainingState state, IReadOnlyList<StateTensor> parts, Strategy strategy)
+    {
+        StateTensor? missing = parts.FirstOrDefault(part => part.Kind == "model" && !state.Covers(part));
+        IReadOnlyList<string?> ofRanks = Agreement.Gather(strategy.Others.Groups, missing?.Parameter).All;
+        if (ofRanks.OfType<string>().FirstOrDefault() is not { } lost) return;
+        throw new InvalidDataException(
+            $"values of '{lost}' were lost with the ranks that held them, and there is no checkpoint: "
+            + "to keep trained work, raise the redundancy or save checkpoints more often");
+    }
+
     /// <summary>Redirects a parameter's part to its trained value, so that saves and restores bypass an applied average.</summary>
     private static StateTensor AsTrained(StateTensor part, Strategy strategy)
     {

@@ -141,7 +141,7 @@ internal sealed class TrainerState
         Optimizer.Bind(Strategy, Model);
         isPrepared = true;
         if (pending is null) return;
-        if (Membership is not null && Checkpoints.Current is not null && IsIncomplete(pending)) Checkpoints.ResumeFromLatest();
+        if (Membership is not null && IsIncomplete(pending)) FallBackToCheckpoint(pending);
         TrainingState saved = pending;
         pending = null;
         StateTensor[] parts = [.. Parts(saved), RankGenerator.State(Strategy)];
@@ -205,4 +205,11 @@ internal sealed class TrainerState
     /// <summary>Returns whether some state was lost with the ranks that held it. Collective.</summary>
     private bool IsIncomplete(TrainingState surviving) =>
         !Strategy.Others.Groups.Aggregate(Parts(surviving).All(surviving.Covers), static (all, group) => Agreement.All(group, all));
+
+    /// <summary>Replaces an incomplete state by the latest checkpoint. Without one, the model itself must be whole. Collective.</summary>
+    private void FallBackToCheckpoint(TrainingState surviving)
+    {
+        if (Checkpoints.Current is not null) Checkpoints.ResumeFromLatest();
+        if (pending == surviving) LearnedState.RequireWholeModel(surviving.WithTiedNames(Model), Parts(surviving), Strategy);
+    }
 }
