@@ -141,10 +141,10 @@ internal sealed class TrainerState
         Optimizer.Bind(Strategy, Model);
         isPrepared = true;
         if (pending is null) return;
-        if (Membership is not null && IsIncomplete(pending)) FallBackToCheckpoint(pending);
+        IReadOnlyList<StateTensor> targets = ChooseStateToRestore(pending);
         TrainingState saved = pending;
         pending = null;
-        StateTensor[] parts = [.. Parts(saved), RankGenerator.State(Strategy)];
+        StateTensor[] parts = [.. targets, RankGenerator.State(Strategy)];
         if (Checkpoints.Current is { } checkpoints) checkpoints.Take(saved, parts, Model);
         else LearnedState.Take(saved, parts, Strategy, Model);
         Schedules.Restore(saved);
@@ -202,14 +202,18 @@ internal sealed class TrainerState
         return part with { Restored = () => Position = TrainingPosition.OfNumbers(part.Value.data<long>().ToArray()) };
     }
 
-    /// <summary>Returns whether some state was lost with the ranks that held it. Collective.</summary>
-    private bool IsIncomplete(TrainingState surviving) =>
-        !Strategy.Others.Groups.Aggregate(Parts(surviving).All(surviving.Covers), static (all, group) => Agreement.All(group, all));
-
-    /// <summary>Replaces an incomplete state by the latest checkpoint. Without one, the model itself must be whole. Collective.</summary>
-    private void FallBackToCheckpoint(TrainingState surviving)
+    /// <summary>Makes the latest checkpoint the pending state, if some of the given one was lost with its ranks. Collective.</summary>
+    /// <returns>The parts that receive the pending state.</returns>
+    private IReadOnlyList<StateTensor> ChooseStateToRestore(TrainingState state)
     {
+        IReadOnlyList<StateTensor> parts = Parts(state);
+        if (Membership is null) return parts;
+        bool isComplete = Strategy.Others.Groups.Aggregate(parts.All(state.Covers), static (all, group) => Agreement.All(group, all));
+        if (isComplete) return parts;
+
         if (Checkpoints.Current is not null) Checkpoints.ResumeFromLatest();
-        if (pending == surviving) LearnedState.RequireWholeModel(surviving.WithTiedNames(Model), Parts(surviving), Strategy);
+        if (pending != state) return Parts(pending);
+        if (Strategy.DividesParameters) LearnedState.RequireWholeModel(state.WithTiedNames(Model), parts, Strategy);
+        return parts;
     }
 }
