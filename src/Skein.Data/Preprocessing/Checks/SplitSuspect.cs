@@ -21,20 +21,21 @@ internal sealed record SplitSuspect(ColumnProfile Profile, long Rows, bool IsIgn
     public bool Repeats => MayHoldNames && Profile.Distinct <= 0.95 * Known;
 
     /// <summary>Whether it has repeated integers that may be amounts, since neither their type nor a numbering makes them keys.</summary>
-    public bool IsScattered => Repeats && !IsIgnored
-        && Profile is { Type: ColumnType.Number, IsInteger: true, Min: { } first, Max: { } last }
-        && !IntegerKeyStage.IsNumbering(first, last, Profile.Distinct);
+    public bool IsScattered => Repeats && HasIrregularIntegers && Profile.Type == ColumnType.Number;
 
     /// <summary>The signs that it is a time.</summary>
-    public TimeSigns Time => new(Profile, Known, isNumbering: Repeats && !IsScattered);
+    public TimeSigns Time => new(Profile, Known, isNumbering: Repeats && !HasIrregularIntegers);
 
     /// <summary>Whether the column is worth sampling.</summary>
     public bool IsPlausible => Profile.Distinct >= FewestGroups && (Repeats || MayBeTime);
 
     /// <summary>Whether the column is worth testing as a time. A table that is sorted by an amount does not drift.</summary>
-    public bool MayBeTime => (Repeats && !IsScattered) || Time.IsDated || Time.MayBeElapsed;
+    public bool MayBeTime => (Repeats && !HasIrregularIntegers) || Time.IsDated || Time.MayBeElapsed;
 
     private long Known => Rows - Profile.Missing;
+
+    private bool HasIrregularIntegers => !IsIgnored && Profile is { IsInteger: true, Min: { } first, Max: { } last }
+        && !IntegerKeyStage.IsNumbering(first, last, Profile.Distinct);
 
     // Without an English name, integer keys may have been typed as numbers.
     private bool MayHoldNames => Profile.IsInteger || Profile.Type is ColumnType.Category or ColumnType.Identifier or ColumnType.Text;
