@@ -119,6 +119,19 @@ public sealed class ReleasedExportTests
             static one => ["new/light.bmp", one.Label, one.Score, one.X, one.Y, one.Width, one.Height]);
     }
 
+    [Fact]
+    public void A_detector_that_pads_finds_the_released_boxes_in_a_prone_portrait_slice()
+    {
+        const int Height = 48, Width = 24;
+        using var files = new ReleaseScenario("02aeea03/padded-detector");
+        using var model = EdgeDetector.Open(files.PathOf("model.onnx"), threads: 1);
+        byte[] pixels = File.ReadAllBytes(files.PathOf("new/prone.dcm"))[^(Height * Width)..];
+        var prone = new ScanAxes(nextColumn: new(-1, 0, 0), nextRow: new(0, -1, 0), nextSlice: new(0, 0, 1));
+        AssertReleased(
+            files, "path,label,score,x,y,width,height", model.Detect(pixels, Height, Width, prone),
+            static one => ["new/prone.dcm", one.Label, one.Score, one.X, one.Y, one.Width, one.Height]);
+    }
+
     private static IEnumerable<IReadOnlyDictionary<string, object?>> Rows(ReleaseScenario files)
     {
         string[][] lines = [.. File.ReadLines(files.PathOf("new.csv")).Select(static line => line.Split(','))];

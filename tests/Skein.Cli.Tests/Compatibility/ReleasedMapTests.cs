@@ -3,7 +3,7 @@ using Skein.TestKit;
 
 namespace Skein.Cli.Tests.Compatibility;
 
-/// <summary>Today's <c>MapAsync</c> finishes the map that tests/compatibility/UnfinishedMap.cs.txt began with a release.</summary>
+/// <summary>Today's <c>MapAsync</c> finishes the maps that the programs in tests/compatibility began with a release.</summary>
 public sealed class ReleasedMapTests
 {
     private const int Rows = 6000;
@@ -36,7 +36,35 @@ public sealed class ReleasedMapTests
         }
     }
 
+    [Fact]
+    public async Task An_unfinished_map_with_kept_columns_repeats_only_its_corrected_and_missing_parts()
+    {
+        const int AllRows = 600, FinishedRows = 399, FirstPartRows = 24;
+        CancellationToken token = TestContext.Current.CancellationToken;
+        using var files = new ReleaseScenario("02aeea03/unfinished-vectors");
+        string input = files.PathOf("rows.csv");
+        string output = files.PathOf("mapped");
+        string released = await File.ReadAllTextAsync(input, token);
+        await File.WriteAllTextAsync(input, released.Replace("\n0,x", "\n0,y"), token);
+        var options = new MapOptions { AllowChangedProgram = true, KeepColumns = true };
+
+        MapResult result = await new JobRunner().MapAsync<Row, Powers>(
+            input, output, static row => [new Powers([row.Id, row.Id * row.Id])], options, token);
+
+        Assert.Equal(new(AllRows, AllRows, 0), result);
+        Assert.Equal(FinishedRows - FirstPartRows, result.ReusedRows);
+        IEnumerable<double[]?> powers = Table.Open(output).Read(new ColumnSpec(nameof(Powers.Values), ColumnKind.Vector))
+            .SelectMany(static batch => batch[0].Vectors.ToArray());
+        Assert.Equal(Enumerable.Range(0, AllRows).Select(static id => (double[]?)[id, id * id]), powers);
+        IEnumerable<char> initials = Table.Open(output).Read(new ColumnSpec("note", ColumnKind.Text))
+            .SelectMany(static batch => batch[0].Texts.ToArray())
+            .Select(static note => note![0]);
+        Assert.Equal("y".PadRight(AllRows, 'x'), string.Concat(initials));
+    }
+
     private sealed record Row(long Id);
+
+    private sealed record Powers(long[] Values);
 
     private sealed record Square(long Value);
 }
