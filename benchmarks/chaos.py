@@ -194,7 +194,7 @@ def run_trial(skein: list[str], trial: Trial, parent: Path) -> bool:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("folder", type=Path)
-    parser.add_argument("--skein", type=shlex.split, default=[str(lossy_quality.ROOT / "skein")], help="a command with absolute paths")
+    parser.add_argument("--skein", type=shlex.split, default=["skein"], help="a command with absolute paths")
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("--trials", nargs="+", type=int, default=range(40), help="their numbers; by default 0 to 39")
     parser.add_argument("--parallel", type=int, default=6, help="trials at a time")

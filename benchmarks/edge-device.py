@@ -71,7 +71,7 @@ def measure(skein: list[str], device: Path, workload: list[str], data: Path, is_
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--skein", default=str(ROOT / "skein"), help="the command that runs the coordinator")
+    parser.add_argument("--skein", default="skein", help="the command that runs the coordinator")
     parser.add_argument("--published", type=Path, default=ROOT / "artifacts/edge-device", help="where to publish")
     parser.add_argument("--no-publish", action="store_true", help="measure what is already published")
     options = parser.parse_args()

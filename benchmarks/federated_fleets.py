@@ -98,7 +98,7 @@ def main() -> None:
     parser.add_argument("--epsilons", type=float, nargs="*", default=[1, 3, 8])
     parser.add_argument("--only-private", action="store_true")
     parser.add_argument("--seeds", type=int, default=3)
-    parser.add_argument("--skein", default="./skein")
+    parser.add_argument("--skein", default="skein")
     end = sys.argv.index("--") if "--" in sys.argv else len(sys.argv)
     asked = parser.parse_args(sys.argv[1:end])
     accountant = [asked.skein, "federated", "privacy", "--sampling-rate", FRACTION, "--steps", REFERENCE_STEPS, "--delta", 1e-5]

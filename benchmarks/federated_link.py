@@ -86,7 +86,7 @@ def main() -> None:
     parser.add_argument("--sites", type=int, default=3)
     parser.add_argument("--trees", type=int, default=100)
     parser.add_argument("--round-trip", type=float, default=50, help="in milliseconds")
-    parser.add_argument("--skein", default="./skein")
+    parser.add_argument("--skein", default="skein")
     with tempfile.TemporaryDirectory() as folder:
         asyncio.run(measure(parser.parse_args(), Path(folder)))
 

@@ -101,7 +101,7 @@ def compare(study: Study, description: str | None) -> None:
     parser.add_argument("--seeds", nargs="+", type=int, default=[0, 1, 2])
     parser.add_argument("--models", nargs="+", choices=models, default=models)
     parser.add_argument("--tuning", action="store_true")
-    parser.add_argument("--skein", default="./skein")
+    parser.add_argument("--skein", default="skein")
     end = sys.argv.index("--") if "--" in sys.argv else len(sys.argv)
     asked = parser.parse_args(sys.argv[1:end])
     runs = []

@@ -132,7 +132,7 @@ def main() -> None:
     parser.add_argument("sources", nargs="+", type=Path, help="a MedMNIST file with two classes, or the folder of Fashion-MNIST")
     parser.add_argument("--seeds", nargs="+", type=int, default=[0, 1, 2])
     parser.add_argument("--federated-only", action="store_true", help="skip the pooled model and those of the sites alone")
-    parser.add_argument("--skein", default="./skein")
+    parser.add_argument("--skein", default="skein")
     end = sys.argv.index("--") if "--" in sys.argv else len(sys.argv)
     asked = parser.parse_args(sys.argv[1:end])
     for source in asked.sources:

@@ -107,7 +107,7 @@ def main() -> None:
     parser.add_argument("cases", nargs="+", metavar="TABLE.csv,TARGET,SITE_COLUMN")
     parser.add_argument("--splits", type=int, default=5)
     parser.add_argument("--real", action="store_true")
-    parser.add_argument("--skein", default="./skein")
+    parser.add_argument("--skein", default="skein")
     end = sys.argv.index("--") if "--" in sys.argv else len(sys.argv)
     asked = parser.parse_args(sys.argv[1:end])
     for case in asked.cases:

@@ -78,7 +78,7 @@ def main() -> None:
     parser.add_argument("mode", choices=["speed", "accuracy"])
     parser.add_argument("minilm", type=Path)
     parser.add_argument("rest", nargs="*")
-    parser.add_argument("--skein", default="./skein")
+    parser.add_argument("--skein", default="skein")
     parser.add_argument("--steps", type=int, default=24)
     asked = parser.parse_intermixed_args()
     if asked.mode == "speed":

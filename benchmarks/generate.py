@@ -151,7 +151,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("mode", choices=["limit", "one", "batch", "workers"])
     parser.add_argument("folder", type=Path)
-    parser.add_argument("--skein", default="./skein")
+    parser.add_argument("--skein", default="skein")
     parser.add_argument("--tokens", type=int, default=48)
     parser.add_argument("--runs", type=int, default=3)
     asked = parser.parse_args()

@@ -89,7 +89,7 @@ def main() -> None:
     parser.add_argument("--words", type=int, default=1, help="the length of a text")
     parser.add_argument("--flags", type=shlex.split, default=[], help="further options of skein train, as in --flags='--lora 8'")
     parser.add_argument("--data", type=Path, default=ROOT / "artifacts" / "large-models", help="keeps the generated models")
-    parser.add_argument("--skein", type=shlex.split, default=[str(ROOT / "skein")])
+    parser.add_argument("--skein", type=shlex.split, default=["skein"])
     options = parser.parse_args()
     weights = (generate_model(options.data, options.width) / "model.safetensors").stat().st_size
     first = 0

@@ -122,7 +122,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("claims", type=Path)
     parser.add_argument("results", type=Path)
-    parser.add_argument("--skein", type=shlex.split, default=[str(ROOT / "skein")])
+    parser.add_argument("--skein", type=shlex.split, default=["skein"])
     parser.add_argument("--strategies", nargs="+", choices=STRATEGIES, default=list(STRATEGIES))
     parser.add_argument("--data", nargs="+", choices=["table", "images", "corpus"], default=["table", "images", "corpus"])
     parser.add_argument("--workers", nargs="+", type=int, default=[2, 4, 8])

@@ -82,7 +82,7 @@ def split(log: Path) -> list[Any]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("logs", metavar="LOG", type=Path, nargs="+")
-    parser.add_argument("--skein", default="./skein")
+    parser.add_argument("--skein", default="skein")
     arguments = parser.parse_args()
     print("| Log | Pairs | Skein | Plain ALS |\n| --- | --- | --- | --- |")
     for log in arguments.logs:

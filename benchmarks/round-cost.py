@@ -13,7 +13,6 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
 WINDOW = 10
 
 
@@ -58,7 +57,7 @@ def measure(skein: list[str], rounds: int, options: list[str], folder: Path) -> 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--skein", default=str(ROOT / "skein"))
+    parser.add_argument("--skein", default="skein")
     parser.add_argument("--rounds", type=int, default=2000)
     parser.add_argument("--options", default=f"--publish-every {WINDOW} --always-publish", help="further options of the server")
     arguments = parser.parse_args()

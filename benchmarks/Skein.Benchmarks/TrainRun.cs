@@ -13,8 +13,8 @@ internal sealed record TrainRun(JsonElement Summary, IReadOnlyList<PlotPoint> Lo
     /// <summary>The option that names the program which trains.</summary>
     public static readonly Option<string> Skein = new("--skein")
     {
-        DefaultValueFactory = static _ => "./skein",
-        Description = "The command to measure",
+        DefaultValueFactory = static _ => "skein",
+        Description = "The command to measure; by default the installed tool, which is precompiled",
     };
 
     public double TestAccuracy => Summary.GetProperty("test_accuracy").GetDouble();

@@ -23,7 +23,7 @@ def compare(command: list[str], algorithms: list[str]) -> list[float]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--skein", default="./skein")
+    parser.add_argument("--skein", default="skein")
     parser.add_argument("--layouts", default="2x1,3x1,4x1,5x1,6x1,7x1,9x1,17x1,64x1,100x1,2x2,3x4,8x8", help="hosts x ranks on each")
     parser.add_argument("--algorithms", default="ring,halving-doubling,tree,hierarchical,bruck")
     options = parser.parse_args()

@@ -95,7 +95,7 @@ def main() -> None:
     parser.add_argument("--size", type=float, default=1, help="multiplies the number of rows")
     parser.add_argument("--flags", type=shlex.split, default=[], help="further options of skein train")
     parser.add_argument("--data", type=Path, default=ROOT / "artifacts" / "scaling", help="keeps the generated data")
-    parser.add_argument("--skein", type=shlex.split, default=[str(ROOT / "skein")], help="another build, such as the installed tool")
+    parser.add_argument("--skein", type=shlex.split, default=["skein"], help="default: the installed tool")
     parser.add_argument("--peer", type=Path, default=ROOT / "benchmarks" / "peers" / "trees_distributed.py")
     options = parser.parse_args()
     subprocess.run([*options.skein, "--version"], check=True, stdout=subprocess.DEVNULL)

@@ -178,7 +178,7 @@ def main() -> None:
     parser.add_argument("--banking77", type=Path, help="the folder with Banking77's train.csv")
     parser.add_argument("--data", type=Path, default=ROOT / "artifacts" / "scaling", help="keeps the generated data")
     parser.add_argument("--output", type=Path, default=ROOT / "artifacts" / "scaling" / "networks.jsonl")
-    parser.add_argument("--skein", type=shlex.split, default=[str(ROOT / "skein")], help="another build, such as the installed tool")
+    parser.add_argument("--skein", type=shlex.split, default=["skein"], help="default: the installed tool")
     parser.add_argument("--verbose", action="store_true", help="print the output of every job")
     options = parser.parse_args()
     if "bert" in options.workloads and not (options.bert and options.banking77):

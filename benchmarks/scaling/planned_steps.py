@@ -16,7 +16,6 @@ from growth_data import prose
 from hosts import Host, create_hosts
 from jobs import TIMEOUT_SECONDS, launch, run_job
 
-ROOT = Path(__file__).resolve().parents[2]
 JOB = "--task language-model --model-size 3M --context 128 --batch-size 16 --max-steps 10 --validation-split 0.02"
 # The first steps compile code, and Muon tries two ways to divide its work.
 WARM_UP_STEPS = 4
@@ -48,7 +47,7 @@ def main() -> None:
     parser.add_argument("--mbit", type=float, default=200, help="a link's Mbit/s")
     parser.add_argument("--latency", default="1ms", help="what the planner is told; a message waits for its receiver's CPU quota")
     parser.add_argument("--job", type=shlex.split, default=JOB, help="the options of skein plan")
-    parser.add_argument("--skein", type=shlex.split, default=[str(ROOT / "skein")], help="another build, such as the installed tool")
+    parser.add_argument("--skein", type=shlex.split, default=["skein"], help="default: the installed tool")
     options = parser.parse_args()
 
     with tempfile.TemporaryDirectory() as folder, create_hosts(options.hosts, options.cpu, options.mbit) as hosts:

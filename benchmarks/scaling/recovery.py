@@ -78,7 +78,7 @@ def main() -> None:
     parser.add_argument("--mbit", type=float, default=1000, help="a link's Mbit/s for each whole core")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--data", type=Path, default=ROOT / "artifacts" / "scaling", help="keeps the generated data")
-    parser.add_argument("--skein", type=shlex.split, default=[str(ROOT / "skein")], help="another build, such as the installed tool")
+    parser.add_argument("--skein", type=shlex.split, default=["skein"], help="default: the installed tool")
     options = parser.parse_args()
     subprocess.run([*options.skein, "--version"], check=True, stdout=subprocess.DEVNULL)
     for job in options.jobs:

@@ -123,7 +123,7 @@ def main() -> None:
     parser.add_argument("--size", type=float, default=1, help="multiplies the number of rows")
     parser.add_argument("--rounds", type=int, default=3, help="of peer")
     parser.add_argument("--data", type=Path, default=ROOT / "artifacts" / "scaling", help="keeps the generated data")
-    parser.add_argument("--skein", type=shlex.split, default=[str(ROOT / "skein")])
+    parser.add_argument("--skein", type=shlex.split, default=["skein"])
     options, cores = parser.parse_args(), sorted(os.sched_getaffinity(0))
     subprocess.run([*options.skein, "--version"], check=True, stdout=subprocess.DEVNULL)
     if options.mode == "peer":

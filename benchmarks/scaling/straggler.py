@@ -14,7 +14,6 @@ from pathlib import Path
 from hosts import create_hosts
 from jobs import Measurement, launch, run_job
 
-ROOT = Path(__file__).resolve().parents[2]
 HOSTS = 4
 CORE_SHARE = 0.5
 SLOW_SPEED = 0.25
@@ -48,7 +47,7 @@ def main() -> None:
     parser.add_argument("--optimizer", default="momentum", help="the optimizer of both cases, which servers must support")
     parser.add_argument("--steps", type=int, default=500)
     parser.add_argument("--seeds", type=int, nargs="+", default=[0, 1, 2])
-    parser.add_argument("--skein", type=shlex.split, default=[str(ROOT / "skein")], help="another build, such as the installed tool")
+    parser.add_argument("--skein", type=shlex.split, default=["skein"], help="default: the installed tool")
     options = parser.parse_args()
     subprocess.run([*options.skein, "--version"], check=True, stdout=subprocess.DEVNULL)
     runs: dict[str, list[Measurement]] = {case: [] for case in CASES}

@@ -21,6 +21,9 @@ internal sealed record Command(string Program, params string[] Arguments)
 
     public TimeSpan Limit { get; init; } = TimeSpan.FromHours(1);
 
+    /// <summary>Receives the ID of the process as soon as it has started.</summary>
+    public Action<int>? Started { get; init; }
+
     /// <summary>Runs the program on this process's console, and returns its exit code.</summary>
     public int Run()
     {
@@ -80,7 +83,9 @@ internal sealed record Command(string Program, params string[] Arguments)
         foreach (string[] variable in Variables.Select(static text => text.Split('=', 2))) start.Environment[variable[0]] = variable[1];
         try
         {
-            return Process.Start(start)!;
+            Process process = Process.Start(start)!;
+            Started?.Invoke(process.Id);
+            return process;
         }
         catch (Win32Exception error)
         {

@@ -49,7 +49,9 @@ internal static class CommandBuild
     {
         if (!File.Exists(Assembly))
         {
-            Console.Error.WriteLine("skein: building for the first time: this takes a minute or two, plus LibTorch's download (128 MB)");
+            Console.Error.WriteLine(
+                "skein: building for the first time: this takes about two minutes on two cores, after downloading up to 660 MB of "
+                + "NuGet packages (LibTorch, ONNX Runtime and others)");
         }
 
         // The mark is as old as the start of the build, so that files edited meanwhile count as newer.
@@ -58,8 +60,7 @@ internal static class CommandBuild
         File.WriteAllBytes(started, []);
         // NuGet's audit needs the network even when every package is cached; dotnet build, ./test and CI run it.
         Command build = QuickDotnet.Command("build", Repository.PathOf("src/Skein.Cli"), "-p:NuGetAudit=false");
-        build = build with { Folder = Repository.Root, Variables = [.. build.Variables, "PRECOMPILE_COMMAND=true"] };
-        (int code, string[] lines) = build.Capture(log);
+        (int code, string[] lines) = (build with { Folder = Repository.Root }).Capture(log);
         if (code != 0) throw new ScriptException(Explain(lines, log));
         File.Move(started, Mark, overwrite: true);
     }

@@ -12,8 +12,9 @@ try
     {
         ["is-current"] => Repository.HasChangedSince(typeof(Repository).Assembly.Location, "eng/Checkout/*.cs*") ? 1 : 0,
         ["build-command"] => CommandBuild.Update(),
-        ["build-tests"] => TestBuild.Precompiled(analyzes: false),
-        ["build-tests", "--analyze"] => TestBuild.Precompiled(analyzes: true),
+        ["build-tests"] => TestBuild.Precompiled(),
+        ["build-tests", "--analyze"] => TestBuild.Analyzed(isSmoke: false),
+        ["build-tests", "--analyze", "--smoke"] => TestBuild.Analyzed(isSmoke: true),
         ["quick-dotnet", .. var arguments] => QuickDotnet.Command(arguments).Run(),
         ["install", .. var arguments] => Installation.Run(arguments),
         ["test", .. var arguments] => TestRun.Run(arguments),

@@ -13,6 +13,9 @@ internal sealed partial class SuiteCost : IDisposable
     private readonly FileSystemWatcher sockets = new(Path.GetTempPath(), "dotnet-diagnostic-*");
     private int starts;
 
+    /// <summary>The shares of the suite's test methods.</summary>
+    public TestCosts Tests { get; } = new();
+
     /// <summary>Returns the command that runs <paramref name="command"/> and measures it.</summary>
     public Command Measure(Command command)
     {
@@ -23,23 +26,27 @@ internal sealed partial class SuiteCost : IDisposable
         {
             Program = "sh",
             Arguments = ["-c", "\"$@\"; code=$?; times >\"$0\"; exit $code", timesFile, command.Program, .. command.Arguments],
-            Variables = [.. command.Variables, mark],
+            Variables = [.. command.Variables, mark, Tests.Variable],
+            Started = Tests.Start,
         };
     }
 
-    /// <summary>Returns the end of the suite's summary. The CPU time leaves out processes that outlived their parents.</summary>
-    public string Describe()
+    /// <summary>Returns the end of the suite's summary.</summary>
+    public string Describe() => ReadSeconds() is { } seconds ? $" (CPU: {seconds:0} s, .NET processes: {starts})" : "";
+
+    /// <summary>Returns the suite's CPU time, without processes that outlived their parents; null if it was not measured.</summary>
+    public double? ReadSeconds()
     {
         MatchCollection times = Time().Matches(File.ReadAllText(timesFile));
-        if (times.Count == 0) return "";
-        double seconds = times.Sum(static time => (60 * Parse(time.Groups["minutes"])) + Parse(time.Groups["seconds"]));
-        return $" (CPU: {seconds:0} s, .NET processes: {starts})";
+        if (times.Count == 0) return null;
+        return times.Sum(static time => (60 * Parse(time.Groups["minutes"])) + Parse(time.Groups["seconds"]));
 
         static double Parse(Group number) => double.Parse(number.Value.Replace(',', '.'), CultureInfo.InvariantCulture);
     }
 
     public void Dispose()
     {
+        Tests.Dispose();
         sockets.Dispose();
         File.Delete(timesFile);
     }

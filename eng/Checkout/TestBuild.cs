@@ -13,16 +13,35 @@ internal static class TestBuild
         "Skein.Cli.Tests", "Skein.Export.Tests", "Skein.Federated.Tests", "Skein.Training.Tests", "Skein.Workloads.Tests",
     ];
 
+    // These take half of the analyzers' time, and find no bugs in a program that is not trimmed.
+    private static readonly string[] NoStyleOrTrimming =
+    [
+        "-p:EnforceCodeStyleInBuild=false", "-p:EnableTrimAnalyzer=false", "-p:EnableAotAnalyzer=false",
+        "-p:EnableSingleFileAnalyzer=false",
+    ];
+
     /// <summary>Builds, and uses the assemblies that are already precompiled. Precompiling pays off only for the slower parts.</summary>
     public static int Quick() => Build(QuickDotnet.Command("build", "-p:SkipsNet8=true"));
 
     /// <summary>Builds and precompiles.</summary>
-    /// <param name="analyzes">Whether to do all that <c>dotnet build</c> does: analyzers, nullable warnings and .NET 8.</param>
-    public static int Precompiled(bool analyzes)
+    public static int Precompiled()
+    {
+        RequestPrecompiling();
+        return Quick();
+    }
+
+    /// <summary>Builds and precompiles, and does all that <c>dotnet build</c> does: analyzers, nullable warnings and .NET 8.</summary>
+    /// <param name="isSmoke">Whether to leave out the analyzers of code style and of trimming.</param>
+    public static int Analyzed(bool isSmoke)
+    {
+        RequestPrecompiling();
+        return Build(QuickDotnet.WithAnalyzers(["build", "-p:RestoreLockedMode=true", .. isSmoke ? NoStyleOrTrimming : []]));
+    }
+
+    private static void RequestPrecompiling()
     {
         Environment.CurrentDirectory = Repository.Root;
         Environment.SetEnvironmentVariable("PRECOMPILE_TESTS", "true");
-        return analyzes ? Build(QuickDotnet.WithAnalyzers("build", "-p:RestoreLockedMode=true")) : Quick();
     }
 
     private static int Build(Command command)
@@ -32,7 +51,7 @@ internal static class TestBuild
         return code;
     }
 
-    // eng/Precompile.targets compiles them once, for ./skein or the end-to-end tests. A project's next build restores its own copies.
+    // eng/Precompile.targets compiles them once, for the end-to-end tests. A project's next build restores its own copies.
     private static void SharePrecompiledAssemblies()
     {
         var precompiled = new DirectoryInfo("artifacts/precompiled/release");

@@ -36,6 +36,7 @@ internal sealed class TestRun(List<string> parts, bool isSmoke, bool checksSkips
     ];
 
     private readonly ConcurrentDictionary<string, TestCounts> counts = [];
+    private readonly CostReport costs = new(hasBudgets: isSmoke && options is []);
 
     public static int Run(string[] arguments)
     {
@@ -68,7 +69,7 @@ internal sealed class TestRun(List<string> parts, bool isSmoke, bool checksSkips
         Environment.SetEnvironmentVariable("AWS_EC2_METADATA_DISABLED", "true");
         Environment.SetEnvironmentVariable("ORT_DISABLE_TELEMETRY", "1");
         if (parts is []) parts = [TestParts.Quick];
-        int code = !builds ? 0 : parts is [TestParts.Quick] ? TestBuild.Quick() : TestBuild.Precompiled(analyzes: false);
+        int code = !builds ? 0 : parts is [TestParts.Quick] ? TestBuild.Quick() : TestBuild.Precompiled();
         return code != 0 ? code : new TestRun(parts, isSmoke, checksSkips, options).RunSuites();
     }
 
@@ -106,6 +107,7 @@ internal sealed class TestRun(List<string> parts, bool isSmoke, bool checksSkips
             lane => Array.ForEach([.. lane], RunAndReport));
         foreach (TestSuite suite in suites.Where(static suite => suite.RunsAlone)) RunAndReport(suite);
 
+        File.WriteAllLines($"{Results}/costs.txt", costs.Describe());
         string[] failed = [.. counts.Keys.Where(name => counts[name].Failed > 0).Order()];
         if (failed.Length > 0) Console.WriteLine($"Failed: {string.Join(' ', failed)}. The logs are in {Results}.");
         TestCounts total = counts.Values.Aggregate(static (a, b) => a + b);
@@ -159,12 +161,20 @@ internal sealed class TestRun(List<string> parts, bool isSmoke, bool checksSkips
         if (code != 0) report.AddRange(output);
         // A test process that crashed has not counted its failure.
         if (code != 0 && found.Failed == 0) throw new ScriptException($"exit code {code}");
+        XDocument tests = XDocument.Load(Path.Combine(results, $"{suite.Name}.xml"));
+        if (cost.ReadSeconds() is { } seconds)
+        {
+            Dictionary<string, double> methodSeconds = cost.Tests.Finish(tests);
+            File.WriteAllLines(Path.Combine(results, $"{suite.Name}.cpu.txt"), CostReport.Rank(methodSeconds));
+            costs.Add($"{suite.Part}/{suite.Name}", seconds, methodSeconds);
+        }
+
         if (!checksSkips || found.Skipped == 0) return found;
 
         string[] allowed = ReadMethods(AllowedSkips);
         string[] unexpected =
         [
-            .. from test in XDocument.Load(Path.Combine(results, $"{suite.Name}.xml")).Descendants("test")
+            .. from test in tests.Descendants("test")
                let method = $"{test.Attribute("type")?.Value}.{test.Attribute("method")?.Value}"
                where test.Attribute("result")?.Value is "Skip" or "NotRun" && !allowed.Contains(method)
                select $"failed {method}: it was skipped ({test.Element("reason")?.Value}), and {AllowedSkips} does not list it",

@@ -32,7 +32,7 @@ internal sealed class FleetBenchmark(string folder, int port, double stay)
 
     public static Command Command()
     {
-        var command = new Command("fleet", "A fleet of edge devices with churn; needs ./skein, nginx and ten file descriptors a device")
+        var command = new Command("fleet", "A fleet of edge devices with churn; needs skein, nginx and ten file descriptors a device")
         {
             Devices, Stay, Port, ServerOptions,
         };
@@ -52,7 +52,7 @@ internal sealed class FleetBenchmark(string folder, int port, double stay)
         end.CancelAfter(Limit);
         await File.WriteAllTextAsync($"{folder}/schema.json", Wearables.Schema, end.Token);
         string[] places = ["--schema", $"{folder}/schema.json", "--state", $"{folder}/state", "--run-dir", $"{folder}/run"];
-        using var server = Process.Start("./skein", ["federated", "server", .. places, "--listen", $"127.0.0.1:{port + 1}", .. options]);
+        using var server = Process.Start("skein", ["federated", "server", .. places, "--listen", $"127.0.0.1:{port + 1}", .. options]);
         Process? proxy = null;
         try
         {
