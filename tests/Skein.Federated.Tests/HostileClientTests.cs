@@ -41,6 +41,7 @@ public sealed class HostileClientTests : IDisposable
     [InlineData("multi-krum", 0.85, 1)]
     [InlineData("trimmed-mean", 0.85, 1)]
     [InlineData("median", 0.85, 1)]
+    [Trait("Duration", "Long")]
     public async Task Robust_strategies_keep_their_accuracy(string name, double least, double most)
     {
         FederatedStrategy strategy = name switch

@@ -82,9 +82,9 @@ public sealed class SimulationTests : IDisposable
 
     [Theory]
     [InlineData("fedavg")]
-    [InlineData("scaffold")]
-    [InlineData("fednova")]
-    [InlineData("median")]
+    [InlineData("scaffold", Traits = ["Duration", "Long"])]
+    [InlineData("fednova", Traits = ["Duration", "Long"])]
+    [InlineData("median", Traits = ["Duration", "Long"])]
     [Trait("Tier", "Full")]
     public async Task Digits_are_learnt(string name)
     {

@@ -8,8 +8,11 @@ namespace Skein.Training.Tests;
 [Trait("Tier", "Full")]
 public class MemoryTests
 {
-    [Fact]
-    public async Task A_thousand_steps_leave_no_tensor_and_no_memory_behind()
+    // The few steps show a lost tensor; lost native memory takes the thousand to stand out.
+    [Theory]
+    [InlineData(20, 120)]
+    [InlineData(100, 1100, Traits = ["Duration", "Long"])]
+    public async Task Steps_leave_no_tensor_and_no_memory_behind(int firstStep, int lastStep)
     {
         long before = LiveTensors();
         await RankThreads.Run(2, async group =>
@@ -28,10 +31,10 @@ public class MemoryTests
                 BatchSize = 32,
                 GradientAccumulation = 2,
                 MaxGradientNorm = 1,
-                MaxSteps = 1100,
+                MaxSteps = lastStep,
                 StepCompleted = info =>
                 {
-                    if (info.Step is not (100 or 1100)) return;
+                    if (info.Step != firstStep && info.Step != lastStep) return;
                     group.Barrier();
                     counts.Add(LiveTensors());
                     bytes.Add(AllocatedBytes());
@@ -40,7 +43,7 @@ public class MemoryTests
             };
             await trainer.FitAsync(data, 10_000);
             Assert.InRange(counts[1], 0, counts[0]);
-            // What the compiler and the collector take meanwhile is a few MiB; one bucket lost in each step would be 64.
+            // What the compiler and the collector take meanwhile is a few MiB; one bucket lost in each of 1,000 steps would be 64.
             Assert.InRange(bytes[1] - bytes[0], long.MinValue, 32 << 20);
             return 0;
         });

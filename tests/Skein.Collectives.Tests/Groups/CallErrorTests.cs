@@ -88,7 +88,7 @@ public sealed class CallErrorTests
     [InlineData(TransportKind.Tcp, typeof(CollectiveMismatchException), "message", "message")]
     [InlineData(TransportKind.SharedMemory, typeof(PeerLostException), "all-reduce", "leave")]
     [InlineData(TransportKind.Tcp, typeof(PeerLostException), "all-reduce", "leave")]
-    [InlineData(TransportKind.SharedMemory, typeof(CollectiveTimeoutException), "all-reduce", "idle")]
+    [InlineData(TransportKind.SharedMemory, typeof(CollectiveTimeoutException), "all-reduce", "idle", Traits = ["Duration", "Long"])]
     [InlineData(TransportKind.Tcp, typeof(CollectiveTimeoutException), "all-reduce", "idle")]
     public void An_error_in_a_subgroup_names_it_and_its_ranks(TransportKind transport, Type error, string call, string otherCall)
     {
@@ -114,7 +114,7 @@ public sealed class CallErrorTests
 
     [Theory]
     [InlineData(TransportKind.SharedMemory)]
-    [InlineData(TransportKind.Tcp)]
+    [InlineData(TransportKind.Tcp, Traits = ["Duration", "Long"])]
     public void A_message_that_never_comes_is_a_timeout(TransportKind transport)
     {
         Exception? waited = Play(2, transport, Short, inSubgroup: false, "receive", "idle")[0];

@@ -29,11 +29,22 @@ public sealed class CollectiveTests
             {
                 (TransportKind transport, int worldSize) = job.Data;
                 if (algorithm == AllReduceAlgorithm.Direct && transport == TransportKind.Tcp) continue;
-                data.Add(transport, worldSize, algorithm);
+                var row = new TheoryDataRow<TransportKind, int, AllReduceAlgorithm>(transport, worldSize, algorithm);
+                if (!IsPrimary(transport, worldSize, algorithm)) row.Traits["Duration"] = ["Long"];
+                data.Add(row);
             }
         }
 
         return data;
+    }
+
+    // An algorithm's steps depend on the world size and not on the transport, so the transports take turns with the sizes.
+    private static bool IsPrimary(TransportKind transport, int worldSize, AllReduceAlgorithm algorithm)
+    {
+        bool dependsOnTransport = algorithm is AllReduceAlgorithm.Auto or AllReduceAlgorithm.Direct or AllReduceAlgorithm.Hierarchical;
+        if (dependsOnTransport || transport == TransportKind.InProcess) return true;
+        bool isTurnOfTcp = (worldSize + (int)algorithm) % 2 == 0;
+        return isTurnOfTcp == (transport == TransportKind.Tcp);
     }
 
     [Theory]

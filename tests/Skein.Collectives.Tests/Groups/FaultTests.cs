@@ -54,7 +54,7 @@ public sealed class FaultTests
     }
 
     [Theory]
-    [InlineData(TransportKind.SharedMemory)]
+    [InlineData(TransportKind.SharedMemory, Traits = ["Duration", "Long"])]
     [InlineData(TransportKind.Tcp)]
     public async Task A_stopped_rank_is_a_timeout(TransportKind transport)
     {

@@ -19,7 +19,12 @@ public sealed class HalfAverageTests
         {
             foreach (AllReduceAlgorithm algorithm in Enum.GetValues<AllReduceAlgorithm>())
             {
-                if (algorithm != AllReduceAlgorithm.Direct) data.Add(TransportKind.Tcp, worldSize, algorithm);
+                if (algorithm == AllReduceAlgorithm.Direct) continue;
+                var row = new TheoryDataRow<TransportKind, int, AllReduceAlgorithm>(TransportKind.Tcp, worldSize, algorithm);
+                // Every algorithm on a power of two and on the size that is farthest above one; the default on every size.
+                bool isPrimary = worldSize is 4 or 7 || algorithm == AllReduceAlgorithm.Auto;
+                if (!isPrimary) row.Traits["Duration"] = ["Long"];
+                data.Add(row);
             }
         }
 

@@ -12,8 +12,8 @@ public sealed class AllGatherHopTests
     [InlineData(65, 8, 7)]
     [InlineData(72, 0, 7)]
     [InlineData(128, 64 << 10, 7)]
-    [InlineData(1000, 8, 10)]
-    [InlineData(1024, 8, 10)]
+    [InlineData(1000, 8, 10, Traits = ["Duration", "Long"])]
+    [InlineData(1024, 8, 10, Traits = ["Duration", "Long"])]
     [InlineData(65, 100_000, 7)]
     [Trait("Tier", "Full")]
     public void Hops_grow_with_the_logarithm_of_the_hosts(int ranks, long part, int hops) =>

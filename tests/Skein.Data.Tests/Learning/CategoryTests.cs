@@ -31,7 +31,7 @@ public sealed class CategoryTests : TableTest
 
     [Theory]
     [Trait("Tier", "Full")]
-    [InlineData(1, 70_000, 50_000)]
+    [InlineData(1, 70_000, 50_000, Traits = ["Duration", "Long"])]
     [InlineData(2, 42_000, 125_000)]
     public void Values_with_few_rows_are_kept_beside_a_long_tail(int ranks, int repeated, int tail)
     {

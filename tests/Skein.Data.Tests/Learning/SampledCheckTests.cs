@@ -5,45 +5,76 @@ namespace Skein.Data.Tests;
 /// <summary>The checks that sample give one verdict below and above their samples' sizes, under names that mean nothing.</summary>
 public sealed class SampledCheckTests : TableTest
 {
+    // For each advice, and for none, the kinds that a sample would most easily get wrong.
+    private static readonly string[] HardToSample =
+    [
+        "rare groups", "weak scattered keys", "weak groups", "few subjects", "capital gains", "unrelated groups", "row numbers",
+        "shuffled steps", "short episodes", "rare leak", "rare filling", "sum",
+    ];
+
+    public static TheoryData<string, string?> Verdicts { get; } = new()
+    {
+        { "rare groups", "--group-column t" },
+        { "rare amounts", "--group-column t" },
+        { "numbered groups", "--group-column t" },
+        { "scattered keys", "--group-column t" },
+        { "weak scattered keys", "--group-column t" },
+        { "survey weights", null },
+        { "capital gains", null },
+        { "list prices", null },
+        { "skewed keys", "--group-column t" },
+        { "rounded prices", null },
+        { "sorted prices", null },
+        { "long keys", "--group-column t" },
+        { "large groups", "--group-column t" },
+        { "few subjects", "--group-column t" },
+        { "weak groups", "--group-column t" },
+        { "weak numbered groups", "--group-column t" },
+        { "weak kinds", null },
+        { "mostly zero", null },
+        { "births", null },
+        { "decades", "--time-column t" },
+        { "elapsed seconds", "--time-column t" },
+        { "shuffled steps", "--time-column t" },
+        { "row numbers", null },
+        { "unrelated groups", null },
+        { "temperature", null },
+        { "short episodes", "--time-column t" },
+        { "counter", "--time-column t" },
+        { "months", "--time-column t" },
+        { "rare leak", "--ignore t" },
+        { "rare filling", "--ignore t" },
+        { "sum", "--ignore t,x" },
+    };
+
+    public static IEnumerable<TheoryDataRow<string, string?>> LargeVerdicts()
+    {
+        foreach ((string kind, string? advice) in Verdicts.Select(static verdict => verdict.Data))
+        {
+            var row = new TheoryDataRow<string, string?>(kind, advice);
+            if (!HardToSample.Contains(kind)) row.Traits["Duration"] = ["Long"];
+            yield return row;
+        }
+    }
+
     [Theory]
     [Trait("Tier", "Full")]
-    [InlineData("rare groups", "--group-column t")]
-    [InlineData("rare amounts", "--group-column t")]
-    [InlineData("numbered groups", "--group-column t")]
-    [InlineData("scattered keys", "--group-column t")]
-    [InlineData("weak scattered keys", "--group-column t")]
-    [InlineData("survey weights", null)]
-    [InlineData("capital gains", null)]
-    [InlineData("list prices", null)]
-    [InlineData("skewed keys", "--group-column t")]
-    [InlineData("rounded prices", null)]
-    [InlineData("sorted prices", null)]
-    [InlineData("long keys", "--group-column t")]
-    [InlineData("large groups", "--group-column t")]
-    [InlineData("few subjects", "--group-column t")]
-    [InlineData("weak groups", "--group-column t")]
-    [InlineData("weak numbered groups", "--group-column t")]
-    [InlineData("weak kinds", null)]
-    [InlineData("mostly zero", null)]
-    [InlineData("births", null)]
-    [InlineData("decades", "--time-column t")]
-    [InlineData("elapsed seconds", "--time-column t")]
-    [InlineData("shuffled steps", "--time-column t")]
-    [InlineData("row numbers", null)]
-    [InlineData("unrelated groups", null)]
-    [InlineData("temperature", null)]
-    [InlineData("short episodes", "--time-column t")]
-    [InlineData("counter", "--time-column t")]
-    [InlineData("months", "--time-column t")]
-    [InlineData("rare leak", "--ignore t")]
-    [InlineData("rare filling", "--ignore t")]
-    [InlineData("sum", "--ignore t,x")]
-    public void The_verdict_depends_neither_on_the_size_nor_on_the_ranks_and_files(string kind, string? advice)
+    [MemberData(nameof(Verdicts))]
+    public void A_small_table_gets_its_verdict(string kind, string? advice)
     {
         string[] expected = advice is null ? [] : [advice];
 
         Assert.Equal(expected, Advise(WriteTable(kind, rows: 10_000, files: 1), ReadingGroup.Alone));
+    }
+
+    [Theory]
+    [Trait("Tier", "Full")]
+    [MemberData(nameof(LargeVerdicts))]
+    public void The_verdict_depends_neither_on_the_size_nor_on_the_ranks_and_files(string kind, string? advice)
+    {
+        string[] expected = advice is null ? [] : [advice];
         string large = WriteTable(kind, rows: 60_000, files: 5);
+
         Assert.All(ThreadGroup.Run(2, group => Advise(large, group)), found => Assert.Equal(expected, found));
     }
 

@@ -33,7 +33,7 @@ public sealed class BuiltInExportTests : ExportTest
     [Theory]
     [InlineData("mlp")]
     [InlineData("cnn")]
-    [InlineData("resnet18")]
+    [InlineData("resnet18", Traits = ["Duration", "Long"])]
     public async Task Image_model_takes_pixels(string name)
     {
         Workload fashion = Workload.Find("fashion-mnist")!;
@@ -56,7 +56,7 @@ public sealed class BuiltInExportTests : ExportTest
 
     [Theory]
     [InlineData("gpt-tiny", "bytes", 40, 1)]
-    [InlineData("gpt-tiny", "gpt2", 6, 2)]
+    [InlineData("gpt-tiny", "gpt2", 6, 2, Traits = ["Duration", "Long"])]
     public async Task Language_model_takes_any_length_up_to_its_context(string name, string tokenizer, int context, int files)
     {
         string text = Path.Combine(Folder, "text.txt");

@@ -1,3 +1,4 @@
+using System.Collections.Concurrent;
 using TorchSharp;
 using static Skein.Export.Tests.Modules.ExportTest;
 using static TorchSharp.torch;
@@ -9,6 +10,9 @@ namespace Skein.Export.Tests.Modules;
 /// <summary>Small modules that together use the operator table. Each has an input shape, with -1 for its dynamic axes.</summary>
 internal static class OperatorCases
 {
+    // A case always has the same parameters, so the tests of all runtimes share one export.
+    private static readonly ConcurrentDictionary<string, Lazy<byte[]>> Files = [];
+
     private static readonly long[] Sequence = [-1, -1, 8], Signal = [-1, 4, -1], Image = [-1, 4, -1, -1], Rows = [-1, 8];
 
     public static IReadOnlyDictionary<string, (long[] Shape, Func<nn.Module<Tensor, Tensor>> Create)> All { get; } =
@@ -163,9 +167,15 @@ internal static class OperatorCases
         // With a maximum, a difference at any size up to it refuses the export instead of narrowing its range.
         DynamicAxis[] axes =
             [.. All[name].Shape.Index().Where(axis => axis.Item < 0).Select(axis => new DynamicAxis(0, axis.Index, $"d{axis.Index}", 24))];
-        OnnxExporter.Export(module, path, [Input(name, 7)], new() { DynamicAxes = axes });
+        File.WriteAllBytes(path, Files.GetOrAdd(name, new Lazy<byte[]>(ExportFile)).Value);
         module.eval();
         return module;
+
+        byte[] ExportFile()
+        {
+            OnnxExporter.Export(module, path, [Input(name, 7)], new() { DynamicAxes = axes });
+            return File.ReadAllBytes(path);
+        }
     }
 
     private static Tensor Joined(params Tensor[] results) => cat([.. results.Select(result => result.flatten().to(float32))]);

@@ -26,6 +26,7 @@ public sealed class OtherRuntimeTests(ExportedModels models) : IClassFixture<Exp
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Chromium_reproduces_every_model()
     {
         string? chromium = Python.OnPath("chromium", "chromium-browser", "google-chrome").FirstOrDefault();

@@ -64,7 +64,7 @@ public sealed class AccountantTests
     [InlineData(2, 10, 1e-9)]
     [InlineData(50, 100, 1e-3)]
     [InlineData(300, 100_000, 1e-9)]
-    [InlineData(1000, 1_000_000, 1e-8)]
+    [InlineData(1000, 1_000_000, 1e-8, Traits = ["Duration", "Long"])]
     [InlineData(0.3, 3, 1e-10)]
     public void Privacy_losses_without_sampling_give_the_exact_epsilon(double noise, int steps, double delta)
     {

@@ -19,6 +19,7 @@ public sealed class ActiveServerTests
     [InlineData(7, 2, 120)]
     [InlineData(10, 3, 40)]
     [InlineData(15, 4, 16)]
+    [Trait("Duration", "Long")]
     public void The_promise_holds_for_more_seeds_and_larger_rounds(int clients, int colluders, int seeds) =>
         AssertPromise(clients, colluders, seeds);
 

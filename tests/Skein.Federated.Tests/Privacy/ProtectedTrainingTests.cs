@@ -52,7 +52,7 @@ public sealed class ProtectedTrainingTests : IDisposable
 
     [Theory]
     [InlineData(false)]
-    [InlineData(true)]
+    [InlineData(true, Traits = ["Duration", "Long"])]
     public async Task Digits_are_learnt_with_little_noise(bool isSecure)
     {
         var privacy = new ClientPrivacy(0.05, 1e-5, new Random(1).NextBytes) { Clip = 2 };

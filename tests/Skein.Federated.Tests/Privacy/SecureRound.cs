@@ -10,16 +10,18 @@ internal sealed class SecureRound
     {
         ClientIdentity[] identities =
             [.. Enumerable.Range(0, clients).Select(static _ => new ClientIdentity(RandomNumberGenerator.GetBytes(32)))];
-        var plan = new SecureSumPlan(
+        Plan = new SecureSumPlan(
             Guid.NewGuid(), length, identities.Index().ToDictionary(static entry => entry.Index, static entry => entry.Item.PublicKey))
         {
             ThreatModel = threatModel,
         };
-        Server = new SecureSumServer(plan);
-        Clients = [.. identities.Select((identity, client) => new SecureSumClient(plan, client, identity))];
+        Server = new SecureSumServer(Plan);
+        Clients = [.. identities.Select((identity, client) => new SecureSumClient(Plan, client, identity))];
         var random = new Random(clients);
         Values = [.. Clients.Select(_ => Enumerable.Range(0, length).Select(_ => random.Next(-(1 << 21), 1 << 21)).ToArray())];
     }
+
+    public SecureSumPlan Plan { get; }
 
     public SecureSumServer Server { get; }
 

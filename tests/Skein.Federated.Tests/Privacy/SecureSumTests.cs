@@ -14,7 +14,7 @@ public sealed class SecureSumTests
     [InlineData(10, 1, 3)]
     [InlineData(4, 0, 1)]
     // So many that not all are neighbours of all.
-    [InlineData(155, 8, 15, ThreatModel.HonestButCurious)]
+    [InlineData(155, 8, 15, ThreatModel.HonestButCurious, Traits = ["Duration", "Long"])]
     [Trait("Tier", "Full")]
     public void The_sum_is_exactly_that_of_those_whose_values_arrived(
         int clients, int withoutShares, int withoutValues, ThreatModel threatModel = ThreatModel.Active)
@@ -75,6 +75,26 @@ public sealed class SecureSumTests
         var small = new SecureRound(3, length: 10);
         small.Advertise(1);
         Assert.Contains("the round needs 3", Assert.Throws<InvalidOperationException>(() => small.Share(1)).Message);
+    }
+
+    // Masks cancel only between clients that are each other's neighbours.
+    [Fact]
+    public void In_a_large_round_a_client_has_only_some_neighbours_and_is_a_neighbour_of_each()
+    {
+        const int Clients = 155;
+        var round = new SecureRound(Clients, length: 1, ThreatModel.HonestButCurious);
+        round.Advertise();
+
+        var roster = new Roster(round.Plan, round.Server.EndAdvertising());
+
+        int[][] holders = [.. Enumerable.Range(0, Clients).Select(roster.HoldersOf)];
+        foreach ((int client, int[] own) in holders.Index())
+        {
+            Assert.InRange(own.Length, roster.Threshold, Clients - 1);
+            Assert.Equal(own.Length, own.Distinct().Count());
+            Assert.Contains(client, own);
+            Assert.All(own, neighbour => Assert.True(holders[neighbour].Contains(client)));
+        }
     }
 
     [Fact]

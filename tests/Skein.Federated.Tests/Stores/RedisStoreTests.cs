@@ -34,6 +34,7 @@ public sealed class RedisStoreTests : StoreTests
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_model_above_the_limits_of_a_Redis_string_and_of_one_page_of_a_sum_trains_on_two_servers()
     {
         const int Length = 4_500_000;

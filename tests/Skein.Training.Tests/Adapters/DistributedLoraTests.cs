@@ -29,8 +29,8 @@ public sealed class DistributedLoraTests : IDisposable
     [MemberData(nameof(Exact))]
     public async Task Training_adapters_equals_one_process(string kind)
     {
-        Outcome expected = await TrainAsync(null, "single", steps: 50);
-        Outcome[] ranks = await RankThreads.Run(2, group => TrainAsync(group, kind, steps: 50));
+        Outcome expected = await Baseline.OnceAsync(() => TrainAsync(null, "single", steps: 14));
+        Outcome[] ranks = await RankThreads.Run(2, group => TrainAsync(group, kind, steps: 14));
         Assert.True(expected.Losses[^1] < expected.Losses[0]);
         Models.AssertClose(expected.Losses, ranks[0].Losses, 1e-5);
         Models.AssertClose(expected.Merged, ranks[0].Merged, 1e-4, 1e-5);

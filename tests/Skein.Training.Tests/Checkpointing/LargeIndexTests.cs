@@ -18,6 +18,7 @@ public sealed class LargeIndexTests : IDisposable
     [Theory]
     [InlineData(StateRule.Averaged)]
     [InlineData(StateRule.Placed)]
+    [Trait("Duration", "Long")]
     public void The_index_of_1024_ranks_and_300_parameters_with_moments_is_under_8_MB(StateRule rule)
     {
         HeldPart[] copies = ListCopies(0, World);

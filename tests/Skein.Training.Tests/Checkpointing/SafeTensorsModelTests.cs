@@ -124,6 +124,7 @@ public sealed class SafeTensorsModelTests : IDisposable
 
     [Fact]
     [Trait("Tier", "Full")]
+    [Trait("Duration", "Long")]
     public void A_tensor_above_2_GiB_is_written_and_read()
     {
         const long Length = (1L << 29) + 3;

@@ -142,10 +142,24 @@ public sealed class TrainingStateTests : IDisposable
 
     [Theory]
     [MemberData(nameof(Strategies))]
-    public async Task What_ranks_have_learned_comes_to_those_of_every_other_strategy_as_it_was(string kind, int ranks)
+    public Task What_ranks_have_learned_comes_to_those_of_other_strategies_as_it_was(string kind, int ranks)
+    {
+        (string Kind, int Ranks)[] all = [.. Strategies.Select(static row => row.Data)];
+        int index = Array.IndexOf(all, (kind, ranks));
+        // Every strategy restores the state of the one before it, which is mostly of its family, and that of a distant one.
+        return AssertRestoredAsync(kind, ranks, [all[(index + 1) % all.Length], all[(index + (all.Length / 2)) % all.Length]]);
+    }
+
+    [Theory]
+    [MemberData(nameof(Strategies))]
+    [Trait("Duration", "Long")]
+    public Task What_ranks_have_learned_comes_to_those_of_every_other_strategy_as_it_was(string kind, int ranks) =>
+        AssertRestoredAsync(kind, ranks, Strategies.Select(static row => row.Data));
+
+    private static async Task AssertRestoredAsync(string kind, int ranks, IEnumerable<(string Kind, int Ranks)> targets)
     {
         TrainingState saved = Gathered(await new Half().Whole(kind, ranks));
-        foreach ((string other, int others) in Strategies.Select(static row => row.Data))
+        foreach ((string other, int others) in targets)
         {
             // What ranks have of their own becomes their mean, whose last digit depends on how it is summed.
             AssertSame(saved, await new Half().Restored(other, others, saved), 1e-6);

@@ -76,22 +76,39 @@ public class CompressedDataParallelTests
         }
     }
 
-    [Theory]
-    [InlineData("qsgd:4", 0.9, 0)]
-    [InlineData("topk:0.05", 0, 0.9)]
-    [InlineData("randomk:0.1", 0, 0.9)]
-    [InlineData("powersgd:2", 0.9, 0)]
-    [InlineData("signsgd", 0.9, 0)]
-    [InlineData("topk:0.05;bias=none;2.weight=int8", 0, 0.9)]
-    public async Task Lossy_methods_learn_and_are_deterministic(string rules, double optimizerMomentum, double momentum)
+    public static TheoryData<string, double, double> LossyMethods { get; } = new()
     {
-        Task<Outcome[]> Run(int steps) => RankThreads.Run(
-            3, group => Train(new DataParallel(group, Options(rules, overlap: true, momentum)), optimizerMomentum, steps));
-        Outcome[] first = await Run(300);
-        Outcome[] second = await Run(60);
+        { "qsgd:4", 0.9, 0 },
+        { "topk:0.05", 0, 0.9 },
+        { "randomk:0.1", 0, 0.9 },
+        { "powersgd:2", 0.9, 0 },
+        { "signsgd", 0.9, 0 },
+        { "topk:0.05;bias=none;2.weight=int8", 0, 0.9 },
+    };
+
+    private static Task<Outcome[]> TrainLossy(string rules, double optimizerMomentum, double momentum, int steps) => RankThreads.Run(
+        3, group => Train(new DataParallel(group, Options(rules, overlap: true, momentum)), optimizerMomentum, steps));
+
+    [Theory]
+    [MemberData(nameof(LossyMethods))]
+    public async Task Lossy_methods_are_deterministic(string rules, double optimizerMomentum, double momentum)
+    {
+        Outcome[] first = await TrainLossy(rules, optimizerMomentum, momentum, steps: 20);
+        Outcome[] second = await TrainLossy(rules, optimizerMomentum, momentum, steps: 20);
+        Assert.All(first.Concat(second), rank => Assert.Equal(first[0].Parameters, rank.Parameters));
+        Assert.Equal(first[0].Losses, second[0].Losses);
+        Assert.InRange(first[0].Statistics.RelativeError, 0.01, 1);
+        Assert.Equal(0, first[0].Skipped);
+    }
+
+    [Theory]
+    [MemberData(nameof(LossyMethods))]
+    [Trait("Duration", "Long")]
+    public async Task Lossy_methods_learn(string rules, double optimizerMomentum, double momentum)
+    {
+        Outcome[] first = await TrainLossy(rules, optimizerMomentum, momentum, steps: 300);
         Outcome single = await Baseline.OnceAsync(() => Train(new SingleProcess(), steps: 300));
         Assert.All(first, rank => Assert.Equal(first[0].Parameters, rank.Parameters));
-        Assert.Equal(first[0].Losses.Take(60), second[0].Losses);
         Assert.InRange(first[0].Losses.TakeLast(4).Average(), 0, single.Losses.TakeLast(4).Average() + 0.4);
         Assert.InRange(first[0].Statistics.RelativeError, 0.01, 1);
         Assert.Equal(0, first[0].Skipped);
@@ -123,44 +140,60 @@ public class CompressedDataParallelTests
     }
 
     // What is sent adds up to the gradients, so that each weight ends at -0.01 times their sum: of ten ones with momentum m, 10 / (1 - m).
+    public static TheoryData<string, double, double> FinalWeights { get; } = new()
+    {
+        { "fp16", 0.9, -1 },
+        { "bf16", 0.9, -1 },
+        { "int8", 0.9, -1 },
+        { "qsgd:4", 0, -0.1 },
+        { "topk:0.1", 0, -0.1 },
+        { "randomk:0.1", 0, -0.1 },
+        { "powersgd:2", 0.9, -1 },
+        { "signsgd", 0, -0.1 },
+        { "signsgd", 0.9, -1 },
+        // Every one of 100 velocities is above zero, and counts as 1.
+        { "signsgd:majority", 0.9, -1 },
+    };
+
     [Theory]
-    [InlineData("fp16", 0.9, -1)]
-    [InlineData("bf16", 0.9, -1)]
-    [InlineData("int8", 0.9, -1)]
-    [InlineData("qsgd:4", 0, -0.1)]
-    [InlineData("topk:0.1", 0, -0.1)]
-    [InlineData("randomk:0.1", 0, -0.1)]
-    [InlineData("powersgd:2", 0.9, -1)]
-    [InlineData("signsgd", 0, -0.1)]
-    [InlineData("signsgd", 0.9, -1)]
-    // Every one of 100 velocities is above zero, and counts as 1.
-    [InlineData("signsgd:majority", 0.9, -1)]
-    public async Task Parameters_that_fill_no_block_move_by_their_own_gradients_only(string rules, double momentum, double expected)
+    [MemberData(nameof(FinalWeights))]
+    public Task Parameters_that_fill_no_block_move_by_their_own_gradients_only(string rules, double momentum, double expected) =>
+        AssertFinalWeightsAsync([1, 1, 1, 1, 3, 3, 3, 17, 17, 1, 17, 3], rules, momentum, expected);
+
+    [Theory]
+    [MemberData(nameof(FinalWeights))]
+    [Trait("Duration", "Long")]
+    public async Task Many_parameters_of_one_small_size_move_by_their_own_gradients_only(string rules, double momentum, double expected)
     {
         foreach (int size in new[] { 1, 3, 17 })
         {
-            float[][] all = await RankThreads.Run(2, group =>
-            {
-                nn.Module<Tensor, Tensor>[] layers = [.. Enumerable.Range(0, 20).Select(_ => nn.Linear(size, 1, hasBias: false))];
-                using var model = nn.Sequential(layers);
-                using (no_grad()) foreach (Parameter parameter in model.parameters()) parameter.zero_();
-                using var strategy = new DataParallel(group, Options(rules, momentum: momentum));
-                using var optimizer = optim.SGD(model.parameters(), 0.01);
-                strategy.Attach(model);
-                for (int step = 0; step < 100; step++)
-                {
-                    using DisposeScope scope = NewDisposeScope();
-                    optimizer.zero_grad();
-                    Tensor sum = cat(model.parameters().Select(static parameter => parameter.reshape(-1)).ToArray()).sum();
-                    (sum * (step < 10 ? 1f : 0f)).backward();
-                    strategy.Step(optimizer);
-                }
-
-                return Models.Parameters(model);
-            });
-            Assert.All(all[0], value => Assert.InRange(value, expected - 0.02, expected + 0.02));
-            Assert.Equal(all[0], all[1]);
+            await AssertFinalWeightsAsync([.. Enumerable.Repeat(size, 20)], rules, momentum, expected);
         }
+    }
+
+    private static async Task AssertFinalWeightsAsync(int[] sizes, string rules, double momentum, double expected)
+    {
+        float[][] all = await RankThreads.Run(2, group =>
+        {
+            nn.Module<Tensor, Tensor>[] layers = [.. sizes.Select(static size => nn.Linear(size, 1, hasBias: false))];
+            using var model = nn.Sequential(layers);
+            using (no_grad()) foreach (Parameter parameter in model.parameters()) parameter.zero_();
+            using var strategy = new DataParallel(group, Options(rules, momentum: momentum));
+            using var optimizer = optim.SGD(model.parameters(), 0.01);
+            strategy.Attach(model);
+            for (int step = 0; step < 100; step++)
+            {
+                using DisposeScope scope = NewDisposeScope();
+                optimizer.zero_grad();
+                Tensor sum = cat(model.parameters().Select(static parameter => parameter.reshape(-1)).ToArray()).sum();
+                (sum * (step < 10 ? 1f : 0f)).backward();
+                strategy.Step(optimizer);
+            }
+
+            return Models.Parameters(model);
+        });
+        Assert.All(all[0], value => Assert.InRange(value, expected - 0.02, expected + 0.02));
+        Assert.Equal(all[0], all[1]);
     }
 
     [Theory]

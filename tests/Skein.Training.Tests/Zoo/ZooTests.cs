@@ -38,11 +38,26 @@ public sealed class ZooTests
 
     [Theory]
     [MemberData(nameof(Kinds))]
-    public async Task Each_case_equals_plain_TorchSharp_or_is_refused(string strategy)
+    public Task Each_case_equals_plain_TorchSharp_or_is_refused(string strategy) => CheckAsync(strategy, isPrimary: true);
+
+    [Theory]
+    [MemberData(nameof(Kinds))]
+    [Trait("Duration", "Long")]
+    public Task Each_case_does_so_with_its_other_driver_or_number_of_ranks(string strategy) => CheckAsync(strategy, isPrimary: false);
+
+    [Fact]
+    public void The_support_matrix_has_the_remedy_of_every_refusal()
+    {
+        string section = File.ReadAllText(Repository.PathOf("docs/reference/support-matrix.md")).Split("\n## Your own models\n")[1];
+        Assert.All(Refusals, refusal => Assert.Contains(refusal.Remedy, section.Split("\n## ")[0], StringComparison.Ordinal));
+    }
+
+    private static async Task CheckAsync(string strategy, bool isPrimary)
     {
         var faults = new ConcurrentBag<string>();
+        IEnumerable<Cell> cells = ListCells(strategy).Where(cell => cell.IsPrimary == isPrimary);
         // The ranks of one cell mostly wait for each other, and none draws from the global generator.
-        await Parallel.ForEachAsync(ListCells(strategy), new ParallelOptions { MaxDegreeOfParallelism = 3 }, async (cell, _) =>
+        await Parallel.ForEachAsync(cells, new ParallelOptions { MaxDegreeOfParallelism = 3 }, async (cell, _) =>
         {
             StrategyCheckResult result = await RunAsync(cell.Training, cell.Ranks);
             string name = cell.Training.Case.Name;
@@ -54,26 +69,28 @@ public sealed class ZooTests
         Assert.True(faults.IsEmpty, string.Join('\n', faults.Order(StringComparer.Ordinal)));
     }
 
-    [Fact]
-    public void The_support_matrix_has_the_remedy_of_every_refusal()
-    {
-        string section = File.ReadAllText(Repository.PathOf("docs/reference/support-matrix.md")).Split("\n## Your own models\n")[1];
-        Assert.All(Refusals, refusal => Assert.Contains(refusal.Remedy, section.Split("\n## ")[0], StringComparison.Ordinal));
-    }
-
-    private static IEnumerable<(ZooTraining Training, int Ranks)> ListCells(string strategy)
+    private static IEnumerable<Cell> ListCells(string strategy)
     {
         (int column, ZooStrategy kind) = ZooStrategy.All.Index().Single(entry => entry.Item.Name == strategy);
         foreach ((int row, ZooCase one) in ZooCases.All.Index())
         {
             if (kind.AveragesModels && one.ReadsWords) continue;
             bool[] drivers = one.Loop is null ? [true, false] : [false];
+            bool hasRefusalOfOneDriver = Refusals.Any(
+                refusal => refusal.Driver is not null && refusal.Covers(strategy, one.Name, refusal.Driver));
+            // Along a row or a column, every four cells have both drivers with both numbers of ranks.
+            int primaryTurn = (row + column) / 2 % drivers.Length;
             foreach ((int turn, bool usesTrainer) in drivers.Index())
             {
                 // To halve the time, the trainer and the loop take turns with the numbers of ranks, unless those are the case's point.
                 bool triesAllSizes = one.HasLastBatchesOfEverySize || drivers.Length == 1;
-                int[] sizes = triesAllSizes ? kind.Ranks : [kind.Ranks[(row + column + turn) % kind.Ranks.Length]];
-                foreach (int ranks in sizes) yield return (new ZooTraining(one, kind, usesTrainer), ranks);
+                int ranksInTurn = kind.Ranks[(row + column + turn) % kind.Ranks.Length];
+                int[] sizes = triesAllSizes ? kind.Ranks : [ranksInTurn];
+                foreach (int ranks in sizes)
+                {
+                    bool isPrimary = hasRefusalOfOneDriver || (turn == primaryTurn && ranks == ranksInTurn);
+                    yield return new Cell(new ZooTraining(one, kind, usesTrainer), ranks, isPrimary);
+                }
             }
         }
     }
@@ -116,6 +133,9 @@ public sealed class ZooTests
         Optimizer = ServerOptimizerOptions.Parse(training.HasMomentum ? "momentum,weight-decay=0.01" : "sgd"),
         TimeoutSeconds = TimeoutSeconds,
     });
+
+    /// <summary>One training on a number of ranks. Every case has a primary cell under every strategy.</summary>
+    private sealed record Cell(ZooTraining Training, int Ranks, bool IsPrimary);
 
     /// <param name="Strategies">The strategies' names, separated by commas.</param>
     /// <param name="Cases">The cases' names, separated by commas; null for all.</param>

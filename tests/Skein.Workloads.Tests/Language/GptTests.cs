@@ -20,6 +20,7 @@ public sealed class GptTests
 
     [Fact]
     [Trait("Tier", "Full")]
+    [Trait("Duration", "Long")]
     public void Gpt2_has_the_published_number_of_parameters()
     {
         using var model = new Gpt(GptConfiguration.Gpt2(vocabulary: 50_257, context: 1_024));

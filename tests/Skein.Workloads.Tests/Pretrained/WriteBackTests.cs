@@ -128,6 +128,7 @@ public sealed class WriteBackTests : IDisposable
 
     [Fact]
     [Trait("Tier", "Full")]
+    [Trait("Duration", "Long")]
     public async Task Transformers_and_peft_give_the_logits_of_Skein()
     {
         string? python = await Python.FindAsync("transformers", "peft");

@@ -39,6 +39,7 @@ public sealed class LectureRatingsTests
     // It is as good as the biases, no better: what its last steps are like decides.
     [InlineData("two-tower", -0.01)]
     [Trait("Tier", "Full")]
+    [Trait("Duration", "Long")]
     public async Task Defaults_beat_the_baselines(string name, double margin)
     {
         using WorkloadData data = await Lectures.LoadDataAsync(CancellationToken.None);

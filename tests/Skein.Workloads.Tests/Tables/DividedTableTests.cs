@@ -99,6 +99,7 @@ public sealed class DividedTableTests : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public void Rows_that_take_several_rounds_arrive_in_order()
     {
         // Three copies of 2 million values from each rank.

@@ -75,7 +75,7 @@ public class GossipPushReturnTests
     }
 
     [Theory]
-    [InlineData(0)]
+    [InlineData(0, Traits = ["Duration", "Long"])]
     [InlineData(2)]
     public async Task On_data_without_noise_the_peers_find_the_exact_solution_however_often_one_is_lost(int losses)
     {

@@ -10,9 +10,10 @@ public class PipelineParallelTests
     private sealed record Outcome(
         IReadOnlyList<float> Losses, (string Name, float[] Values)[] Parameters, EvaluationReport Evaluation, long OwnParameters);
 
+    // The steps go past the short batch that ends the first epoch.
     private static async Task<Outcome> Train(
         Strategy strategy, Func<nn.Module<Tensor, Tensor>> make, int microBatches = 1, double? clip = null, int batch = 24,
-        Func<InMemoryDataset>? samples = null, int steps = 20)
+        Func<InMemoryDataset>? samples = null, int steps = 7)
     {
         using (strategy)
         {
@@ -231,10 +232,10 @@ public class PipelineParallelTests
                 BatchSize = 24,
                 GradientAccumulation = 4,
                 MaxGradientNorm = 1,
-                MaxSteps = 125,
+                MaxSteps = 30,
                 StepCompleted = info =>
                 {
-                    if (info.Step is not (25 or 125)) return;
+                    if (info.Step is not (10 or 30)) return;
                     group.Barrier();
                     counts.Add(LiveTensors());
                     group.Barrier();

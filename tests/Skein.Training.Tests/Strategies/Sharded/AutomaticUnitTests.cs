@@ -26,8 +26,6 @@ public class AutomaticUnitTests
         Masked,
     }
 
-    public static TheoryData<Style> Styles { get; } = [.. Enum.GetValues<Style>()];
-
     [Theory]
     [InlineData(Style.Call, Blocks)]
     [InlineData(Style.Lambda, Blocks)]
@@ -51,8 +49,18 @@ public class AutomaticUnitTests
         else MessageAssert.Names("'body'…ShardedOptions.Units…call()", UnitPlan.DescribeOversized(plan));
     }
 
+    // The long rows have the same units as Weight: the whole body.
     [Theory]
-    [MemberData(nameof(Styles))]
+    [InlineData(Style.Call)]
+    [InlineData(Style.Lambda)]
+    [InlineData(Style.Experts)]
+    [InlineData(Style.Tied)]
+    [InlineData(Style.InPlace)]
+    [InlineData(Style.Method)]
+    [InlineData(Style.Weight)]
+    [InlineData(Style.Forward, Traits = ["Duration", "Long"])]
+    [InlineData(Style.Delegate, Traits = ["Duration", "Long"])]
+    [InlineData(Style.Masked, Traits = ["Duration", "Long"])]
     [Trait("Tier", "Full")]
     public async Task Every_style_equals_one_process(Style style)
     {

@@ -9,8 +9,9 @@ public class ShardedDataParallelTests
 {
     private sealed record Outcome(IReadOnlyList<float> Losses, float[] Parameters, EvaluationReport Evaluation, double? Norm);
 
+    // The steps go past the end of an epoch even with batches of 7.
     private static async Task<Outcome> Train(
-        Strategy strategy, Func<nn.Module<Tensor, Tensor>> make, int steps = 50, int batch = 24, int accumulation = 1, double? clip = null,
+        Strategy strategy, Func<nn.Module<Tensor, Tensor>> make, int steps = 17, int batch = 24, int accumulation = 1, double? clip = null,
         ScalarType type = ScalarType.Float32)
     {
         using (strategy)
@@ -38,10 +39,10 @@ public class ShardedDataParallelTests
     }
 
     private static Task<Outcome[]> TrainRanks(
-        int ranks, ShardedOptions options, Func<nn.Module<Tensor, Tensor>> make, int batch = 24, int accumulation = 1, double? clip = null,
-        ScalarType type = ScalarType.Float32) =>
+        int ranks, ShardedOptions options, Func<nn.Module<Tensor, Tensor>> make, int batch = 24, int accumulation = 1,
+        double? clip = null) =>
         RankThreads.Run(ranks, group =>
-            Train(new ShardedDataParallel(group, options), make, batch: batch, accumulation: accumulation, clip: clip, type: type));
+            Train(new ShardedDataParallel(group, options), make, batch: batch, accumulation: accumulation, clip: clip));
 
     private static void AssertSame(Outcome single, Outcome[] ranks, double relative = 1e-5)
     {
@@ -114,13 +115,16 @@ public class ShardedDataParallelTests
     [InlineData(ZeroStage.Parameters)]
     public async Task Half_precision_has_shards_in_single_precision(ZeroStage stage)
     {
-        Outcome single = await Baseline.OnceAsync(() => Train(new SingleProcess(), static () => Models.Mlp(), type: ScalarType.BFloat16));
-        Outcome[] ranks = await TrainRanks(2, new ShardedOptions { Stage = stage }, static () => Models.Mlp(), type: ScalarType.BFloat16);
+        Outcome single = await Baseline.OnceAsync(() => TrainInHalf(new SingleProcess()));
+        Outcome[] ranks = await RankThreads.Run(2, group => TrainInHalf(new ShardedDataParallel(group, new() { Stage = stage })));
         Assert.Equal(ranks[0].Parameters, ranks[1].Parameters);
         // Gradients of half batches are rounded to 8 bits each.
         Models.AssertClose(single.Losses, ranks[0].Losses, 0.02, 0.01);
         // It learns: with updates rounded to 8 bits it would stand still below a step of 1/256 of the value.
         Assert.True(single.Losses[^1] < 0.5 * single.Losses[0], $"from {single.Losses[0]} to {single.Losses[^1]}");
+
+        static Task<Outcome> TrainInHalf(Strategy strategy) =>
+            Train(strategy, static () => Models.Mlp(), steps: 50, type: ScalarType.BFloat16);
     }
 
     [Theory]

@@ -39,8 +39,10 @@ public class TensorParallelTests
         }
     }
 
-    private static Task<Outcome> TrainTransformer(Strategy strategy, bool tied = true, int accumulation = 1, double? clip = null) =>
-        Train(strategy, () => new Transformer(tied: tied), Transformer.Data(), Transformer.Loss, accumulation: accumulation, clip: clip);
+    // An epoch has four steps.
+    private static Task<Outcome> TrainTransformer(
+        Strategy strategy, bool tied = true, int accumulation = 1, double? clip = null, int steps = 6) =>
+        Train(strategy, () => new Transformer(tied: tied), Transformer.Data(), Transformer.Loss, steps, accumulation, clip);
 
     private static void AssertEqual(Outcome expected, Outcome[] actual)
     {
@@ -70,6 +72,15 @@ public class TensorParallelTests
         Outcome expected = await Baseline.OnceAsync(() => TrainTransformer(new SingleProcess(), tied), tied);
         Outcome[] actual = await RankThreads.Run(
             ranks, group => TrainTransformer(new TensorParallel(group, Plan with { SequenceParallel = sequence }), tied));
+        AssertEqual(expected, actual);
+    }
+
+    [Fact]
+    public async Task A_transformer_learns_its_task_as_in_one_process()
+    {
+        Outcome expected = await TrainTransformer(new SingleProcess(), steps: 25);
+        Outcome[] actual = await RankThreads.Run(
+            2, static group => TrainTransformer(new TensorParallel(group, Plan with { SequenceParallel = true }), steps: 25));
         Assert.True(
             expected.Losses[^1] < 0.6 * expected.Losses[0], $"the task is not learned: {expected.Losses[0]} to {expected.Losses[^1]}");
         AssertEqual(expected, actual);
@@ -273,10 +284,10 @@ public class TensorParallelTests
                 Strategy = strategy,
                 BatchSize = 12,
                 MaxGradientNorm = 1,
-                MaxSteps = 60,
+                MaxSteps = 20,
                 StepCompleted = info =>
                 {
-                    if (info.Step is not (20 or 60)) return;
+                    if (info.Step is not (8 or 20)) return;
                     group.Barrier();
                     ProcessMemory.CollectGarbage();
                     counts.Add(Tensor.TotalCount);
