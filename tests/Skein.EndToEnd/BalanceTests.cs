@@ -19,7 +19,7 @@ public sealed class BalanceTests : IDisposable
         Directory.Delete(Directory.GetDirectories(Path.Combine(run, "checkpoints"), "*12").Single(), recursive: true);
         JsonElement result = await TrainAsync([.. training, "--max-steps", "20", "--resume"], (15, "30,18"));
 
-        await using SkeinProcess replay = SkeinProcess.StartWarm("replay", run, "--json");
+        await using SkeinProcess replay = SkeinProcess.Start("replay", run, "--json");
         Assert.Equal(result.Checksum(), (await TrainingResult.OfAsync(replay)).Checksum());
         Assert.Equal(6, result.GetProperty("resumed_from_step").GetInt32());
         Assert.Equal([0.625, 0.375], result.Numbers<double>("batch_shares"));
@@ -30,8 +30,7 @@ public sealed class BalanceTests : IDisposable
         await File.WriteAllLinesAsync(
             Path.Combine(folder, "choices.jsonl"),
             choices.Select(static choice => $$"""{"step":{{choice.Step}},"name":"batch_shares","value":"{{choice.Shares}}"}"""));
-        await using SkeinProcess job =
-            SkeinProcess.StartProgram("dotnet", [("SKEIN_REPLAY_OF", folder)], [SkeinProcess.Program, .. command]);
+        await using SkeinProcess job = SkeinProcess.Start([("SKEIN_REPLAY_OF", folder)], command);
         return await TrainingResult.OfAsync(job);
     }
 }

@@ -5,6 +5,7 @@ namespace Skein.EndToEnd;
 /// <summary><c>skein bench train</c> as a process. The tests of the installed tool run it to its end.</summary>
 [Trait("Tier", "Full")]
 [Trait("Platform", "Linux")]
+[Trait("Workers", "Cold")]
 public sealed class BenchTrainTests
 {
     [Fact]

@@ -6,6 +6,7 @@ namespace Skein.EndToEnd;
 /// <summary>Faults that were asked for happen, are written down, and end as the documents say.</summary>
 [Trait("Part", "faults")]
 [Trait("Platform", "Linux")]
+[Trait("Workers", "Cold")]
 public sealed class ChaosTests : IDisposable
 {
     private readonly string directory = Directory.CreateTempSubdirectory("skein-chaos-").FullName;

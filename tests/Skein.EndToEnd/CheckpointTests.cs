@@ -18,6 +18,7 @@ public sealed class CheckpointTests(TrainingRuns runs) : IDisposable
 
     [Fact]
     [Trait("Platform", "Linux")]
+    [Trait("Workers", "Cold")]
     public async Task A_job_of_which_one_worker_is_told_to_end_goes_on_to_the_same_bits()
     {
         string[] training = ["digits", "--workers", "2", "--batch-size", "48", "--epochs", "1000000"];
@@ -46,7 +47,6 @@ public sealed class CheckpointTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
-    [Trait("Workers", "Warm")]
     public async Task A_named_checkpoint_resumes_in_another_run_to_the_same_bits()
     {
         string[] training = ["digits", "--workers", "2", "--max-steps", "30"];
@@ -61,6 +61,7 @@ public sealed class CheckpointTests(TrainingRuns runs) : IDisposable
 
     [Fact]
     [Trait("Platform", "Linux")]
+    [Trait("Workers", "Cold")]
     public async Task A_job_that_cannot_save_within_its_grace_ends_all_the_same_and_claims_nothing()
     {
         const int Stop = 19;
@@ -78,6 +79,7 @@ public sealed class CheckpointTests(TrainingRuns runs) : IDisposable
 
     [Fact]
     [Trait("Platform", "Linux")]
+    [Trait("Workers", "Cold")]
     public async Task Workers_of_asynchronous_servers_save_when_any_is_told_to_end()
     {
         await using SkeinProcess job = SkeinProcess.Start(
@@ -91,6 +93,7 @@ public sealed class CheckpointTests(TrainingRuns runs) : IDisposable
 
     [Fact]
     [Trait("Platform", "Linux")]
+    [Trait("Workers", "Cold")]
     public async Task Workers_that_push_save_when_any_is_told_to_end_and_go_on_from_there()
     {
         string[] training = ["digits", "--strategy", "gossip", "--gossip", "push", "--workers", "2", "--run-dir", directory];

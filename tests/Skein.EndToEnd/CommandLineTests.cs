@@ -3,6 +3,7 @@ using Skein.TestKit;
 
 namespace Skein.EndToEnd;
 
+[Trait("Workers", "Cold")]
 public sealed class CommandLineTests
 {
     // One of each command, as a process; Skein.Cli.Tests has the other messages.

@@ -88,8 +88,10 @@ public sealed class CompressionTests(TrainingRuns runs) : IDisposable
     {
         string run = Path.Combine(directory, "slow");
         await using SkeinProcess process = SkeinProcess.Start(
+        [
             "launch", "-n", "2", "--emulate-bandwidth", "20Mbit", "--emulate-latency", "1ms", "--",
-            "dotnet", SkeinProcess.Program, "train", "digits", "--batch-size", "48", "--max-steps", "30", "--json", "--run-dir", run);
+            .. SkeinProcess.Command, "train", "digits", "--batch-size", "48", "--max-steps", "30", "--json", "--run-dir", run,
+        ]);
         Assert.Equal(0, await process.ExitAsync());
         JsonElement job = TrainingResult.Parse(await File.ReadAllTextAsync(Path.Combine(run, "summary.json")));
         double expected = job.GetProperty("bytes_sent_per_worker").GetDouble() * 8 / 20e6;

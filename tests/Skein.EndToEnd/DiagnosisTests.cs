@@ -6,6 +6,7 @@ namespace Skein.EndToEnd;
 /// The diagnosis names what makes a run slow, and says nothing about a healthy one. Runs that end badly are diagnosed where they are
 /// tested.
 /// </summary>
+[Trait("Workers", "Cold")]
 public sealed class DiagnosisTests(TrainingRuns runs) : IDisposable
 {
     private readonly string directory = Directory.CreateTempSubdirectory("skein-diagnosis-").FullName;

@@ -16,6 +16,9 @@ public sealed class DocumentedCommandTests : IDisposable
     private static readonly string[] MachineNotices =
         ["time-limit", "low-memory", "no-progress", "model-choice", "checkpoint", "worker-lost", "communication-bound"];
 
+    // Their commands train many clients or workers to the end, or measure. Shorter jobs of the same kinds have tests of their own.
+    private static readonly string[] LongPages = ["benchmarks/", "docs/federate/simulate.md", "docs/scale/"];
+
     private readonly string directory = Directory.CreateTempSubdirectory("skein-documented-").FullName;
 
     public void Dispose() => Directory.Delete(directory, recursive: true);
@@ -36,7 +39,10 @@ public sealed class DocumentedCommandTests : IDisposable
             foreach (List<CodeBlock> blocks in scripts)
             {
                 string script = string.Concat(blocks.Select(static block => block.Code));
-                rows.Add(blocks[0].Place, script, [.. blocks.SelectMany(static block => block.Notices)]);
+                string place = blocks[0].Place;
+                TheoryDataRow<string, string, string[]> row = new(place, script, [.. blocks.SelectMany(static block => block.Notices)]);
+                bool isLong = LongPages.Any(page => place.StartsWith(page, StringComparison.Ordinal));
+                rows.Add(isLong ? row.WithTrait("Duration", "Long") : row);
             }
 
             return rows;

@@ -4,7 +4,6 @@ namespace Skein.EndToEnd;
 
 /// <summary>Elastic jobs with faults at known steps, against the losses of one process that has none.</summary>
 [Trait("Part", "faults")]
-[Trait("Workers", "Warm")]
 [Trait("Duration", "Long")]
 public sealed class ElasticChaosTests(TrainingRuns runs) : IDisposable
 {

@@ -6,6 +6,7 @@ namespace Skein.EndToEnd;
 /// <summary>The launchers of elastic jobs, over workers that do next to nothing.</summary>
 [Trait("Part", "clusters")]
 [Trait("Platform", "Unix")]
+[Trait("Workers", "Cold")]
 public sealed class ElasticLaunchTests(RedisServer redis) : IClassFixture<RedisServer>
 {
     private static readonly TimeSpan Soon = TimeSpan.FromSeconds(60);
@@ -72,12 +73,12 @@ public sealed class ElasticLaunchTests(RedisServer redis) : IClassFixture<RedisS
             StringComparison.Ordinal);
     }
 
-    /// <summary>As where data are loaded by tasks that block: a second without a sign of life would be a loss.</summary>
+    /// <summary>As where data are loaded by tasks that block: for longer than a worker may go without a heartbeat.</summary>
     [Fact]
     public async Task A_worker_whose_pool_is_blocked_is_not_taken_for_lost()
     {
         (int code, string[] output, string[] errors) = await SkeinProcess.RunAsync(
-            "launch", "-n", "3", "--elastic", "1:3", "--", "env", "SKEIN_TIMEOUT_SECONDS=60", "dotnet",
+            "launch", "-n", "3", "--elastic", "1:3", "--", "dotnet",
             Path.Combine(AppContext.BaseDirectory, "Skein.TestWorker.dll"), "block-pool", "40");
         Assert.True(code == 0, string.Join('\n', errors));
         Assert.Equal(3, output.Count(static line => line.EndsWith("checked", StringComparison.Ordinal)));

@@ -12,6 +12,7 @@ namespace Skein.EndToEnd;
 /// </summary>
 [Trait("Part", "faults")]
 [Trait("Platform", "Linux")]
+[Trait("Workers", "Cold")]
 public sealed class ElasticNodesTests(RedisServer redis) : IClassFixture<RedisServer>, IAsyncDisposable
 {
     private const int Nodes = 3;
@@ -71,6 +72,7 @@ public sealed class ElasticNodesTests(RedisServer redis) : IClassFixture<RedisSe
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task With_the_store_on_Redis_the_first_node_may_be_lost_as_well()
     {
         redis.SkipIfMissing();
@@ -184,11 +186,22 @@ public sealed class ElasticNodesTests(RedisServer redis) : IClassFixture<RedisSe
         return started[^1];
     }
 
-    /// <summary>Waits until the job has had generations of these sizes.</summary>
+    private static bool OccurInOrder(int[] sizes, int[] history)
+    {
+        int found = 0;
+        foreach (int size in history)
+        {
+            if (found < sizes.Length && size == sizes[found]) found++;
+        }
+
+        return found == sizes.Length;
+    }
+
+    /// <summary>Waits until the job has had generations of these sizes. A stalled worker may add others between them.</summary>
     private async Task SizesAsync(params int[] sizes)
     {
         using var limit = new CancellationTokenSource(TimeSpan.FromSeconds(60));
-        while (!Sizes(RunOf(0)).Take(sizes.Length).SequenceEqual(sizes))
+        while (!OccurInOrder(sizes, Sizes(RunOf(0))))
         {
             Assert.False(limit.IsCancellationRequested, $"{string.Join(", ", sizes)} expected, but {string.Join(", ", Sizes(RunOf(0)))}");
             await Task.Delay(20);

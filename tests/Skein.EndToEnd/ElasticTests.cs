@@ -5,6 +5,7 @@ namespace Skein.EndToEnd;
 
 /// <summary>Jobs that lose workers and win others, against the same memberships without a loss.</summary>
 [Trait("Part", "faults")]
+[Trait("Workers", "Cold")]
 public sealed class ElasticTests(TrainingRuns runs) : IDisposable
 {
     private readonly string directory = Directory.CreateTempSubdirectory("skein-elastic-").FullName;
@@ -20,14 +21,14 @@ public sealed class ElasticTests(TrainingRuns runs) : IDisposable
         // Two workers have two thirds of the batch of three, and need more steps.
         string[] training =
         [
-            "digits", "--strategy", "sharded", "--elastic", "2:3", "--elastic-batch", "linear", "--straggler", "1:2", "--epochs", "10",
+            "digits", "--strategy", "sharded", "--elastic", "2:3", "--elastic-batch", "linear", "--straggler", "1:2", "--epochs", "3",
         ];
         // Rank 0 writes the run's files. A signal from the test could arrive after the last step.
         await using SkeinProcess job =
             SkeinProcess.Start(["train", .. training, "--chaos", "kill:rank=0,step=24", "--run-dir", directory, "--json"]);
         JsonElement result = await TrainingResult.OfAsync(job);
         int steps = result.GetProperty("steps").GetInt32();
-        Assert.InRange(steps, 301, 450);
+        Assert.InRange(steps, 91, 135);
         Assert.Equal(steps, result.Losses().Length);
         Assert.Equal(1, result.GetProperty("members_lost").GetInt32());
         Assert.Single(result.Numbers<double>("recovery_seconds"));

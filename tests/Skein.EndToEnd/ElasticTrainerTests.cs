@@ -51,8 +51,8 @@ public sealed partial class ElasticTrainerTests : IDisposable
         Assert.DoesNotContain(nameof(RendezvousException), outcomes[0].Output, StringComparison.Ordinal);
     }
 
-    private RankProcesses Start(string strategy, int worldSize) =>
-        RankProcesses.StartProgram("Skein.TrainingWorker", worldSize, TransportKind.Tcp, Limit, "elastic", strategy, directory);
+    private RankProcesses Start(string strategy, int worldSize) => RankProcesses.StartProgram(
+        "Skein.TrainingWorker", worldSize, TransportKind.Tcp, SkeinProcess.ElasticTimeout, "elastic", strategy, directory);
 
     private static string[] ParametersOf(RankOutcome[] ranks) => [.. ranks.Select(static rank =>
     {

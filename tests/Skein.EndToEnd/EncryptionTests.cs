@@ -31,7 +31,7 @@ public sealed class EncryptionTests(TrainingRuns runs) : IDisposable
             Encrypted,
             [
                 "launch", "-n", "2", "--servers", "2", "--replicas", "2", "--consistency", "bsp", "--server-optimizer", "momentum",
-                "--run-dir", directory, "--", "dotnet", SkeinProcess.Program, "train", .. training, "--json",
+                "--run-dir", directory, "--", .. SkeinProcess.Command, "train", .. training, "--json",
             ]);
         Assert.True(await job.ExitAsync() == 0, string.Join('\n', job.Errors));
         string summary = Assert.Single(job.Output, static line => line.StartsWith("[0] {", StringComparison.Ordinal));

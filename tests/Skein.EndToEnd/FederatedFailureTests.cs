@@ -6,6 +6,7 @@ namespace Skein.EndToEnd;
 /// <summary>A coordinator and a device as processes, of which one has a bad line, clock or disk.</summary>
 [Trait("Part", "faults")]
 [Trait("Platform", "Linux")]
+[Trait("Workers", "Cold")]
 public sealed class FederatedFailureTests(TrainingRuns runs) : IDisposable
 {
     private const int Rounds = 12;

@@ -3,7 +3,6 @@ using System.Text.Json;
 namespace Skein.EndToEnd;
 
 /// <summary>What <c>skein federated</c> does for the privacy of clients, and how others check it.</summary>
-[Trait("Workers", "Warm")]
 public sealed class FederatedPrivacyTests(TrainingRuns runs) : IDisposable
 {
     private readonly string directory = Directory.CreateTempSubdirectory("skein-privacy-").FullName;

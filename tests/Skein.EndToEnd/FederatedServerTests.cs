@@ -8,6 +8,7 @@ namespace Skein.EndToEnd;
 /// <summary><c>skein federated server</c> and its clients as processes, which come and go.</summary>
 [Trait("Part", "clusters")]
 [Trait("Platform", "Linux")]
+[Trait("Workers", "Cold")]
 public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) : IClassFixture<RedisServer>, IDisposable
 {
     private const int Clients = 2, Continue = 18, Stop = 19;
@@ -73,8 +74,8 @@ public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) :
     [Fact]
     public async Task Server_and_clients_may_be_killed_at_any_moment_and_the_last_bits_are_those_of_an_undisturbed_run()
     {
-        const int Rounds = 20, Kills = 4;
-        JsonElement undisturbed = await SimulateAsync("fedavgm:0.5", Rounds);
+        // Endless until the last kill, so that none comes too late.
+        int rounds = 1_000_000;
         string address = $"127.0.0.1:{LoopbackPorts.Free()}";
         var random = new Random(6);
         var processes = new List<SkeinProcess>();
@@ -85,18 +86,21 @@ public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) :
             await running[0].AddressAsync();
             for (int client = 1; client <= Clients; client++) running[client] = Start(client);
             await running[0].WaitForLinesAsync(1, static line => line.StartsWith("round 1/", StringComparison.Ordinal));
-            for (int kill = 0; kill < Kills; kill++)
+            for (int killed = 0; killed <= Clients; killed++)
             {
-                int killed = kill % 2 == 0 ? 0 : 1 + random.Next(Clients);
-                running[killed].Signal(SkeinProcess.Kill);
-                await running[killed].ExitAsync();
+                await KillAsync(running[killed]);
                 running[killed] = Start(killed);
                 await Task.Delay(random.Next(300));
             }
 
-            JsonElement trained = await TrainingResult.OfAsync(running[0]);
+            await running[0].WaitForLinesAsync(1, static line => line.StartsWith("round ", StringComparison.Ordinal));
+            await KillAsync(running[0]);
+            // The coordinator may have stored a round that it has not recorded yet.
+            rounds = File.ReadLines(Path.Combine(directory, "run", "metrics.jsonl")).Count() + 3;
+            JsonElement trained = await TrainingResult.OfAsync(Start(0));
+            JsonElement undisturbed = await SimulateAsync("fedavgm:0.5", rounds);
             Assert.Equal(undisturbed.Checksum(), trained.Checksum());
-            Assert.Equal(Rounds, trained.GetProperty("rounds").GetInt32());
+            Assert.Equal(rounds, trained.GetProperty("rounds").GetInt32());
             foreach (SkeinProcess client in running[1..])
             {
                 Assert.Equal(undisturbed.Checksum(), (await TrainingResult.OfAsync(client)).Checksum());
@@ -109,9 +113,15 @@ public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) :
 
         SkeinProcess Start(int place)
         {
-            SkeinProcess process = place == 0 ? StartServer(address, "fedavgm:0.5", Rounds) : StartClient(place - 1, address);
+            SkeinProcess process = place == 0 ? StartServer(address, "fedavgm:0.5", rounds) : StartClient(place - 1, address);
             processes.Add(process);
             return process;
+        }
+
+        static Task KillAsync(SkeinProcess process)
+        {
+            process.Signal(SkeinProcess.Kill);
+            return process.ExitAsync();
         }
     }
 
@@ -127,9 +137,9 @@ public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) :
         await using SkeinProcess other = StartClient(1, address);
         await WaitForRoundAsync(coordinator, stopped: lost, starting: other);
         await WaitForAsync(coordinator, static status => status.Arrived == 1);
-        lost.Signal(SkeinProcess.Kill);
         // Otherwise the run would finish right after the revocation.
         other.Signal(Stop);
+        lost.Signal(SkeinProcess.Kill);
 
         await using SkeinProcess devices = SkeinProcess.Start(
             "federated", "devices", "--state", StatePathOf(""), "--revoke", "0", "--json");

@@ -46,7 +46,6 @@ public sealed class FederatedTests(TrainingRuns runs) : IDisposable
 
     [Fact]
     [Trait("Tier", "Quick")]
-    [Trait("Workers", "Warm")]
     public async Task Hospitals_gain_by_training_together()
     {
         // The short form, which other tests have not.

@@ -4,6 +4,7 @@ using Skein.TestKit;
 namespace Skein.EndToEnd;
 
 /// <summary>What whoever just installed Skein meets: commands without arguments, and data that are not there yet.</summary>
+[Trait("Workers", "Cold")]
 public sealed class FirstMinuteTests : IDisposable
 {
     private const string Packages = "/usr/share/datasets";

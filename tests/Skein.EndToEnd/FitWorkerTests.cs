@@ -8,7 +8,6 @@ namespace Skein.EndToEnd;
 
 /// <summary>Jobs in which only some of the workers fit a model.</summary>
 [Trait("Part", "tasks")]
-[Trait("Workers", "Warm")]
 public sealed class FitWorkerTests(TrainingRuns runs) : IDisposable
 {
     private readonly string folder = Directory.CreateTempSubdirectory("skein-fit-workers-").FullName;

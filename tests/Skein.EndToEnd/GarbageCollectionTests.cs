@@ -2,6 +2,7 @@ namespace Skein.EndToEnd;
 
 /// <summary>Collections on other threads free nothing that LibTorch is using.</summary>
 [Trait("Duration", "Long")]
+[Trait("Workers", "Cold")]
 public sealed class GarbageCollectionTests
 {
     // The runtime's two ways to optimized code: after a method's first calls, as by default but without the delay, or at once.

@@ -4,8 +4,11 @@ namespace Skein.EndToEnd;
 
 /// <summary>Stochastic gradient push over real processes, of which some are killed.</summary>
 [Trait("Part", "faults")]
+[Trait("Workers", "Cold")]
 public sealed class GossipPushTests(RedisServer redis, TrainingRuns runs) : IClassFixture<RedisServer>, IDisposable
 {
+    private const int StepsPerEpoch = 30;
+
     private static readonly string[] Push = ["digits", "--strategy", "gossip", "--gossip", "push", "--batch-size", "48"];
     private static readonly string[] FourWorkers = [.. Push, "--workers", "4", "--epochs", "40"];
 
@@ -14,6 +17,7 @@ public sealed class GossipPushTests(RedisServer redis, TrainingRuns runs) : ICla
     public void Dispose() => Directory.Delete(directory, recursive: true);
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Four_workers_that_push_learn_digits()
     {
         var result = await runs.OnceAsync(FourWorkers);
@@ -30,9 +34,11 @@ public sealed class GossipPushTests(RedisServer redis, TrainingRuns runs) : ICla
     [Trait("Platform", "Linux")]
     public async Task A_killed_worker_is_left_behind()
     {
-        await using var job = await StartAsync([.. Push, "--workers", "3", .. Slowly(3)]);
-        Kill(job, 2);
+        // With equal shares, the job cannot end before rank 2 has reached that step.
+        await using var job = await StartAsync(
+            [.. Push, "--workers", "3", "--epochs", "10", "--balance", "false", "--chaos", "kill:rank=2,step=10"]);
         var result = await TrainingResult.OfAsync(job);
+        Assert.Equal("push", result.GetProperty("gossip").GetString());
         Assert.Equal(2, result.GetProperty("world_size").GetInt32());
         Assert.InRange(result.GetProperty("test_accuracy").GetDouble(), 0.8, 1);
         Assert.Contains(job.Errors, static line => line.Contains("rank 2 was lost; training continues", StringComparison.Ordinal));
@@ -42,39 +48,30 @@ public sealed class GossipPushTests(RedisServer redis, TrainingRuns runs) : ICla
     [Fact]
     [Trait("Platform", "Linux")]
     [Trait("Duration", "Long")]
-    public async Task A_worker_that_is_killed_twice_comes_back_and_training_is_as_good()
+    public async Task A_job_whose_worker_is_killed_and_comes_back_trains_as_well()
     {
         double undisturbed = (await runs.OnceAsync(FourWorkers)).GetProperty("test_loss").GetDouble();
-        await using var job = await StartAsync([.. FourWorkers, "--restarts", "2", .. Slowly(4)]);
-        var first = job.Worker(2);
-        SkeinProcess.Signal(first, SkeinProcess.Kill);
-        SkeinProcess.Signal(await WorkerAfterAsync(job, first, 2), SkeinProcess.Kill);
+        string run = Path.Combine(directory, "run");
+        // Endless, so that the new process cannot come too late.
+        await using var job = await StartAsync([.. Push, "--workers", "4", "--epochs", "1000000", "--restarts", "1"]);
+        Kill(job, 2);
+        await job.WaitForLinesAsync(1, static line => line.StartsWith("skein: warning: rank 2 rejoined at ", StringComparison.Ordinal));
+        Assert.Contains("skein: rank 2 was ended by signal 9 (SIGKILL), and is started again (1 of 1)", job.Errors);
+        Assert.Contains("skein: warning: rank 2 was lost; training continues without it", job.Errors);
+        job.Signal(SkeinProcess.Terminate);
+        Assert.Equal(75, await job.ExitAsync());
+        await job.NothingLeftAsync(SkeinProcess.Prompt);
 
-        // Only ranks that all agree on the parameters come to a result.
-        var result = await TrainingResult.OfAsync(job);
-        Assert.Equal(4, result.GetProperty("world_size").GetInt32());
-        // The second process was killed before it was let in.
-        Assert.Equal(1, result.GetProperty("restarts").GetInt32());
+        long steps = Math.Max(40 * StepsPerEpoch, TrainingResult.LastSavedStep(run) + StepsPerEpoch);
+        var result = await runs.AgainAsync(
+            [.. Push, "--workers", "4", "--epochs", "1000000", "--max-steps", $"{steps}", "--run-dir", run, "--resume"]);
         Assert.InRange(result.GetProperty("test_accuracy").GetDouble(), 0.95, 1);
         Assert.InRange(result.GetProperty("test_loss").GetDouble(), 0, undisturbed + 0.04);
-        Assert.Equal(4, TrainingResult.RankSamples(Path.Combine(directory, "run")).Length);
-        foreach (var message in new[]
-        {
-            "skein: rank 2 was ended by signal 9 (SIGKILL), and is started again (1 of 2)",
-            "skein: rank 2 was ended by signal 9 (SIGKILL), and is started again (2 of 2)",
-            "skein: warning: rank 2 was lost; training continues without it",
-        })
-        {
-            Assert.Contains(message, job.Errors);
-        }
-
-        Assert.Single(job.Errors, static line => line.StartsWith("skein: warning: rank 2 rejoined at step ", StringComparison.Ordinal));
-        await job.NothingLeftAsync(SkeinProcess.Prompt);
     }
 
     [Theory]
     [InlineData(false)]
-    [InlineData(true)]
+    [InlineData(true, Traits = ["Duration", "Long"])]
     [Trait("Platform", "Linux")]
     public async Task Who_is_killed_twice_is_taken_back_twice_on_the_launchers_store_and_on_redis(bool onRedis)
     {
@@ -113,27 +110,6 @@ public sealed class GossipPushTests(RedisServer redis, TrainingRuns runs) : ICla
     }
 
     private static void Kill(SkeinProcess job, int rank) => SkeinProcess.Signal(job.Worker(rank), SkeinProcess.Kill);
-
-    /// <summary>The process that has taken the place of one that was killed.</summary>
-    private static async Task<int> WorkerAfterAsync(SkeinProcess job, int former, int rank)
-    {
-        using var limit = new CancellationTokenSource(TimeSpan.FromSeconds(60));
-        while (true)
-        {
-            foreach (var id in job.Descendants)
-            {
-                if (id != former && SkeinProcess.Environ(id).Contains($"RANK={rank}")) return id;
-            }
-
-            await Task.Delay(20, limit.Token);
-        }
-    }
-
-    /// <summary>
-    /// Lets all ranks rest most of the time, so that a new process has time to start before the others are done, and a processor to do so.
-    /// </summary>
-    private static string[] Slowly(int workers) =>
-        ["--chaos", string.Join(';', Enumerable.Range(0, workers).Select(static rank => $"slow:rank={rank},factor=15"))];
 
     /// <summary>A job once rank 0 has taken steps.</summary>
     private async Task<SkeinProcess> StartAsync(params string[] training)

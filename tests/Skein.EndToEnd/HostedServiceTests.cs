@@ -1,6 +1,7 @@
 namespace Skein.EndToEnd;
 
 /// <summary>The sample of a service, which trains until it is done or stopped.</summary>
+[Trait("Workers", "Cold")]
 public sealed class HostedServiceTests
 {
     [Fact]

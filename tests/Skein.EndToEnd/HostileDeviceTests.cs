@@ -9,6 +9,7 @@ namespace Skein.EndToEnd;
 
 /// <summary><c>skein federated server</c> as a process, and devices that say whatever they like to it.</summary>
 [Trait("Part", "clusters")]
+[Trait("Workers", "Cold")]
 public sealed class HostileDeviceTests : IAsyncDisposable
 {
     private readonly string directory = Directory.CreateTempSubdirectory("skein-hostile-").FullName;
@@ -89,13 +90,15 @@ public sealed class HostileDeviceTests : IAsyncDisposable
         Assert.Equal(before.Select(value => value + (times * Change)), after, static (one, other) => Math.Abs(one - other) < 1e-6);
     }
 
-    [Fact]
-    public async Task A_thousand_devices_that_connect_at_once_all_take_part()
+    [Theory]
+    [InlineData(100)]
+    [InlineData(1000, Traits = ["Duration", "Long"])]
+    public async Task Many_devices_that_connect_at_once_all_take_part(int count)
     {
-        BareDevice[] devices = await StartAsync(1000, state: "memory:");
+        BareDevice[] devices = await StartAsync(count, state: "memory:");
         await DeliverAsync(devices, await NextRoundAsync(devices), static client => client == 7 ? 8 : 1);
         await AssertFirstRoundAsync(
-            ("target", 1000), ("arrived", 1000), ("late", 0), ("largest_update_client", 7), ("largest_update_times_median", 8));
+            ("target", count), ("arrived", count), ("late", 0), ("largest_update_client", 7), ("largest_update_times_median", 8));
     }
 
     [Fact]

@@ -9,6 +9,7 @@ using Skein.Workloads;
 namespace Skein.EndToEnd;
 
 /// <summary>Job files, custom workloads and refusals, over real processes.</summary>
+[Trait("Workers", "Cold")]
 public sealed class JobTests : IDisposable
 {
     private static readonly string[] Rings = ["--workloads", Path.Combine(AppContext.BaseDirectory, "OwnWorkload.dll")];

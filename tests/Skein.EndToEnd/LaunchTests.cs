@@ -4,6 +4,7 @@ namespace Skein.EndToEnd;
 
 [Trait("Part", "clusters")]
 [Trait("Platform", "Unix")]
+[Trait("Workers", "Cold")]
 public sealed partial class LaunchTests
 {
     [Fact]
@@ -78,6 +79,7 @@ public sealed partial class LaunchTests
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Thirty_two_ranks_meet_with_256_descriptors_for_each_process()
     {
         const int Ranks = 32;

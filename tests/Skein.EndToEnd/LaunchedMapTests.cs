@@ -39,6 +39,7 @@ public sealed class LaunchedMapTests : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_map_into_a_bucket_survives_a_killed_rank_and_is_read_back()
     {
         await using S3Server? server = await S3Server.StartAsync();

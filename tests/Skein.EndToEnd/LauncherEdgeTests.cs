@@ -10,6 +10,7 @@ namespace Skein.EndToEnd;
 /// <summary>Launchers that are frozen, interrupted or late, and logs that cannot be written.</summary>
 [Trait("Part", "clusters")]
 [Trait("Platform", "Unix")]
+[Trait("Workers", "Cold")]
 public sealed class LauncherEdgeTests : IDisposable
 {
     private const int Quit = 3;

@@ -5,7 +5,6 @@ namespace Skein.EndToEnd;
 
 /// <summary>Two launchers in separate folders, as hosts that share no disk.</summary>
 [Trait("Part", "clusters")]
-[Trait("Workers", "Warm")]
 public sealed class LocalDataTests : IDisposable
 {
     private const string Train = "train data --target y --model trees --trees 5 --run-dir run";

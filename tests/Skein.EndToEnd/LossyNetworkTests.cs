@@ -18,6 +18,7 @@ public sealed partial class LossyNetworkTests(TrainingRuns runs) : IDisposable
     private readonly string[] hosts = [.. Enumerable.Range(0, 2).Select(static host => $"skein-{Environment.ProcessId}-{host}")];
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Two_hosts_that_lose_every_fiftieth_packet_train_to_the_bits_of_one()
     {
         Assert.SkipUnless(Connect(), "needs root, ip and nft (Debian: iproute2, nftables), and a kernel that lets them");

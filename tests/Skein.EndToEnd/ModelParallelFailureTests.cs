@@ -7,6 +7,7 @@ namespace Skein.EndToEnd;
 /// </summary>
 [Trait("Part", "faults")]
 [Trait("Platform", "Linux")]
+[Trait("Workers", "Cold")]
 public sealed class ModelParallelFailureTests : IDisposable
 {
     private const string Language = "language-model --context 8 --batch-size 12";
@@ -21,7 +22,7 @@ public sealed class ModelParallelFailureTests : IDisposable
     [Theory]
     [InlineData(0, 2, $"{Digits} --strategy sharded")]
     [InlineData(1, 3, $"{Language} --strategy pipeline --schedule zero-bubble")]
-    [InlineData(2, 4, $"{Digits} --strategy mesh --mesh dp=2,tp=2 --zero 3 --transport tcp")]
+    [InlineData(2, 4, $"{Digits} --strategy mesh --mesh dp=2,tp=2 --zero 3 --transport tcp", Traits = ["Duration", "Long"])]
     public async Task A_killed_rank_ends_all_with_an_error_that_names_it(int rank, int workers, string arguments)
     {
         await using SkeinProcess job = await EndlessAsync($"{arguments} --workers {workers}");

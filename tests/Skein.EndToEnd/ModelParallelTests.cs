@@ -21,7 +21,7 @@ public sealed class ModelParallelTests(TrainingRuns runs)
     [InlineData($"{Pipeline} --schedule zero-bubble")]
     [InlineData(Tensor, Traits = ["Tier", "Quick"])]
     [InlineData($"{Tensor} --sequence-parallel")]
-    [InlineData(PipelineOfParts, Traits = ["Tier", "Quick"])]
+    [InlineData(PipelineOfParts)]
     [InlineData("--workers 4 --strategy mesh --mesh dp=2,pp=2 --zero 3 --schedule zero-bubble")]
     [InlineData("--workers 4 --strategy mesh --mesh dp=2,tp=2 --zero 3")]
     public async Task Workers_that_divide_a_transformer_see_the_losses_of_one(string options) =>

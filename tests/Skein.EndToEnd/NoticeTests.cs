@@ -3,7 +3,6 @@ using System.Text.Json.Nodes;
 namespace Skein.EndToEnd;
 
 /// <summary>A command's JSON lists exactly the notes and warnings that it printed.</summary>
-[Trait("Workers", "Warm")]
 public sealed class NoticeTests : IDisposable
 {
     private readonly string folder = Directory.CreateTempSubdirectory("skein-notice-tests-").FullName;
@@ -40,7 +39,7 @@ public sealed class NoticeTests : IDisposable
     public async Task Rank_0_lists_the_notices_of_other_ranks()
     {
         string script = $"[ $RANK = 0 ] || export TMPDIR='{folder}' XDG_CACHE_HOME='{Data}'; exec \"$@\"";
-        await CheckAsync(["launch", "-n", "2", "--", "sh", "-c", script, "sh", "dotnet", SkeinProcess.Program, .. Train], "storage");
+        await CheckAsync(["launch", "-n", "2", "--", "sh", "-c", script, "sh", .. SkeinProcess.Command, .. Train], "storage");
     }
 
     [Fact]

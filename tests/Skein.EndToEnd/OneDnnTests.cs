@@ -4,6 +4,7 @@ using Skein.TestKit;
 namespace Skein.EndToEnd;
 
 /// <summary>Which library multiplies matrices, by oneDNN's own log.</summary>
+[Trait("Workers", "Cold")]
 public sealed class OneDnnTests(TrainingRuns runs) : IDisposable
 {
     private readonly string folder = Directory.CreateTempSubdirectory("skein-onednn-").FullName;

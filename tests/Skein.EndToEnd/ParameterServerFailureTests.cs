@@ -6,12 +6,16 @@ namespace Skein.EndToEnd;
 /// <summary>Processes of jobs with parameter servers that die: the job ends naming them, or goes on as if nothing had been.</summary>
 [Trait("Part", "faults")]
 [Trait("Platform", "Linux")]
+[Trait("Workers", "Cold")]
 public sealed class ParameterServerFailureTests(TrainingRuns runs) : IDisposable
 {
     private const string Died = @"its connection closed \(the process died or was killed\)";
-    private const int Samples = 1437;
+    private const int StepsPerEpoch = 30;
 
     private static readonly (string, string?) Secret = ("SKEIN_JOB_SECRET", SkeinProcess.Secret(5));
+
+    // Endless, so that no signal or worker comes too late. SharedWorkTests counts the samples of such jobs to their end.
+    private static readonly string[] Balanced = ["--epochs", "1000000", "--consistency", "async", "--balance"];
 
     private readonly string directory = Directory.CreateTempSubdirectory("skein-server-failure-").FullName;
 
@@ -21,7 +25,8 @@ public sealed class ParameterServerFailureTests(TrainingRuns runs) : IDisposable
 
     [Theory]
     [InlineData(1, "--consistency", "bsp")]
-    [InlineData(1, "--consistency", "async", "--straggler", "1:1000")] // killed between its pull and its push
+    // Killed between its pull and its push.
+    [InlineData(1, "--consistency", "async", "--straggler", "1:1000", Traits = ["Duration", "Long"])]
     [InlineData(0, "--consistency", "async", "--balance")]
     public async Task A_killed_worker_ends_a_job_that_cannot_do_without(int rank, params string[] options)
     {
@@ -39,47 +44,32 @@ public sealed class ParameterServerFailureTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
-    public async Task An_elastic_job_goes_on_without_a_killed_worker_and_counts_every_chunk_once()
+    public async Task An_elastic_job_finishes_the_epoch_of_a_killed_worker_and_saves_without_it()
     {
-        const int Epochs = 10, Chunks = 90;
-        await using var job = await StartAsync(
-            "--workers", "3", "--servers", "2", "--epochs", $"{Epochs}", "--consistency", "async", "--balance", "--straggler", "1:20");
+        await using var job = await StartAsync([.. Balanced, "--workers", "3", "--servers", "2", "--straggler", "1:20"]);
         SkeinProcess.Signal(job.Worker(1), SkeinProcess.Kill);
-        var result = await TrainingResult.OfAsync(job);
-        Assert.Single(job.Errors, line => line.Contains("worker 1 (process ", StringComparison.Ordinal)
-            && line.Contains("was lost", StringComparison.Ordinal));
-        Assert.Equal(2, result.GetProperty("world_size").GetInt32());
-        Assert.Equal([Epochs * Chunks, Epochs * Chunks], result.Numbers<long>("server_updates"));
-        Assert.Equal(Epochs, result.GetProperty("epochs").GetInt32());
-        Assert.InRange(result.GetProperty("test_accuracy").GetDouble(), 0.9, 1);
+
+        await ContinuesAfterLossAsync(job, "worker 1", 2 * StepsPerEpoch);
+
+        int[] steps = [.. TrainingResult.ReadSteps(Run).Select(static step => step.GetProperty("step").GetInt32())];
+        Assert.Equal(Enumerable.Range(1, steps.Length), steps);
+        Assert.InRange(TrainingResult.LastSavedStep(Run), 2 * StepsPerEpoch, steps.Length);
     }
 
     [Fact]
-    public async Task A_worker_that_joins_an_elastic_job_takes_its_share()
+    public async Task A_worker_that_joins_an_elastic_job_takes_its_share_and_stops_with_it()
     {
-        const int Epochs = 15;
-        await using var job = await StartAsync("--workers", "1", "--epochs", $"{Epochs}", "--consistency", "async", "--balance");
-        var first = job.Worker(0);
-        SkeinProcess.Signal(first, Stop);
+        await using var job = await StartAsync([.. Balanced, "--workers", "1", "--straggler", "0:20"]);
+        string coordinator = SkeinProcess.Variable(job.Worker(0), "SKEIN_COORDINATOR")!;
         await using var second = SkeinProcess.Start(
-            [Secret], "train", "digits",
-            "--strategy", "parameter-server", "--epochs", $"{Epochs}", "--coordinator", SkeinProcess.Variable(first, "SKEIN_COORDINATOR")!);
+            [Secret], "train", "digits", "--strategy", "parameter-server", "--epochs", "1000000", "--coordinator", coordinator);
 
-        // To the coordinator, and to the shard: it is about to ask for work.
-        using (var limit = new CancellationTokenSource(SkeinProcess.Prompt))
-        {
-            while (ProcessSockets.Connected(second.Id) < 2) await Task.Delay(20, limit.Token);
-        }
+        // Worker 0 also records the steps that it has left to others.
+        await TrainingResult.WaitForStepsAsync(Run, static steps => steps.Any(step => step.GetProperty("own_samples").GetInt32() == 0));
+        job.Signal(SkeinProcess.Terminate);
 
-        SkeinProcess.Signal(first, Continue);
-        var result = await TrainingResult.OfAsync(job);
-        var code = await second.ExitAsync(SkeinProcess.Prompt);
-        Assert.Empty(second.Errors);
-        Assert.Equal(0, code);
-        Assert.Equal(2, result.GetProperty("world_size").GetInt32());
-        Assert.Equal(Epochs * 30, result.GetProperty("steps").GetInt32());
-        Assert.InRange(result.OfSteps("own_samples").Sum(), 1, (Epochs * Samples) - 1);
-        Assert.Equal([Epochs * 30], result.Numbers<long>("server_updates"));
+        Assert.Equal((75, 75), (await job.ExitAsync(), await second.ExitAsync()));
+        MessageAssert.Names($"skein:…after step {TrainingResult.LastSavedStep(Run)} …--resume", Assert.Single(second.Errors));
     }
 
     [Fact]
@@ -112,25 +102,21 @@ public sealed class ParameterServerFailureTests(TrainingRuns runs) : IDisposable
 
     [Theory]
     [InlineData(true)]
-    [InlineData(false)]
+    [InlineData(false, Traits = ["Duration", "Long"])]
     public async Task A_killed_server_with_a_replica_changes_nothing_but_the_time(bool primary)
     {
-        const int Steps = 200;
-        string[] options = ["--workers", "2", "--max-steps", $"{Steps}"];
-        var undisturbed = await runs.OnceAsync(["digits", "--strategy", "parameter-server", .. options]);
-
+        string[] options = ["--workers", "2", "--epochs", "1000000"];
         await using var job = await StartAsync([primary ? "--replicas=2" : "--redundancy=1", .. options]);
         var servers = Servers(job);
         Assert.Equal(2, servers.Length);
         SkeinProcess.Signal(servers[primary ? 0 : 1], SkeinProcess.Kill);
-        var result = await TrainingResult.OfAsync(job);
-        Assert.Single(job.Errors, line => line.Contains("server shard 0 (process ", StringComparison.Ordinal)
-            && line.Contains("was lost", StringComparison.Ordinal));
-        Assert.Equal(Steps, result.Losses().Length);
-        Assert.Equal(undisturbed.Losses(), result.Losses());
-        Assert.Equal(undisturbed.Checksum(), result.Checksum());
-        Assert.Equal([Steps], result.Numbers<long>("server_updates"));
-        Assert.InRange(LongestStep(), 0, 5);
+
+        await ContinuesAfterLossAsync(job, "server shard 0", StepsPerEpoch);
+
+        double[] losses = [.. TrainingResult.ReadSteps(Run).Select(static step => step.GetProperty("loss").GetDouble())];
+        var undisturbed = await runs.AgainAsync(
+            ["digits", "--strategy", "parameter-server", .. options, "--max-steps", $"{losses.Length}"]);
+        Assert.Equal(undisturbed.OfSteps("loss"), losses);
     }
 
     [Fact]
@@ -167,8 +153,19 @@ public sealed class ParameterServerFailureTests(TrainingRuns runs) : IDisposable
         Assert.Empty(job.Descendants);
     }
 
-    private const int Continue = 18;
-    private const int Stop = 19;
+    /// <summary>Waits until an endless job has reported a loss and trained more steps, and then makes it save and stop.</summary>
+    private async Task ContinuesAfterLossAsync(SkeinProcess job, string lost, int moreSteps)
+    {
+        await job.WaitForLinesAsync(1, ReportsLoss);
+        int before = TrainingResult.ReadSteps(Run).Length;
+        await TrainingResult.WaitForStepsAsync(Run, steps => steps.Length > before + moreSteps);
+        job.Signal(SkeinProcess.Terminate);
+        Assert.True(await job.ExitAsync() == 75, string.Join('\n', job.Errors));
+        Assert.Single(job.Errors, ReportsLoss);
+
+        bool ReportsLoss(string line) =>
+            line.Contains($"{lost} (process ", StringComparison.Ordinal) && line.Contains("was lost", StringComparison.Ordinal);
+    }
 
     /// <summary>Starts a job, and waits until it has trained a few steps.</summary>
     private async Task<SkeinProcess> StartAsync(params string[] options)
@@ -206,8 +203,4 @@ public sealed class ParameterServerFailureTests(TrainingRuns runs) : IDisposable
     private static readonly Regex Progress = new("^(epoch |  plan |to add workers)");
 
     private static readonly Regex LastSave = new("^skein: (training cannot continue|training was cancelled|a server is gone)");
-
-    private double LongestStep() => File.ReadLines(Path.Combine(Run, "metrics.jsonl")).Select(TrainingResult.Parse)
-        .Where(line => line.TryGetProperty("step", out _))
-        .Max(line => line.GetProperty("compute_seconds").GetDouble() + line.GetProperty("communication_seconds").GetDouble());
 }

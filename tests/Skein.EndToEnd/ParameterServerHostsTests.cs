@@ -11,6 +11,7 @@ public sealed class ParameterServerHostsTests(TrainingRuns runs) : IDisposable
     public void Dispose() => Directory.Delete(directory, recursive: true);
 
     [Fact]
+    [Trait("Workers", "Cold")]
     public async Task Parts_on_hosts_of_their_own_train_as_one_job_does()
     {
         await using var coordinator = SkeinProcess.Start(
@@ -50,6 +51,7 @@ public sealed class ParameterServerHostsTests(TrainingRuns runs) : IDisposable
     [InlineData("coordinate")]
     [InlineData("serve")]
     [Trait("Platform", "Linux")]
+    [Trait("Workers", "Cold")]
     public async Task An_interrupted_part_ends_with_130(string part)
     {
         await using var coordinator = SkeinProcess.Start([Secret], "parameter-server", "coordinate");
@@ -63,7 +65,6 @@ public sealed class ParameterServerHostsTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
-    [Trait("Workers", "Warm")]
     public async Task Training_resumes_with_the_parameters_of_the_checkpoint()
     {
         var checkpoints = Path.Combine(directory, "checkpoints");

@@ -7,6 +7,7 @@ namespace Skein.EndToEnd;
 /// <summary>After every way to end, <c>skein recorder</c> tells what each rank did, and who was missing where.</summary>
 [Trait("Part", "faults")]
 [Trait("Platform", "Linux")]
+[Trait("Workers", "Cold")]
 public sealed class RecorderTests : IDisposable
 {
     private static readonly string Worker = Path.Combine(AppContext.BaseDirectory, "Skein.TestWorker.dll");

@@ -14,7 +14,6 @@ public sealed class RunDirectoryTests : IDisposable
     [Theory]
     [InlineData("1")]
     [InlineData("2")]
-    [Trait("Workers", "Warm")]
     public async Task What_an_earlier_run_has_left_is_gone_when_the_next_begins(string workers)
     {
         string[] gone = ["model.safetensors", "rank-2.metrics.jsonl", "rank-2.recorder", "events.out.tfevents.1"];
@@ -36,6 +35,7 @@ public sealed class RunDirectoryTests : IDisposable
     [InlineData("1")]
     [InlineData("2")]
     [Trait("Platform", "Linux")]
+    [Trait("Workers", "Cold")]
     public async Task A_run_directory_is_one_jobs_until_that_is_dead(string workers)
     {
         await using SkeinProcess first = SkeinProcess.Start(

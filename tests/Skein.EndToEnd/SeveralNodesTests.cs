@@ -7,6 +7,7 @@ namespace Skein.EndToEnd;
 /// <summary>Two launchers on this machine, as if on two.</summary>
 [Trait("Part", "clusters")]
 [Trait("Platform", "Unix")]
+[Trait("Workers", "Cold")]
 public sealed class SeveralNodesTests
 {
     private static readonly (string, string?)[] Secret = [("SKEIN_JOB_SECRET", SkeinProcess.Secret(1)), ("SKEIN_TIMEOUT_SECONDS", "30")];

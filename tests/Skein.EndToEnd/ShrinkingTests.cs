@@ -5,7 +5,6 @@ namespace Skein.EndToEnd;
 
 /// <summary>Quantization and pruning through the commands.</summary>
 [Trait("Part", "tasks")]
-[Trait("Workers", "Warm")]
 [Trait("Platform", "x64")]
 public sealed class ShrinkingTests(TrainingRuns runs) : IDisposable
 {

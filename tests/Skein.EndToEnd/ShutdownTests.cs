@@ -6,6 +6,7 @@ namespace Skein.EndToEnd;
 /// <summary>Jobs that get several signals, as when their machine shuts down.</summary>
 [Trait("Part", "faults")]
 [Trait("Platform", "Unix")]
+[Trait("Workers", "Cold")]
 public sealed class ShutdownTests(TrainingRuns runs) : IDisposable
 {
     private const int HangUp = 1;

@@ -7,7 +7,7 @@ using Skein.Core.Platform;
 namespace Skein.EndToEnd;
 
 /// <summary>A <c>skein</c> command that runs as a process of its own, with all that it says.</summary>
-/// <remarks>In a test with the trait <c>Workers=Warm</c>, the process is a stand-in: see <see cref="StandInServer"/>.</remarks>
+/// <remarks>Unless the test has the trait <c>Workers=Cold</c>, the process is a stand-in: see <see cref="StandInServer"/>.</remarks>
 internal sealed class SkeinProcess : IAsyncDisposable
 {
     public const int Interrupt = 2;
@@ -29,7 +29,9 @@ internal sealed class SkeinProcess : IAsyncDisposable
         start.RedirectStandardOutput = true;
         start.RedirectStandardError = true;
         start.Environment[Mark] = mark;
+        start.Environment[ProcessClaims.TestVariable] = ProcessClaims.CurrentTest;
         process = Process.Start(start)!;
+        ProcessClaims.Claim(process.Id, ProcessClaims.CurrentTest);
         process.OutputDataReceived += (_, line) => Add(output, line.Data);
         process.ErrorDataReceived += (_, line) => Add(errors, line.Data);
         process.BeginOutputReadLine();
@@ -39,10 +41,16 @@ internal sealed class SkeinProcess : IAsyncDisposable
     /// <summary>The limit for a reaction to a signal or a failure: far below a job's timeout, and ample on a busy machine.</summary>
     public static TimeSpan Prompt { get; } = TimeSpan.FromSeconds(60);
 
+    /// <summary>
+    /// The timeout of elastic jobs, which gives their heartbeats the longest allowance. By default, a worker that stalls for half a second
+    /// counts as lost. A killed one is noticed at once either way.
+    /// </summary>
+    public static TimeSpan ElasticTimeout { get; } = TimeSpan.FromSeconds(1500);
+
     public static string Program { get; } = Path.Combine(AppContext.BaseDirectory, "Skein.Cli.dll");
 
     /// <summary>The command line that starts <c>skein</c> in the current test.</summary>
-    public static string[] Command => WarmWorkers.AreRequested && StandInServer.IsSupported ? [StandInServer.Script] : ["dotnet", Program];
+    public static string[] Command => WarmWorkers.AreAllowed && StandInServer.IsSupported ? [StandInServer.Script] : ["dotnet", Program];
 
     public int Id => process.Id;
 
@@ -74,6 +82,11 @@ internal sealed class SkeinProcess : IAsyncDisposable
     {
         var start = new ProcessStartInfo(program, arguments) { WorkingDirectory = folder };
         Prepare(start);
+        if (arguments.Contains("--elastic") || arguments.Contains("--redundancy"))
+        {
+            start.Environment["SKEIN_TIMEOUT_SECONDS"] = $"{ElasticTimeout.TotalSeconds}";
+        }
+
         foreach (var (name, value) in environment) start.Environment[name] = value;
         return new SkeinProcess(start);
     }

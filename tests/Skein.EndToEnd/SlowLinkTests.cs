@@ -23,7 +23,7 @@ public sealed class SlowLinkTests : IDisposable
         Assert.InRange(job.GetProperty("bytes_sent_per_worker").GetDouble(), 0, 150 * 38_440 / 2.0);
         Assert.InRange(job.GetProperty("test_accuracy").GetDouble(), 0.85, 1);
         Assert.Equal(job.Checksum(), await ReplayAsync());
-        await using SkeinProcess byHand = SkeinProcess.StartWarm(
+        await using SkeinProcess byHand = SkeinProcess.Start(
             ["train", "digits", "--workers", "2", "--max-steps", "2", "--run-dir", $"{Run}-by-hand", "--json", .. chosen.Split(' ')]);
         Assert.Equal(chosen.Split(' ')[1], (await TrainingResult.OfAsync(byHand)).GetProperty("strategy").GetString());
     }
@@ -32,7 +32,8 @@ public sealed class SlowLinkTests : IDisposable
     public async Task Three_ranks_that_overlap_their_buckets_are_replayed_bit_for_bit()
     {
         string text = Repository.PathOf("README.md");
-        JsonElement job = await LaunchAsync(3, "10Gbit", "language-model", "--text", text, "--strategy", "ddp", "--max-steps", "3");
+        JsonElement job = await LaunchAsync(
+            3, "10Gbit", "language-model", "--text", text, "--context", "8", "--strategy", "ddp", "--max-steps", "3");
 
         Assert.Equal(job.Checksum(), await ReplayAsync());
     }
@@ -56,7 +57,7 @@ public sealed class SlowLinkTests : IDisposable
 
     private async Task<string?> ReplayAsync()
     {
-        await using SkeinProcess replay = SkeinProcess.StartWarm("replay", Run, "--json");
+        await using SkeinProcess replay = SkeinProcess.Start("replay", Run, "--json");
         return (await TrainingResult.OfAsync(replay)).Checksum();
     }
 }

@@ -5,6 +5,7 @@ namespace Skein.EndToEnd;
 /// <summary>Jobs that a real Slurm starts: a cluster of two nodes for each test, in namespaces of its own.</summary>
 [Trait("Part", "clusters")]
 [Trait("Platform", "Linux")]
+[Trait("Workers", "Cold")]
 public sealed class SlurmTests(TrainingRuns runs) : IDisposable
 {
     private static readonly TimeSpan Limit = TimeSpan.FromSeconds(100);

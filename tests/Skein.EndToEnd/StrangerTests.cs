@@ -8,6 +8,7 @@ namespace Skein.EndToEnd;
 /// <summary>Clients that do not belong to a running job, at every port that its processes listen at.</summary>
 [Trait("Part", "faults")]
 [Trait("Platform", "Linux")]
+[Trait("Workers", "Cold")]
 public sealed class StrangerTests : IDisposable
 {
     private const long Mebibyte = 1 << 20;
@@ -44,6 +45,7 @@ public sealed class StrangerTests : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Many_strangers_leave_no_memory_behind_in_a_rank()
     {
         const int Warming = 5_000, Flood = 15_000;

@@ -5,6 +5,7 @@ namespace Skein.EndToEnd;
 /// <summary><c>skein submit slurm</c> and <c>skein jobs</c> on a real Slurm with two nodes.</summary>
 [Trait("Part", "clusters")]
 [Trait("Platform", "Linux")]
+[Trait("Workers", "Cold")]
 public sealed class SubmitSlurmTests
 {
     /// <summary>Set <c>SLURM_TEST_REQUEUES=10</c> for the long form of the test.</summary>

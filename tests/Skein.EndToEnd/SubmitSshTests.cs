@@ -6,29 +6,44 @@ namespace Skein.EndToEnd;
 /// <summary><c>skein submit ssh</c> and <c>skein jobs</c> with real OpenSSH servers on two hosts.</summary>
 [Trait("Part", "clusters")]
 [Trait("Platform", "Linux")]
+[Trait("Workers", "Cold")]
 public sealed class SubmitSshTests
 {
     private const string Waits = "trap ': >terminated-$HOST_NAME; exit 75' TERM; echo waiting; sleep 3600 & wait";
 
     private static readonly string[] Submit = ["submit", "ssh", "--hosts", "hosts", "--grace", "200", "--connection-timeout", "200"];
 
-    // One test, because copying the tool to the hosts costs more than any of its steps.
+    // Few tests, because copying the tool to the hosts costs more than any of their steps.
     [Fact]
-    public async Task Jobs_run_on_two_hosts_and_leave_no_process_however_they_end()
+    public async Task Jobs_run_on_two_hosts_and_leave_no_process_when_they_are_cancelled_or_killed()
     {
-        await using TestCluster cluster = await TestCluster.StartAsync(
-            "ssh-hosts.sh", ["/usr/sbin/sshd", "/usr/bin/ssh", "/usr/bin/ssh-keygen"], ("HOST_PACKAGES", PackageFeed.LibTorchCache));
+        await using TestCluster cluster = await StartClusterAsync();
+
         await AnUnreachableHostChangesNothingAsync(cluster);
-        await File.WriteAllTextAsync(
-            Path.Combine(cluster.Work, "hosts"), "h1\nroot@10.98.0.2:2222\n", TestContext.Current.CancellationToken);
+        await ListBothHostsAsync(cluster);
         await TrainsAsync(cluster);
-        await ParallelTrialsUseBothHostsAsync(cluster);
         await CopiesOnlyTheNewProgramAndPassesArgumentsAsDataAsync(cluster);
         await SigtermReachesTheRanksAsync(cluster, SkeinProcess.Terminate);
         await SigtermReachesTheRanksAsync(cluster, SkeinProcess.Kill);
+    }
+
+    [Fact]
+    [Trait("Duration", "Long")]
+    public async Task Trials_share_the_hosts_and_detached_or_cut_off_jobs_leave_no_process()
+    {
+        await using TestCluster cluster = await StartClusterAsync();
+
+        await ListBothHostsAsync(cluster);
+        await ParallelTrialsUseBothHostsAsync(cluster);
         await ADetachedJobRunsUntilItIsCancelledAsync(cluster);
         await ASilentConnectionStopsTheJobAsync(cluster);
     }
+
+    private static Task<TestCluster> StartClusterAsync() => TestCluster.StartAsync(
+        "ssh-hosts.sh", ["/usr/sbin/sshd", "/usr/bin/ssh", "/usr/bin/ssh-keygen"], ("HOST_PACKAGES", PackageFeed.LibTorchCache));
+
+    private static Task ListBothHostsAsync(TestCluster cluster) =>
+        File.WriteAllTextAsync(Path.Combine(cluster.Work, "hosts"), "h1\nroot@10.98.0.2:2222\n");
 
     private static async Task AnUnreachableHostChangesNothingAsync(TestCluster cluster)
     {

@@ -10,6 +10,7 @@ using Skein.TestKit;
 namespace Skein.EndToEnd;
 
 /// <summary>Ranks and servers hand on what they measure while they train.</summary>
+[Trait("Workers", "Cold")]
 public sealed class TelemetryTests(TrainingRuns runs) : IDisposable
 {
     private readonly string directory = Directory.CreateTempSubdirectory("skein-telemetry-").FullName;

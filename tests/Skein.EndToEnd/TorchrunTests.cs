@@ -6,6 +6,7 @@ namespace Skein.EndToEnd;
 
 /// <summary>Ranks in the environment that torchrun gives them, while its own store holds their port.</summary>
 [Trait("Part", "clusters")]
+[Trait("Workers", "Cold")]
 public sealed class TorchrunTests : IDisposable
 {
     private static readonly string Worker = Path.Combine(AppContext.BaseDirectory, "Skein.TestWorker.dll");

@@ -4,6 +4,7 @@ using Skein.Hosting.Observability;
 namespace Skein.EndToEnd;
 
 /// <summary>One picture of all ranks, what it says of the steps, and what ranks were in when nothing moved.</summary>
+[Trait("Workers", "Cold")]
 public sealed class TraceTests : IDisposable
 {
     private readonly string directory = Directory.CreateTempSubdirectory("skein-trace-").FullName;

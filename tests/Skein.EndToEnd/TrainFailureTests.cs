@@ -8,6 +8,7 @@ namespace Skein.EndToEnd;
 
 /// <summary>What goes wrong while training ends in an error on every side, and leaves nothing behind.</summary>
 [Trait("Part", "faults")]
+[Trait("Workers", "Cold")]
 public sealed class TrainFailureTests(TrainingRuns runs) : IDisposable
 {
     private const int Continue = 18;

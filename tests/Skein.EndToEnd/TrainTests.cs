@@ -75,7 +75,7 @@ public sealed class TrainTests(TrainingRuns runs) : IDisposable
         await using var job = SkeinProcess.Start(
             [
                 "launch",
-                "-n", "2", "--run-dir", directory, "--", "dotnet", SkeinProcess.Program, "train", .. TrainingRuns.FiftyOfDigits, "--json"]);
+                "-n", "2", "--run-dir", directory, "--", .. SkeinProcess.Command, "train", .. TrainingRuns.FiftyOfDigits, "--json"]);
         Assert.Equal(0, await job.ExitAsync());
         var line = Assert.Single(job.Output);
         Assert.StartsWith("[0] {", line, StringComparison.Ordinal);
@@ -89,7 +89,7 @@ public sealed class TrainTests(TrainingRuns runs) : IDisposable
         var fast = await runs.OnceAsync([.. training, "--workers", "2", "--transport", "tcp"]);
         await using var job = SkeinProcess.Start(
             ["launch", "-n", "2", "--emulate-bandwidth", "10Mbit", "--emulate-latency", "5ms", "--run-dir", directory, "--",
-                "dotnet", SkeinProcess.Program, "train", .. training, "--json"]);
+                .. SkeinProcess.Command, "train", .. training, "--json"]);
         Assert.Equal(0, await job.ExitAsync());
         Assert.Equal(fast.Checksum(), TrainingResult.Parse(job.Output[^1][4..]).Checksum());
     }

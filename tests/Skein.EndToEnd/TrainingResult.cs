@@ -36,6 +36,21 @@ internal static class TrainingResult
         while (!File.Exists(metrics) || new FileInfo(metrics).Length == 0) await Task.Delay(20, limit.Token);
     }
 
+    /// <summary>The steps that rank 0 of a job has recorded so far.</summary>
+    public static JsonElement[] ReadSteps(string run)
+    {
+        // A running job may be in the middle of the last line.
+        string[] lines = File.ReadAllText(Path.Combine(run, "metrics.jsonl")).Split('\n')[..^1];
+        return [.. lines.Select(Parse).Where(static line => line.TryGetProperty("loss", out _) && line.TryGetProperty("step", out _))];
+    }
+
+    /// <summary>Waits until the recorded steps of a running job satisfy the condition.</summary>
+    public static async Task WaitForStepsAsync(string run, Func<JsonElement[], bool> condition)
+    {
+        using var limit = new CancellationTokenSource(TimeSpan.FromMinutes(2));
+        while (!condition(ReadSteps(run))) await Task.Delay(200, limit.Token);
+    }
+
     /// <summary>The step of the newest complete checkpoint in a run directory.</summary>
     public static long LastSavedStep(string run) => Checkpoint.CompletedSteps(new FolderStorage(Path.Combine(run, "checkpoints"))).Max();
 

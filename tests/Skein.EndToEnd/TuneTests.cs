@@ -18,6 +18,7 @@ public sealed class TuneTests : IDisposable
 
     [Fact]
     [Trait("Platform", "Linux")]
+    [Trait("Workers", "Cold")]
     public async Task A_killed_tuner_leaves_no_trial_running_and_resumes_without_repeating_finished_ones()
     {
         // The second trial never ends by itself.
@@ -46,6 +47,7 @@ public sealed class TuneTests : IDisposable
 
     [Fact]
     [Trait("Platform", "Unix")]
+    [Trait("Workers", "Cold")]
     public async Task A_local_trial_outlasts_signals_and_a_full_disk()
     {
         const string Faults = """
@@ -77,7 +79,6 @@ public sealed class TuneTests : IDisposable
     }
 
     [Fact]
-    [Trait("Workers", "Warm")]
     public async Task A_promoted_trial_of_two_ranks_equals_an_uninterrupted_run()
     {
         await using var tuner = SkeinProcess.Start(

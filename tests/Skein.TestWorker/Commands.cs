@@ -54,6 +54,15 @@ internal static class Commands
         // It also drops a line that repeats the last one.
         SetStaticField(Type.GetType("Skein.Hosting.WorkerOutput, Skein.Hosting", throwOnError: true)!, "lastShown", Array.Empty<byte>());
         ReloadInjectedFaults();
+        ForgetHeartbeats();
+    }
+
+    // The others wait less for a process whose earlier heartbeats were regular.
+    private static void ForgetHeartbeats()
+    {
+        Type punctuality = Type.GetType("Skein.Collectives.Rendezvous.Punctuality, Skein.Collectives", throwOnError: true)!;
+        object histories = punctuality.GetField("ByClock", BindingFlags.NonPublic | BindingFlags.Static)!.GetValue(null)!;
+        histories.GetType().GetMethod("Clear")!.Invoke(histories, null);
     }
 
     private static void ReloadInjectedFaults()

@@ -40,18 +40,13 @@ internal static class Scenarios
     [DllImport("libc", EntryPoint = "abort")]
     private static extern void AbortProcess();
 
-    /// <summary>block-pool TASKS: all-reduces on this thread while that many tasks block threads of the pool for two seconds.</summary>
+    /// <summary>block-pool TASKS: all-reduces after that many tasks have blocked threads of the pool for 12 seconds.</summary>
     private static void BlockPool(ProcessGroup group, string[] arguments)
     {
         Task[] blocking = [.. Enumerable.Range(0, int.Parse(arguments[0], CultureInfo.InvariantCulture)).Select(static _ =>
-            Task.Run(static () => Thread.Sleep(2000)))];
-        float[] isBlocked = new float[1];
-        do
-        {
-            isBlocked[0] = blocking.All(static one => one.IsCompleted) ? 0 : 1;
-            group.AllReduce(isBlocked.AsSpan());
-        }
-        while (isBlocked[0] > 0);
+            Task.Run(static () => Thread.Sleep(TimeSpan.FromSeconds(12))))];
+        Task.WaitAll(blocking);
+        group.AllReduce(new float[1].AsSpan());
         Console.WriteLine("checked");
     }
 

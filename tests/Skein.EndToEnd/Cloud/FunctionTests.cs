@@ -9,6 +9,7 @@ namespace Skein.EndToEnd.Cloud;
 
 /// <summary>Local SGD on real <c>skein function</c> processes ends with the bits of the same job on worker processes.</summary>
 [Trait("Part", "clusters")]
+[Trait("Workers", "Cold")]
 public sealed class FunctionTests(TrainingRuns runs) : IDisposable
 {
     private static readonly (string, string?) Secret = ("SKEIN_JOB_SECRET", SkeinProcess.Secret(43));

@@ -9,6 +9,7 @@ namespace Skein.EndToEnd.Cloud;
 /// <summary>Run directories in a bucket of a real server. Every process has its own temporary folder, as on a fresh machine.</summary>
 [Trait("Part", "clusters")]
 [Trait("Platform", "Unix")]
+[Trait("Workers", "Cold")]
 public sealed class RemoteRunTests : IDisposable
 {
     private const string Run = $"s3://{S3Server.Bucket}/runs/a";

@@ -10,7 +10,10 @@ namespace Skein.EndToEnd.Compatibility;
 /// <summary>Jobs of several processes resume from the files of each release, and end as that release's did.</summary>
 public sealed class ReleasedRunTests
 {
-    public static TheoryData<string> Jobs => [.. ReleaseScenario.With("processes")];
+    // Its workload generates and scores many ratings, whatever the number of steps.
+    private const string LongJob = "3c5282c/server-tables";
+
+    public static TheoryData<string> Jobs => [.. ReleaseScenario.With("processes").Except([LongJob])];
 
     public static TheoryData<string> Federations => [.. ReleaseScenario.With("coordinator")];
 
@@ -18,7 +21,7 @@ public sealed class ReleasedRunTests
 
     [Theory]
     [MemberData(nameof(Jobs))]
-    [Trait("Workers", "Warm")]
+    [InlineData(LongJob, Traits = ["Duration", "Long"])]
     public async Task Jobs_print_the_released_fields_and_values(string name)
     {
         using var scenario = new ReleaseScenario(name);
@@ -33,6 +36,7 @@ public sealed class ReleasedRunTests
 
     [Theory]
     [MemberData(nameof(Dashboards))]
+    [Trait("Workers", "Cold")]
     public async Task The_dashboard_prints_the_released_fields(string name)
     {
         using var scenario = new ReleaseScenario(name);
@@ -44,7 +48,6 @@ public sealed class ReleasedRunTests
 
     [Theory]
     [MemberData(nameof(Federations))]
-    [Trait("Workers", "Warm")]
     public async Task A_coordinator_and_its_devices_resume_from_released_state(string name)
     {
         using var scenario = new ReleaseScenario(name);

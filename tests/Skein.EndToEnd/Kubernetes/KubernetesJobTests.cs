@@ -12,6 +12,7 @@ namespace Skein.EndToEnd;
 [Collection(nameof(KubernetesTestCluster))]
 [Trait("Part", "clusters")]
 [Trait("Platform", "Linux")]
+[Trait("Workers", "Cold")]
 public sealed class KubernetesJobTests(KubernetesTestCluster cluster) : IAsyncLifetime
 {
     private static readonly TimeSpan Patience = TimeSpan.FromMinutes(5);

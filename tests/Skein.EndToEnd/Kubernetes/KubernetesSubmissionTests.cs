@@ -12,6 +12,7 @@ namespace Skein.EndToEnd;
 [Collection(nameof(KubernetesTestCluster))]
 [Trait("Part", "clusters")]
 [Trait("Platform", "Linux")]
+[Trait("Workers", "Cold")]
 public sealed class KubernetesSubmissionTests(KubernetesTestCluster cluster)
 {
     private static readonly ClusterJob Job = new() { Name = "job", Program = "true" };

@@ -23,6 +23,7 @@ public sealed class InstalledToolTests(PackageFeed feed) : IClassFixture<Install
     public Task The_training_benchmark_does_its_work() => feed.Scenarios.RunAsync(LongCommand);
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Concurrent_first_runs_download_LibTorch_once_from_the_users_source()
     {
         string source = feed.MakeFolder("libtorch-source"), file = $"{LibTorch}.{LibTorchVersion}.nupkg";

@@ -4,6 +4,7 @@ using Skein.Training.LibTorch;
 namespace Skein.EndToEnd.Platforms;
 
 /// <summary><c>SKEIN_LIBTORCH</c>, and <c>--device cuda</c> without a CUDA build.</summary>
+[Trait("Workers", "Cold")]
 public sealed class GivenLibTorchTests : IDisposable
 {
     private readonly string folder = Directory.CreateTempSubdirectory("skein-libtorch-").FullName;

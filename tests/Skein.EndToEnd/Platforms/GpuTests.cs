@@ -7,6 +7,7 @@ namespace Skein.EndToEnd.Platforms;
 
 /// <summary>The commands with <c>--device cuda</c>. Only <c>./test gpu</c> runs this class, on real or simulated GPUs.</summary>
 [Trait("Device", "Gpu")]
+[Trait("Workers", "Cold")]
 public sealed class GpuTests : IDisposable
 {
     // The kernels of a real GPU round differently from the CPU's, and some differ from run to run.

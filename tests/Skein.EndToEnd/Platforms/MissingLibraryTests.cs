@@ -6,6 +6,7 @@ namespace Skein.EndToEnd.Platforms;
 
 /// <summary>The command without LightGBM's native library, as on macOS.</summary>
 [Trait("Platform", "Linux")]
+[Trait("Workers", "Cold")]
 public sealed class MissingLibraryTests : IDisposable
 {
     private const string Train = "train line.csv --target y --run-dir run --json", Lacking = "rank1/Skein.Cli.dll";
@@ -84,6 +85,7 @@ public sealed class MissingLibraryTests : IDisposable
     [InlineData("--target sold --model trees")]
     [InlineData("--task forecast --target sold --time-column day --group-column shop --horizon 2")]
     [InlineData("--task recommend --user-column day --item-column sold")]
+    [Trait("Duration", "Long")]
     public async Task A_Mac_trains_with_Homebrews_library_and_exports_without_the_tracer(string task)
     {
         InstallInHomebrew(Directory.GetFiles(AppContext.BaseDirectory, "lib_lightgbm.so", SearchOption.AllDirectories)[0]);

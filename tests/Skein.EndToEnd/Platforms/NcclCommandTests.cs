@@ -5,6 +5,7 @@ namespace Skein.EndToEnd.Platforms;
 /// <summary>The commands that use NCCL, with a process for each GPU. Only <c>./test gpu</c> runs this class.</summary>
 [Trait("Device", "Gpu")]
 [Trait("Platform", "Linux")]
+[Trait("Workers", "Cold")]
 public sealed class NcclCommandTests : IDisposable
 {
     private readonly string folder;

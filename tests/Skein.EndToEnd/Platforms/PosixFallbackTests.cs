@@ -4,6 +4,7 @@ namespace Skein.EndToEnd.Platforms;
 
 /// <summary>The implementations that macOS takes, on Linux.</summary>
 [Trait("Platform", "Linux")]
+[Trait("Workers", "Cold")]
 public sealed class PosixFallbackTests : IDisposable
 {
     private const int User1 = 10;

@@ -59,7 +59,8 @@ internal sealed partial record WarmCommand(string[] Arguments, string Folder, Di
          | SKEIN_(DISPENSABLE|SERVER_SETTINGS|GRACE_SECONDS)
          | MALLOC_.* | DOTNET_TC_CallCountThreshold | DOTNET_ThreadPool_UnfairSemaphoreSpinLimit
          | SKEIN_(TEST_.*|JOB_.*|LAUNCH_ID|LAUNCHER_STORE|RUN_DIR|NOTICES_FILE|COORDINATOR|ELASTIC|CHAOS|DATA_VERSION)
-         | SKEIN_(TIMEOUT_SECONDS|TRANSPORT|ALGORITHM|EVENTS_FILE|STATUS_REPORTS) )$
+         | SKEIN_(TIMEOUT_SECONDS|TRANSPORT|ALGORITHM|EVENTS_FILE|STATUS_REPORTS)
+         | SKEIN_(EMULATE_.*|ENCRYPTION|REPLAY_OF|CHECKPOINT_.*|RESUME) )$
         """,
         RegexOptions.IgnorePatternWhitespace)]
     private static partial Regex VariableOfOneCommand();

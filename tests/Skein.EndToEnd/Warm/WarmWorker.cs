@@ -51,6 +51,7 @@ internal sealed class WarmWorker : IDisposable
     /// <summary>Returns the command's exit code, or the worker's if it dies. The caller limits the time, by killing the worker.</summary>
     public async Task<int> RunAsync(WarmCommand command, Stream output, Stream errors)
     {
+        ProcessClaims.Claim(process.Id, command.Variables.GetValueOrDefault(ProcessClaims.TestVariable));
         await process.StandardInput.WriteLineAsync(JsonSerializer.Serialize(command));
         int code = await RelayAsync(output, errors);
         bool endedCleanly = code is Succeeded or Refused or Diagnosed || (code == Failed && command.Role == WarmCommand.PlainRole);

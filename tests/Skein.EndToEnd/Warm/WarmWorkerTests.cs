@@ -13,7 +13,6 @@ public sealed class WarmWorkerTests : IDisposable
     public void Dispose() => Directory.Delete(directory, recursive: true);
 
     [Fact]
-    [Trait("Workers", "Warm")]
     public async Task A_launched_rank_runs_on_a_warm_worker_which_dies_with_its_stand_in()
     {
         Assert.SkipUnless(StandInServer.IsSupported, "needs Perl");

@@ -22,8 +22,9 @@ internal sealed class WarmWorkers : IDisposable
     /// <summary>Null on a system without stand-ins, which may also lack the server's Unix socket.</summary>
     public StandInServer? StandIns { get; }
 
-    /// <summary>Whether the current test has the trait <c>Workers=Warm</c>.</summary>
-    public static bool AreRequested => TestContext.Current.Test?.Traits.GetValueOrDefault("Workers")?.Contains("Warm") == true;
+    /// <summary>Whether a test is running that lacks the trait <c>Workers=Cold</c>.</summary>
+    public static bool AreAllowed =>
+        TestContext.Current.Test is { } test && test.Traits.GetValueOrDefault("Workers")?.Contains("Cold") != true;
 
     /// <summary>Runs the command as the ranks of a job without a launcher, and returns the output of rank 0.</summary>
     /// <exception cref="InvalidOperationException">A rank failed, or took too long.</exception>
@@ -72,6 +73,7 @@ internal sealed class WarmWorkers : IDisposable
         string[] arguments, Dictionary<string, string> variables)
     {
         foreach ((string name, string value) in WarmCommand.DefaultVariables) variables.TryAdd(name, value);
+        variables[ProcessClaims.TestVariable] = ProcessClaims.CurrentTest;
         var command = new WarmCommand(arguments, Environment.CurrentDirectory, variables);
         using var output = new MemoryStream();
         using var errors = new MemoryStream();
