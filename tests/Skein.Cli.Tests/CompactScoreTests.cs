@@ -57,7 +57,7 @@ public sealed class CompactScoreTests : IDisposable
 
     [Theory]
     [InlineData(Rare, "accuracy", "auc", "f1")]
-    [InlineData(Three, "accuracy")]
+    [InlineData(Three, "accuracy", Traits = ["Duration", "Long"])]
     [InlineData(Amount, "r2")]
     public async Task A_private_site_gets_a_noisy_score_whose_cost_its_own_account_confirms(string target, params string[] metrics)
     {

@@ -30,7 +30,7 @@ public sealed class FederatedAnomalyTests : IDisposable
     }
 
     [Theory]
-    [InlineData(false)]
+    [InlineData(false, Traits = ["Duration", "Long"])]
     [InlineData(true)]
     public async Task The_coordinator_pools_the_scores_of_its_devices_and_each_device_uses_its_own(bool isSecure)
     {

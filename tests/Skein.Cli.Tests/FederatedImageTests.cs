@@ -255,6 +255,7 @@ public sealed class FederatedImageTests : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Sites_measure_the_running_statistics_of_the_averaged_weights()
     {
         string[] folders = [WriteBytes("bright", images: 12), WriteBytes("dim", white: 120, images: 6)];

@@ -35,8 +35,8 @@ public sealed class FederatedMissedRunTests : IDisposable
 
     [Theory]
     [InlineData(true, false, false)]
-    [InlineData(false, false, false)]
-    [InlineData(false, true, true)]
+    [InlineData(false, false, false, Traits = ["Duration", "Long"])]
+    [InlineData(false, true, true, Traits = ["Duration", "Long"])]
     [InlineData(false, true, false)]
     [InlineData(false, false, true)]
     [Trait("Platform", "x64")]

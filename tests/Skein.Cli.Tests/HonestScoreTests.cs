@@ -1,5 +1,6 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
+using Skein.Cli.Tests.Faults;
 using Skein.Data;
 using Skein.Data.Prediction;
 
@@ -58,7 +59,7 @@ public sealed class HonestScoreTests : IDisposable
     {
         JobSpec job = Job with { Model = "linear", TimeColumn = "day", Folds = 3, Epochs = 4, CheckpointEvery = 1 };
         TrainSummary alone = await NewTaskTests.TrainAsync(job with { RunDirectory = Path.Combine(folder, "alone") });
-        TrainSummary shared = await NewTaskTests.TrainAsync(job with { Workers = 2 });
+        TrainSummary shared = await ThreadCluster.TrainAsync(job, workers: 2);
         job.Save(Path.Combine(folder, "job.json"));
         (int code, string[] output, string[] errors) =
             await InProcess.RunAsync("train", "--config", Path.Combine(folder, "job.json"), "--resume", "--json");

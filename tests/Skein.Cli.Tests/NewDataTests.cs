@@ -16,7 +16,7 @@ public sealed class NewDataTests : IDisposable
 
     [Theory]
     [InlineData("trees")]
-    [InlineData("auto")]
+    [InlineData("auto", Traits = ["Duration", "Long"])]
     public async Task A_device_predicts_with_trees_as_predict_does(string kind)
     {
         string data = Repository.PathOf("data/penguins.csv"), run = PathOf("run"), onnx = PathOf("model.onnx");

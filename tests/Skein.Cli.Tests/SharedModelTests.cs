@@ -31,7 +31,7 @@ public sealed partial class SharedModelTests : IDisposable
     public void Dispose() => federation.Dispose();
 
     [Theory]
-    [InlineData("trees", "sick")]
+    [InlineData("trees", "sick", Traits = ["Duration", "Long"])]
     [InlineData("trees", "cost")]
     [InlineData("mlp", "cost")]
     [InlineData("linear", "sick")]

@@ -39,10 +39,10 @@ public sealed class SitePrivacyTests : IDisposable
     }
 
     [Theory]
-    [InlineData("trees", 300)]
+    [InlineData("trees", 300, Traits = ["Duration", "Long"])]
     [InlineData("trees", 40)]
     [InlineData("linear", 300)]
-    [InlineData("linear", 40)]
+    [InlineData("linear", 40, Traits = ["Duration", "Long"])]
     [Trait("Tier", "Full")]
     public async Task The_coordinator_gets_no_name_and_no_figure_of_one_site(string model, int largest)
     {

@@ -32,7 +32,7 @@ public sealed class WeightAndMetricTests : IDisposable
     [InlineData("linear", null)]
     [InlineData("mlp", 2)]
     [InlineData("trees", 2)]
-    [InlineData("auto", null)]
+    [InlineData("auto", null, Traits = ["Duration", "Long"])]
     public async Task Models_learn_the_weighted_mean_and_predict_without_the_weights(string model, int? folds)
     {
         // The lines 10 x and -10 x with weights of 9 to 1 have the mean 8 x. Rows without weight have nonsense.

@@ -42,23 +42,26 @@ public sealed class FaultyGradientTests : IDisposable
     [InlineData("gossip", 3)]
     [InlineData("parameter-server --servers 1 --consistency bsp", 3)]
     [InlineData("parameter-server --servers 1 --consistency ssp:2", 3)]
-    public Task Further_strategies_are_judged(string strategy, int workers) => A_job_names_only_a_faulty_rank(strategy, workers);
+    public async Task Further_strategies_are_judged(string strategy, int workers)
+    {
+        await A_job_names_only_a_faulty_rank(strategy, workers, factor: 1);
+        await A_job_names_only_a_faulty_rank(strategy, workers, factor: 30);
+    }
 
     [Theory]
-    [InlineData("mesh --mesh dp=2,pp=2", 4)]
-    [InlineData("local-sgd --local-steps 4", 3)]
-    public async Task A_job_names_only_a_faulty_rank(string strategy, int workers)
+    [InlineData("mesh --mesh dp=2,pp=2", 4, 1, Traits = ["Duration", "Long"])]
+    [InlineData("mesh --mesh dp=2,pp=2", 4, 30)]
+    [InlineData("local-sgd --local-steps 4", 3, 1)]
+    [InlineData("local-sgd --local-steps 4", 3, 30)]
+    public async Task A_job_names_only_a_faulty_rank(string strategy, int workers, int factor)
     {
         var job = new JobSpec { Workload = CountedProblem.Shared.Name, RunDirectory = run, Epochs = 14, LearningRate = 0.0003 };
-        foreach (float factor in (float[])[1, 30])
-        {
-            await using var cluster = new ThreadCluster(new StrategyVariant(strategy).Configure(job), workers);
-            CountedProblem.Shared.GradientFactor = () => cluster.CurrentWorker == workers - 1 ? factor : 1;
+        await using var cluster = new ThreadCluster(new StrategyVariant(strategy).Configure(job), workers);
+        CountedProblem.Shared.GradientFactor = () => cluster.CurrentWorker == workers - 1 ? factor : 1;
 
-            Assert.All(await cluster.RunAsync(), Assert.Null);
+        Assert.All(await cluster.RunAsync(), Assert.Null);
 
-            Assert.Equal(factor == 1 ? [] : [workers - 1], FindNamedRanks());
-        }
+        Assert.Equal(factor == 1 ? [] : [workers - 1], FindNamedRanks());
     }
 
     [Theory]

@@ -38,7 +38,7 @@ public sealed class InterruptedWorkTests : IDisposable
     }
 
     private JobSpec CreateJob(string model) =>
-        new() { Workload = TaskSamples.Table(folder), Target = "label", Model = model, RunDirectory = Path.Combine(folder, "run") };
+        new() { Workload = TaskSamples.NoisyTable(folder), Target = "label", Model = model, RunDirectory = Path.Combine(folder, "run") };
 
     private async Task<TrainSummary> RunUndisturbedAsync(JobSpec job) =>
         (await new JobRunner().RunAsync(job with { RunDirectory = Path.Combine(folder, "undisturbed") })).Summary!;

@@ -42,6 +42,7 @@ public sealed class LongRunTests : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_week_of_accidents_ends_with_the_model_of_an_undisturbed_run()
     {
         var random = new Random(112);

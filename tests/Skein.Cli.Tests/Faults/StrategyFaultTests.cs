@@ -18,9 +18,15 @@ public sealed class StrategyFaultTests : IDisposable
     private readonly CountedProblem problem = CountedProblem.Shared;
     private readonly ConcurrentQueue<string> lines = [];
 
-    public static IEnumerable<TheoryDataRow<string>> Cells => FaultShare.Choose(FaultCell.All.Select(static cell => $"{cell}"), usually: 30)
-        .Union(EssentialCells)
-        .Select(static name => new TheoryDataRow<string>(name) { Label = name });
+    public static IEnumerable<TheoryDataRow<string>> Cells
+    {
+        get
+        {
+            string[] plain = [.. EssentialCells, .. CoveringCells];
+            IEnumerable<string> swept = FaultShare.Choose(FaultCell.All.Select(static cell => $"{cell}"), usually: 30).Except(plain);
+            return plain.Select(CreateRow).Concat(swept.Select(static name => CreateRow(name).WithTrait("Duration", "Long")));
+        }
+    }
 
     // Each is the only test of a mechanism.
     private static string[] EssentialCells =>
@@ -32,6 +38,21 @@ public sealed class StrategyFaultTests : IDisposable
         "KilledInElasticJob, plain: ddp",
         "KilledAtSigtermInElasticJob, int8: ddp",
         "KilledAtSigtermInElasticJob, plain: sharded --zero 3",
+    ];
+
+    // With these, every strategy and every fault occurs in plain CI.
+    private static string[] CoveringCells =>
+    [
+        "Sigterm, plain: single",
+        "Slow, plain: ddp --balance true (9,2,1)",
+        "Killed, plain: pipeline",
+        "Sigterm, plain: tensor",
+        "KilledInElasticJob, plain: local-sgd --local-steps 4",
+        "Sigterm, int8: local-sgd --local-steps 4 --outer diloco --fragments 2",
+        "KilledInElasticJob, plain: gossip",
+        "Killed, plain: gossip --gossip push",
+        "Sigterm, plain: parameter-server --servers 2 --consistency bsp",
+        "Killed, plain: parameter-server --servers 2 --consistency async",
     ];
 
     private string Run => Path.Combine(folder, "run");
@@ -72,6 +93,8 @@ public sealed class StrategyFaultTests : IDisposable
         AssertEachSampleOnce(cell, lostSteps, isCrash: !isComplete && !cell.HasSigterm);
         AssertModel(cell, undisturbedLoss);
     }
+
+    private static TheoryDataRow<string> CreateRow(string name) => new(name) { Label = name };
 
     private static void Print(string line) => TestContext.Current.TestOutputHelper?.WriteLine(line);
 

@@ -64,11 +64,11 @@ public sealed class SupervisedFitTests : IDisposable
 
     [Theory]
     [InlineData("--refit", "true", "--compression", "topk:0.001")]
-    [InlineData("--refit", "true", "--strategy", "local-sgd")]
+    [InlineData("--refit", "true", "--strategy", "local-sgd", Traits = ["Duration", "Long"])]
     [InlineData("--refit", "true", "--quantization-aware", "true")]
-    [InlineData("--folds", "2", "--compression", "topk:0.001")]
+    [InlineData("--folds", "2", "--compression", "topk:0.001", Traits = ["Duration", "Long"])]
     [InlineData("--folds", "2", "--strategy", "local-sgd")]
-    [InlineData("--folds", "2", "--quantization-aware", "true")]
+    [InlineData("--folds", "2", "--quantization-aware", "true", Traits = ["Duration", "Long"])]
     public async Task The_score_comes_from_the_training_that_the_options_describe(string scoring, string count, string option, string value)
     {
         JobSpec job = CreateJob("mlp", "plain", SmallRows).With(scoring, count);

@@ -76,6 +76,14 @@ internal sealed class ThreadCluster : IAsyncDisposable
     /// <summary>The last step that was completed.</summary>
     public long Steps => Interlocked.Read(ref steps);
 
+    /// <summary>Runs an undisturbed job, which must succeed.</summary>
+    public static async Task<TrainSummary> TrainAsync(JobSpec job, int workers)
+    {
+        await using var cluster = new ThreadCluster(job, workers);
+        Assert.All(await cluster.RunAsync(), Assert.Null);
+        return TrainSummary.Read(job.RunDirectory!)!;
+    }
+
     /// <summary>Runs the job until the workers that started it have ended. Returns how each ended; null if it succeeded.</summary>
     public async Task<Exception?[]> RunAsync()
     {

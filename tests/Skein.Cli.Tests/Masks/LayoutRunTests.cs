@@ -31,7 +31,7 @@ public sealed class LayoutRunTests : IDisposable
     [InlineData("coco")]
     public async Task A_segmenter_resumes_and_exports_with_the_split_and_names_of_its_tool(string tool)
     {
-        var job = new JobSpec { Workload = Data, Task = "segmentation", Epochs = 40 };
+        var job = new JobSpec { Workload = Data, Task = "segmentation", Epochs = 2 };
 
         TrainSummary summary = await ResumeAsync(job, isChanged => WriteMasks(tool, isChanged));
         JsonElement export = await NewTaskTests.JsonAsync("export", Run, "--output", Onnx);
@@ -39,9 +39,24 @@ public sealed class LayoutRunTests : IDisposable
         using var edge = EdgeSegmenter.Open(Onnx, threads: 1);
         Assert.Equal(["background", "crack"], edge.Labels);
         Assert.Equal(Images - Trained, export.GetProperty("rows").GetInt32());
+        Assert.Equal(summary.TestMetrics!["dice"], ReadExportedDice(export), 0.01);
+    }
+
+    [Theory]
+    [InlineData("voc", Traits = ["Duration", "Long"])]
+    [InlineData("roboflow", Traits = ["Duration", "Long"])]
+    [InlineData("coco")]
+    public async Task A_segmenter_and_its_export_learn_the_masks_of_a_tool(string tool)
+    {
+        WriteMasks(tool, false);
+
+        TrainSummary summary =
+            await NewTaskTests.TrainAsync(new() { Workload = Data, Task = "segmentation", Epochs = 40, RunDirectory = Run });
+        JsonElement export = await NewTaskTests.JsonAsync("export", Run, "--output", Onnx);
+
         double dice = summary.TestMetrics!["dice"];
         Assert.InRange(dice, 0.7, 1);
-        Assert.Equal(dice, export.GetProperty("metrics").GetProperty("export").GetProperty("dice").GetDouble(), 0.01);
+        Assert.Equal(dice, ReadExportedDice(export), 0.01);
     }
 
     [Theory]
@@ -111,6 +126,9 @@ public sealed class LayoutRunTests : IDisposable
     [Fact]
     public Task A_detector_resumes_only_with_its_validation_boxes() =>
         ResumeAsync(new() { Workload = Data, Task = "detection", ImageSize = 32, Epochs = 2 }, isChanged => WriteMasks("coco", isChanged));
+
+    private static double ReadExportedDice(JsonElement export) =>
+        export.GetProperty("metrics").GetProperty("export").GetProperty("dice").GetDouble();
 
     private static string NameSplit(int image) => image < Trained ? "train" : "valid";
 

@@ -33,17 +33,24 @@ public sealed class FederatedPlanTests : IDisposable
     [InlineData(null, "mlp", "fedadam")]
     [InlineData(PrivacyScope.Clients, "linear", "fednorm")]
     [InlineData(PrivacyScope.Samples, "linear", "fedavg")]
-    public async Task Small_devices_learn_a_rare_class_by_default(PrivacyScope? scope, string model, string strategy)
+    public async Task Small_devices_get_the_recipe_of_their_privacy_scope(PrivacyScope? scope, string model, string strategy)
     {
-        SimulationJob job = CreateFleet(devices: 200) with { Fraction = 0.05 };
-        var privacy = new PrivacySettings { Scope = scope, TargetEpsilon = 8, NoiseSeed = 1, DeviceSamples = DeviceRows };
-        if (scope is not null) job = job with { Privacy = privacy };
-
-        FederatedResult result = await job.RunAsync();
+        FederatedResult result = await (CreateSampledFleet(scope) with { Rounds = 2 }).RunAsync();
 
         Assert.Equal((model, strategy), (result.Summary.Model, result.Summary.Strategy));
-        Assert.InRange(result.Summary.TestMetrics!["auc"], 0.97, 1);
         Assert.Equal("sgd", JsonElement.Parse(result.Json).GetProperty("training_plan").GetProperty("optimizer").GetString());
+    }
+
+    [Theory]
+    [Trait("Duration", "Long")]
+    [InlineData(null)]
+    [InlineData(PrivacyScope.Clients)]
+    [InlineData(PrivacyScope.Samples)]
+    public async Task Small_devices_learn_a_rare_class_by_default(PrivacyScope? scope)
+    {
+        FederatedResult result = await CreateSampledFleet(scope).RunAsync();
+
+        Assert.InRange(result.Summary.TestMetrics!["auc"], 0.97, 1);
     }
 
     [Fact]
@@ -131,6 +138,13 @@ public sealed class FederatedPlanTests : IDisposable
             TrainSummary scored = run with { TestMetrics = new Dictionary<string, double> { [metric] = value }, TestRows = 3 };
             return new OutcomeEvidence(scored, guessing: null).WarnOfNothingFound("") is not null;
         }
+    }
+
+    private SimulationJob CreateSampledFleet(PrivacyScope? scope)
+    {
+        SimulationJob job = CreateFleet(devices: 200) with { Fraction = 0.05 };
+        var privacy = new PrivacySettings { Scope = scope, TargetEpsilon = 8, NoiseSeed = 1, DeviceSamples = DeviceRows };
+        return scope is null ? job : job with { Privacy = privacy };
     }
 
     private SimulationJob CreateFleet(int devices) => new()

@@ -10,8 +10,21 @@ public sealed class PlannedRunTests : IDisposable
 {
     private readonly string folder = Directory.CreateTempSubdirectory("skein-planned-").FullName;
 
-    public static TheoryData<string> Strategies =>
-        [.. from variant in StrategyVariant.All where variant is { Workers: > 2, Choice: null } select variant.Command, "auto"];
+    public static IEnumerable<TheoryDataRow<string>> Strategies =>
+        from variant in StrategyVariant.All.DistinctBy(static variant => variant.Command)
+        where variant is { Workers: > 2, Choice: null } or { Command: "auto" }
+        let row = new TheoryDataRow<string>(variant.Command)
+        select LongVariants.Contains(variant.Command) ? row.WithTrait("Duration", "Long") : row;
+
+    // Each divides a batch like another variant of its strategy.
+    private static string[] LongVariants =>
+    [
+        "sharded --zero 1",
+        "sharded --zero 2",
+        "local-sgd --local-steps 4",
+        "parameter-server --servers 2 --consistency bsp",
+        "parameter-server --servers 2 --consistency async",
+    ];
 
     private string Run => Path.Combine(folder, "run");
 

@@ -27,7 +27,7 @@ public sealed partial class CutTableTests : IDisposable
     [InlineData(1, 1)]
     [InlineData(2, 7)]
     [InlineData(3, 150)]
-    [InlineData(4, 1000)]
+    [InlineData(4, 1000, Traits = ["Duration", "Long", "Tier", "Full"])]
     public async Task Any_cut_and_any_names_give_the_same_values_and_notes(int seed, int files)
     {
         var random = new Random(seed);

@@ -100,7 +100,7 @@ public sealed class TableTrainingTests : IDisposable
     public async Task A_blend_predicts_an_enum()
     {
         var rows = Enumerable.Range(0, 90).Select(static row => new { X = (row % 3 * 100) + (row / 3), Via = (Channel)(row % 3) });
-        var job = new JobSpec { Target = "Via", Model = "auto", RunDirectory = Run };
+        var job = new JobSpec { Target = "Via", Model = "auto", MaxSteps = 2, RunDirectory = Run };
         using TableModel model = await TrainLikeFileAsync(rows, job, "X,Via", static row => $"{row.X},{row.Via}");
         Assert.Equal(Channel.Broker, model.Predict<Channel>(new { X = 215 }));
     }

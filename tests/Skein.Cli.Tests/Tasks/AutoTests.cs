@@ -64,7 +64,7 @@ public sealed class AutoTests : IDisposable
     [Trait("Tier", "Full")]
     public async Task An_unfinished_run_resumes_after_its_last_candidate_without_checkpoint_options()
     {
-        var job = new JobSpec { Workload = TaskSamples.Table(folder), Target = "label", Model = "auto", RunDirectory = Run };
+        var job = new JobSpec { Workload = TaskSamples.NoisyTable(folder), Target = "label", Model = "auto", RunDirectory = Run };
 
         await NewTaskTests.TrainAsync(job with { MaxSteps = 2 });
         TrainSummary resumed = await NewTaskTests.TrainAsync(job with { MaxSteps = 3, Resume = true });

@@ -32,6 +32,10 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
            select task.Data,
     ];
 
+    /// <summary>Starting a process costs more than these jobs, so plain CI does it for one task and leaves the others to threads.</summary>
+    public static IEnumerable<TheoryDataRow<string>> Launched(string check, string plainTask) =>
+        Subject(check).Select(task => task.Data == plainTask ? task : task.WithTrait("Duration", "Long"));
+
     [Theory]
     [MemberData(nameof(Registered))]
     public async Task The_task_has_a_sample_that_it_trains(string task)
@@ -47,13 +51,21 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
     public async Task One_and_three_workers_agree(string task)
     {
         (JobSpec job, TrainSummary one) = await runs.OfAsync(task);
+
+        TrainSummary three = await ThreadCluster.TrainAsync(job with { RunDirectory = runs.PathOf(task, "threads") }, workers: 3);
+
+        AssertAgree(one, three);
+    }
+
+    [Theory]
+    [MemberData(nameof(Launched), nameof(TaskCheck.WorkersAgree), "ImageClassificationTask")]
+    public async Task One_and_three_processes_agree(string task)
+    {
+        (JobSpec job, TrainSummary one) = await runs.OfAsync(task);
+
         TrainSummary three = await NewTaskTests.TrainAsync(job with { Workers = 3, RunDirectory = runs.PathOf(task, "three") });
 
-        Assert.Equal(3, three.Workers);
-        Assert.Equal(one.LossHistory, three.LossHistory, static (a, b) => Math.Abs(a - b) <= 1e-4 * Math.Abs(a));
-        if (double.IsFinite(one.TestLoss)) Assert.Equal(one.TestLoss, three.TestLoss, 1e-4 * Math.Abs(one.TestLoss));
-        Assert.Equal(one.TestRows, three.TestRows);
-        Assert.All(one.TestMetrics?.ToArray() ?? [], metric => AssertHas(three.TestMetrics!, metric));
+        AssertAgree(one, three);
     }
 
     [Theory]
@@ -87,6 +99,26 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
     [Theory]
     [MemberData(nameof(Subject), nameof(TaskCheck.KilledRunResumes))]
     public async Task A_killed_run_resumes_to_the_same_model(string task)
+    {
+        (JobSpec job, TrainSummary whole) = await runs.OfAsync(task);
+        job = job with { RunDirectory = runs.PathOf(task, "killed-thread"), CheckpointEvery = 2, CheckpointSync = true };
+        await using (var cluster = new ThreadCluster(job, workers: 1))
+        {
+            cluster.Stepped = (worker, step) =>
+            {
+                if (step == 3) cluster.Kill(worker);
+            };
+            Assert.IsType<ThreadCluster.KilledException>(Assert.Single(await cluster.RunAsync()));
+        }
+
+        TrainSummary resumed = await NewTaskTests.TrainAsync(job with { Resume = true });
+
+        Assert.Equal((2, whole.ParameterChecksum), (resumed.ResumedFromStep, resumed.ParameterChecksum));
+    }
+
+    [Theory]
+    [MemberData(nameof(Launched), nameof(TaskCheck.KilledRunResumes), "PretrainingTask")]
+    public async Task A_killed_process_resumes_to_the_same_model(string task)
     {
         (JobSpec job, TrainSummary whole) = await runs.OfAsync(task);
         job = job with { RunDirectory = runs.PathOf(task, "killed"), CheckpointEvery = 2, CheckpointSync = true };
@@ -125,11 +157,13 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
     [MemberData(nameof(Registered))]
     public async Task A_networks_last_checkpoint_is_its_model_and_a_learners_is_refused(string task)
     {
-        (JobSpec job, _) = await runs.OfAsync(task);
+        (JobSpec job, TrainSummary first) = await runs.OfAsync(task);
+        bool isLearner = TaskRegistry.Of(Workloads.ModelFolder.Describe(first.RunDirectory)).Traits.Learner is not null;
+        if (isLearner) job = job with { MaxSteps = 1 };
         TrainSummary run = await NewTaskTests.TrainAsync(job with { RunDirectory = runs.PathOf(task, "saved"), CheckpointEvery = 1 });
         string checkpoint = runs.PathOf(task, "moved");
         Directory.Move(Directory.GetDirectories(Path.Combine(run.RunDirectory, "checkpoints"), "step-*").Max()!, checkpoint);
-        if (TaskRegistry.Of(Workloads.ModelFolder.Describe(run.RunDirectory)).Traits.Learner is not null)
+        if (isLearner)
         {
             await InProcess.RefusesAsync("…moved does not describe its model…", "evaluate", checkpoint, job.Workload!);
             return;
@@ -251,6 +285,15 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
         Assert.All(expected, metric => AssertHas(again.InitialMetrics!, metric));
         Assert.Equal(before.DigestPreprocessing(), Workloads.ModelFolder.Describe(again.RunDirectory).DigestPreprocessing());
         if (takesGradientSteps) Assert.Equal(run.TestLoss, again.TestLoss, 1e-5);
+    }
+
+    private static void AssertAgree(TrainSummary one, TrainSummary three)
+    {
+        Assert.Equal(3, three.Workers);
+        Assert.Equal(one.LossHistory, three.LossHistory, static (a, b) => Math.Abs(a - b) <= 1e-4 * Math.Abs(a));
+        if (double.IsFinite(one.TestLoss)) Assert.Equal(one.TestLoss, three.TestLoss, 1e-4 * Math.Abs(one.TestLoss));
+        Assert.Equal(one.TestRows, three.TestRows);
+        Assert.All(one.TestMetrics?.ToArray() ?? [], metric => AssertHas(three.TestMetrics!, metric));
     }
 
     // A perplexity is the exponential of a loss, so the loss's absolute error is its relative one.

@@ -37,6 +37,7 @@ public sealed class DetectionTests : IDisposable
     [Fact]
     [Trait("Tier", "Full")]
     [Trait("Platform", "x64")]
+    [Trait("Duration", "Long")]
     public async Task A_detector_learns_and_finds_a_box_in_pixels_of_a_larger_image_also_on_the_edge()
     {
         string run = Path.Combine(folder, "run"), onnx = $"{run}.onnx", photo = Path.Combine(folder, "photo.png");
@@ -73,13 +74,36 @@ public sealed class DetectionTests : IDisposable
         Assert.Equal(found.X, Assert.Single(quantized.Detect(rgb, 96, 160)).X, 3.0);
         Assert.Equal(summary.TestMetrics["map_50"], small.Metrics.Export["map_50"], 0.01);
         Assert.InRange(small.Bytes, 0, small.OriginalBytes / 3);
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    [Trait("Platform", "x64")]
+    public async Task An_export_keeps_its_limits_and_gives_the_models_boxes_in_a_larger_image()
+    {
+        string run = Path.Combine(folder, "run"), onnx = $"{run}.onnx", photo = Path.Combine(folder, "photo.png");
+        TrainSummary summary = await NewTaskTests.TrainAsync(
+            new() { Workload = WriteSquares(folder, 30), Task = "detection", ImageSize = 32, Epochs = 3, RunDirectory = run });
+        using SKBitmap large = Draw(160, 96, SKRectI.Create(70, 12, 60, 60), isRed: false, new Random(2));
+        Save(photo, large.Copy());
+        await NewTaskTests.JsonAsync("predict", run, photo, "--output", $"{photo}.csv", "--threshold", "0.00001", "--max-boxes", "2");
+        await NewTaskTests.JsonAsync("export", run, "--output", onnx, "--threshold", "0.00001", "--max-boxes", "2");
+        using var edge = EdgeDetector.Open(onnx);
+
+        Assert.Equal(4, summary.TaskCharts!["detection"]!["samples"]!.AsArray().Count);
+        string[] lines = File.ReadAllLines($"{photo}.csv"), row = lines[1].Split(',');
+        byte[] rgb = [.. large.Pixels.SelectMany(static color => new[] { color.Red, color.Green, color.Blue })];
+        DetectedObject found = edge.Detect(rgb, 96, 160)[0];
+        Assert.Equal(("path,label,score,x,y,width,height", photo, found.Label), (lines[0], row[0], row[1]));
+        float[] values = [.. row[2..].Select(static cell => float.Parse(cell, CultureInfo.InvariantCulture))];
+        Assert.Equal(values, [found.Score, found.X, found.Y, found.Width, found.Height], static (a, b) => Math.Abs(a - b) < 1e-2);
+        Assert.False(edge.Distorts(96, 160));
 
         // A higher limit than the file's own keeps the file's threshold.
-        await NewTaskTests.JsonAsync("export", run, "--output", $"{run}-2.onnx", "--threshold", "0.00001", "--max-boxes", "2");
         Assert.Equal((2, 1, 4), (await CountAsync(), await CountAsync("--max-boxes", "1"), await CountAsync("--max-boxes", "4")));
 
         async Task<int> CountAsync(params string[] limit) =>
-            (await NewTaskTests.JsonAsync(["predict", $"{run}-2.onnx", photo, "--output", $"{photo}.csv", .. limit]))
+            (await NewTaskTests.JsonAsync(["predict", onnx, photo, "--output", $"{photo}.csv", .. limit]))
             .GetProperty("rows").GetInt32();
     }
 

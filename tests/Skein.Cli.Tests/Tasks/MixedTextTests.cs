@@ -36,7 +36,7 @@ public sealed class MixedTextTests : IDisposable
     [Theory]
     [InlineData("topic plus number", "leading_ngram_text")]
     [InlineData("topic plus curve", "embedded_ngram_text")]
-    [InlineData("topic times number", "leading_ngram_text")]
+    [InlineData("topic times number", "leading_ngram_text", Traits = ["Duration", "Long"])]
     [Trait("Platform", "x64")]
     public async Task The_model_learns_both_parts_and_keeps_them_in_retraining_and_export(string signal, string type)
     {

@@ -1,4 +1,5 @@
 using System.Text.Json;
+using Skein.Cli.Tests.Faults;
 using Skein.Workloads;
 using Skein.Workloads.Recommending;
 using Skein.Workloads.Tasks;
@@ -22,7 +23,7 @@ public sealed class RecommendLogTests : IDisposable
         TrainSummary one = await NewTaskTests.TrainAsync(job);
         TrainSummary earlier = await NewTaskTests.TrainAsync(job with { DataRules = 2, RunDirectory = PathOf("earlier") });
         job = job with { RunDirectory = PathOf("three") };
-        await NewTaskTests.TrainAsync(job with { Workers = 3, MaxSteps = 2, CheckpointEvery = 2 });
+        await ThreadCluster.TrainAsync(job with { MaxSteps = 2, CheckpointEvery = 2 }, workers: 3);
         TrainSummary resumed = await NewTaskTests.TrainAsync(job with { Resume = true });
 
         Assert.InRange(one.TestMetrics!["ndcg_at_10"] / earlier.TestMetrics!["ndcg_at_10"], 1.1, 10);

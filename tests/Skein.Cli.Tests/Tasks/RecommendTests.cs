@@ -1,5 +1,6 @@
 using System.Globalization;
 using System.Text.Json;
+using Skein.Cli.Tests.Faults;
 using Skein.Data.Prediction;
 using Skein.Edge;
 using Skein.Workloads;
@@ -190,16 +191,16 @@ public sealed class RecommendTests : IDisposable
         foreach ((int part, Purchase[] rows) in Purchases.Chunk(250).Index()) Write($"parts/{part}.csv", rows);
         await TrainAsync(Purchases, "run", "--time-column", "day", "--max-steps", "3", "--checkpoint-every", "3");
 
-        TrainSummary resumed = await NewTaskTests.TrainAsync(new()
+        var job = new JobSpec
         {
             Workload = PathOf("parts"),
             UserColumn = "user",
             ItemColumn = "item",
             TimeColumn = "day",
-            Workers = 3,
             Resume = true,
             RunDirectory = PathOf("run"),
-        });
+        };
+        TrainSummary resumed = await ThreadCluster.TrainAsync(job, workers: 3);
 
         Assert.Equal((3, whole.GetProperty("parameter_checksum").GetString()), (resumed.ResumedFromStep, resumed.ParameterChecksum));
         Assert.Equal(Metric(whole, "test_metrics"), resumed.TestMetrics!["ndcg_at_10"], 1e-9);

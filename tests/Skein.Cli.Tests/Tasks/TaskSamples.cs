@@ -35,7 +35,7 @@ internal static class TaskSamples
     {
         ["TableNetworkTask"] = new(Table, new() { Target = "label", BatchSize = 12 }) { Training = (6, null) },
         ["TreeTask"] = new(Table, new() { Target = "label", Model = "trees" }),
-        ["AutoTask"] = new(Table, new() { Target = "label", Model = "auto" }),
+        ["AutoTask"] = new(NoisyTable, new() { Target = "label", Model = "auto" }),
         ["RecommendTask"] = new(
             RecommendTests.WritePurchases, new() { Task = "recommend", UserColumn = "user", ItemColumn = "item", Target = "count" }),
         ["AnomalyTask"] = new(Table, new() { Task = "anomaly", BatchSize = 12 }) { Training = (20, null), Errors = OnWrongLabels },
@@ -102,6 +102,15 @@ internal static class TaskSamples
         var random = new Random(1);
         return Lines(folder, "table.csv", Enumerable.Range(0, 80)
             .Select(row => $"{(row % 2 * 100) + random.Next(20)},{(row / 2 % 2 * 100) + random.Next(20)},{"abcd"[row % 4]}")
+            .Prepend("x,y,label"));
+    }
+
+    /// <summary>Writes three classes with some wrong labels. Without those, a blend's candidates would never stop early.</summary>
+    public static string NoisyTable(string folder)
+    {
+        var random = new Random(1);
+        return Lines(folder, "table.csv", Enumerable.Range(0, 80)
+            .Select(row => $"{(row % 3 * 100) + random.Next(20)},{random.Next(20)},{"abc"[(row % 5 == 0 ? row + 1 : row) % 3]}")
             .Prepend("x,y,label"));
     }
 

@@ -59,7 +59,7 @@ public sealed class DividedLearnerTests : IDisposable
     }
 
     [Theory]
-    [InlineData(3, 1)]
+    [InlineData(3, 1, Traits = ["Duration", "Long"])]
     [InlineData(5, 2)]
     public void Candidates_side_by_side_give_the_same_blend_also_after_resuming(int ranks, int fitWorkers)
     {

@@ -36,7 +36,7 @@ public sealed class TreeCommandTests : IDisposable
     public void Dispose() => table.Dispose();
 
     [Theory]
-    [InlineData(0, "amount,flag,level", "num_leaves=9")]
+    [InlineData(0, "amount,flag,level", "num_leaves=9", Traits = ["Duration", "Long"])]
     [InlineData(2, "amount,flag,level", "num_leaves=9")]
     // With smaller leaves, one split of this table depends on the row counts that LightGBM's distributed learner estimates.
     [InlineData(3, "amount,flag,level", "min_sum_hessian_in_leaf=5")]
