@@ -67,6 +67,7 @@ public sealed class CustomWorkloadTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Threads_share_the_data_and_compute_the_losses_of_one_worker()
     {
         TrainSummary one = await TrainAsync("one", new());
@@ -79,6 +80,7 @@ public sealed class CustomWorkloadTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Threads_repeat_their_dropout_masks_after_a_resume()
     {
         var spec = new JobSpec { Workers = 2, Set = ["dropout=0.5"] };
@@ -129,6 +131,7 @@ public sealed class CustomWorkloadTests : IDisposable
         Assert.Equal(["dropout=0.5"], new JobSpec { Set = ["width=9", "dropout=0.5"] }.With("set.width", null).Set);
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Resuming_with_other_settings_names_the_earlier_ones()
     {
         var logger = new RecordingLogger();

@@ -72,6 +72,7 @@ public sealed class DocumentedCommandTests : IDisposable
 
     [Theory]
     [MemberData(nameof(Commands))]
+    [Trait("Tier", "Full")]
     public void A_command_that_a_document_shows_is_accepted_and_its_numbers_fit_together(string place, string[] words)
     {
         int? ranks = null;
@@ -84,6 +85,7 @@ public sealed class DocumentedCommandTests : IDisposable
 
     [Theory]
     [MemberData(nameof(Mentions))]
+    [Trait("Tier", "Full")]
     public void A_command_that_a_text_mentions_exists_and_has_the_options(string page, string mention)
     {
         Command command = InProcess.Root;

@@ -48,6 +48,7 @@ public sealed class FederatedJobTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Personal_models_and_exact_means_are_saved_only_without_differential_privacy()
     {
         SimulationJob job = Simulation with { Strategy = "fedper" };

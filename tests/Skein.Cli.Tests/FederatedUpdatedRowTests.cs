@@ -30,6 +30,7 @@ public sealed class FederatedUpdatedRowTests : IDisposable
     [InlineData("any one cell")]
     [InlineData("a few corrections")]
     [InlineData("days and a few corrections")]
+    [Trait("Tier", "Full")]
     public void Exactly_the_fitted_patients_are_kept_out_of_the_score_month_after_month(string change)
     {
         HashSet<int> fitted = [];

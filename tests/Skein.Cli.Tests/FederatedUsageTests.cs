@@ -79,6 +79,7 @@ public sealed class FederatedUsageTests
     [Theory]
     [InlineData("svg")]
     [InlineData("png")]
+    [Trait("Tier", "Full")]
     public async Task A_partition_can_be_drawn(string format)
     {
         string file = Path.Combine(Path.GetTempPath(), $"skein-labels-{Guid.NewGuid():n}.{format}");

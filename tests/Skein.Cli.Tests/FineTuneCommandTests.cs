@@ -176,6 +176,7 @@ public sealed class FineTuneCommandTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_model_that_learned_conversations_needs_the_chat_flag_only_if_an_earlier_release_trained_it()
     {
         (string data, string run) = (folder.PathOf("rows.jsonl"), folder.PathOf("run"));

@@ -102,6 +102,7 @@ public sealed class HonestScoreTests : IDisposable
     [InlineData(2, null, "the threshold")]
     [InlineData(null, 0.3f, "the epoch")]
     [InlineData(2, 0.3f, null)]
+    [Trait("Tier", "Full")]
     public async Task A_note_names_the_choices_that_the_scored_rows_made(int? folds, float? threshold, string? choices)
     {
         var random = new Random(2);

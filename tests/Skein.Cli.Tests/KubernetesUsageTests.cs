@@ -42,6 +42,7 @@ public sealed class KubernetesUsageTests : IDisposable
     [InlineData("users: [{name: u, user: {token: \"hidden")]
     [InlineData("users: hidden")]
     [InlineData("current-context: absent")]
+    [Trait("Tier", "Full")]
     public async Task Malformed_kubeconfig_is_refused_without_quoting_it(string content)
     {
         await File.WriteAllTextAsync(Path.Combine(folder, "config"), content);

@@ -7,6 +7,7 @@ namespace Skein.Cli.Tests;
 public sealed class LayerTests
 {
     [Fact]
+    [Trait("Tier", "Full")]
     public void Folders_of_Data_use_only_lower_layers() => FolderLayers.Check(
         typeof(Skein.Data.Table).Assembly,
         "Storage+Tables",
@@ -20,6 +21,7 @@ public sealed class LayerTests
         "Schemas");
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Folders_of_Workloads_use_only_lower_layers() => FolderLayers.Check(
         typeof(Workloads.Workload).Assembly,
         "Benchmark Fetching Models Transformers",
@@ -43,6 +45,7 @@ public sealed class LayerTests
         ".");
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Jobs_names_no_task()
     {
         // The language task's folder also holds the transformer and the options of the built-in workload.
@@ -77,6 +80,7 @@ public sealed class LayerTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Folders_of_Jobs_use_only_lower_layers()
     {
         string[] upward = FolderLayers.Violations(

@@ -40,6 +40,7 @@ public sealed class PlotCommandTests : IDisposable
     [InlineData("workload", "loss", 720)]
     [InlineData("model", "loss", 560)]
     [InlineData("loss_unit", "samples", 560)]
+    [Trait("Tier", "Full")]
     public async Task Only_losses_of_different_units_get_a_panel_each(string differing, string field, int height)
     {
         foreach (string run in (string[])["slow", "fast"])
@@ -62,6 +63,7 @@ public sealed class PlotCommandTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task The_efficiency_of_a_simulated_cluster_becomes_a_picture()
     {
         string output = Path.Combine(directory, "scaling.svg");

@@ -14,6 +14,7 @@ public sealed class PrivateRunTests : IDisposable
     [InlineData("clients")]
     [InlineData("updates")]
     [InlineData("samples")]
+    [Trait("Tier", "Full")]
     public async Task Exact_figures_are_only_in_the_file_that_is_marked_as_outside_the_guarantee(string scope)
     {
         string[] output = await SimulateAsync("--privacy", scope, "--target-epsilon", "3", "--json");

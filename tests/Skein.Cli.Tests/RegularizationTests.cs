@@ -22,6 +22,7 @@ public sealed class RegularizationTests : IDisposable
     [InlineData("momentum")]
     [InlineData("adam")]
     [InlineData("adamw")]
+    [Trait("Tier", "Full")]
     public async Task Training_and_a_simulation_apply_them(string optimizer)
     {
         foreach (string command in (string[])["train", $"federated simulate --clients 1 --rounds 1 --local-epochs {LinearProblem.Steps}"])

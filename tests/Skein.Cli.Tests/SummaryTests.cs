@@ -49,6 +49,7 @@ public sealed class SummaryTests : IDisposable
     [Theory]
     [InlineData(2)]
     [InlineData(3)]
+    [Trait("Tier", "Full")]
     public async Task Precision_and_recall_are_those_of_the_saved_predictions(int classes)
     {
         string test = WriteTable("b.csv", classes, rows: 200);
@@ -78,6 +79,7 @@ public sealed class SummaryTests : IDisposable
     [InlineData("rmse", 0.3, "does not beat")]
     [InlineData("ndcg_at_10", 0.3, "beats")]
     [InlineData("ndcg_at_10", 0.5, "does not beat")]
+    [Trait("Tier", "Full")]
     public async Task The_verdict_follows_the_direction_and_the_interval_of_the_metric(string metric, double baseline, string verdict)
     {
         await SucceedsAsync("train", WriteTable("a.csv", 2, rows: 40), "--target", "x", "--max-steps", "1", "--run-dir", Run);
@@ -96,6 +98,7 @@ public sealed class SummaryTests : IDisposable
     [InlineData(10, 0.7, true)]
     [InlineData(10, 0.95, false)]
     [InlineData(2, 0.3, false)]
+    [Trait("Tier", "Full")]
     public async Task Only_a_rare_class_excuses_an_accuracy_below_the_baseline(int rowsPerPositive, double accuracy, bool isExplained)
     {
         string data = Path.Combine(folder, "a.csv");
@@ -108,6 +111,7 @@ public sealed class SummaryTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Held_out_rows_without_the_positive_class_have_no_precision_or_recall()
     {
         string data = WriteTable("a.csv", 2, rows: 100);
@@ -138,6 +142,7 @@ public sealed class SummaryTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_period_without_rows_is_counted_in_plain_words()
     {
         string data = Path.Combine(folder, "sales.csv");
@@ -164,6 +169,7 @@ public sealed class SummaryTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_report_keeps_that_of_another_run_and_replaces_its_own()
     {
         string[] train = ["train", WriteTable("a.csv", 2, rows: 40), "--target", "y", "--max-steps", "1", "--run-dir"];

@@ -8,6 +8,7 @@ namespace Skein.EndToEnd;
 public sealed class BucketTests
 {
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_training_goes_on_from_a_bucket_with_other_workers()
     {
         await using S3Server? server = await S3Server.StartAsync();

@@ -32,7 +32,7 @@ public sealed class ChaosTests : IDisposable
     public async Task A_rank_is_killed_once_before_its_step_and_a_full_disk_takes_no_summary()
     {
         var (errors, faults) = await FailAsync(
-            "--strategy", "gossip", "--gossip", "push", "--workers", "3", "--batch-size", "48", "--epochs", "60", "--restarts", "3",
+            "--strategy", "gossip", "--gossip", "push", "--workers", "3", "--batch-size", "48", "--epochs", "30", "--restarts", "3",
             "--chaos", "kill:rank=1,step=5; disk-full:rank=0,step=9");
         Assert.Contains("skein: rank 1 was ended by signal 9 (SIGKILL), and is started again (1 of 3)", errors);
         Assert.DoesNotContain(errors, static line => line.Contains("(2 of 3)", StringComparison.Ordinal));

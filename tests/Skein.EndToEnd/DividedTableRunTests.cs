@@ -43,7 +43,7 @@ public sealed class DividedTableRunTests(TrainingRuns runs) : IDisposable
     [Theory]
     [InlineData(2, "")]
     [InlineData(4, "")]
-    [InlineData(2, " --data-rules 3")]
+    [InlineData(2, " --data-rules 3", Traits = ["Duration", "Long"])]
     public async Task Folds_apart_in_teams_or_together_score_every_row_as_one_worker_does(int workers, string rules)
     {
         JsonElement alone = await TrainAsync($"--max-steps 10 --folds 2{rules}");
@@ -84,7 +84,7 @@ public sealed class DividedTableRunTests(TrainingRuns runs) : IDisposable
 
     [Theory]
     [InlineData("--servers 1 --consistency async", "parameter-server", true)]
-    [InlineData("--nodes 1", "gossip --gossip push", true)]
+    [InlineData("--nodes 1", "gossip --gossip push", true, Traits = ["Duration", "Long"])]
     [InlineData("--tolerate-losses", "gossip --gossip push", false)]
     public async Task Launched_asynchronous_workers_learn_a_sorted_table(string launch, string strategy, bool isDivided)
     {

@@ -58,8 +58,8 @@ public sealed class FitWorkerTests(TrainingRuns runs) : IDisposable
 
     [Theory]
     [InlineData("--strategy ddp")]
-    [InlineData("--strategy sharded --zero 1")]
-    [InlineData("--strategy sharded --zero 2")]
+    [InlineData("--strategy sharded --zero 1", Traits = ["Duration", "Long"])]
+    [InlineData("--strategy sharded --zero 2", Traits = ["Duration", "Long"])]
     [InlineData("--strategy sharded --zero 3")]
     [InlineData("--strategy pipeline")]
     [InlineData("--strategy local-sgd")]
@@ -109,7 +109,7 @@ public sealed class FitWorkerTests(TrainingRuns runs) : IDisposable
     [Theory]
     [InlineData("{table} --target y --max-steps 30")]
     [InlineData("{table} --target y --model trees --trees 10")]
-    [InlineData("digits --max-steps 5")]
+    [InlineData("digits --max-steps 5", Traits = ["Duration", "Long"])]
     [InlineData("{texts} --target topic --model {bert} --batch-size 4 --max-steps 5")]
     public async Task Hosts_with_a_slow_link_fit_on_one_say_so_and_record_it(string options)
     {

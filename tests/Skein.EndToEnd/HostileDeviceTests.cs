@@ -77,7 +77,7 @@ public sealed class HostileDeviceTests : IAsyncDisposable
 
     // Five send the same change, one its opposite, and one 66 times as much.
     [Theory]
-    [InlineData("fedavg", 10)]
+    [InlineData("fedavg", 10, Traits = ["Duration", "Long"])]
     [InlineData("krum:2", 1)]
     public async Task Robust_strategies_follow_neither_a_scaled_update_nor_a_flipped_one(string strategy, float times)
     {

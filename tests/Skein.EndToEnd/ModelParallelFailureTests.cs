@@ -37,6 +37,7 @@ public sealed class ModelParallelFailureTests : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task An_interrupted_training_ends_with_130()
     {
         await using SkeinProcess job = await EndlessAsync($"{Digits} --workers 4 --strategy mesh --mesh dp=2,tp=2 --zero 3");

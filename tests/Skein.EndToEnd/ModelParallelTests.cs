@@ -22,7 +22,7 @@ public sealed class ModelParallelTests(TrainingRuns runs)
     [InlineData(Tensor, Traits = ["Tier", "Quick"])]
     [InlineData($"{Tensor} --sequence-parallel")]
     [InlineData(PipelineOfParts)]
-    [InlineData("--workers 4 --strategy mesh --mesh dp=2,pp=2 --zero 3 --schedule zero-bubble")]
+    [InlineData("--workers 4 --strategy mesh --mesh dp=2,pp=2 --zero 3 --schedule zero-bubble", Traits = ["Duration", "Long"])]
     [InlineData("--workers 4 --strategy mesh --mesh dp=2,tp=2 --zero 3")]
     public async Task Workers_that_divide_a_transformer_see_the_losses_of_one(string options) =>
         AssertSame(await runs.LanguageAsync(), await runs.LanguageAsync(options));
@@ -40,8 +40,8 @@ public sealed class ModelParallelTests(TrainingRuns runs)
     [InlineData($"{Pipeline} --split 2,1 --micro-batches 7")]
     [InlineData("--workers 4 --strategy mesh --mesh dp=2,pp=2 --transport tcp")]
     [InlineData("--workers 4 --strategy mesh --mesh dp=2,tp=2")]
-    [InlineData("--workers 4 --strategy mesh --mesh pp=2,tp=2 --split 2,1")]
-    [InlineData("--workers 4 --strategy mesh --mesh dp=2,tp=2 --zero 2")]
+    [InlineData("--workers 4 --strategy mesh --mesh pp=2,tp=2 --split 2,1", Traits = ["Duration", "Long"])]
+    [InlineData("--workers 4 --strategy mesh --mesh dp=2,tp=2 --zero 2", Traits = ["Duration", "Long"])]
     public async Task Workers_that_divide_a_perceptron_see_the_losses_of_one(string options)
     {
         JsonElement single = await runs.DigitsAsync(), job = await runs.DigitsAsync(options);

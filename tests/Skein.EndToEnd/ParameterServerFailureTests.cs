@@ -73,6 +73,7 @@ public sealed class ParameterServerFailureTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_worker_that_would_join_a_job_of_fixed_size_is_refused_and_the_job_goes_on()
     {
         await using var job = await StartAsync("--workers", "2", "--epochs", "1000000", "--consistency", "async", "--straggler", "1:20");
@@ -129,6 +130,7 @@ public sealed class ParameterServerFailureTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task More_servers_than_parameters_are_refused_when_the_model_is_known()
     {
         await using var job = SkeinProcess.Start(

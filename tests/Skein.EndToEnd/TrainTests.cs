@@ -116,6 +116,7 @@ public sealed class TrainTests(TrainingRuns runs) : IDisposable
     [InlineData("mf", 2)]
     [InlineData("mf", 3)]
     [InlineData("two-tower", 2)]
+    [Trait("Duration", "Long")]
     public async Task Ratings_are_learned_alike_by_any_number_of_workers(string model, int workers)
     {
         string[] arguments = ["lecture-ratings", "--model", model, "--max-steps", "50"];

@@ -14,6 +14,7 @@ public sealed class ExternalStrategyTests : IDisposable
     public void Dispose() => Directory.Delete(directory, recursive: true);
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task The_trainer_calls_every_hook_of_a_strategy_from_another_assembly()
     {
         await using ProcessGroup group = (await ProcessGroup.CreateInProcessAsync(1))[0];

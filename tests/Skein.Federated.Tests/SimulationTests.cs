@@ -17,6 +17,7 @@ public sealed class SimulationTests : IDisposable
     [Theory]
     [InlineData("iid")]
     [InlineData("dirichlet:0.3")]
+    [Trait("Tier", "Full")]
     public async Task FedSgd_with_all_clients_is_gradient_descent_on_the_pooled_data(string partition)
     {
         const double Rate = 0.5;
@@ -43,6 +44,7 @@ public sealed class SimulationTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task The_result_depends_neither_on_the_number_of_workers_nor_on_chance()
     {
         string expected = await TrainAsync(workers: 1, seed: 5);
@@ -66,6 +68,7 @@ public sealed class SimulationTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task FedProx_without_its_term_is_FedAvg_and_with_it_stays_nearer()
     {
         string average = await ChecksumAsync(new FedAvg());
@@ -129,6 +132,7 @@ public sealed class SimulationTests : IDisposable
     [InlineData(1000, 10)]
     [InlineData(10, 10)]
     [InlineData(3, 1)]
+    [Trait("Tier", "Full")]
     public void Clients_are_drawn_without_repetition_and_all_equally_often(int clients, int count)
     {
         const int Rounds = 3000;

@@ -19,6 +19,7 @@ public sealed class HugeFileTests : IDisposable
     [InlineData("membership.jsonl")]
     [InlineData("faults.jsonl")]
     [InlineData("checkpoints.jsonl")]
+    [Trait("Tier", "Full")]
     public void A_huge_file_is_refused_by_name(string name)
     {
         string path = Path.Combine(directory, name);
@@ -44,6 +45,7 @@ public sealed class HugeFileTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Files_within_the_limits_are_read_as_the_runtime_reads_them()
     {
         string path = Path.Combine(directory, "lines");

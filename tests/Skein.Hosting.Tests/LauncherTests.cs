@@ -134,6 +134,7 @@ public sealed class LauncherTests : IDisposable
 
     [Fact]
     [Trait("Platform", "Linux")]
+    [Trait("Tier", "Full")]
     public async Task Restarts_leave_no_descriptors_behind()
     {
         // The first job opens what stays open anyway.
@@ -152,6 +153,7 @@ public sealed class LauncherTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Without_the_rank_that_the_job_needs_nobody_is_started_again()
     {
         // Joining fails as soon as the launcher has seen rank 0 end, which may be later than the end itself.
@@ -163,6 +165,7 @@ public sealed class LauncherTests : IDisposable
 
     [Fact]
     [Trait("Platform", "Linux")]
+    [Trait("Tier", "Full")]
     public async Task A_plan_kills_one_rank_and_stops_the_other_for_a_while()
     {
         // Rank 0 notes the time until it is continued. The stop repeats, because the first may come before its trap.

@@ -56,6 +56,7 @@ public sealed class RestartPolicyTests
     [Theory]
     [InlineData("ABRT", 134)]
     [InlineData("SEGV", 139)]
+    [Trait("Tier", "Full")]
     public async Task A_worker_that_always_crashes_ends_the_job_after_its_restarts(string signal, int code)
     {
         var losses = new List<string>();

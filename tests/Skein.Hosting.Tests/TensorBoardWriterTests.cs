@@ -12,6 +12,7 @@ public sealed class TensorBoardWriterTests : IDisposable
     public void Dispose() => Directory.Delete(directory, recursive: true);
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task An_event_comes_into_the_file_though_none_follows()
     {
         using var writer = new TensorBoardWriter(directory);

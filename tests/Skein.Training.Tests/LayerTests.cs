@@ -5,6 +5,7 @@ namespace Skein.Training.Tests;
 public sealed class LayerTests
 {
     [Fact]
+    [Trait("Tier", "Full")]
     public void Folders_use_only_lower_layers() => FolderLayers.Check(
         typeof(Trainer).Assembly,
         "LibTorch Reports",
@@ -22,6 +23,7 @@ public sealed class LayerTests
         "Checks Elastic Shrinking");
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void A_reference_to_a_higher_layer_is_reported()
     {
         string[] others = [.. new DirectoryInfo(Repository.PathOf("src/Skein.Training")).GetDirectories()

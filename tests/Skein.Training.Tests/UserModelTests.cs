@@ -79,6 +79,7 @@ public class UserModelTests
 
     [Theory]
     [MemberData(nameof(Exact))]
+    [Trait("Tier", "Full")]
     public async Task Layers_in_place_repeated_elements_and_parameters_that_some_steps_do_not_use_are_as_in_one_process(string kind)
     {
         Strategies.Training training = new()

@@ -45,6 +45,7 @@ public sealed class DigitsTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Defaults_train_it_well()
     {
         using WorkloadData data = await Digits.LoadDataAsync(CancellationToken.None);

@@ -19,6 +19,7 @@ public sealed class DividedDetectionTests : IDisposable
     public void Dispose() => Directory.Delete(folder, recursive: true);
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Ranks_hold_a_third_of_the_pixels_and_have_the_batches_and_the_score_of_one_process()
     {
         WriteImages();

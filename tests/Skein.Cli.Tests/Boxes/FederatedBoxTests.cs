@@ -31,6 +31,7 @@ public sealed class FederatedBoxTests : IDisposable
     public void Dispose() => federation.Dispose();
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Secure_sums_of_unlike_cameras_give_the_score_of_all_their_frames()
     {
         Camera[] cameras = [Usual, new("red") { Classes = null, Scale = 2 }, new([null])];

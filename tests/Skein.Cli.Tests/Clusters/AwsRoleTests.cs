@@ -9,6 +9,7 @@ public sealed class AwsRoleTests
     [Theory]
     [InlineData("AssumeRole")]
     [InlineData("AssumeRoleWithWebIdentity")]
+    [Trait("Tier", "Full")]
     public async Task A_role_is_assumed_through_STS(string action)
     {
         await using LoopbackService sts = await LoopbackService.StartAsync(_ => (200, $"""

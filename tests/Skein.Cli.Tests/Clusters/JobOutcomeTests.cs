@@ -22,6 +22,7 @@ public sealed class JobOutcomeTests : IDisposable
     [InlineData(true, "1", 1, "requeued")]
     [InlineData(true, "", 2, "exit 1")]
     [Trait("Platform", "Linux")]
+    [Trait("Tier", "Full")]
     public async Task A_batch_script_ends_by_its_launchers_codes(bool isElastic, string codes, int remainingNodes, string expected)
     {
         box.Script("bin/skein", "exit \"$CODE\"");

@@ -26,6 +26,7 @@ public sealed class KubernetesClientTests : IDisposable
     [InlineData("{token: t, exec: {apiVersion: v, command: ./login}}", "Authorization", "Bearer t")]
     [InlineData("{}", "Authorization", null)]
     [Trait("Platform", "Unix")]
+    [Trait("Tier", "Full")]
     public async Task A_user_has_the_identity_that_kubectl_sends(string user, string header, string? expected)
     {
         await using LoopbackService api = await StartAsync(user);
@@ -141,6 +142,7 @@ public sealed class KubernetesClientTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_pod_template_is_merged_into_the_generated_one()
     {
         string file = box.Write("pod.yaml", """

@@ -56,6 +56,7 @@ public sealed class FirstReleaseFileTests : IDisposable
     [InlineData("sharded-save", "digits", "", "0.weight")]
     [InlineData("sharded-save", "digits", "delete checkpoint.json", "checkpoint.json")]
     [InlineData("sharded-save", "digits", "truncate part-0-of-2.bin", "part-0-of-2.bin")]
+    [Trait("Tier", "Full")]
     public async Task Files_that_do_not_fit_are_refused_and_nothing_is_written(string folder, string workload, string damage, string named)
     {
         Copy(folder);

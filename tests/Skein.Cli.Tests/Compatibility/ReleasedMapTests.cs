@@ -12,6 +12,7 @@ public sealed class ReleasedMapTests
     [Theory]
     [InlineData(false)]
     [InlineData(true)]
+    [Trait("Tier", "Full")]
     public async Task An_unfinished_map_keeps_its_parts_and_gets_the_missing_ones(bool skipsBadRows)
     {
         using var files = new ReleaseScenario("de4c4759/unfinished-map");

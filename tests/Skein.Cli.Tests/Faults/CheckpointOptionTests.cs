@@ -77,6 +77,7 @@ public sealed class CheckpointOptionTests : IDisposable
     [InlineData("slurm --preemptible -- skein train digits")]
     [InlineData("ssh --hosts HOSTS -- skein train digits --preemptible", Traits = ["Platform", "Linux"])]
     [InlineData("kubernetes --image skein --preemptible -- program")]
+    [Trait("Tier", "Full")]
     public async Task Every_submission_makes_its_launchers_preemptible(string words)
     {
         string[] given = words.Replace("HOSTS", TaskSamples.Lines(folder, "hosts", ["a", "b"]), StringComparison.Ordinal).Split(' ');

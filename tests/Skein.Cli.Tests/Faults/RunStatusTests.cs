@@ -44,6 +44,7 @@ public sealed class RunStatusTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_federated_run_counts_its_rounds()
     {
         JobSpec job = Job with { MaxSteps = null, Strategy = "federated", Rounds = 2, Clients = 2 };

@@ -90,6 +90,7 @@ public sealed class ImageGroupTests : IDisposable
     [InlineData("folders", "divided")]
     [InlineData("table", "whole")]
     [InlineData("shards", "streamed")]
+    [Trait("Tier", "Full")]
     public void Test_images_of_trained_groups_are_marked(string layout, string reading)
     {
         string path = Still.Write(layout, "set", ..Clips);

@@ -9,6 +9,7 @@ public sealed class ColumnSummaryTests : IDisposable
     public void Dispose() => Directory.Delete(folder, recursive: true);
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_program_is_told_that_its_amounts_are_left_out_and_how_to_use_them()
     {
         TrainSummary run = await TrainAsync(new() { Target = "sold", Model = "trees", GroupColumn = "shop", Ignore = ["day"] });
@@ -20,6 +21,7 @@ public sealed class ColumnSummaryTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_forecast_lists_its_columns()
     {
         TrainSummary run = await TrainAsync(new()
@@ -46,6 +48,7 @@ public sealed class ColumnSummaryTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_federated_simulation_names_the_columns_that_its_drafted_schema_leaves_out()
     {
         TrainSummary run = await TrainAsync(new() { Target = "Sold", Strategy = "federated", Clients = 2, Rounds = 1 });

@@ -62,6 +62,7 @@ public sealed partial class CutTableTests : IDisposable
     [Theory]
     [InlineData(1)]
     [InlineData(Rows)]
+    [Trait("Tier", "Full")]
     public async Task Map_refuses_a_stray_currency(int files)
     {
         var random = new Random(6);

@@ -105,6 +105,7 @@ public sealed class LibraryMessageTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_nested_anonymous_member_is_named()
     {
         var rows = new[] { new { Address = new { Town = "Oslo" } } };

@@ -15,6 +15,7 @@ public sealed partial class MappedTypeTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Kept_columns_of_text_files_get_one_type_that_holds_all_cells()
     {
         string input = Directory.CreateDirectory(Path.Combine(folder, "days")).FullName;
@@ -30,6 +31,7 @@ public sealed partial class MappedTypeTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Finished_parts_follow_the_new_types_of_kept_columns_without_a_call()
     {
         string output = Path.Combine(folder, "mapped");
@@ -48,6 +50,7 @@ public sealed partial class MappedTypeTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_file_with_only_empty_lists_takes_the_type_of_the_others()
     {
         string input = Directory.CreateDirectory(Path.Combine(folder, "lists")).FullName;

@@ -8,6 +8,7 @@ public sealed partial class MappedTypeTests
     private static readonly MapOptions Exact = new() { AllowRounding = false };
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Only_decimals_and_times_are_rounded_by_default()
     {
         await CheckAsync(2 / 3m, 0.666666666666666667m, isDefault: true);

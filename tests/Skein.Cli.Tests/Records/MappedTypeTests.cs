@@ -14,6 +14,7 @@ public sealed partial class MappedTypeTests : IDisposable
     public void Dispose() => Directory.Delete(folder, recursive: true);
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Every_type_is_read_back_as_it_was_written()
     {
         await CheckAsync<long?>(long.MinValue, long.MaxValue, null, 7);
@@ -44,6 +45,7 @@ public sealed partial class MappedTypeTests : IDisposable
     [InlineData(200, null)]
     [InlineData(200, "none")]
     [InlineData(5000, null)]
+    [Trait("Tier", "Full")]
     public async Task Repeated_strings_are_stored_compactly_and_read_back(int distinct, string? first)
     {
         var random = new Random(0);

@@ -17,6 +17,7 @@ public sealed partial class TableMappingTests
     [InlineData("cut.arrows")]
     [InlineData("cut.json")]
     [InlineData("cut.xlsx")]
+    [Trait("Tier", "Full")]
     public async Task A_file_without_lines_is_cut_by_rows_and_resumed_on_more_workers(string name)
     {
         input = Path.Combine(folder, name);
@@ -32,6 +33,7 @@ public sealed partial class TableMappingTests
     [Theory]
     [InlineData("csv")]
     [InlineData("parquet")]
+    [Trait("Tier", "Full")]
     public async Task Asynchronous_calls_overlap_across_files_and_keep_their_columns(string format)
     {
         const int Files = 100;

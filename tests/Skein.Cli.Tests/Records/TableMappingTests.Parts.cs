@@ -11,6 +11,7 @@ public sealed partial class TableMappingTests
     [Theory]
     [InlineData(1, 4)]
     [InlineData(2, 1)]
+    [Trait("Tier", "Full")]
     public async Task Other_workers_take_over_the_parts_of_a_stuck_one(int ranks, int threads)
     {
         using var mostAreMapped = new ManualResetEventSlim();
@@ -34,6 +35,7 @@ public sealed partial class TableMappingTests
     [InlineData("edited.csv.gz", 0)]
     [InlineData("edited.jsonl", 3)]
     [InlineData("edited.parquet", 3)]
+    [Trait("Tier", "Full")]
     public async Task Replacing_one_row_of_a_file_repeats_one_part(string name, int replacements)
     {
         List<long> ids = [.. Enumerable.Range(0, Rows)];
@@ -49,6 +51,7 @@ public sealed partial class TableMappingTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Small_files_are_joined_and_their_changes_repeat_only_the_neighbouring_rows()
     {
         var random = new Random(1);
@@ -78,6 +81,7 @@ public sealed partial class TableMappingTests
     [InlineData("mq,x", false)]
     [InlineData("mq,x", true)]
     [InlineData("1,x,y", true)]
+    [Trait("Tier", "Full")]
     public async Task Following_the_advice_for_a_bad_row_keeps_the_finished_parts(string line, bool skips)
     {
         await File.AppendAllTextAsync(input, $"{line}\n{string.Concat(Enumerable.Repeat("0,x\n", 30))}", Token);
@@ -126,6 +130,7 @@ public sealed partial class TableMappingTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task An_interrupted_update_is_finished_by_other_ranks()
     {
         await MapAsync(Repeat);

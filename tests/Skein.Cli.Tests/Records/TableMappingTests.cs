@@ -28,6 +28,7 @@ public sealed partial class TableMappingTests : IDisposable
     [InlineData("one.jsonl")]
     [InlineData("one.parquet")]
     [InlineData("one.csv.gz")]
+    [Trait("Tier", "Full")]
     public async Task One_file_gives_the_same_records_on_any_workers(string name)
     {
         input = WriteInput(name, 0, Rows);

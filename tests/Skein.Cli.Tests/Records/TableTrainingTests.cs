@@ -193,6 +193,7 @@ public sealed class TableTrainingTests : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Cancelling_stops_the_workers_and_deletes_the_rows()
     {
         using var stop = new CancellationTokenSource();

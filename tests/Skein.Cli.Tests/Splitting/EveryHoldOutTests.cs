@@ -35,11 +35,7 @@ public sealed class EveryHoldOutTests : IDisposable
 
     private readonly string folder = Directory.CreateTempSubdirectory("skein-hold-out-").FullName;
 
-    public static IEnumerable<TheoryDataRow<string, string>> Cases =>
-        from path in ListPaths()
-        from situation in Outcomes.Keys
-        let row = new TheoryDataRow<string, string>(path.Name, situation)
-        select IsLong(path.Job, path.Layout, situation) ? row.WithTrait("Duration", "Long") : row;
+    public static TheoryData<string, string> Cases => [.. from path in ListPaths() from one in Outcomes.Keys select (path.Name, one)];
 
     public void Dispose() => Directory.Delete(folder, recursive: true);
 
@@ -79,11 +75,6 @@ public sealed class EveryHoldOutTests : IDisposable
 
         await Assert.ThrowsAsync<InvalidOperationException>(() => data.LoadAsync(TestContext.Current.CancellationToken).AsTask());
     }
-
-    // Tables are cheap and meet every situation. Elsewhere "itself" is only the extreme of "overlap", and a federation finds the same
-    // named files as a run on its layout.
-    private static bool IsLong(JobSpec job, SampleLayout layout, string situation) =>
-        layout.Name != "csv" && (situation == "itself" || (situation == "named" && job.Strategy == "federated"));
 
     private static IEnumerable<(string Name, JobSpec Job, SampleLayout Layout)> ListPaths()
     {

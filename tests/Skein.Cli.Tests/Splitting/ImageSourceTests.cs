@@ -26,6 +26,7 @@ public sealed class ImageSourceTests : IDisposable
     [InlineData("case#/image.png", "case#/mask.png", true)]
     [InlineData("face_#.png", "with_mask_#.png", false)]
     [InlineData("street/#.png", "mask/#.png", false)]
+    [Trait("Tier", "Full")]
     public void Masks_are_left_out_of_every_split(string image, string other, bool isMask)
     {
         string[] images = [.. Write("train", image), .. Write("test", image)];

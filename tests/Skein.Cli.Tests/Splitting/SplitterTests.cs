@@ -43,6 +43,7 @@ public sealed class SplitterTests : IDisposable
     [Theory]
     [InlineData(600)]
     [InlineData(60_000)]
+    [Trait("Tier", "Full")]
     public void A_corpus_keeps_copies_together_and_holds_out_from_all_of_its_parts(int count)
     {
         int[] rows = [.. Enumerable.Range(0, count).Select(static row => row / 2 * 2)];

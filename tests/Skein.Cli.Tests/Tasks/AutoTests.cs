@@ -76,6 +76,7 @@ public sealed class AutoTests : IDisposable
     [InlineData("", "random")]
     [InlineData("--folds 2 --group-column shop", "group")]
     [InlineData("--time-column day", "time")]
+    [Trait("Tier", "Full")]
     public async Task A_time_limit_that_has_passed_leaves_the_first_candidate(string options, string kind)
     {
         string data = Write("day,shop,a,y", 60, static row => $"{row},s{row % 6},{row * 7 % 60},{(row * 7 % 60 < 30 ? "low" : "high")}");

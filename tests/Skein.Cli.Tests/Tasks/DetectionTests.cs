@@ -143,6 +143,7 @@ public sealed class DetectionTests : IDisposable
     [InlineData(512, false, 384)]
     [InlineData(320, false, 320)]
     [InlineData(512, true, 256)]
+    [Trait("Tier", "Full")]
     public void Small_objects_keep_24_pixels_if_the_images_have_them(int side, bool isReleased, long expected)
     {
         for (int image = 0; image < 5; image++)

@@ -37,6 +37,7 @@ public sealed class FastCpuStepTests : IDisposable
 
     [Fact]
     [Trait("Platform", "Linux")]
+    [Trait("Duration", "Long")]
     public async Task A_warm_step_reuses_a_tensor_above_64_MiB()
     {
         // The logits have 20,000 pages.

@@ -13,6 +13,7 @@ public sealed class RankerTests
     [InlineData(1002, 35, 10)]
     [InlineData(1000, 64, 10)]
     [InlineData(203, 64, 500)]
+    [Trait("Tier", "Full")]
     public void A_batch_gives_the_bits_and_the_ties_of_a_full_sort(int items, int width, int top)
     {
         var random = new Random(items);

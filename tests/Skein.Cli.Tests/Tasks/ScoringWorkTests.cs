@@ -24,6 +24,7 @@ public sealed class ScoringWorkTests : IDisposable
     [InlineData("ddp")]
     [InlineData("local-sgd")]
     [InlineData("gossip")]
+    [Trait("Tier", "Full")]
     public async Task Each_worker_calibrates_and_scores_its_share_in_one_pass_of_the_trained_model(string strategy)
     {
         JobResult result = await TrainAsync($"counted-{strategy}", new() { Strategy = strategy }, static rows => rows);

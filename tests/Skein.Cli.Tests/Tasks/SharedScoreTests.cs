@@ -20,6 +20,7 @@ public sealed class SharedScoreTests : IDisposable
     [InlineData("rare")]
     [InlineData("kind")]
     [InlineData(null)]
+    [Trait("Tier", "Full")]
     public async Task Ranks_that_each_score_a_share_get_the_result_of_all_rows(string? target)
     {
         var random = new Random(1);

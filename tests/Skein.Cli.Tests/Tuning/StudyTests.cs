@@ -16,6 +16,7 @@ public sealed class StudyTests : IDisposable
     public void Dispose() => Directory.Delete(folder, recursive: true);
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Tpe_finds_better_values_than_random_search()
     {
         Assert.InRange(await MeanBestAsync(Sampler.Tpe), 0, await MeanBestAsync(Sampler.Random) / 2);
@@ -42,6 +43,7 @@ public sealed class StudyTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Random_search_finds_the_rarest_values_before_it_stops_and_ASHA_still_completes_a_trial()
     {
         var study = new Study(SearchSpace.Parse("n=logint(1,300)")) { Sampler = Sampler.Random, Trials = 400, Scheduler = new() };

@@ -77,6 +77,7 @@ public sealed class AlgorithmCostTests
     [Theory]
     [InlineData(100, 3 * (100 + Signature))]
     [InlineData(300_000, (3 * 300_000) + Signature)]
+    [Trait("Tier", "Full")]
     public void A_small_part_goes_to_every_rank_and_a_large_one_around_the_ring(int part, long bytes)
     {
         Ranks.Run(4, TransportKind.Tcp, group =>

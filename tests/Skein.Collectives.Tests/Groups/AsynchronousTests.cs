@@ -19,6 +19,7 @@ public sealed class AsynchronousTests
 
     [Theory]
     [MemberData(nameof(Jobs))]
+    [Trait("Tier", "Full")]
     public void Handles_complete_in_the_order_of_the_calls(
         TransportKind transport, int worldSize) => Ranks.Run(worldSize, transport, group =>
     {
@@ -53,6 +54,7 @@ public sealed class AsynchronousTests
 
     [Theory]
     [MemberData(nameof(Jobs))]
+    [Trait("Tier", "Full")]
     public void A_blocking_call_comes_after_the_asynchronous_ones_before_it(
         TransportKind transport, int worldSize) => Ranks.Run(worldSize, transport, group =>
     {
@@ -69,6 +71,7 @@ public sealed class AsynchronousTests
 
     [Theory]
     [MemberData(nameof(Jobs))]
+    [Trait("Tier", "Full")]
     public void Subgroups_order_by_key_and_leave_out_negative_colors(
         TransportKind transport, int worldSize) => Ranks.Run(worldSize, transport, group =>
     {

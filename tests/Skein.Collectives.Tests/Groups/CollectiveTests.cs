@@ -117,6 +117,7 @@ public sealed class CollectiveTests
 
     [Theory]
     [MemberData(nameof(Jobs))]
+    [Trait("Tier", "Full")]
     public void All_reduce_in_shared_buffers(TransportKind transport, int worldSize) => Ranks.Run(worldSize, transport, group =>
     {
         foreach (int length in new[] { 0, 1, 1009, 300_007 })
@@ -176,6 +177,7 @@ public sealed class CollectiveTests
 
     [Theory]
     [MemberData(nameof(Jobs))]
+    [Trait("Tier", "Full")]
     public void All_gather(TransportKind transport, int worldSize) => Ranks.Run(worldSize, transport, group =>
     {
         foreach (int length in (int[])[.. Lengths, 200_003])

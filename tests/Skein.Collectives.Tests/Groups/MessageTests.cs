@@ -29,6 +29,7 @@ public sealed class MessageTests
 
     [Theory]
     [MemberData(nameof(AsynchronousTests.Jobs), MemberType = typeof(AsynchronousTests))]
+    [Trait("Tier", "Full")]
     public void Tags_tell_messages_apart_and_keep_their_order(
         TransportKind transport, int worldSize) => Ranks.Run(worldSize, transport, group =>
     {
@@ -50,6 +51,7 @@ public sealed class MessageTests
 
     [Theory]
     [MemberData(nameof(AsynchronousTests.Jobs), MemberType = typeof(AsynchronousTests))]
+    [Trait("Tier", "Full")]
     public void Any_source_receives_from_all(TransportKind transport, int worldSize) => Ranks.Run(worldSize, transport, group =>
     {
         const int Each = 20;

@@ -35,6 +35,7 @@ public sealed class ElasticMeetingTests : IAsyncDisposable
     [InlineData(6, 1, 8, 1, 8)]
     [InlineData(7, 4, 8, 4, 8)]
     [InlineData(8, 1, 3, 1, 6)]
+    [Trait("Tier", "Full")]
     public async Task Each_generation_has_one_outcome_of_a_size_that_may_be_and_every_survivor_in_it(
         int seed, int least, int most, int multiple, int processes)
     {

@@ -9,6 +9,7 @@ public sealed partial class SeamTests
     private static readonly string[] Seams = ["Skein.Core/Platform/", "Skein.Training/LibTorch/", "Skein.Collectives/Transports/Mpi/"];
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Only_the_seams_depend_on_the_operating_system()
     {
         string sources = Repository.PathOf("src");

@@ -9,6 +9,7 @@ public sealed class TransportTests
     [Theory]
     [InlineData(TransportKind.SharedMemory)]
     [InlineData(TransportKind.Tcp)]
+    [Trait("Tier", "Full")]
     public async Task Ranks_add_up_more_than_their_buffers_hold(TransportKind transport)
     {
         const int Length = 3_000_000;

@@ -19,6 +19,7 @@ public sealed unsafe class ReductionKernelsTests
 
     [Theory]
     [MemberData(nameof(TypesAndOperations))]
+    [Trait("Tier", "Full")]
     public void Equals_the_scalar_reference_for_every_count_offset_and_number_of_sources(ElementType type, ReduceOperation operation)
     {
         switch (type)

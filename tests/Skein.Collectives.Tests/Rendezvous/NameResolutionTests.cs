@@ -9,6 +9,7 @@ public sealed class NameResolutionTests
     [Theory]
     [InlineData(SocketError.HostNotFound)]
     [InlineData(SocketError.TryAgain)]
+    [Trait("Tier", "Full")]
     public async Task A_failed_look_up_of_the_master_is_repeated(SocketError failure) =>
         Assert.Equal(IPAddress.Loopback, (await FindAsync(failure, misses: 3, TimeSpan.FromMinutes(1))).Address);
 

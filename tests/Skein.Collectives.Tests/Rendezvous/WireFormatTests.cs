@@ -57,6 +57,7 @@ public sealed class WireFormatTests
         };
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Store_requests_survive_the_wire() => Prop.ForAll(Requests.ToArbitrary(), request =>
     {
         StoreRequest back = StoreRequest.Decode(Content(request.Encode()));

@@ -129,6 +129,7 @@ public sealed class WireFuzzTests
     [Theory]
     [InlineData(true)]
     [InlineData(false)]
+    [Trait("Tier", "Full")]
     public async Task A_handshake_with_any_changed_byte_fails(bool changesClient)
     {
         JobSecret secret = JobSecret.FromHex("000102030405060708090a0b0c0d0e0f");

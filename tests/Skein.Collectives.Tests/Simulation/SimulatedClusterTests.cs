@@ -17,6 +17,7 @@ public class SimulatedClusterTests
     [InlineData(AllReduceAlgorithm.HalvingDoubling, 1 << 10, 7, 4)]
     [InlineData(AllReduceAlgorithm.Tree, 1 << 10, 8, 6)]
     [InlineData(AllReduceAlgorithm.Tree, 1 << 10, 64, 12)]
+    [Trait("Tier", "Full")]
     public void Where_bytes_cost_nothing_the_steps_count(AllReduceAlgorithm algorithm, long bytes, int ranks, int steps)
     {
         var cluster = new SimulatedCluster(ranks, ranks) { BytesPerSecond = double.PositiveInfinity, Latency = OneWay };
@@ -41,6 +42,7 @@ public class SimulatedClusterTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Only_the_leaders_of_hosts_use_the_network_in_two_levels()
     {
         const int Bytes = 8 << 20, Hosts = 4;

@@ -14,6 +14,7 @@ public sealed class EncryptedGroupTests
     [InlineData(AllReduceAlgorithm.HalvingDoubling)]
     [InlineData(AllReduceAlgorithm.Tree)]
     [InlineData(AllReduceAlgorithm.Hierarchical)]
+    [Trait("Tier", "Full")]
     public async Task All_reduce_gives_the_same_bits_with_and_without_encryption(AllReduceAlgorithm algorithm)
     {
         int[] counts = [0, 1, 1024, 4097, 16_384, 49_153, 900_001];

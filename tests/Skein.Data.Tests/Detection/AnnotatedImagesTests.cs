@@ -228,6 +228,7 @@ public sealed class AnnotatedImagesTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void An_annotation_of_another_size_is_scaled_and_one_of_another_shape_is_refused()
     {
         Assert.Equal(Cat, Describe(Open(Write("a.png", $"a.xml={Voc(80, 40, 20, 10, 60, 20)}"))[0]));

@@ -15,6 +15,7 @@ public sealed class CocoFileTests : IDisposable
     [Theory]
     [InlineData("")]
     [InlineData("\uFEFF")]
+    [Trait("Tier", "Full")]
     public void Items_of_any_size_equal_those_of_the_whole_document(string mark)
     {
         var random = new Random(1);

@@ -25,6 +25,7 @@ public sealed class ArchiveExportTests : IDisposable
     [InlineData("StudyInstanceUID", "1.#.0", 5)]
     [InlineData("PatientID,SeriesInstanceUID", "planted#,1.#.2", 3)]
     [InlineData("series", "PAT#/ST1/SE3", 2)]
+    [Trait("Tier", "Full")]
     public void Every_file_is_an_image_of_a_labeled_case_or_is_counted(string column, string cell, int slices)
     {
         TestArchive.Write(Export, Patients + 1);

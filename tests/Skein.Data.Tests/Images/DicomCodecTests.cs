@@ -59,6 +59,7 @@ public sealed class DicomCodecTests
     [InlineData("gray.jpeg", Lossless, "lossless JPEG")]
     [InlineData("gray.j2k", Jpeg2000, "JPEG 2000")]
     [InlineData("gray.j2k-override", Jpeg2000, "JPEG 2000")]
+    [Trait("Tier", "Full")]
     public void Cut_zeroed_missing_and_mismatched_frames_are_named(string name, string syntax, string codec)
     {
         byte[] frame = CutFrame(name);

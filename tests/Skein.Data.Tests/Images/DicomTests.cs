@@ -113,6 +113,7 @@ public sealed class DicomTests : IDisposable
     [Theory]
     [InlineData(1, null)]
     [InlineData(3, "patient")]
+    [Trait("Tier", "Full")]
     public void No_patient_is_on_both_sides_of_the_split(int ranks, string? column)
     {
         SaveSlices(patients: 10);

@@ -11,6 +11,7 @@ public sealed class CategoryTests : TableTest
     [InlineData(3, 20_000, 100)]
     [InlineData(5, 20_000, 3)]
     [InlineData(3, 20_000, 10_000)]
+    [Trait("Tier", "Full")]
     public void A_tally_finds_the_most_frequent_values_in_any_memory_on_any_ranks(int ranks, int memory, int limit)
     {
         var random = new Random(1);

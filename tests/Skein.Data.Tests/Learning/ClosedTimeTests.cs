@@ -41,6 +41,7 @@ public sealed class ClosedTimeTests
     [InlineData(24, 10, 0.45)]
     [InlineData(1, 3, 0.1)]
     [InlineData(1, 5, 0.4)]
+    [Trait("Tier", "Full")]
     public void Random_gaps_are_no_calendar(double hours, int weeks, double gapShare)
     {
         for (int seed = 0; seed < 100; seed++)

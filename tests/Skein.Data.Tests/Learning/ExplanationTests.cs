@@ -138,6 +138,7 @@ public sealed class ExplanationTests : TableTest
     [Theory]
     [InlineData(true, "rmse")]
     [InlineData(false, "prediction_change")]
+    [Trait("Tier", "Full")]
     public void Importance_of_a_large_sorted_table_matches_the_formula_on_any_number_of_workers(bool hasTarget, string measure)
     {
         double[][] rows = [.. RandomRows(25_000, 2).OrderBy(static row => row[1])];

@@ -15,6 +15,7 @@ public sealed class LeakageTests : TableTest
     [InlineData("reason{0}", "open", 0.8, 0, true)]
     [InlineData("{0}.5", "", 0.8, 0.2, false)]
     [InlineData("yes", "no", 0.7, 0.01, false)]
+    [Trait("Tier", "Full")]
     public void A_column_that_is_filled_for_one_outcome_is_named(string filled, string empty, double share, double others, bool isLeak)
     {
         foreach (bool isAmount in (bool[])[false, true])
@@ -36,6 +37,7 @@ public sealed class LeakageTests : TableTest
     [InlineData("fee", "a,b")]
     [InlineData("optional", "a,tip")]
     [InlineData("noisy", null)]
+    [Trait("Tier", "Full")]
     public void The_columns_of_a_formula_for_the_target_are_named(string formula, string? expected)
     {
         string[] ignored = LeaksOf("a,b,c,kind,near,tip,y", row =>
@@ -74,6 +76,7 @@ public sealed class LeakageTests : TableTest
     [InlineData("4", "6", "8", false)]
     [InlineData("Pending", "price", "moved", true)]
     [InlineData("0", "1", "2", true)]
+    [Trait("Tier", "Full")]
     public void One_of_a_few_values_counts_as_empty_only_if_it_looks_so(string usual, string second, string third, bool isLeak)
     {
         string[] values = [usual, second, third];

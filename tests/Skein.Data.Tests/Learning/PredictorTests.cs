@@ -37,6 +37,7 @@ public sealed class PredictorTests : TableTest
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void A_late_bad_row_leaves_the_earlier_output()
     {
         File.WriteAllLines(Input, ["x,z", .. Enumerable.Repeat("0.5,a", 100_000), "oops,a"]);

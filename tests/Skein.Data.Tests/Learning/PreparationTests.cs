@@ -16,6 +16,7 @@ public sealed class PreparationTests : TableTest
     [InlineData(Rows, "customer", "step", 4)]
     [InlineData(20_000, "customer", null, 4)]
     [InlineData(20_000, null, null, 5)]
+    [Trait("Tier", "Full")]
     public void Training_reads_four_times_and_once_more_to_sample_undeclared_groups(int rows, string? group, string? time, int expected)
     {
         int passes = 0;

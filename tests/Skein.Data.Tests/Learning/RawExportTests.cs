@@ -121,6 +121,7 @@ public sealed class RawExportTests : TableTest
     [Theory]
     [InlineData(false)]
     [InlineData(true)]
+    [Trait("Tier", "Full")]
     public void Integers_are_keys_only_if_their_order_says_nothing(bool hasClasses)
     {
         double[] effects = [.. Enumerable.Range(0, 200).Select(_ => DrawNormal())];
@@ -165,6 +166,7 @@ public sealed class RawExportTests : TableTest
     [InlineData(100, 1)]
     [InlineData(3000, 1)]
     [InlineData(3000, 2)]
+    [Trait("Tier", "Full")]
     public void A_heavy_tail_rarely_has_outliers(int rows, double deviation)
     {
         int alarms = 0;

@@ -11,6 +11,7 @@ public sealed class SharedReadingTests : TableTest
     [InlineData(2, "y")]
     [InlineData(3, "size")]
     [InlineData(9, "y")]
+    [Trait("Tier", "Full")]
     public async Task Ranks_fit_the_preprocessing_of_one_process(int ranks, string target)
     {
         string[] colors = ["red", "green", ""];

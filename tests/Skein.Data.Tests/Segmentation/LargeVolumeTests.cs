@@ -16,6 +16,7 @@ public sealed class LargeVolumeTests : IDisposable
     public void Dispose() => folder.Dispose();
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void A_resume_and_an_export_read_no_voxel_until_a_file_changes()
     {
         foreach ((int number, string side) in ((string[])["train", "val"]).Index())

@@ -126,6 +126,7 @@ public sealed class MaskedImagesTests : IDisposable
     [InlineData("images", "masks")]
     [InlineData("images/3.png", "masks")]
     [InlineData("", "")]
+    [Trait("Tier", "Full")]
     public void Predictions_replace_no_image_and_no_true_mask(string input, string output)
     {
         Write(static (_, x) => x % 2);
@@ -166,6 +167,7 @@ public sealed class MaskedImagesTests : IDisposable
     [Theory]
     [InlineData(255, "{}")]
     [InlineData(2, """{"labels": {"ignore": 2}}""")]
+    [Trait("Tier", "Full")]
     public void Retraining_makes_no_class_of_unlabeled_pixels(int unlabeled, string json)
     {
         Write(static (_, x) => x % 2);

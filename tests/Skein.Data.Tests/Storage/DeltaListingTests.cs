@@ -19,6 +19,7 @@ public sealed class DeltaListingTests : DeltaTableTest
     [InlineData(true, "t", 4, 15)]
     [InlineData(true, "t.delta", 4, 15)]
     [InlineData(false, "t", 31, 113)]
+    [Trait("Tier", "Full")]
     public void A_job_lists_the_log_once_from_its_last_checkpoint(bool listsAfter, string name, int requests, int entries)
     {
         FillLog(first: 0, Latest);

@@ -54,6 +54,7 @@ public sealed class LakeTableTests : TableTest
     [InlineData(3, "not valid Parquet")]
     [InlineData(10_000, "not valid Parquet")]
     [InlineData(null, "1 of its 2 parts")]
+    [Trait("Tier", "Full")]
     public void A_damaged_checkpoint_is_replaced_by_the_commits_while_they_exist(int? length, string cause)
     {
         string whole = $"{Log}/{1:D20}.checkpoint.parquet", part = $"{1:D20}.checkpoint.{2:D10}.{2:D10}.parquet";

@@ -44,6 +44,7 @@ public sealed class ObjectStoreTests : TableTest
     [Theory]
     [InlineData(0)]
     [InlineData(ObjectStream.PieceBytes)]
+    [Trait("Tier", "Full")]
     public void Object_larger_than_the_cache_is_read_correctly(long limit)
     {
         Serve(limit);

@@ -68,6 +68,7 @@ public sealed class KeyTests : DeltaTableTest
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Only_a_declared_decimal_gets_a_note_for_its_long_fraction()
     {
         const string Rate = "0.12345678901234567891";
@@ -93,6 +94,7 @@ public sealed class KeyTests : DeltaTableTest
     [InlineData("t.csv", "timestamp", "2024-01-31T12:00:00+01:00", "\"2024-01-31T11:00:00Z\"")]
     [InlineData("t.jsonl", "utf8", "\"12\"|\"13\"", "\"12\"|\"13\"")]
     [InlineData("t.jsonl", "double", "1.10|2.5|3", "1.10|2.5|3")]
+    [Trait("Tier", "Full")]
     public void A_key_without_a_schema_gets_the_type_that_changes_no_value(string name, string type, string cells, string json)
     {
         bool isCsv = name == "t.csv";

@@ -164,6 +164,7 @@ public sealed class OrdinaryFileTests : TableTest
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void The_limit_for_a_cell_applies_to_a_workbook() => AssertRefused(
         Workbook($"""{Names}<row r="2"><c r="A2" t="inlineStr"><is><t>{new string('x', 9 << 20)}</t></is></c></row>"""), "row 2", "limit");
 

@@ -54,6 +54,7 @@ public sealed class ParsedColumnsTests : TableTest
     [InlineData("t.csv", null)]
     [InlineData("t.csv", 0)]
     [InlineData("t.parquet", null)]
+    [Trait("Tier", "Full")]
     public void Long_texts_are_read_again_instead_of_kept(string name, int? memory)
     {
         string[] texts = [.. Enumerable.Range(0, 200).Select(static row => new string('x', row < 20 ? 1 : 20_000) + row)];

@@ -54,6 +54,7 @@ public sealed class ShareTests : TableTest
     [InlineData("t.csv", "a,b\n1,x\n2\n3,y\noops,x\n4,y\n5,x\n")]
     [InlineData("t.jsonl", "{\"c\":\"1,234\"}\n{\"a\":1,\"c\":\"2,5\"}\n{\n{\"b\":[1],\"c\":\"1.234\"}\n")]
     [InlineData("t.json", "[{\"a\":1},{\"b\":2}]")]
+    [Trait("Tier", "Full")]
     public void Small_tables_are_the_same_on_more_ranks_than_rows(string name, string text)
     {
         AssertLikeWhole(Write(text, name), Deferred with { SkipBadRows = true, Missing = ["-9", "typo"] }, 1, 2, 9);

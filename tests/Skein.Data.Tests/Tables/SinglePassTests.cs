@@ -29,6 +29,7 @@ public sealed class SinglePassTests : IDisposable
     [InlineData(1)]
     [InlineData(3)]
     [InlineData(16)]
+    [Trait("Tier", "Full")]
     public void Every_row_is_read_once_in_every_layout(int ranks)
     {
         string lines = ToLines(Texts);

@@ -38,6 +38,7 @@ public sealed class TableLimitTests : TableTest
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Long_repeated_Parquet_cells_are_read_in_batches_of_bounded_size()
     {
         const int Length = 512 << 10, Rows = 140;

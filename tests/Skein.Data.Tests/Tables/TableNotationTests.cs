@@ -106,6 +106,7 @@ public sealed class TableNotationTests : TableTest
     [InlineData(';', "1;0,5", 6)]
     [InlineData('\t', "1\t0,5", 1)]
     [InlineData(',', "\"980,50\",1", 6)]
+    [Trait("Tier", "Full")]
     public void Proof_after_the_first_mebibyte_decides_the_mark(char separator, string proof, int files)
     {
         WriteLateProof(separator, proof, files);
@@ -125,6 +126,7 @@ public sealed class TableNotationTests : TableTest
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Search_for_a_mark_ends_with_a_note_at_its_limit()
     {
         Write("a\tb\n" + string.Concat(Enumerable.Repeat($"1.250\t{new string('x', 1 << 10)}\n", 1 << 10)));

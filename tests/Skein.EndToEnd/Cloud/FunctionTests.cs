@@ -77,6 +77,7 @@ public sealed class FunctionTests(TrainingRuns runs) : IDisposable
 
     [Fact]
     [Trait("Platform", "Unix")]
+    [Trait("Duration", "Long")]
     public async Task Streaming_DiLoCo_on_the_Lambda_runtime_API_survives_a_fifth_of_the_invocations_being_killed()
     {
         string modules = Repository.PathOf(".ci");

@@ -20,13 +20,18 @@ public sealed class PackageFeed : IDisposable
         ("DOTNET_gcServer", "0"), ("DOTNET_gcConcurrent", "0"), ("DOTNET_GCgen0size", "8000000"),
     ];
 
+    // Only the long tests need the others.
+    private static readonly string[] BasicPrograms = ["Mine", "nowhere", "service", "sums"];
+
     private readonly string root = Directory.CreateTempSubdirectory("skein-packages-").FullName;
-    private readonly Lazy<Task<string>> programs;
+    private readonly Lazy<Task<string>> basicPrograms;
+    private readonly Lazy<Task<string>> otherPrograms;
     private readonly Lazy<Task> installed;
 
     public PackageFeed()
     {
-        programs = new(BuildProgramsAsync);
+        basicPrograms = new(BuildBasicProgramsAsync);
+        otherPrograms = new(BuildOtherProgramsAsync);
         installed = new(InstallFirstAsync);
         Home = MakeFolder("home");
         Scenarios = new(this);
@@ -102,9 +107,13 @@ public sealed class PackageFeed : IDisposable
 
     /// <summary>
     /// Returns the program of a sample, built with packages in place of the checkout's sources, one of <see cref="SmallPrograms"/>, or
-    /// the template's, which is named Mine. All are built at once.
+    /// the template's, which is named Mine. They are built in two groups.
     /// </summary>
-    public async Task<string> ProgramAsync(string name) => Path.Combine(await programs.Value, "bin", name, "release", $"{name}.dll");
+    public async Task<string> ProgramAsync(string name)
+    {
+        string artifacts = await (BasicPrograms.Contains(name) ? basicPrograms : otherPrograms).Value;
+        return Path.Combine(artifacts, "bin", name, "release", $"{name}.dll");
+    }
 
     /// <summary>Writes a solution of these projects into an empty folder, and returns its path.</summary>
     public string WriteSolution(string name, IEnumerable<string> projects)
@@ -178,17 +187,31 @@ public sealed class PackageFeed : IDisposable
         library.WriteByte(0);
     }
 
-    private async Task<string> BuildProgramsAsync()
+    private static string FindProject(string folder) => Directory.GetFiles(folder, "*proj").Single();
+
+    private async Task<string> BuildBasicProgramsAsync()
     {
-        string[] small = await Task.WhenAll(SmallPrograms.All.Select(program =>
-            WriteProgramAsync(program.Name, program.Source, program.Properties, program.Packages)));
+        string[] small = await WriteSmallProgramsAsync(areBasic: true);
         string template = MakeFolder("Mine");
         await DotnetAsync(template, [], "new", "skein-train", "--no-update-check");
-        string solution = WriteSolution("programs",
-        [
-            .. Directory.GetFiles(Repository.PathOf("samples"), "*.csproj", SearchOption.AllDirectories),
-            .. small.Append(template).Select(static folder => Directory.GetFiles(folder, "*proj").Single()),
-        ]);
+        return await BuildAsync(WriteSolution("basic-programs", small.Append(template).Select(FindProject)));
+    }
+
+    private async Task<string> BuildOtherProgramsAsync()
+    {
+        string[] small = await WriteSmallProgramsAsync(areBasic: false);
+        string[] samples = Directory.GetFiles(Repository.PathOf("samples"), "*.csproj", SearchOption.AllDirectories);
+        return await BuildAsync(WriteSolution("other-programs", samples.Concat(small.Select(FindProject))));
+    }
+
+    private Task<string[]> WriteSmallProgramsAsync(bool areBasic) => Task.WhenAll(
+        from program in SmallPrograms.All
+        where BasicPrograms.Contains(program.Name) == areBasic
+        select WriteProgramAsync(program.Name, program.Source, program.Properties, program.Packages));
+
+    /// <returns>The folder of the build's output.</returns>
+    private async Task<string> BuildAsync(string solution)
+    {
         string artifacts = Path.GetDirectoryName(solution)!;
         await DotnetAsync(
             artifacts, [], "build", solution, "-c", "Release", "-v", "q", "-m:1",

@@ -103,6 +103,7 @@ public sealed class MissingLibraryTests : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_Mac_plans_and_trains_a_network_but_refuses_its_export()
     {
         await RunOnMacAsync("plan digits --workers 1");

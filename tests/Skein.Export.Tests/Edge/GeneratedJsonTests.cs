@@ -9,6 +9,7 @@ namespace Skein.Export.Tests.Edge;
 public sealed class GeneratedJsonTests
 {
     [Fact]
+    [Trait("Tier", "Full")]
     public void Generated_serializers_have_the_fields_and_defaults_of_reflection()
     {
         JsonSerializerContext[] contexts =

@@ -19,6 +19,7 @@ public sealed class OddCellTests : IDisposable
     public void Dispose() => Directory.Delete(folder, recursive: true);
 
     [Fact]
+    [Trait("Tier", "Full")]
     public Task Numbers() => CheckAsync(
         ColumnKind.Number, static row => $"{row}.5",
         ("1,234.5", 1234.5), (" 7 ", 7), ("(3)", -3), ("4-", -4), ("\u22122", -2), ("\uFF11\uFF12", 12), ("1e2", 100), ("+.5", 0.5),

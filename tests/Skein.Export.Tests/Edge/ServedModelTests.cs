@@ -40,6 +40,7 @@ public sealed class ServedModelTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_web_application_serves_several_models()
     {
         (ServedFiles first, ServedFiles second) = (await WriteAsync("first"), await WriteAsync("second", PathOf("next.onnx")));
@@ -122,6 +123,7 @@ public sealed class ServedModelTests : IDisposable
     [InlineData("link", Traits = ["Platform", "Unix"])]
     [InlineData("keep the time")]
     [InlineData("no checksum")]
+    [Trait("Tier", "Full")]
     public async Task A_changed_file_takes_over(string way)
     {
         // A ConfigMap's file is a link through the link ..data to a folder.
@@ -162,6 +164,7 @@ public sealed class ServedModelTests : IDisposable
     [InlineData("other column", "weight")]
     [InlineData("other target", "cost…price")]
     [InlineData("two classes", "classification…regression")]
+    [Trait("Tier", "Full")]
     public async Task A_bad_file_keeps_the_model_until_a_good_one_comes(string fault, string named)
     {
         ServedFiles first = await WriteAsync("first"), second = await ServedFiles.GetAsync("second");
@@ -209,6 +212,7 @@ public sealed class ServedModelTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Classes_may_be_added_unless_a_result_type_lacks_them()
     {
         await WriteAsync("two classes");
@@ -259,6 +263,7 @@ public sealed class ServedModelTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task No_prediction_fails_during_reloads()
     {
         const int Threads = 3, Reloads = 20, MostCalls = 20_000;

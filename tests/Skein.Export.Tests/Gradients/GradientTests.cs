@@ -61,6 +61,7 @@ public sealed class GradientTests
 
     [Theory]
     [MemberData(nameof(LossNames))]
+    [Trait("Tier", "Full")]
     public void Loss_gradients_match_LibTorch(string name) => Compare(static () => Linear(4, 3), [4], Losses[name]);
 
     [Fact]

@@ -12,6 +12,7 @@ public sealed class ExporterTests : ExportTest
     [Theory]
     [InlineData("mlp")]
     [InlineData("cnn")]
+    [Trait("Tier", "Full")]
     public void Initializers_are_the_modules_parameters(string name)
     {
         using var scope = NewDisposeScope();
@@ -31,6 +32,7 @@ public sealed class ExporterTests : ExportTest
     [Theory]
     [InlineData(new long[] { 0 })]
     [InlineData(new long[] { 0, 2, 7 })]
+    [Trait("Tier", "Full")]
     public void An_EmbeddingBag_classifier_takes_any_number_of_texts_and_words(long[] offsets)
     {
         using var scope = NewDisposeScope();
@@ -84,6 +86,7 @@ public sealed class ExporterTests : ExportTest
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Several_inputs_and_outputs_find_their_shared_axes()
     {
         using var scope = NewDisposeScope();

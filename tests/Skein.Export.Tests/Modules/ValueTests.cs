@@ -16,6 +16,7 @@ public sealed class ValueTests : ExportTest
     [InlineData("task that an operator reads too")]
     [InlineData("temperature that an operator reads too")]
     [InlineData("branch on a mask")]
+    [Trait("Tier", "Full")]
     public void Input_that_managed_code_reads_is_refused(string kind)
     {
         using var scope = NewDisposeScope();

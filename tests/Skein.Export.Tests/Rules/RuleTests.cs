@@ -38,6 +38,7 @@ public sealed class RuleTests
     // The rules are applied directly, because the exporter's own verification would turn a wrong rule into a refusal.
     [Theory]
     [MemberData(nameof(Cases))]
+    [Trait("Tier", "Full")]
     public void Rule_matches_LibTorch(Accuracy accuracy, string expressions)
     {
         using var scope = NewDisposeScope();

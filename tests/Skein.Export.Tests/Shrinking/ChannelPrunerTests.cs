@@ -7,6 +7,7 @@ namespace Skein.Export.Tests.Shrinking;
 public sealed class ChannelPrunerTests : ExportTest
 {
     [Fact]
+    [Trait("Tier", "Full")]
     public void A_pruned_network_equals_the_original_with_those_channels_zeroed()
     {
         using var scope = NewDisposeScope();
@@ -78,6 +79,7 @@ public sealed class ChannelPrunerTests : ExportTest
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void A_module_whose_code_uses_the_width_is_refused_and_unchanged()
     {
         var (up, down) = (nn.Linear(4, 8), nn.Linear(8, 2));

@@ -11,6 +11,7 @@ public sealed class ActiveServerTests
     [InlineData(4, 1)]
     [InlineData(5, 1)]
     [InlineData(7, 2)]
+    [Trait("Tier", "Full")]
     public void No_withholding_or_lie_isolates_fewer_honest_clients_than_promised(int clients, int colluders) =>
         AssertPromise(clients, colluders, seeds: 24);
 

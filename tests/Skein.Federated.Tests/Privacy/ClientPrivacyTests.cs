@@ -46,6 +46,7 @@ public sealed class ClientPrivacyTests
     [InlineData(false, 0, 1)]
     [InlineData(true, 0, 1.5)]
     [InlineData(true, 3, 1.05)]
+    [Trait("Tier", "Full")]
     public void The_noise_is_that_which_is_accounted(bool isSecure, int dropped, double variance)
     {
         const int clients = 10, length = 20_000;

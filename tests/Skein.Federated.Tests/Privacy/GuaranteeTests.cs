@@ -163,6 +163,7 @@ public sealed class GuaranteeTests
     [InlineData(PrivacyScope.Updates, true)]
     [InlineData(PrivacyScope.Samples, false)]
     [InlineData(PrivacyScope.Samples, true)]
+    [Trait("Tier", "Full")]
     public async Task Noise_beyond_the_range_of_a_sum_is_not_taken_for_divergence(PrivacyScope scope, bool isSecure)
     {
         using FederatedSimulation simulation = Simulate(Linear, Data, Create(scope, noise: 1e9), isSecure);
@@ -219,6 +220,7 @@ public sealed class GuaranteeTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Only_live_running_statistics_follow_the_parameters()
     {
         using var live = new GlobalModel(Normalized(isFrozen: false), Loss);

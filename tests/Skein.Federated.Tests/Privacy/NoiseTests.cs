@@ -30,6 +30,7 @@ public sealed class NoiseTests
     [InlineData(1)]
     [InlineData(5)]
     [InlineData(40)]
+    [Trait("Tier", "Full")]
     public void The_discrete_Gaussian_has_its_probabilities(long variance)
     {
         const int draws = 200_000;

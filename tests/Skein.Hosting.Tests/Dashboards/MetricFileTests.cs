@@ -13,6 +13,7 @@ public sealed class MetricFileTests : IDisposable
     public void Dispose() => File.Delete(path);
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Curves_keep_the_extremes_of_the_steps_that_are_asked_for()
     {
         Arbitrary<(int[] Values, int From, int Length, int Points)> cases = (

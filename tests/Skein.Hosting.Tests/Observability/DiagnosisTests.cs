@@ -29,6 +29,7 @@ public sealed class DiagnosisTests : IDisposable
 
     [Theory]
     [MemberData(nameof(Faults))]
+    [Trait("Tier", "Full")]
     public void A_slow_run_is_explained_and_its_gain_predicted(string cause, int? rank, string phase)
     {
         Finding found = Assert.Single(Diagnosis.Of(Write("slow", 1, Change)));

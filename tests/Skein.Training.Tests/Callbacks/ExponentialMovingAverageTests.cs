@@ -55,6 +55,7 @@ public sealed class ExponentialMovingAverageTests : IDisposable
     [InlineData("ddp")]
     [InlineData("zero3")]
     [InlineData("local")]
+    [Trait("Tier", "Full")]
     public async Task A_stop_while_it_is_applied_saves_the_trained_weights(string kind)
     {
         const int StopEpoch = 3;

@@ -22,6 +22,7 @@ public sealed class PreemptionTests : IDisposable
     [InlineData("ddp", 2, "other work")]
     [InlineData("mesh pipeline", 4, "evaluate")]
     [InlineData("diloco", 2, "evaluate")]
+    [Trait("Tier", "Full")]
     public async Task The_finished_fit_is_saved_and_resumes_with_its_report(string kind, int ranks, string phase)
     {
         Outcome[] stopped = await Half.On(kind, ranks, strategy => RunAsync(strategy, async trainer =>

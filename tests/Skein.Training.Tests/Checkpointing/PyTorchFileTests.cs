@@ -56,6 +56,7 @@ public sealed class PyTorchFileTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Whatever_is_altered_is_read_or_refused_and_does_nothing_else()
     {
         string folder = Directory.CreateTempSubdirectory("skein-pytorch-").FullName;

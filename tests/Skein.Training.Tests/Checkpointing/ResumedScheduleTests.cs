@@ -16,6 +16,7 @@ public sealed class ResumedScheduleTests : IDisposable
     [InlineData("warm-up and plateau")]
     [InlineData("cosine and exponential")]
     [InlineData("exponential and lambda")]
+    [Trait("Tier", "Full")]
     public async Task Every_step_has_the_rate_of_the_uninterrupted_run(string kind)
     {
         List<double> whole = await RatesAsync(kind, new CheckpointOptions(directory) { EverySteps = 3 });

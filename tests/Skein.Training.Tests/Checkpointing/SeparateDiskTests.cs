@@ -22,6 +22,7 @@ public sealed class SeparateDiskTests : IDisposable
     [Theory]
     [InlineData("a", "b", "c")]
     [InlineData("new", "b", "a")]
+    [Trait("Tier", "Full")]
     public void A_replicated_model_resumes_from_whichever_host_has_the_checkpoint(params string[] disks)
     {
         (string whole, _) = Train(["whole", "whole", "whole"], steps: 8, Replicate);
@@ -121,6 +122,7 @@ public sealed class SeparateDiskTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void A_damaged_copy_sends_all_hosts_back_to_the_checkpoint_before()
     {
         (string whole, _) = Train(["a", "b", "c"], steps: 4, TrainLocally);

@@ -36,6 +36,7 @@ public sealed class ClusterPathTests : IDisposable
     [Theory]
     [InlineData(0.25, StrategyVerdict.Equal)]
     [InlineData(0, StrategyVerdict.Different)]
+    [Trait("Tier", "Full")]
     public async Task The_automatic_strategy_trains_with_each_kind_of_method(double tolerance, StrategyVerdict verdict)
     {
         List<string> methods = [];
@@ -54,6 +55,7 @@ public sealed class ClusterPathTests : IDisposable
     [Theory]
     [InlineData(false, "Different…local steps…'head.bias'")]
     [InlineData(true, "Refused…local steps…replicas")]
+    [Trait("Tier", "Full")]
     public async Task A_fault_that_only_local_steps_have_is_found(bool throws, string expected)
     {
         StrategyCheckResult result = await StrategyCheck.RunAsync(2, Adapt, CreateModel, async (model, strategy, _) =>

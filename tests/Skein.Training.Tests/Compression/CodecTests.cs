@@ -75,6 +75,7 @@ public class CodecTests
     [InlineData("randomk:0.01", 99, 101)]
     [InlineData("signsgd", 31, 32)]
     [InlineData("signsgd:majority", 32, 32)]
+    [Trait("Tier", "Full")]
     public void Payloads_are_as_many_times_smaller(string name, double atLeast, double atMost)
     {
         (_, int bytes) = RoundTrip(Make(name), Gradient.Of(1 << 20, 1));
@@ -190,6 +191,7 @@ public class CodecTests
 
     [Theory]
     [MemberData(nameof(All))]
+    [Trait("Tier", "Full")]
     public void Foreign_bytes_are_refused_or_give_finite_numbers(string name)
     {
         var random = new Random(17);

@@ -18,6 +18,7 @@ public class LargestTests
     [InlineData("few differ from zero")]
     [InlineData("few magnitudes")]
     [InlineData("one magnitude")]
+    [Trait("Tier", "Full")]
     public void They_are_those_that_sorting_finds(string kind)
     {
         var random = new Random(5);

@@ -15,6 +15,7 @@ public sealed class StripesTests
     [InlineData(3, "2")]
     [InlineData(4, "1:parity")]
     [InlineData(4, "2:parity")]
+    [Trait("Tier", "Full")]
     public void Any_lost_ranks_are_rebuilt_by_the_others(
         int ranks, string redundancy) => Ranks.Run(ranks, TransportKind.SharedMemory, group =>
     {

@@ -44,6 +44,7 @@ public sealed class SurvivingStateTests : IDisposable
     [InlineData(0)]
     [InlineData(1)]
     [InlineData(2)]
+    [Trait("Tier", "Full")]
     public void Backups_keep_all_copies_through_a_second_loss_before_any_step(int victim)
     {
         var held = new StateTensor[4][];

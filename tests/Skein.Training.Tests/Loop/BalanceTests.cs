@@ -77,6 +77,7 @@ public sealed class BalanceTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Shares_converge_despite_a_fixed_cost_and_return_when_the_rank_recovers()
     {
         // At half speed, 2 * (4 + 4) = 4 + 12. Shares in proportion to the speeds would be 5.3 and 10.7.
@@ -91,6 +92,7 @@ public sealed class BalanceTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Noise_moves_no_share_and_equal_ranks_rarely_communicate_about_it()
     {
         var settings = new Settings { Epochs = 20 };

@@ -44,6 +44,7 @@ public sealed class BatchNormCalibrationTests : IDisposable
     [InlineData("local", false)]
     [InlineData("local", true)]
     [InlineData("gossip", false)]
+    [Trait("Tier", "Full")]
     public Task Synchronized_statistics_describe_the_averaged_weights(string kind, bool isHooked) => RankThreads.Run(2, async group =>
     {
         using Strategy strategy = Strategies.Create(kind, group);
@@ -83,6 +84,7 @@ public sealed class BatchNormCalibrationTests : IDisposable
     [Theory]
     [InlineData(true)]
     [InlineData(false)]
+    [Trait("Tier", "Full")]
     public Task Batches_that_were_disposed_or_changed_are_not_measured(bool disposes) => RankThreads.Run(2, async group =>
     {
         using Strategy strategy = Strategies.Create("local", group);

@@ -25,6 +25,7 @@ public class BatchTrainerTests
     [InlineData("zero2", 2)]
     [InlineData("zero3", 2)]
     [InlineData("averaged", 2)]
+    [Trait("Tier", "Full")]
     public async Task Any_module_and_batch_equal_one_process(string kind, int ranks)
     {
         Result single = await Train(new SingleProcess());

@@ -49,6 +49,7 @@ public sealed class CallbackTests : IDisposable
     [InlineData("ddp", false, 4)]
     [InlineData("ddp", true, 2)]
     [InlineData("sharded", false, 4)]
+    [Trait("Tier", "Full")]
     public async Task One_rank_stops_all_and_the_next_fit_runs_to_its_end(string kind, bool atEvaluation, long expected)
     {
         var reports = await RankThreads.Run(2, async group =>

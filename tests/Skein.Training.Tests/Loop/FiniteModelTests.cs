@@ -10,6 +10,7 @@ public sealed class FiniteModelTests
 
     [Theory]
     [MemberData(nameof(All))]
+    [Trait("Tier", "Full")]
     public async Task A_last_update_that_overflows_is_named_on_every_rank(string kind)
     {
         Strategies.Training training = Masked(static _ => { }) with

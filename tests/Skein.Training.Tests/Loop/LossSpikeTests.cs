@@ -26,6 +26,7 @@ public sealed class LossSpikeTests : IDisposable
 
     [Theory]
     [MemberData(nameof(All))]
+    [Trait("Tier", "Full")]
     public async Task A_NaN_loss_names_its_step_and_the_checkpoint_to_return_to(string kind)
     {
         string[] messages = await RankThreads.Run(2, async group =>

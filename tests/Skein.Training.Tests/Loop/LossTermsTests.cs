@@ -45,6 +45,7 @@ public sealed class LossTermsTests
     [InlineData("zero2", 2, 2)]
     [InlineData("zero3", 3, 1)]
     [InlineData("zero3", 3, 3)]
+    [Trait("Tier", "Full")]
     public async Task Each_term_is_divided_by_its_own_count_over_the_whole_batch(string kind, int ranks, int accumulation)
     {
         (float[] expected, float[] losses, double[] means) = TrainPlain();
@@ -77,6 +78,7 @@ public sealed class LossTermsTests
     [InlineData("ddp", 3, 1)]
     [InlineData("overlap", 3, 2)]
     [InlineData("zero3", 3, 3)]
+    [Trait("Tier", "Full")]
     public async Task Terms_are_matched_by_name_in_any_order_and_may_be_absent(string kind, int ranks, int accumulation)
     {
         (float[] expected, _, double[] means) = TrainPlain();

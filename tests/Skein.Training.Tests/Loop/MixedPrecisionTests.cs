@@ -84,6 +84,7 @@ public sealed class MixedPrecisionTests : IDisposable
     [InlineData("zero-bubble")]
     [InlineData("local")]
     [InlineData("compressed")]
+    [Trait("Tier", "Full")]
     public async Task BFloat16_needs_no_common_gradient(string kind)
     {
         Outcome[] ranks = await RankThreads.Run(2, group => TrainAsync(group, new Run(kind, MixedPrecision.BFloat16)));

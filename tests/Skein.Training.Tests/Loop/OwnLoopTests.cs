@@ -30,6 +30,7 @@ public sealed class OwnLoopTests
     // Ranks that step independently pool a loop's weights, which may be class weights. Only a trainer knows them to be batch sizes.
     [InlineData("local", 24)]
     [InlineData("gossip", 24)]
+    [Trait("Tier", "Full")]
     public async Task It_ends_where_a_trainer_does(string kind, int batchSize = BatchSize)
     {
         float[][] trained = await RankThreads.Run(2, group => FitAsync(Strategies.Create(kind, group), MaxNorm, batchSize));
@@ -43,6 +44,7 @@ public sealed class OwnLoopTests
     [InlineData("zero1")]
     [InlineData("zero3")]
     [InlineData("local")]
+    [Trait("Tier", "Full")]
     public async Task A_trainer_takes_an_optimizer_that_its_strategy_has_already(string kind)
     {
         float[][] expected = await RankThreads.Run(2, group => FitAsync(Strategies.Create(kind, group)));

@@ -22,6 +22,7 @@ public sealed class PredictionTests
     [InlineData("mesh tensor", 4)]
     [InlineData("mesh pipeline", 4)]
     [InlineData("gossip", 2)]
+    [Trait("Tier", "Full")]
     public async Task Every_rank_has_the_output_of_a_frozen_model_for_all_samples_in_order(string kind, int ranks) =>
         await Half.On(kind, ranks, async strategy =>
         {
@@ -47,6 +48,7 @@ public sealed class PredictionTests
     [InlineData("pipeline", 2)]
     [InlineData("tensor", 2)]
     [InlineData("gossip", 2)]
+    [Trait("Tier", "Full")]
     public async Task Evaluation_and_prediction_take_the_micro_batches_of_training(string kind, int ranks) =>
         await Half.On(kind, ranks, static async strategy =>
         {

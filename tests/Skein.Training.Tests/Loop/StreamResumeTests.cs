@@ -23,6 +23,7 @@ public sealed class StreamResumeTests : IDisposable
     [InlineData(1, 1, 1, 4, 10)]
     [InlineData(2, 2, 3, 1, 5)]
     [InlineData(3, 2, 2, 3, 7)]
+    [Trait("Tier", "Full")]
     public async Task Each_batch_is_trained_once(int ranks, int accumulation, int laterRanks, int laterAccumulation, int stop)
     {
         await RunAsync(ranks, accumulation, stop);

@@ -48,6 +48,7 @@ public class TrainerTests
     [InlineData(2)]
     [InlineData(3)]
     [InlineData(64)]
+    [Trait("Tier", "Full")]
     public async Task Gradient_accumulation_equals_the_whole_batch(int accumulation)
     {
         (IReadOnlyList<float> whole, float[] wholeParameters) = await Run(1);

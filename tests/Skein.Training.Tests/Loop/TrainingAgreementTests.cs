@@ -34,6 +34,7 @@ public class TrainingAgreementTests
 
     [Theory]
     [MemberData(nameof(Differences))]
+    [Trait("Tier", "Full")]
     public async Task What_differs_is_named_on_every_rank(string strategy, string what, string message)
     {
         string[] errors = await RankThreads.Run(3, async group =>

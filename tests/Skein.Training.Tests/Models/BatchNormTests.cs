@@ -58,6 +58,7 @@ public sealed class BatchNormTests
     [InlineData("ddp")]
     [InlineData("local")]
     [InlineData("gossip")]
+    [Trait("Tier", "Full")]
     public async Task Synchronized_layers_take_unequal_numbers_of_micro_batches(string kind)
     {
         foreach (int last in (int[])[2, 4]) AssertFinite(await Synchronized(Of(Layers, last) with { Accumulation = 2 }).RunRanks(kind, 3));

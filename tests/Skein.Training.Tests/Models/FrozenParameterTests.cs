@@ -30,6 +30,7 @@ public class FrozenParameterTests
 
     [Theory]
     [MemberData(nameof(All))]
+    [Trait("Tier", "Full")]
     public async Task Frozen_parameters_stay_bitwise_what_they_were_however_the_optimizer_decays_weights(string kind)
     {
         using nn.Module<Tensor, Tensor> untouched = Models.Seeded(1, WithFrozenBackbone);
@@ -47,11 +48,13 @@ public class FrozenParameterTests
 
     [Theory]
     [MemberData(nameof(Exact))]
+    [Trait("Tier", "Full")]
     public async Task A_model_with_frozen_parameters_trains_as_in_one_process(string kind) =>
         Strategies.AssertSame(await Baseline.OnceAsync(() => Decaying.Run(new SingleProcess())), await Decaying.RunRanks(kind), 1e-4);
 
     [Theory]
     [MemberData(nameof(Exact))]
+    [Trait("Tier", "Full")]
     public async Task What_is_unfrozen_between_two_fits_is_trained_from_then_on_with_the_state_of_the_others_kept(string kind)
     {
         Strategies.Training training = Unfreezing(static parameters => optim.SGD(parameters, 0.05, momentum: 0.9, weight_decay: 0.01));

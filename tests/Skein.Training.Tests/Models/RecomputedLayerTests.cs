@@ -17,6 +17,7 @@ public sealed class RecomputedLayerTests
     [Theory]
     [InlineData("ddp")]
     [InlineData("zero3")]
+    [Trait("Tier", "Full")]
     public async Task Batch_norm_is_synchronized_afterwards(string kind)
     {
         Strategies.Training recomputed = Normalized with { Fits = [Convert] };

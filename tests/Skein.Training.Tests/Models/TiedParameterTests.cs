@@ -29,6 +29,7 @@ public class TiedParameterTests
 
     [Theory]
     [MemberData(nameof(Exact))]
+    [Trait("Tier", "Full")]
     public async Task A_weight_tied_by_its_property_trains_as_in_one_process(string kind)
     {
         Strategies.Outcome[] ranks = await Training.RunRanks(kind);

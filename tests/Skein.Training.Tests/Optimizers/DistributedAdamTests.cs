@@ -14,6 +14,7 @@ public class DistributedAdamTests
     [InlineData(ScalarType.Float32, 0.01, true)]
     [InlineData(ScalarType.Float64, 0.01, false)]
     [InlineData(ScalarType.BFloat16, 0.01, false)]
+    [Trait("Tier", "Full")]
     public void Equals_torch_AdamW_step_by_step(ScalarType type, double decay, bool amsgrad)
     {
         // 37 and 1,003 elements leave remainders for every vector width.

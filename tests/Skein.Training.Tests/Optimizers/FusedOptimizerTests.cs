@@ -47,6 +47,7 @@ public sealed class FusedOptimizerTests
     [InlineData("rmsprop", false, 0)]
     [InlineData("derived", false, 0)]
     [InlineData("listed twice", false, 0)]
+    [Trait("Tier", "Full")]
     public void Equals_scaling_the_gradients_and_the_optimizers_own_step(string name, bool isFused, double tolerance)
     {
         using var scope = NewDisposeScope();

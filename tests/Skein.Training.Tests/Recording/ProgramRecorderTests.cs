@@ -127,6 +127,7 @@ public sealed class ProgramRecorderTests : IDisposable
     [InlineData(1, 2, 1)]
     [InlineData(1, 1, 2)]
     [InlineData(2, 2, 1)]
+    [Trait("Tier", "Full")]
     public async Task A_sharded_model_is_gathered_and_saved(int replicas, int stages, int tensors)
     {
         string checksum = await TrainShardedAsync(new MeshShape(replicas, stages, tensors));

@@ -19,6 +19,7 @@ public sealed class DifferentiableCollectiveTests
 
     [Theory]
     [MemberData(nameof(Kinds))]
+    [Trait("Tier", "Full")]
     public Task AllGather_carries_gradients(string kind) => CompareAsync(kind, 12, static (model, rows, group) =>
     {
         (Tensor queries, Tensor documents) = model.call(rows);

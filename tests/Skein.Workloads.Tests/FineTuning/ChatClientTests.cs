@@ -163,6 +163,7 @@ public sealed class ChatClientTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_model_without_a_template_continues_one_message_and_refuses_other_input()
     {
         PretrainedModel model = folder.Create(template: null);

@@ -40,10 +40,12 @@ public sealed class ChatTemplateTests
     [InlineData("{{ 'a", "stray '")]
     [InlineData("{% for m in messages %}{{ m.role }}{% endfor %}", "exactly once")]
     [InlineData("{% set s = namespace(t='a') %}{% for i in range(99) %}{% set s.t = s.t + s.t %}{% endfor %}", "more than")]
+    [Trait("Tier", "Full")]
     public void Anything_else_is_refused_by_name(string source, string named) => Assert.Contains(
         named, Assert.Throws<InvalidDataException>(() => Render(source, 0)).Message);
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Deep_nesting_is_refused_before_the_stack_overflows()
     {
         Assert.Throws<InvalidDataException>(() => Parse($"{{{{ {new string('(', 100_000)} }}}}"));

@@ -64,6 +64,7 @@ public sealed class DividedCorpusTests : IDisposable
     [InlineData(1000, null, 30)]
     [InlineData(1000, 0.5, 300)]
     [InlineData(1 << 20, null, 120)]
+    [Trait("Tier", "Full")]
     public void A_classifier_trains_on_every_text_that_it_does_not_score(long mostSmallBytes, double? share, int scored)
     {
         // Each text fills the context of 16 tokens, so 30 are worth scoring.
@@ -120,6 +121,7 @@ public sealed class DividedCorpusTests : IDisposable
     [Theory]
     [InlineData("note")]
     [InlineData("system")]
+    [Trait("Tier", "Full")]
     public void A_large_corpus_has_the_samples_and_the_line_numbers_of_a_small_one(string lateKey)
     {
         PretrainedModel model = characters.Create();
@@ -163,6 +165,7 @@ public sealed class DividedCorpusTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void The_memory_estimate_counts_a_workers_share_of_the_index()
     {
         PretrainedModel model = characters.Create();

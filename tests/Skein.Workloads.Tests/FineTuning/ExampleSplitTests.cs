@@ -73,6 +73,7 @@ public sealed class ExampleSplitTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Ranks_share_a_bounded_validation_split_of_a_large_corpus()
     {
         using var corpus = new CorpusFolder();

@@ -133,6 +133,7 @@ public sealed class FineTuningWorkloadTests : IDisposable
     [InlineData("""{"messages": [{"role": "user", "content": "a"}, {"role": "assistant"}]}""", "message 2 has no string 'content'")]
     [InlineData("""{"messages": [{"role": "assistant", "content": "", "tool_calls": [{}]}]}""", "'tool_calls'")]
     [InlineData("""{"messages": [{"from": "gpt", "value": "a"}, {"from": "gpt", "value": "b"}]}""", "Roles must alternate")]
+    [Trait("Tier", "Full")]
     public void A_bad_line_is_named_or_skipped(string line, string problem)
     {
         (PretrainedModel model, LanguageData data) = (ChatModel(), new(Write("a.jsonl", [Good, "", line, Good])));

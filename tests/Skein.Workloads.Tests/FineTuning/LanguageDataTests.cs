@@ -33,6 +33,7 @@ public sealed class LanguageDataTests : IDisposable
         $"{{'prompt': [{Question}], 'completion': [{{'role': 'cook'}}]}}", "<u>user:q<end><u>assistant:«[{\"role\": \"cook\"}]<end>»")]
     [InlineData("{'prompt': '<s>q', 'completion': 'a</s>'}", "<s>q«a</s>»")]
     [InlineData("{'text': '<s>a'}", "<s>«a</s>»")]
+    [Trait("Tier", "Full")]
     public void The_usual_shapes_are_read_without_a_note(string row, string expected)
     {
         (string[] texts, string notes) = Read(row);

@@ -33,6 +33,7 @@ public sealed class PromptTests : IDisposable
     [InlineData(
         CharacterModel.ChatMl, $$"""{"messages": [{{Question}}, {{Reply}}, {{Question}}, {{Reply}}]}""",
         $$"""{"messages": [{{Question}}, {{Reply}}, {{Question}}]}""")]
+    [Trait("Tier", "Full")]
     public async Task A_prompt_has_the_tokens_of_training_with_or_without_its_answer(string? template, string whole, string alone)
     {
         PretrainedModel model = folder.Create(template);
@@ -110,6 +111,7 @@ public sealed class PromptTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Ranks_score_the_answers_like_one_process()
     {
         folder.Create();

@@ -17,6 +17,7 @@ public sealed class StoppingTests : IDisposable
     [Theory]
     [InlineData(true)]
     [InlineData(false)]
+    [Trait("Tier", "Full")]
     public async Task Adapters_learn_an_untrained_end_of_turn_and_the_saved_model_stops_there(bool isTied)
     {
         PretrainedModel model = folder.Create(template: null, isTied);

@@ -35,6 +35,7 @@ public sealed class TrainedFormatTests : IDisposable
     [InlineData(null, null, Pair, "<s>q")]
     [InlineData(null, null, """{"text": "qa"}""", "<s>q")]
     [InlineData(null, null, "qa", "<s>q")]
+    [Trait("Tier", "Full")]
     public async Task The_run_its_export_and_the_client_continue_the_prompt_of_training(
         string? template, string? own, string row, string prompt)
     {
@@ -65,6 +66,7 @@ public sealed class TrainedFormatTests : IDisposable
     [InlineData(ChatMl, Chat, Wrapped)]
     [InlineData(ChatMl, """{"text": "qa"}""", "<s>q")]
     [InlineData(null, Instruction, Alpaca)]
+    [Trait("Tier", "Full")]
     public async Task A_model_of_plain_prompts_learns_conversations_like_its_base(string? template, string row, string prompt)
     {
         PretrainedModel plain = Export(await SaveAsync(folder.Create(template), WriteData(Pair)));

@@ -16,6 +16,7 @@ public sealed class ImageWorkloadTests : IDisposable
     public void Dispose() => Directory.Delete(root, recursive: true);
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_model_learns_images_of_different_sizes_and_predicts_new_ones_in_order()
     {
         Workload workload = ImageWorkload.Create(new PreparedImages(Stripes("train", 20)));

@@ -31,6 +31,7 @@ public sealed class DownloadedCorpusTests : IDisposable
     [InlineData("AA/wiki_00.bz2", "json", 1)]
     [InlineData("00.jsonl.zst", "json", 3)]
     [InlineData("00.zst", "json", 1)]
+    [Trait("Tier", "Full")]
     public void Every_article_is_learned_with_its_end_and_without_markup(string name, string format, int ranks)
     {
         Write($"wiki/de/{name}", Format(Articles[..12], format));

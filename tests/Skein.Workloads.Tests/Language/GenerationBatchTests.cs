@@ -41,6 +41,7 @@ public sealed class GenerationBatchTests
     [Theory]
     [MemberData(nameof(Models))]
     [InlineData("built-in")]
+    [Trait("Tier", "Full")]
     public void A_text_has_the_same_logits_bit_for_bit_in_any_batch(string name)
     {
         using var scope = NewDisposeScope();
@@ -67,6 +68,7 @@ public sealed class GenerationBatchTests
 
     [Theory]
     [MemberData(nameof(Models))]
+    [Trait("Tier", "Full")]
     public void A_prompt_in_chunks_has_the_logits_of_one_pass(string name)
     {
         using var scope = NewDisposeScope();
@@ -84,6 +86,7 @@ public sealed class GenerationBatchTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void A_short_prompt_is_answered_while_long_ones_are_read()
     {
         const int Context = 4 * GenerationBatch.ChunkTokens;

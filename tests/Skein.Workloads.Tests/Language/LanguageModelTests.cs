@@ -42,6 +42,7 @@ public sealed class LanguageModelTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task The_bible_is_cut_into_windows()
     {
         using WorkloadData data = await Model.LoadDataAsync(CancellationToken.None);
@@ -236,6 +237,7 @@ public sealed class LanguageModelTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Tokens_are_drawn_as_often_as_likely()
     {
         float[] logits = [MathF.Log(1), MathF.Log(4), MathF.Log(2), MathF.Log(1)];

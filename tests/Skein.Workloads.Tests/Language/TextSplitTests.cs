@@ -20,6 +20,7 @@ public sealed class TextSplitTests : IDisposable
     [InlineData("rows.jsonl", Short)]
     [InlineData("rows.jsonl", Long)]
     [InlineData("lines.txt", Short)]
+    [Trait("Tier", "Full")]
     public void Copies_of_a_document_are_whole_and_on_one_side(string name, int mostScored)
     {
         string[] documents = [.. Enumerable.Repeat(Draw(30), 5).SelectMany(static copy => copy)];
@@ -48,6 +49,7 @@ public sealed class TextSplitTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void A_long_corpus_holds_out_only_what_is_scored()
     {
         string[] documents = Draw(25_000);

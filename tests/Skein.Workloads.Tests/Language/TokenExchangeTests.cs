@@ -20,6 +20,7 @@ public sealed class TokenExchangeTests
     [InlineData("windows", true)]
     [InlineData("packed", true)]
     [InlineData("windows", false)]
+    [Trait("Tier", "Full")]
     public void Each_rank_gets_the_batches_of_an_undivided_corpus(string kind, bool takesLocalSteps) =>
         Ranks.Run(3, TransportKind.InProcess, group =>
         {

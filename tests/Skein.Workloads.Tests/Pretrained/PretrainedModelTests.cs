@@ -39,6 +39,7 @@ public sealed class PretrainedModelTests : IDisposable
 
     [Theory]
     [MemberData(nameof(LanguageModels))]
+    [Trait("Tier", "Full")]
     public void Greedy_text_matches_transformers(string name)
     {
         JsonNode expected = Fixtures.ExpectedTexts(name);

@@ -26,6 +26,7 @@ public sealed class WordCacheTests
     [InlineData(BytePairTrainer.WordPattern)]
     [InlineData(TokenizerClass.QwenWords)]
     [InlineData(TokenizerClass.Llama3Words)]
+    [Trait("Tier", "Full")]
     public void A_trained_tokenizer_keeps_its_ids(string pattern)
     {
         var content = SettingsFile.Parse("trained", BytePairTrainer.Train(Texts, vocabulary: 1000, ["<|endoftext|>"]));

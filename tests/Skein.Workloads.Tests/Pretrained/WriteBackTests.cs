@@ -22,6 +22,7 @@ public sealed class WriteBackTests : IDisposable
 
     [Theory]
     [MemberData(nameof(Models))]
+    [Trait("Tier", "Full")]
     public void Unchanged_model_is_saved_with_the_tensors_that_transformers_wrote(string name)
     {
         using var scope = NewDisposeScope();
@@ -39,6 +40,7 @@ public sealed class WriteBackTests : IDisposable
 
     [Theory]
     [MemberData(nameof(Models))]
+    [Trait("Tier", "Full")]
     public void Merged_model_has_the_logits_of_the_model_with_adapters(string name)
     {
         using var scope = NewDisposeScope();

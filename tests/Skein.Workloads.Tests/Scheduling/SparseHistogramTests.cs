@@ -9,6 +9,7 @@ public sealed class SparseHistogramTests
     [Theory]
     [InlineData(TransportKind.Tcp)]
     [InlineData(TransportKind.SharedMemory)]
+    [Trait("Tier", "Full")]
     public void Every_rank_receives_its_blocks_and_a_network_carries_no_empty_bins(TransportKind transport)
     {
         // Empty, not a whole number of bins, and longer than one piece of a stream.

@@ -25,6 +25,7 @@ public sealed class MixedRowsTests : IDisposable
     [InlineData("local-sgd")]
     [InlineData("gossip")]
     [InlineData("auto")]
+    [Trait("Tier", "Full")]
     public void Every_rank_trains_on_rows_from_the_whole_table(string strategy)
     {
         Train(3, strategy, maxSteps: null, new TimedChoice(1, AutoStrategy.ChoiceName, $"{SyncMethod.Exact with { LocalSteps = 4 }}"));
@@ -44,6 +45,7 @@ public sealed class MixedRowsTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void An_epoch_trains_each_row_once_across_new_shares_ranks_and_strategies()
     {
         Train(3, "local-sgd", maxSteps: 30, new(2, "batch_shares", "2,12,10"), new(20, "batch_shares", "2,8,14"));

@@ -88,6 +88,7 @@ public sealed class AutoStrategyTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Local_steps_resume_exactly_synchronized_on_ranks_that_share_memory()
     {
         await RankThreads.Run(3, async group =>

@@ -59,6 +59,7 @@ public class DataParallelTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_tail_smaller_than_the_world_leaves_ranks_without_samples_and_the_result_the_same()
     {
         // 100 samples in batches of 33: the tail is a single sample, so three of four ranks have none.
@@ -70,6 +71,7 @@ public class DataParallelTests
     [Theory]
     [InlineData(2, false)]
     [InlineData(3, true)]
+    [Trait("Tier", "Full")]
     public async Task Accumulation_and_clipping_equal_the_pooled_gradient(int accumulation, bool overlap)
     {
         Outcome expected = await Train(new SingleProcess(), clip: 0.05);
@@ -96,6 +98,7 @@ public class DataParallelTests
     [Theory]
     [InlineData(false)]
     [InlineData(true)]
+    [Trait("Tier", "Full")]
     public async Task Twice_the_same_run_is_bitwise_the_same(bool overlap)
     {
         Outcome[] first = await RankThreads.Run(3, group => Train(new DataParallel(group, Buckets(overlap))));
@@ -107,6 +110,7 @@ public class DataParallelTests
     [Theory]
     [InlineData(false)]
     [InlineData(true)]
+    [Trait("Tier", "Full")]
     public async Task Shared_modules_and_unused_parameters_equal_one_process(bool overlap)
     {
         Outcome expected = await Train(new SingleProcess(), make: static () => new Entangled());

@@ -28,6 +28,7 @@ public sealed class GlobalBatchTests : IDisposable
     [InlineData("local", "mean", 0.5, 0, 0.5)]
     [InlineData("gossip", "mean", 3.0, 0, 2)]
     [InlineData("local", "sum", 1.0, -0.28735, 0.95783)]
+    [Trait("Tier", "Full")]
     public async Task A_step_moves_the_mean_model_by_the_gradient_of_the_global_batch(
         string kind, string loss, double? maxNorm, double first, double second)
     {

@@ -16,6 +16,7 @@ public sealed class GossipPushSetupTests : IDisposable
     [Theory]
     [InlineData(6, true)]
     [InlineData(10, false)]
+    [Trait("Tier", "Full")]
     public async Task Each_rank_trains_its_own_steps_beside_checkpoints(int stepsOfSecond, bool secondSaves)
     {
         var ranks = await Peers.Run(2, place =>
@@ -42,6 +43,7 @@ public sealed class GossipPushSetupTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Validation_is_refused()
     {
         InvalidOperationException[] errors = await Peers.Run(

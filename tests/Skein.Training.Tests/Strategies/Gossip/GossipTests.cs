@@ -41,6 +41,7 @@ public class GossipTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task The_complete_graph_keeps_the_ranks_as_near_as_one_step_takes_them_and_learns_as_data_parallel_does()
     {
         Run[] gossip =
@@ -110,6 +111,7 @@ public class GossipTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task The_same_run_twice_is_bitwise_the_same()
     {
         var options = new GossipOptions { Topology = GossipTopology.Parse("exponential") };
@@ -150,6 +152,7 @@ public class GossipTests
     [Theory]
     [InlineData(null)]
     [InlineData("int8")]
+    [Trait("Tier", "Full")]
     public async Task A_fit_after_a_cancelled_one_runs_to_its_end(string? compression) => await RankThreads.Run(3, async group =>
     {
         using var strategy = new Gossip(group, new GossipOptions { Compression = CompressionSpec.Parse(compression ?? "none") });
@@ -173,6 +176,7 @@ public class GossipTests
     [InlineData(8, "ring")]
     [InlineData(8, "exponential")]
     [InlineData(6, "random:3")]
+    [Trait("Tier", "Full")]
     public async Task Without_gradients_the_ranks_come_together_as_fast_as_the_spectral_gap_says(int ranks, string topology)
     {
         // ‖W x - x̄‖ ≤ (1 - gap) ‖x - x̄‖, and from a random start the slowest mode is what is left in the end.

@@ -23,6 +23,7 @@ public class LocalSgdTests
 
     [Theory]
     [MemberData(nameof(Settings))]
+    [Trait("Tier", "Full")]
     public async Task Ranks_end_where_the_algorithm_on_paper_does(int ranks, LocalSgdOptions options)
     {
         const int Steps = 22;

@@ -22,6 +22,7 @@ public sealed class LongRoundTests : IDisposable
     [Theory]
     [InlineData(0)]
     [InlineData(1)]
+    [Trait("Tier", "Full")]
     public async Task A_preempted_round_is_saved_two_steps_later_and_resumes_exactly(int signalled)
     {
         long?[] saved = await RankThreads.Run(3, async group =>

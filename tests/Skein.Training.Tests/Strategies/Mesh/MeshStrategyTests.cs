@@ -19,6 +19,7 @@ public class MeshStrategyTests
     [InlineData("dp=2,pp=2", ZeroStage.OptimizerState, true, typeof(PipelineParallel))]
     [InlineData("dp=2,tp=2", null, false, typeof(TensorParallel))]
     [InlineData("pp=2,tp=2", null, false, typeof(PipelineParallel))]
+    [Trait("Tier", "Full")]
     public async Task Every_shape_of_a_mesh_trains_as_one_process_does(string mesh, ZeroStage? stage, bool checkpoints, Type outermost)
     {
         var shape = MeshShape.Parse(mesh);

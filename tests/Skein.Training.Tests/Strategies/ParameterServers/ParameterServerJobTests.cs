@@ -162,6 +162,7 @@ public sealed class ParameterServerJobTests
 
     [Theory]
     [MemberData(nameof(Refused))]
+    [Trait("Tier", "Full")]
     public async Task An_optimizer_that_is_not_the_jobs_is_refused_before_anything_is_pushed(
         string job, string words, Func<IEnumerable<Parameter>, optim.Optimizer> make)
     {
@@ -179,6 +180,7 @@ public sealed class ParameterServerJobTests
     [InlineData("amsgrad,beta1=0.8,beta2=0.99,epsilon=1E-06,weight-decay=0.02")]
     [InlineData("adamw,weight-decay=0")]
     [InlineData("adagrad,epsilon=1E-08")]
+    [Trait("Tier", "Full")]
     public async Task The_jobs_own_optimizer_gives_one_processs_losses(string job)
     {
         ServerOptimizerOptions options = ServerOptimizerOptions.Parse(job);

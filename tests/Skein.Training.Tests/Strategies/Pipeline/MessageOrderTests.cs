@@ -8,6 +8,7 @@ public sealed class MessageOrderTests
     [InlineData("zero-bubble")]
     [InlineData("interleaved:2")]
     [InlineData("interleaved:3")]
+    [Trait("Tier", "Full")]
     public void Stages_whose_sends_block_finish_their_schedule(string name)
     {
         for (int stages = 2; stages <= 6; stages++)

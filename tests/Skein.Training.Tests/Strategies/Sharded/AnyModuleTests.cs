@@ -10,6 +10,7 @@ public class AnyModuleTests
     [Theory]
     [InlineData(false)]
     [InlineData(true)]
+    [Trait("Tier", "Full")]
     public async Task Units_of_any_inputs_and_outputs_equal_one_process(bool overlap)
     {
         Strategies.Training training = new()

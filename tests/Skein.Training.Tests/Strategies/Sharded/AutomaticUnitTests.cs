@@ -71,6 +71,7 @@ public class AutomaticUnitTests
     [Theory]
     [InlineData(ZeroStage.Gradients)]
     [InlineData(ZeroStage.Parameters)]
+    [Trait("Tier", "Full")]
     public Task Each_block_is_freed_and_reduced_as_the_passes_leave_it(ZeroStage stage) => RankThreads.Run(2, async group =>
     {
         using InMemoryDataset data = Models.Data(count: 4);

@@ -65,6 +65,7 @@ public sealed class DividedUseTests : IDisposable
     [InlineData("embedding")]
     [InlineData("recurrent")]
     [InlineData("transformer")]
+    [Trait("Tier", "Full")]
     public Task Casting_a_sharded_native_layer_throws_and_keeps_its_weights(string kind) => RankThreads.Run(2, group =>
     {
         using nn.Module model = Models.Seeded(1, () => new Holder(Create()));

@@ -21,6 +21,7 @@ public class ExpertTests
 
     [Theory]
     [MemberData(nameof(Cases))]
+    [Trait("Tier", "Full")]
     public Task A_custom_loop_equals_plain_TorchSharp(ZeroStage stage, bool overlap) =>
         ComparedLoop.AssertEqualAsync(
             Linears(stage, overlap),
@@ -41,6 +42,7 @@ public class ExpertTests
             ranks: 4);
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Pipeline_stages_equal_one_process()
     {
         Strategies.Training training = Train(static () => nn.Sequential(new Mixture(20), new Mixture(5)));
@@ -54,6 +56,7 @@ public class ExpertTests
 
     [Theory]
     [MemberData(nameof(Cases))]
+    [Trait("Tier", "Full")]
     public async Task A_synchronized_batch_norm_waits_for_the_ranks_that_are_still_in_an_expert(ZeroStage stage, bool overlap) =>
         Strategies.AssertSame(
             await Train(static () => new Mixture(5, nn.BatchNorm1d(5)), accumulation: 1).Run(new SingleProcess()),
@@ -63,6 +66,7 @@ public class ExpertTests
 
     [Theory]
     [MemberData(nameof(Cases))]
+    [Trait("Tier", "Full")]
     public Task A_loop_that_picks_layers_of_a_Sequential_equals_plain_TorchSharp(ZeroStage stage, bool overlap) =>
         ComparedLoop.AssertEqualAsync(new() { Stage = stage, Overlap = overlap }, static loop =>
         {

@@ -13,6 +13,7 @@ public class GatheredParameterTests
         new() { Stage = stage, Units = static (_, module) => module is Linear, Overlap = true };
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Stage_3s_parameters_cannot_be_read_or_written_outside_a_call()
     {
         await RankThreads.Run(2, async group =>
@@ -45,6 +46,7 @@ public class GatheredParameterTests
     [Theory]
     [InlineData(ZeroStage.Gradients)]
     [InlineData(ZeroStage.Parameters)]
+    [Trait("Tier", "Full")]
     public async Task Gathered_parameters_are_those_of_one_process_and_what_is_put_into_them_is_kept(ZeroStage stage)
     {
         using InMemoryDataset all = Models.Data(count: 48);
@@ -133,6 +135,7 @@ public class GatheredParameterTests
     [Theory]
     [InlineData(false, ZeroStage.Gradients)]
     [InlineData(true, ZeroStage.Gradients)]
+    [Trait("Tier", "Full")]
     public async Task A_childs_parameter_that_its_parent_uses_too_gets_all_of_its_gradient(bool before, ZeroStage stage)
     {
         Strategies.Training training = Using(before);
@@ -143,6 +146,7 @@ public class GatheredParameterTests
     [Theory]
     [InlineData(ScalarType.Float32)]
     [InlineData(ScalarType.BFloat16)]
+    [Trait("Tier", "Full")]
     public async Task Values_put_into_a_model_between_two_fits_are_where_the_next_one_begins(ScalarType type)
     {
         foreach (string kind in (string[])["single", "ddp", "zero1", "zero2", "pipeline", "local"])

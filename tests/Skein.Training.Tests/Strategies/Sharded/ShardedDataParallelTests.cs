@@ -91,6 +91,7 @@ public class ShardedDataParallelTests
     [Theory]
     [InlineData(ZeroStage.OptimizerState)]
     [InlineData(ZeroStage.Parameters)]
+    [Trait("Tier", "Full")]
     public async Task Clipping_sees_the_norm_of_the_whole_model(ZeroStage stage)
     {
         Outcome single = await Baseline.OnceAsync(() => Train(new SingleProcess(), static () => Models.Mlp(), clip: 0.05));
@@ -113,6 +114,7 @@ public class ShardedDataParallelTests
     [Theory]
     [InlineData(ZeroStage.Gradients)]
     [InlineData(ZeroStage.Parameters)]
+    [Trait("Tier", "Full")]
     public async Task Half_precision_has_shards_in_single_precision(ZeroStage stage)
     {
         Outcome single = await Baseline.OnceAsync(() => TrainInHalf(new SingleProcess()));
@@ -131,6 +133,7 @@ public class ShardedDataParallelTests
     [InlineData(ZeroStage.OptimizerState, 1, 0)]
     [InlineData(ZeroStage.Gradients, 1, 0)]
     [InlineData(ZeroStage.Parameters, 2, 1)]
+    [Trait("Tier", "Full")]
     public async Task A_step_sends_what_the_paper_says(ZeroStage stage, int gathers, int extra)
     {
         // Two ranks send half of a unit to each other in an all-gather and in a reduce-scatter (Rajbhandari et al. 2020, section 7).

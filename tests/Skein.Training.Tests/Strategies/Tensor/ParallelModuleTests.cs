@@ -13,6 +13,7 @@ public class ParallelModuleTests
 
     [Theory]
     [MemberData(nameof(RanksAndTypes))]
+    [Trait("Tier", "Full")]
     public Task A_column_parallel_and_a_row_parallel_layer_equal_whole_ones(int ranks, ScalarType type, double tolerance) =>
         Divided.AssertEqualsWhole(
             ranks,
@@ -22,6 +23,7 @@ public class ParallelModuleTests
 
     [Theory]
     [MemberData(nameof(RanksAndTypes))]
+    [Trait("Tier", "Full")]
     public Task With_sequence_parallelism_they_and_the_norm_before_equal_whole_ones(int ranks, ScalarType type, double tolerance) =>
         Divided.AssertEqualsWhole(
             ranks,
