@@ -107,6 +107,7 @@ public sealed class DeviceSchemaTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task No_advice_names_what_a_federation_lacks()
     {
         string notes = TaskSamples.Lines(federation.PathOf(""), "notes.txt", ["a few words", "and some more"]);

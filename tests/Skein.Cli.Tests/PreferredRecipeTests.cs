@@ -85,6 +85,7 @@ public sealed class PreferredRecipeTests : IDisposable
     [InlineData("workers 4 gradient-accumulation 3", "muon", 8)]
     [InlineData("workers 2 elastic 2:10", "muon", 8)]
     [InlineData("workers 12 batch-size 12", "muon", 12)]
+    [Trait("Tier", "Full")]
     public void A_detectors_recipe_does_not_follow_its_workers(string options, string optimizer, int batch)
     {
         string data = DetectionTests.WriteSquares(folder, 30);

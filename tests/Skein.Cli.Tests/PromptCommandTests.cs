@@ -35,6 +35,7 @@ public sealed class PromptCommandTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Generate_adds_two_metrics_to_the_loss()
     {
         string data = Write("pairs.csv", "prompt,completion", $"{Prompt},{Answer}", $"{Prompt},the fox");

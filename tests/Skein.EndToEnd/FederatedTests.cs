@@ -45,7 +45,6 @@ public sealed class FederatedTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
-    [Trait("Tier", "Quick")]
     public async Task Hospitals_gain_by_training_together()
     {
         // The short form, which other tests have not.

@@ -20,7 +20,6 @@ public sealed partial class SampleTests
             Document.All.Single(page => page.Path == document).Blocks.Select(static block => block.Code));
 
     [Fact]
-    [Trait("Tier", "Quick")]
     public async Task The_quick_start_trains_on_two_ranks()
     {
         string line = await RunAsync("QuickStart", ranks: 2);

@@ -111,6 +111,7 @@ public sealed class SimulationTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_round_whose_clients_all_drop_out_changes_nothing_and_says_so()
     {
         using var simulation = Simulate(new FedAvg(), "iid", dropout: 1);

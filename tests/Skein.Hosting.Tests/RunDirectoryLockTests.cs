@@ -7,6 +7,7 @@ public sealed class RunDirectoryLockTests : IDisposable
     public void Dispose() => Directory.Delete(directory, recursive: true);
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Of_many_that_make_a_folder_at_once_one_has_made_it()
     {
         for (int round = 0; round < 50; round++)

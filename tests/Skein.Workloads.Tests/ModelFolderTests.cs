@@ -19,6 +19,7 @@ public sealed class ModelFolderTests : IDisposable
     [InlineData("fashion-mnist", "cnn")]
     [InlineData("lecture-ratings", "two-tower")]
     [InlineData("language-model", "gpt-tiny")]
+    [Trait("Tier", "Full")]
     public void Built_in_model_loads_with_its_weights_and_accepts_its_described_input(string workload, string name)
     {
         string checksum = Save(Workload.Find(workload)!, name);

@@ -38,6 +38,7 @@ public sealed class KubernetesClientTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Several_groups_are_refused_before_any_request()
     {
         await using LoopbackService api = await StartAsync("{token: t, as: reader, as-groups: [a, b]}");
@@ -46,6 +47,7 @@ public sealed class KubernetesClientTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_proxy_gets_the_requests_and_a_throttled_one_is_repeated()
     {
         int count = 0;

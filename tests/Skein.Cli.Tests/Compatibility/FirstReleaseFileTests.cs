@@ -39,6 +39,7 @@ public sealed class FirstReleaseFileTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Server_checkpoints_bring_the_state_of_their_optimizer()
     {
         using var scenario = new ReleaseScenario("3c5282c/server-shards");
@@ -115,6 +116,7 @@ public sealed class FirstReleaseFileTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void A_sharded_save_loads_with_the_same_optimizer_state_on_as_many_ranks_and_on_others()
     {
         float[] direct = NextWeights(2), byName = NextWeights(3);

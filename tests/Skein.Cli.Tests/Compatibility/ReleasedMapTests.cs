@@ -38,6 +38,7 @@ public sealed class ReleasedMapTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task An_unfinished_map_with_kept_columns_repeats_only_its_corrected_and_missing_parts()
     {
         const int AllRows = 600, FinishedRows = 399, FirstPartRows = 24;

@@ -68,6 +68,7 @@ public sealed class ImageGroupTests : IDisposable
     [Theory]
     [InlineData("whole")]
     [InlineData("streamed")]
+    [Trait("Tier", "Full")]
     public void A_copy_in_another_group_is_not_trained_on_if_its_original_is_held_out(string reading)
     {
         string path = Still.Write("folders", "set", ..Clips);

@@ -80,6 +80,7 @@ public sealed class TextGroupTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void A_fine_tunes_second_score_leaves_out_new_examples_of_trained_groups()
     {
         string test = Path.Combine(folder, "other.jsonl");

@@ -21,6 +21,7 @@ public sealed class ScanZoomTests : IDisposable
     [InlineData(7, true, false)]
     [InlineData(7, false, true)]
     [InlineData(6, true, true)]
+    [Trait("Tier", "Full")]
     public void Training_zooms_scans_only_without_a_known_spacing(int rules, bool statesSpacing, bool zooms)
     {
         for (int number = 0; number < 10; number++) WriteSquare(number, statesSpacing);

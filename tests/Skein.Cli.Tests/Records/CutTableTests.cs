@@ -48,6 +48,7 @@ public sealed partial class CutTableTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Map_names_a_placeholder_instead_of_skipping_its_rows()
     {
         var random = new Random(5);

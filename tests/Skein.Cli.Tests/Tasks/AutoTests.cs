@@ -90,6 +90,7 @@ public sealed class AutoTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_threshold_from_the_blends_own_folds_is_not_attributed_to_the_scored_rows()
     {
         string data = Write("a,y", 500, row => $"{random.NextDouble()},{(row % 8 == 0 ? 1 : 0)}");

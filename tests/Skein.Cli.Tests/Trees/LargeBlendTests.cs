@@ -50,6 +50,7 @@ public sealed class LargeBlendTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void A_candidate_whose_weights_cannot_be_saved_is_left_out_before_training()
     {
         ModelSizes.Current = new() { LargestModel = 100 };

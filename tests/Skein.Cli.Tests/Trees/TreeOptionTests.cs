@@ -37,6 +37,7 @@ public sealed class TreeOptionTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_small_table_stops_early_only_on_request()
     {
         JobSpec job = TreeTable.Job(table.Write(0, 200), "learning_rate=0.9") with { Trees = 60 };

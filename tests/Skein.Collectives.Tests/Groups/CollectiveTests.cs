@@ -297,6 +297,7 @@ public sealed class CollectiveTests
 
     [Theory]
     [MemberData(nameof(Jobs))]
+    [Trait("Tier", "Full")]
     public void A_barrier_waits_for_the_last(TransportKind transport, int worldSize)
     {
         int arrived = 0;

@@ -55,6 +55,7 @@ public sealed class EncryptedGroupTests
     [Theory]
     [InlineData(false)]
     [InlineData(true)]
+    [Trait("Tier", "Full")]
     public async Task Altered_bytes_fail_the_call_with_the_name_of_the_sender(bool message)
     {
         ProcessGroup[] world = await ProcessGroup.CreateInProcessAsync(2, Tcp with { Encryption = true });

@@ -143,6 +143,7 @@ public sealed class DividedSplitTests : TableTest
     [InlineData(3, 4)]
     [InlineData(500, 1)]
     [InlineData(500, 4)]
+    [Trait("Tier", "Full")]
     public void Buckets_keep_units_whole_and_give_every_fold_its_share_of_rare_classes(int classes, int unitRows)
     {
         // Every class but the last has 10 units.

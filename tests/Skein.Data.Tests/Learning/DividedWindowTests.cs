@@ -16,6 +16,7 @@ public sealed class DividedWindowTests : IDisposable
     [InlineData(3, 90, 2, 7, false, false)]
     [InlineData(4, 90, 3, 1, true, true)]
     [InlineData(4, 90, 2, 7, false, true)]
+    [Trait("Tier", "Full")]
     public void A_share_has_the_windows_of_the_whole_table(int ranks, int count, int series, int size, bool hasTime, bool isLocal)
     {
         var random = new Random(count);

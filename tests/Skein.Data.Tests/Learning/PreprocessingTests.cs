@@ -83,6 +83,7 @@ public sealed class PreprocessingTests : TableTest
     [InlineData("open", "closed")]
     [InlineData("", "2024-01-01")]
     [InlineData("1.5", "99.5")]
+    [Trait("Tier", "Full")]
     public void A_column_that_gives_away_the_target_gets_a_warning(string ifNo, string ifYes)
     {
         PreparedTable table = Prepare(

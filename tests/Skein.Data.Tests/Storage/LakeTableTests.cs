@@ -76,6 +76,7 @@ public sealed class LakeTableTests : TableTest
     [InlineData("table/**.parquet", "")]
     [InlineData("table/day=2024-01-01", "|2024-01-01|")]
     [InlineData("table/day=*/city=S*/*", "Paulo")]
+    [Trait("Tier", "Full")]
     public void A_path_inside_the_table_has_only_live_rows(string path, string cell)
     {
         string[] expected = [.. Rows($"{Local}3.parquet")[1..].Where(row => row.Contains(cell, StringComparison.Ordinal))];

@@ -66,6 +66,7 @@ public sealed class SinglePassTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void A_bad_row_is_named_by_its_line_in_the_file()
     {
         DataFile file = Describe("rows.jsonl", ToLines(Texts) + """{"text": "cut of""");

@@ -99,6 +99,7 @@ public sealed class TableExportTests : ExportTest
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Decision_threshold_is_in_the_file()
     {
         string data = Path.Combine(Folder, "two.csv");

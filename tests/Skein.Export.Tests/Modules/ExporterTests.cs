@@ -216,6 +216,7 @@ public sealed class ExporterTests : ExportTest
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Export_fails_beyond_the_end_of_a_cached_table()
     {
         using var scope = NewDisposeScope();

@@ -90,6 +90,7 @@ public sealed class ChannelPrunerTests : ExportTest
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Fine_tuning_recovers_the_outputs_on_other_inputs()
     {
         using var scope = NewDisposeScope();

@@ -52,6 +52,7 @@ public sealed class AbsentCoordinatorTests : IAsyncLifetime
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task An_update_outlives_the_patience_of_its_device()
     {
         using (var state = new DeviceState(folder))

@@ -55,6 +55,7 @@ public sealed class DashboardTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_run_is_described_with_its_events_at_their_steps()
     {
         await using Dashboard dashboard = await Dashboard.StartAsync([run.Root], Anywhere, TestContext.Current.CancellationToken);

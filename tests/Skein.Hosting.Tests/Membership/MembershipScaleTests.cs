@@ -71,6 +71,7 @@ public sealed class MembershipScaleTests(ITestOutputHelper output)
     [Theory]
     [InlineData(false)]
     [InlineData(true)]
+    [Trait("Tier", "Full")]
     public Task Another_rank_takes_over_from_a_lost_decider(bool freezes) => Task.Run(() =>
     {
         var cluster = new VirtualCluster(8, 4, new ElasticSize(1, 32));

@@ -21,6 +21,7 @@ public sealed class LongRunTests : IDisposable
     [InlineData(3079, 3, "loss-spike", "2950:3079")]
     [InlineData(3050, 3, "loss-spike", "2950:3050")]
     [InlineData(3050, double.NaN, "non-finite-loss", "2950:3050")]
+    [Trait("Tier", "Full")]
     public void A_spike_is_found_with_the_last_checkpoint_before_it(int last, double factor, string cause, string skipped)
     {
         AppendLosses(1, 5000, step => step >= 3050 && step <= last ? factor : 1);

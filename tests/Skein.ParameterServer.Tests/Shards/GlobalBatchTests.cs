@@ -58,6 +58,7 @@ public sealed class GlobalBatchTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task An_incomplete_batch_is_applied_when_the_last_worker_leaves()
     {
         await using ServerJob job = await ServerJob.StartAsync(Asynchronous);

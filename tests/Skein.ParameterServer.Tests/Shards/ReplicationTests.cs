@@ -145,6 +145,7 @@ public sealed class ReplicationTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task The_same_chunk_of_data_counts_once_whoever_pushes_it()
     {
         await using ServerJob job =

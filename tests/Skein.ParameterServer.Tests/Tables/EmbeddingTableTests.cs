@@ -20,6 +20,7 @@ public class EmbeddingTableTests
 
     [Theory]
     [MemberData(nameof(Kinds))]
+    [Trait("Tier", "Full")]
     public void Each_pushed_row_is_updated_as_by_the_formula_and_no_other(string kind)
     {
         ServerOptimizerOptions options = ServerOptimizerOptions.Parse(kind) with { Beta2 = 0.95 };

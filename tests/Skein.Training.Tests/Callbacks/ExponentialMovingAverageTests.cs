@@ -99,6 +99,7 @@ public sealed class ExponentialMovingAverageTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_custom_loop_saves_and_resumes_it_and_each_rank_holds_only_its_share()
     {
         (float[] weights, float[] expected) = TrainPlain();

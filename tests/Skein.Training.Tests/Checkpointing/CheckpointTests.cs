@@ -21,6 +21,7 @@ public sealed class CheckpointTests : IDisposable
     [Theory]
     [InlineData(5L)]
     [InlineData(4L)]
+    [Trait("Tier", "Full")]
     public async Task A_program_that_is_started_again_goes_on_where_it_was_and_reports_the_whole(long every)
     {
         var options = new CheckpointOptions(directory) { EverySteps = every };

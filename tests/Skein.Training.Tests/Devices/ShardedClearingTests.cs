@@ -11,6 +11,7 @@ public sealed class ShardedClearingTests
     [Theory]
     [InlineData(ZeroStage.Gradients)]
     [InlineData(ZeroStage.Parameters)]
+    [Trait("Tier", "Full")]
     public Task A_custom_loop_discards_and_accumulates_passes_on_the_device(ZeroStage stage) =>
         TestDevices.RunAsync(2, new(""), async deviceOf =>
         {

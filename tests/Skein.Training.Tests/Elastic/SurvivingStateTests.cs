@@ -63,6 +63,7 @@ public sealed class SurvivingStateTests : IDisposable
     [Theory]
     [InlineData(true)]
     [InlineData(false)]
+    [Trait("Tier", "Full")]
     public void Survivors_save_all_copies_together_and_their_mean_alone(bool isTogether)
     {
         var emergency = new EmergencyCheckpoint(new(directory), static position => CheckpointIndex.Empty(position, "local-sgd"), []);

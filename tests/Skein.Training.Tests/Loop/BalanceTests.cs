@@ -165,6 +165,7 @@ public sealed class BalanceTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task The_survivors_of_a_loss_balance_again()
     {
         var settings = new Settings { Epochs = 6 };

@@ -107,6 +107,7 @@ public sealed class BatchNormCalibrationTests : IDisposable
     [Theory]
     [InlineData(0)]
     [InlineData(1)]
+    [Trait("Tier", "Full")]
     public Task A_rank_whose_stream_ended_early_is_left_out(int shortRank) => RankThreads.Run(2, async group =>
     {
         using var strategy = new DataParallel(group);

@@ -72,6 +72,7 @@ public sealed class DifferentiableCollectiveTests
     [InlineData("ddp")]
     [InlineData("overlap")]
     [InlineData("zero3")]
+    [Trait("Tier", "Full")]
     public async Task A_custom_loop_equals_one_process_when_a_rank_has_no_row(string kind)
     {
         using Tensor rows = Rows(8);

@@ -114,6 +114,7 @@ public sealed class FineTuningWorkloadTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Truncated_examples_are_counted_and_those_without_an_answer_left_out()
     {
         string many = string.Concat(Enumerable.Repeat("the fox ", 20));

@@ -32,6 +32,7 @@ public sealed class ResNetWeightsTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Another_network_is_refused_by_the_name_of_a_tensor()
     {
         using Tensor gray = zeros(64, 1, 7, 7);

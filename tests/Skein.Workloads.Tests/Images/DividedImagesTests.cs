@@ -48,6 +48,7 @@ public sealed class DividedImagesTests : IDisposable
     [Theory]
     [InlineData(1 << 20)]
     [InlineData(0)]
+    [Trait("Tier", "Full")]
     public void Images_that_follow_the_batch_shares_are_augmented_as_in_one_process(int cacheBytes)
     {
         string path = Save("all", 0, 60);

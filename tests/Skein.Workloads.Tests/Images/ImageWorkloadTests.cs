@@ -34,6 +34,7 @@ public sealed class ImageWorkloadTests : IDisposable
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Training_is_the_same_from_memory_from_files_from_a_shard_and_in_other_micro_batches()
     {
         string folder = Stripes("train", 10), shard = $"{root}/all.tar";

@@ -28,6 +28,7 @@ public sealed class BlockShuffleTests
     [InlineData(50_001, RowBytes)]
     [InlineData(20_000, 1 << 20)]
     [InlineData(700_001, 100)]
+    [Trait("Tier", "Full")]
     public void Even_order_is_a_permutation_whose_batches_draw_equally_from_eight_ranges(int count, int rowBytes)
     {
         long[] order = new long[count], slice = new long[1000];

@@ -41,6 +41,7 @@ public sealed class GlobalBatchTests : IDisposable
     [Theory]
     [InlineData("sum")]
     [InlineData("terms")]
+    [Trait("Tier", "Full")]
     public async Task A_resumed_run_equals_an_uninterrupted_one(string loss)
     {
         float[] expected = await TrainAsync("local", loss, maxNorm: 1, steps: 8);

@@ -73,6 +73,7 @@ public class GossipTests
     [InlineData("topk:0.1", 0.05, 2000)]
     [InlineData("qsgd:4", 0.3, 600)]
     [InlineData("signsgd", 0.1, 600)]
+    [Trait("Tier", "Full")]
     public void Compressed_differences_bring_the_peers_to_their_mean(string compression, double step, int rounds)
     {
         const int Peers = 5, Length = 200;
@@ -161,6 +162,7 @@ public class GossipTests
     });
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task Skewed_shares_put_the_ranks_further_apart()
     {
         double[] distances = new double[2];

@@ -118,6 +118,7 @@ public class LocalSgdTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_fit_after_a_cancelled_one_runs_to_its_end() => await RankThreads.Run(2, async group =>
     {
         using var strategy = new LocalSgd(group, new LocalSgdOptions { LocalSteps = 4 });

@@ -41,6 +41,7 @@ public class MeshStrategyTests
     [Theory]
     [InlineData("dp=2,tp=2", ZeroStage.Parameters)]
     [InlineData("dp=2,pp=2", ZeroStage.Gradients)]
+    [Trait("Tier", "Full")]
     public async Task Sharded_gradients_leave_in_the_last_backward_pass_and_before_stages_wait_for_each_other(string mesh, ZeroStage stage)
     {
         var shape = MeshShape.Parse(mesh);

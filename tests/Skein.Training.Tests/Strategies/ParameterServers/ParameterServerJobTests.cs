@@ -245,6 +245,7 @@ public sealed class ParameterServerJobTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public async Task A_parameter_that_the_optimizer_leaves_out_is_named()
     {
         await using TestServers servers =

@@ -42,6 +42,7 @@ public class PipelineScheduleTests
     }
 
     [Fact]
+    [Trait("Tier", "Full")]
     public void Every_schedule_executes_completely_and_in_order() => ForAll(static (schedule, stages, microBatches) =>
     {
         PipelineSimulation.Run(schedule, stages, microBatches, Uniform(schedule, stages, 1, 1, 1));
