@@ -9,7 +9,6 @@ import argparse
 import shlex
 import statistics
 import subprocess
-from pathlib import Path
 
 from hosts import create_hosts
 from jobs import Measurement, launch, run_job
