@@ -1,4 +1,6 @@
 using Skein.Collectives;
+using Skein.Collectives.Rendezvous;
+using Skein.TestKit;
 
 namespace Skein.Hosting.Tests;
 
@@ -81,6 +83,41 @@ public sealed class RestartPolicyTests
         finally
         {
             Directory.Delete(folder, recursive: true);
+        }
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task The_other_ranks_can_learn_of_a_crash_before_its_back_off_ends()
+    {
+        var clock = new LauncherClock();
+        var jobId = new TaskCompletionSource<string>(TaskCreationOptions.RunContinuationsAsynchronously);
+        using var stop = new CancellationTokenSource();
+        LaunchOptions options = Job("[ $RANK = 1 ] && exit 1; exec sleep 600", restarts: 1) with
+        {
+            ProcessesPerNode = 2,
+            RendezvousHost = "127.0.0.1",
+            RendezvousPort = LoopbackPorts.Free(),
+            Secret = JobSecret.Generate(),
+            Clock = clock,
+            Joined = jobId.SetResult,
+        };
+        Task<LaunchOutcome> job = Launcher.RunAsync(options, stop.Token);
+        try
+        {
+            string id = await jobId.Task.WaitAsync(Ranks.Limit);
+            await using TcpStore store = await TcpStore.ConnectAsync("127.0.0.1", options.RendezvousPort, options.Secret, Ranks.Limit);
+
+            // The clock stands still, so no restart reports the crash instead.
+            byte[] report = await store.GetAsync(Roster.EndedKey(id, process: 1), Ranks.Limit);
+
+            Assert.Equal("0"u8, report);
+            Assert.Null(await store.TryReadAsync(Roster.EndedKey(id, process: 0), CancellationToken.None));
+        }
+        finally
+        {
+            await stop.CancelAsync();
+            await clock.AdvanceUntilAsync(job);
         }
     }
 

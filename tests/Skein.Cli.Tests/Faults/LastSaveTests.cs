@@ -41,6 +41,24 @@ public sealed class LastSaveTests : IDisposable
         Assert.Equal(FaultStep, TrainSummary.Read(run)!.StepsLost);
     }
 
+    [Theory]
+    [InlineData(false)]
+    [InlineData(true)]
+    public async Task A_finished_fit_is_saved_after_an_error_unless_it_has_diverged(bool hasDiverged)
+    {
+        Exception error = hasDiverged ? new DivergenceException("test loss NaN") : new InvalidOperationException("cannot score");
+        await using var cluster = new ThreadCluster(Job with { MaxSteps = FaultStep }, workers: 1);
+        cluster.Entering = (_, phase) =>
+        {
+            if (phase == JobPhase.Score) throw error;
+        };
+
+        Assert.Same(error, Assert.Single(await cluster.RunAsync()));
+
+        long[] expected = hasDiverged ? [] : [FaultStep];
+        Assert.Equal(expected, Checkpoint.Steps(new FolderStorage(Path.Combine(run, RunFiles.CheckpointFolder))));
+    }
+
     [Fact]
     public async Task A_timeout_in_a_synchronization_saves_the_round_for_a_resume_to_repeat()
     {

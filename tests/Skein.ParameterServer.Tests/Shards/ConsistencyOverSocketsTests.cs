@@ -57,6 +57,21 @@ public sealed class ConsistencyOverSocketsTests
     }
 
     [Fact]
+    public async Task A_bulk_synchronous_step_completes_when_the_worker_that_it_waits_for_is_gone()
+    {
+        await using ServerJob job = await ServerJob.StartAsync(new JobSettings { Servers = 1, Workers = 2 });
+        JobWorker survivor = await job.WorkerAsync(0, [5f]);
+        JobWorker gone = await job.WorkerAsync(1, [5f]);
+        survivor.Push(0, [2f]);
+
+        // The shard hears of this only from the coordinator.
+        await gone.Coordinator.LeaveAsync();
+        await Task.Run(() => survivor.Pull(1)).WaitAsync(ServerJob.Limit);
+
+        Assert.Equal([3f], survivor.Values);
+    }
+
+    [Fact]
     public async Task Bounded_staleness_holds_the_fast_worker_back_exactly_at_the_bound()
     {
         await using ServerJob job = await ServerJob.StartAsync(new JobSettings { Servers = 2, Workers = 2, Consistency = "ssp:2" });

@@ -74,6 +74,19 @@ public sealed class RetentionTests
     }
 
     [Fact]
+    public void A_new_run_replaces_the_checkpoints_of_an_earlier_one_only_with_finite_weights()
+    {
+        for (int step = 1; step <= 2; step++) Add(Default, Describe(step));
+        new RunHistory(Default).StartOver();
+
+        Add(Default, Describe(3) with { IsNonFinite = true });
+        Assert.Equal([3, 2, 1], folder.Steps());
+
+        Add(Default, Describe(4));
+        Assert.Equal([4], folder.Steps());
+    }
+
+    [Fact]
     public void Returning_to_a_superseded_checkpoint_keeps_its_intact_history()
     {
         for (int step = 1; step <= 4; step++) Add(Default, Describe(step));

@@ -60,6 +60,35 @@ public sealed class RepeatedLossTests : IDisposable
         }
     }
 
+    [Fact]
+    public async Task A_new_rank_passes_on_the_state_if_all_others_are_lost_before_it_has_trained()
+    {
+        const int LossStep = 6;
+        List<long> stepsOfNewRank = [];
+        await using var job = new ThreadJob(2, new ElasticSize(2, 2));
+
+        await job.RunAsync(async options =>
+        {
+            await using var elastic = new ElasticTrainer<(Tensor, Tensor)>(Create, options);
+            return await elastic.FitAsync(data, epochs: 2);
+
+            Trainer Create(ProcessGroup group)
+            {
+                // The ranks have exchanged the state by now.
+                if (options is { Rank: 0, Restarts: 0 } && group.Generation > 0) throw new ThreadJob.Death();
+                return CreateTrainer("ddp", group, EndStep);
+            }
+
+            void EndStep(StepInfo step)
+            {
+                if (options is { Rank: 1, Restarts: 0 } && step.Step == LossStep) throw new ThreadJob.Death();
+                if (options is { Rank: 1, Restarts: 1 }) stepsOfNewRank.Add(step.Step);
+            }
+        });
+
+        Assert.Equal([LossStep + 1, LossStep + 2], stepsOfNewRank);
+    }
+
     private static Trainer CreateTrainer(string kind, ProcessGroup group, Action<StepInfo> completed)
     {
         var model = Models.Seeded(1, static () => nn.Sequential(nn.Linear(20, 8), nn.BatchNorm1d(8), nn.Tanh(), nn.Linear(8, 5)));

@@ -17,6 +17,7 @@ public class LocalSgdTests
         { 3, new LocalSgdOptions { LocalSteps = 4 } },
         { 2, new LocalSgdOptions { LocalSteps = 5, SynchronousSteps = 7 } },
         { 2, LocalSgdOptions.DiLoCo(4) },
+        { 2, LocalSgdOptions.DiLoCo(4) with { SynchronousSteps = 7 } },
         { 3, LocalSgdOptions.DiLoCo(6) with { Fragments = 3 } },
         { 2, new LocalSgdOptions { LocalSteps = 8, Fragments = 2 } },
     };
