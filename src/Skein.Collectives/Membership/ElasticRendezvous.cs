@@ -45,6 +45,7 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
 
     /// <summary>Enters the next generation, and waits until it is formed.</summary>
     /// <exception cref="CollectiveTimeoutException">Too few came in time.</exception>
+    /// <exception cref="RendezvousException">A launcher has reported this process as ended.</exception>
     public async Task<Generation> JoinAsync(CancellationToken cancellationToken)
     {
         // As a launcher asks, before it has a rank dump.
@@ -92,7 +93,8 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
         string[] keys = [Roster.EndedKey(job, self.Process), Generation.CurrentKey(job)];
         string?[] texts = await store.ReadAllAsync(keys, cancellationToken).ConfigureAwait(false);
         if (!Roster.HasEnded(texts[0], self.Restarts)) return Store.ParseCounter(texts[1]);
-        throw new PeerLostException($"process {self.Process} lost contact with its job, and another process has replaced it");
+        // After a PeerLostException, every caller would try to join again.
+        throw new RendezvousException($"process {self.Process} lost contact with its job, and another process has replaced it");
     }
 
     private async Task<bool> TryReadRosterAsync(long number, CancellationToken cancellationToken)

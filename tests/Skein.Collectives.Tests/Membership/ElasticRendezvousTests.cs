@@ -112,7 +112,11 @@ public sealed class ElasticMeetingTests : IAsyncDisposable
     {
         await Roster.CountStartAsync(store, "job", 0);
         Assert.Equal(1, await Roster.CountStartAsync(store, "job", 0));
-        var error = await Assert.ThrowsAsync<PeerLostException>(() => EnterAsync((0, 0), new ElasticSize(1, 2), 2));
+        var options = new ProcessGroupOptions { JobId = "job", Secret = secret, Store = store, Elastic = new ElasticSize(1, 2) };
+        using var limit = new CancellationTokenSource(Timeout);
+
+        var error = await Assert.ThrowsAsync<RendezvousException>(() => ProcessGroup.InitializeAsync(options, limit.Token));
+
         MessageAssert.Names("process 0…replaced", error.Message);
     }
 
