@@ -140,7 +140,9 @@ internal sealed class Heartbeat : IAsyncDisposable
     {
         for (long last = clock.GetTimestamp(); !ending.IsCancellationRequested;)
         {
-            TimeSpan promised = Punctuality.Of(clock).Promise(clock.GetElapsedTime(last), Silence);
+            // The first beat has no gap before it, but must not promise the next one sooner than that is sent.
+            TimeSpan gap = clock.GetElapsedTime(last);
+            TimeSpan promised = Punctuality.Of(clock).Promise(gap > Interval ? gap : Interval, Silence);
             last = clock.GetTimestamp();
             try
             {

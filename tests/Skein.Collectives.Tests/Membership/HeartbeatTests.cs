@@ -46,6 +46,21 @@ public sealed class HeartbeatTests
     }
 
     [Fact]
+    public async Task A_process_that_has_sent_only_first_heartbeats_is_not_overdue_before_its_next_is_due()
+    {
+        var store = new InProcessStore();
+        await using var listener = new Heartbeat(store, "job", 0, TimeSpan.FromHours(1), clock);
+        for (int generation = 0; generation < 100; generation++)
+        {
+            await using var brief = new Heartbeat(store, "job", 1, TimeSpan.FromHours(1), clock);
+        }
+
+        Assert.Equal([Liveness.Heard], await listener.ListenAsync([(1, 0)], CancellationToken.None));
+        clock.Advance(listener.Interval);
+        Assert.Equal([Liveness.Heard], await listener.ListenAsync([(1, 0)], CancellationToken.None));
+    }
+
+    [Fact]
     public void Who_has_been_late_is_given_more_time_for_a_while()
     {
         var punctuality = new Punctuality();
