@@ -96,11 +96,13 @@ public sealed class ElasticEventTests : IDisposable
         JobSpec job = await CreateJobAsync(model);
         JobSpec elastic = job with { Elastic = "3:3", Strategy = strategy, Redundancy = strategy is null ? null : "1" };
         if (strategy is not null) elastic = elastic with { RedundancyEvery = 1 };
-        await using (var cluster = new ThreadCluster(elastic, Workers, TimeSpan.FromSeconds(5)))
+        await using (var cluster = new ThreadCluster(elastic, Workers))
         {
             cluster.Stepped = (process, step) => KillAt(cluster, process, step);
+            Task<Exception?[]> running = cluster.RunAsync();
+            await cluster.ExpireRegroupingAsync();
             // The first survivor that gives up makes the other one save with it.
-            Assert.Contains(await cluster.RunAsync(), static end => end is Collectives.RendezvousException);
+            Assert.Contains(await running, static end => end is Collectives.RendezvousException);
         }
 
         await ResumeAsync(job, leastStep: EventStep - 1);

@@ -72,7 +72,7 @@ internal sealed class MeasuredJob(StrategyVariant variant, string? compression, 
     {
         emptyMemory = MeasureMemory();
         int disks = 0;
-        // The heartbeats follow the timeout, and many workers on few cores are often late.
+        // A long timeout makes the heartbeats rare, so that they add little to the measured costs.
         await using var cluster = new ThreadCluster(Describe(), workers, TimeSpan.FromMinutes(25))
         {
             HasSeparateHosts = true,

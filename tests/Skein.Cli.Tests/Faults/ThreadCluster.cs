@@ -4,6 +4,7 @@ using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core.Runs;
 using Skein.Data;
+using Skein.TestKit;
 using Skein.Training.LibTorch;
 using static TorchSharp.torch;
 
@@ -14,7 +15,11 @@ internal sealed class ThreadCluster : IAsyncDisposable
 {
     private static readonly TimeSpan Limit = TimeSpan.FromSeconds(120);
 
+    // The longest with which a job still sends ten heartbeats a second, and so notices a loss or a new worker soonest.
+    private static readonly TimeSpan UnreachedTimeout = TimeSpan.FromSeconds(300);
+
     private readonly ConcurrentDictionary<int, Member> members = [];
+    private readonly PatientClock clock = new();
     private readonly JobSpec job;
     private readonly ProcessGroupOptions place;
     private readonly TcpStoreServer store;
@@ -35,18 +40,18 @@ internal sealed class ThreadCluster : IAsyncDisposable
         Environment.SetEnvironmentVariable(RunFiles.DirectoryVariable, Directory.CreateDirectory(job.RunDirectory!).FullName);
         var secret = JobSecret.Generate();
         store = TcpStoreServer.Start(new IPEndPoint(IPAddress.Loopback, 0), secret);
-        place = new()
+        place = clock.Attach(new()
         {
             WorldSize = workers,
             LocalWorldSize = workers,
             Elastic = job.Elastic is null ? null : ElasticSize.Parse(job.Elastic),
             Transport = TransportKind.Tcp,
-            Timeout = timeout ?? TimeSpan.FromSeconds(60),
+            Timeout = timeout ?? UnreachedTimeout,
             JobId = $"test-{Guid.NewGuid():N}",
             Secret = secret,
             MasterPort = store.Endpoint.Port,
             StoreHostedByLauncher = true,
-        };
+        });
     }
 
     /// <summary>Called on a worker's own thread, with its number, when it enters a phase.</summary>
@@ -128,6 +133,13 @@ internal sealed class ThreadCluster : IAsyncDisposable
     /// <summary>Ends a worker that still waits to join a job that is done.</summary>
     public void Dismiss(int process) => members[process].Stop.Cancel();
 
+    /// <summary>Waits until a survivor of the first loss waits for more workers, and lets its time for that run out.</summary>
+    public async Task ExpireRegroupingAsync()
+    {
+        await store.Store.GetAsync($"{place.JobId}/1/decider", Limit);
+        clock.Advance(2 * place.Timeout);
+    }
+
     /// <summary>Blocks the worker whose thread calls it until all others have ended. Its connections stay open and answer.</summary>
     public void Freeze(int process) => Task.WaitAll(members.Keys.Except([process]).Select(EndOfAsync));
 
@@ -156,7 +168,14 @@ internal sealed class ThreadCluster : IAsyncDisposable
     {
         var member = members[process] = new Member();
         // A worker must not inherit the job's scope from the thread that starts it.
-        using (ExecutionContext.SuppressFlow()) member.End = Task.Run(() => Record.ExceptionAsync(() => WorkAsync(process, spec)).AsTask());
+        using (ExecutionContext.SuppressFlow()) member.End = Task.Run(WorkAndReportAsync);
+
+        async Task<Exception?> WorkAndReportAsync()
+        {
+            Exception? end = await Record.ExceptionAsync(() => WorkAsync(process, spec));
+            ReportEnded(process);
+            return end;
+        }
     }
 
     private async Task WorkAsync(int process, JobSpec spec)
@@ -186,11 +205,6 @@ internal sealed class ThreadCluster : IAsyncDisposable
         {
             // Unlike those of a killed process, the worker's other threads live on, and may be the first to find it gone from the roster.
             throw new KilledException();
-        }
-        catch
-        {
-            ReportEnded(process);
-            throw;
         }
     }
 

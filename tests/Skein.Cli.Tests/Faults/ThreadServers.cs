@@ -24,6 +24,8 @@ internal sealed class ThreadServers(CoordinatorHost coordinator, ShardHost[] sha
             Workers = settings.Workers,
             Elastic = settings.Elastic,
             Settings = settings.ToJson(),
+            // On a busy machine, a healthy server can miss the default of a few seconds.
+            ServerHeartbeatTimeout = TimeSpan.FromMinutes(2),
         };
         var coordinator = await CoordinatorHost.StartWithinAsync(ports, options, secret, new(IPAddress.Loopback, 0), default);
         Environment.SetEnvironmentVariable(CoordinatorClient.AddressVariable, $"{coordinator.Endpoint}");
