@@ -109,7 +109,14 @@ internal sealed class FoldStore(TrainOptions job, string run, string key)
         if (saving.Storage.Files("").ContainsKey(file)) return;
         saving.Storage.Write("", file, new MemoryStream(JsonSerializer.SerializeToUtf8Bytes(result, RunWriter.Json)));
         RecordJob(fold);
-        DeleteFolder(NameOf(fold));
+        try
+        {
+            DeleteFolder(NameOf(fold));
+        }
+        catch (IOException)
+        {
+            // Another rank on this disk deletes the same folder. The result is stored, and the job's end removes any rest.
+        }
     });
 
     /// <summary>Deletes the work of this job's folds, and of any earlier job's if <paramref name="ofAllJobs"/>.</summary>
