@@ -13,7 +13,7 @@ public sealed class VisibleTypeTests
     // Before raising the limit, consider whether a new type should be internal or hidden.
     [Fact]
     public void The_main_namespace_stays_small() =>
-        Assert.InRange(Types.Count(static type => type.Namespace == typeof(Trainer).Namespace && !IsHidden(type)), 1, 86);
+        Assert.InRange(Types.Count(static type => type.Namespace == typeof(Trainer).Namespace && !IsHidden(type)), 1, 88);
 
     [Fact]
     public void No_sample_or_documented_program_needs_a_hidden_type()

@@ -10,10 +10,10 @@ namespace Skein.Cli.Launch;
 internal static class LaunchCheckpointSyntax
 {
     private static readonly Option<int?> Every = NewOption.Number<int?>(
-        "--checkpoint-every", "K", "Make the program's Trainer save every K steps and on SIGTERM, unless it has its own CheckpointOptions");
+        "--checkpoint-every", "K", "Make the program's DistributedLoop or Trainer save every K steps and on SIGTERM");
 
     private static readonly Option<string?> Interval = NewOption.Text(
-        "--checkpoint-interval", "DURATION", "Make the program's Trainer save by time, such as every 10m; or off");
+        "--checkpoint-interval", "DURATION", "Make it save by time, such as every 10m; or off");
 
     private static readonly Option<string?> Directory = NewOption.Text(
         "--checkpoint-dir", "DIR", "Directory that all nodes share, or URL (s3://, az://) [default: checkpoints/ in the run directory]");
@@ -23,7 +23,7 @@ internal static class LaunchCheckpointSyntax
     private static readonly Option<bool> Resume = NewOption.Flag("--resume", "Resume from the latest checkpoint, if there is one");
 
     private static readonly Option<bool> OnExit = NewOption.Flag(
-        "--checkpoint-on-exit", "Make the program's Trainer save on SIGTERM, which the other checkpoint options imply");
+        "--checkpoint-on-exit", "Make it save on SIGTERM, which the other checkpoint options imply");
 
     public static IReadOnlyList<Option> All { get; } = [Every, Interval, OnExit, Directory, Keep, Resume];
 
@@ -95,8 +95,8 @@ internal static class LaunchCheckpointSyntax
         if (LocalPath.SchemeOf(directory) is not null) return;
         if (Path.Exists(directory) && System.IO.Directory.EnumerateFileSystemEntries(directory).Any()) return;
         Messages.Report(
-            $"{Every.Name} had no effect, and {directory} holds no checkpoint: it applies only to a Trainer without its own "
-            + $"{nameof(CheckpointOptions)}");
+            $"{Every.Name} had no effect, and {directory} holds no checkpoint: it applies only to a Trainer or a DistributedLoop without "
+            + $"its own {nameof(CheckpointOptions)}");
     }
 
     private static string Positive(ParseResult parsed, Option<int?> option) =>

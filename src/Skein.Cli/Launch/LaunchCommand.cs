@@ -67,7 +67,7 @@ internal static class LaunchCommand
         "launch", "Run a program as N ranks, like torchrun; by default, all ranks stop when one fails",
         [
             Processes, Nodes, NodeRank, Rendezvous, Ports, Advertise, WaitForNodes, TolerateLosses, Restarts, EmulateBandwidth,
-            EmulateLatency, Show, LeaveCode.Option, Program,
+            EmulateLatency, Show, LeaveCode.Option, Program, .. LaunchStrategySyntax.All,
             .. JobFlags.Named("--elastic", "--preemptible", "--grace"), .. LaunchCheckpointSyntax.All, .. ServerSyntax.All,
             .. JobFlags.Named(Watching), LaunchStorage.Endpoint,
         ],
@@ -134,6 +134,7 @@ internal static class LaunchCommand
             name => name.StartsWith("SKEIN_", StringComparison.Ordinal) ? Environment.GetEnvironmentVariable(name) : null);
         var timeout = settings.Timeout;
         var servers = ReadServers(parsed, program, nodes * processes, timeout, settings.Secret is not null);
+        var strategy = LaunchStrategySyntax.Read(parsed, program, nodes * processes);
         var directory = parsed.GetValue(CommonOptions.RunDirectory);
         var faults = LaunchSettings.ReadFaults(spec, nodes * processes);
         if (faults is not null && directory is null)
@@ -193,7 +194,7 @@ internal static class LaunchCommand
             Restarts = restarts,
             LossSurvived = Messages.Report,
             Logger = settings.Logger,
-            Environment = ReadEmulation(parsed).Concat(checkpoints).Concat(LaunchStorage.Variables(parsed)).ToDictionary(),
+            Environment = ReadEmulation(parsed).Concat(strategy).Concat(checkpoints).Concat(LaunchStorage.Variables(parsed)).ToDictionary(),
         };
         launch = NodePorts.Resolve(launch);
         // Only programs that save on SIGTERM need a grace period.
@@ -210,10 +211,10 @@ internal static class LaunchCommand
         string[] given = [.. ServerSyntax.Own.Where(parsed.IsWritten).Select(static option => option.Name)];
         if (!given.Contains(ServerSyntax.ServersName))
         {
-            return given is []
-                ? null
-                : throw new UsageException(
-                    $"{given[0]} needs {ServerSyntax.ServersName} S: without it the job has no parameter servers");
+            // A custom loop compresses its gradients without servers.
+            return Array.Find(given, static name => name != "--compression") is { } unused
+                ? throw new UsageException($"{unused} needs {ServerSyntax.ServersName} S: without it the job has no parameter servers")
+                : null;
         }
 
         if (parsed.GetValue(TolerateLosses))

@@ -117,7 +117,7 @@ internal sealed partial class WorkerGroup(TimeProvider clock) : IDisposable
         bool followsPeer = options.WaitForNodes is not null && outcome.ExitCode == Signals.TryAgain;
         bool hasGrace = terminated || followsPeer;
         bool hasFailed = !hasGrace && !outcome.IsInterrupted;
-        Task saveDeadline = hasFailed ? Task.Delay(options.Grace, clock) : Task.CompletedTask;
+        Task saveDeadline = hasGrace ? Task.CompletedTask : Task.Delay(options.Grace, clock);
         // A preempted node exits with the same code whoever has saved.
         var saves = terminated && !ReferenceEquals(outcome, LaunchOutcome.Preempted)
             ? SaveAgreement.Begin(nodes, options, interruption)

@@ -36,6 +36,17 @@ public sealed class ExtraState
         Add(name, () => [View(name, value)]);
     }
 
+    /// <summary>Registers a generator on the CPU, so that its random numbers continue after a restore.</summary>
+    public void Register(string name, Generator generator)
+    {
+        ArgumentNullException.ThrowIfNull(generator);
+        Add(name, () =>
+        {
+            StateTensor state = StateTensor.Whole(Kind, generator.get_state(), name);
+            return [state with { Restored = () => generator.set_state(state.Value) }];
+        });
+    }
+
     /// <summary>Registers a number, such as a counter. Integers up to 2^53 are restored exactly.</summary>
     /// <param name="name">Identifies the number in checkpoints.</param>
     /// <param name="save">Returns the current value.</param>

@@ -36,7 +36,7 @@ public abstract class FitContext
     public abstract IReadOnlyDictionary<string, double> Metrics { get; }
 
     /// <summary>The global batch size.</summary>
-    internal int BatchSize { get; init; }
+    internal int BatchSize { get; set; }
 
     internal long Seed { get; init; }
 

@@ -1,6 +1,5 @@
-using System.Reflection;
 using Skein.Collectives;
-using TorchSharp.Modules;
+using Skein.Training.Optimizers;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Elastic;
@@ -14,8 +13,6 @@ internal sealed class OptimizerSettings : IAsyncDisposable
     private readonly ProcessGroup group;
     private readonly optim.Optimizer optimizer;
     private readonly int leader;
-    private readonly FieldInfo[] fields;
-    private double[] values = [];
 
     /// <summary>Elects the rank whose loop has missed the fewest steps. Collective.</summary>
     /// <param name="ranks">The generation.</param>
@@ -25,9 +22,6 @@ internal sealed class OptimizerSettings : IAsyncDisposable
     {
         long[] missed = ranks.GatherObjects(missedSteps);
         (this.optimizer, leader) = (optimizer, Array.IndexOf(missed, missed.Min()));
-        Type? options = optimizer.ParamGroups.OfType<ParamGroup>().FirstOrDefault()?.Options.GetType();
-        IEnumerable<FieldInfo> all = options?.GetFields() ?? [];
-        fields = [.. all.Where(static one => one.FieldType == typeof(double?)).OrderBy(static one => one.Name, StringComparer.Ordinal)];
         // A separate group, because the backward pass has already started all-reduces on the main one, and not equally many on each rank.
         group = ranks.SplitAsync(0, ranks.Rank).Block()!;
     }
@@ -39,29 +33,15 @@ internal sealed class OptimizerSettings : IAsyncDisposable
     /// <returns>Whether a learning rate of this rank was different.</returns>
     public bool Synchronize()
     {
-        int count = optimizer.ParamGroups.Count() * (1 + fields.Length), at = 0;
-        if (values.Length != count) values = new double[count];
-        foreach (ParamGroup own in optimizer.ParamGroups.OfType<ParamGroup>())
-        {
-            values[at++] = own.LearningRate;
-            foreach (FieldInfo field in fields) values[at++] = (double?)field.GetValue(own.Options) ?? double.NaN;
-        }
-
+        Setting[] settings = [.. Hyperparameters.List(optimizer)];
+        double[] values = Array.ConvertAll(settings, static setting => setting.Read());
+        double[] rates = ReadRates();
         group.Broadcast<double>(values, leader);
-        (bool differed, at) = (false, 0);
-        foreach (ParamGroup own in optimizer.ParamGroups.OfType<ParamGroup>())
-        {
-            differed |= own.LearningRate != values[at];
-            own.LearningRate = values[at++];
-            foreach (FieldInfo field in fields)
-            {
-                double value = values[at++];
-                field.SetValue(own.Options, double.IsNaN(value) ? null : value);
-            }
-        }
-
-        return differed;
+        foreach ((Setting setting, double value) in settings.Zip(values)) setting.Write(value);
+        return !rates.SequenceEqual(ReadRates());
     }
 
     public ValueTask DisposeAsync() => group.DisposeAsync();
+
+    private double[] ReadRates() => [.. optimizer.ParamGroups.Select(static own => own.LearningRate)];
 }

@@ -53,7 +53,15 @@ internal sealed class StateMirror(Redundancy redundancy) : IAsyncDisposable
     /// <param name="state">Tells this rank's state.</param>
     public void Take(long step, Func<IReadOnlyList<StateTensor>> state)
     {
-        if (step < due) return;
+        if (IsDue(step)) TakeNow(step, state);
+    }
+
+    /// <summary>Returns whether it is time for a mirror, which all ranks know alike.</summary>
+    public bool IsDue(long step) => step >= due;
+
+    /// <summary>Like <see cref="Take"/>, but whether it is time or not. Collective.</summary>
+    public void TakeNow(long step, Func<IReadOnlyList<StateTensor>> state)
+    {
         Wait();
         long start = Stopwatch.GetTimestamp();
         IReadOnlyList<StateTensor> own = state();

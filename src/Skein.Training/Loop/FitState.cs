@@ -12,6 +12,7 @@ internal sealed class FitState(
     : FitContext
 {
     private volatile bool isStopRequested;
+    private (int Epochs, long? Steps) plan = (epochs, progress.PlannedSteps);
     private bool hasNewcomers;
     private bool mustFail;
 
@@ -71,9 +72,9 @@ internal sealed class FitState(
 
     public override long Steps => Position.TotalSteps - progress.StepsBefore;
 
-    public override int Epochs => epochs;
+    public override int Epochs => plan.Epochs;
 
-    public override long? PlannedSteps => progress.PlannedSteps;
+    public override long? PlannedSteps => plan.Steps;
 
     public override ExtraState ExtraState => trainer.Extra;
 
@@ -94,6 +95,9 @@ internal sealed class FitState(
     {
         if (End is null) (End, IsSaveDue) = (FitEnd.Paused, true);
     }
+
+    /// <summary>Sets the fit's length, which a custom loop knows only at its first step.</summary>
+    public void Plan(int allEpochs, long? steps) => plan = (allEpochs, steps);
 
     /// <summary>Returns this rank's requests. A step carries only whether any rank has one.</summary>
     public ControlRequests OwnRequests()
@@ -148,13 +152,13 @@ internal sealed class FitState(
     [
         .. tally.State(),
         .. Evaluations is null ? [] : (IEnumerable<StateTensor>)[Evaluations.State(), .. CommonModel!.State()],
-        .. End == FitEnd.Requested ? [StateTensor.OfNumbers(StateKinds.Stopped, [epochs])] : (StateTensor[])[],
+        .. End == FitEnd.Requested ? [StateTensor.OfNumbers(StateKinds.Stopped, [Epochs])] : (StateTensor[])[],
     ];
 
     /// <summary>Continues the fit that <paramref name="saved"/> was taken from.</summary>
     public void Restore(TrainingState saved)
     {
         tally.Restore(saved);
-        if (saved.Numbers(StateKinds.Stopped) is [long stopped] && stopped == epochs) End = FitEnd.Requested;
+        if (saved.Numbers(StateKinds.Stopped) is [long stopped] && stopped == Epochs) End = FitEnd.Requested;
     }
 }

@@ -12,36 +12,42 @@ namespace Skein.Training;
 /// </summary>
 internal static class LauncherCheckpoints
 {
-    private const int SavedExitCode = 75;
-    private const int TerminatedExitCode = 143;
-
     private static readonly Lock Gate = new();
     private static readonly CancellationTokenSource Terminating = new();
     private static readonly List<IDisposable> Signals = [];
     private static readonly List<Action> Savers = [];
     private static int trainers;
-    private static volatile OperationCanceledException? stop;
 
     /// <summary>Whether the launcher was given checkpoint options.</summary>
     public static bool AreRequested => Environment.GetEnvironmentVariable("SKEIN_CHECKPOINT_DIR") is { Length: > 0 };
 
-    /// <summary>
-    /// Returns the options for a trainer that is starting its first fit; null if the launcher has none. The program's first trainer uses
-    /// the checkpoint folder itself, and the n-th its subfolder <c>trainer-n</c>.
-    /// </summary>
+    /// <summary>Returns <see cref="ReadNext"/> for a trainer that is starting its first fit, and begins to handle the signals.</summary>
     public static CheckpointOptions? ForNextTrainer()
+    {
+        CheckpointOptions? options = ReadNext();
+        lock (Gate)
+        {
+            if (options is not null && Signals.Count == 0) HandleSignals();
+        }
+
+        return options;
+    }
+
+    /// <summary>
+    /// Returns the options for another trainer or loop; null if the launcher has none. The program's first one uses the checkpoint folder
+    /// itself, and the n-th its subfolder <c>trainer-n</c>.
+    /// </summary>
+    public static CheckpointOptions? ReadNext()
     {
         if (Environment.GetEnvironmentVariable("SKEIN_CHECKPOINT_DIR") is not { Length: > 0 } directory) return null;
         int number = Interlocked.Increment(ref trainers);
-        var options = new CheckpointOptions(Open(number == 1 ? directory : $"{directory}/trainer-{number}"))
+        return new CheckpointOptions(Open(number == 1 ? directory : $"{directory}/trainer-{number}"))
         {
             EverySteps = Positive("SKEIN_CHECKPOINT_EVERY"),
             Interval = ReadInterval(),
             Keep = Positive("SKEIN_CHECKPOINT_KEEP"),
             Resume = Environment.GetEnvironmentVariable("SKEIN_RESUME") == "1",
         };
-        if (number == 1) HandleSignals();
-        return options;
     }
 
     /// <summary>Runs a trainer's call with a token that SIGTERM cancels, after calling <paramref name="requestCheckpoint"/>.</summary>
@@ -63,7 +69,7 @@ internal static class LauncherCheckpoints
         catch (OperationCanceledException error) when (Terminating.IsCancellationRequested
             || (trainers > 0 && error is TrainingCanceledException { SavedStep: not null } && !cancellationToken.IsCancellationRequested))
         {
-            Report(error, isMain());
+            StopExit.Report(error, isMain());
             throw;
         }
         finally
@@ -86,27 +92,7 @@ internal static class LauncherCheckpoints
         {
             lock (Gate) Savers.ForEach(static save => save());
         }));
-
-        // The runtime prints the stack trace and aborts only after this event.
-        AppDomain.CurrentDomain.UnhandledException += static (_, unhandled) =>
-        {
-            if (stop is null || (unhandled.ExceptionObject as Exception)?.GetBaseException() is not OperationCanceledException) return;
-            Environment.Exit(ExitCodeOf(stop));
-        };
     }
-
-    private static void Report(OperationCanceledException error, bool isMain)
-    {
-        if (Interlocked.CompareExchange(ref stop, error, null) is not null) return;
-        Environment.ExitCode = ExitCodeOf(error);
-        if (!isMain) return;
-        HostProcess.WriteLine(error is TrainingCanceledException { SavedStep: { } step }
-            ? $"skein: stopped by SIGTERM; step {step} is saved: continue with --resume"
-            : "skein: stopped by SIGTERM without a new checkpoint; --resume continues from the latest one, if there is one");
-    }
-
-    private static int ExitCodeOf(OperationCanceledException error) =>
-        error is TrainingCanceledException { SavedStep: not null } ? SavedExitCode : TerminatedExitCode;
 
     private static TimeSpan? ReadInterval() =>
         Environment.GetEnvironmentVariable("SKEIN_CHECKPOINT_INTERVAL") is { Length: > 0 } text ? CheckpointInterval.Parse(text) : null;

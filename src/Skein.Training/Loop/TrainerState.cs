@@ -68,7 +68,10 @@ internal sealed class TrainerState
     /// <summary>The loss scale; null unless training in float16.</summary>
     public LossScaler? Scaler { get; set; }
 
-    public ExtraState Extra { get; } = new();
+    public ExtraState Extra { get; init; } = new();
+
+    /// <summary>Lists a custom loop's further state, as it is or, given a saved state, to receive that; null for a trainer.</summary>
+    public Func<TrainingState?, IEnumerable<StateTensor>>? ListAddedState { get; init; }
 
     public LoggedMetrics Metrics { get; } = new();
 
@@ -152,6 +155,9 @@ internal sealed class TrainerState
         (StreamCursor, Extra.Restored) = (StreamCursor.Of(saved), saved);
     }
 
+    /// <summary>Applies <see cref="Resumed"/> a second time, before the fit has started. Collective.</summary>
+    public void RestoreAgain() => LearnedState.Take(Resumed!, Parts(Resumed), Strategy, Model);
+
     /// <summary>Attaches the model for evaluation or prediction, which need an optimizer only to apply a restore. Collective.</summary>
     public void PrepareForInference<TInput>(Dataset<TInput> data, int batchSize)
     {
@@ -190,9 +196,12 @@ internal sealed class TrainerState
     /// <summary>Returns the largest of the ranks' values. Collective.</summary>
     public long LargestOfRanks(long own) => (long)Strategy.Gather([own]).Max(static rank => rank[0]);
 
-    private IReadOnlyList<StateTensor> Parts(TrainingState? saved = null) => isPrepared
-        ? [.. LearnedState.Of(Strategy, Model, Optimizer.Current!, saved), PositionTensor(), .. Extra.State(), .. ScalerState()]
-        : throw new InvalidOperationException("the trainer has no state yet: call FitAsync first");
+    private IReadOnlyList<StateTensor> Parts(TrainingState? saved = null)
+    {
+        if (!isPrepared) throw new InvalidOperationException("the trainer has no state yet: call FitAsync first");
+        IReadOnlyList<StateTensor> learned = LearnedState.Of(Strategy, Model, Optimizer.Current!, saved);
+        return [.. learned, PositionTensor(), .. Extra.State(), .. ScalerState(), .. ListAddedState?.Invoke(saved) ?? []];
+    }
 
     private StateTensor[] ScalerState() => Scaler is null ? [] : [Scaler.State()];
 

@@ -19,7 +19,8 @@ internal static class MissingWeights
     public static string DescribeSharded(string name) =>
         $"the parameter '{name}' {IsShardedText}: invoke modules with call() rather than forward(), and read or modify parameters inside "
         + "a ShardedDataParallel.GatherParameters() scope. For a penalty on the weights, use stage 2, or set ShardedOptions.Units = "
-        + "(_, _) => false and compute the penalty after the model's call";
+        + "(_, _) => false and compute the penalty after the model's call. With a DistributedLoop, save the model with loop.Save(path), or "
+        + "use --zero 2";
 
     /// <summary>Returns the message for a parameter whose strategy has been disposed.</summary>
     public static string DescribeLost(string name) =>

@@ -100,6 +100,16 @@ internal static class ModuleTree
             || FieldOf(parent, present) is { } field && field.FieldType.IsAssignableFrom(typeof(nn.Module<Tensor, Tensor>));
     }
 
+    /// <summary>Puts a substitute into the field that holds a module, if its type allows that. The module stays registered.</summary>
+    /// <returns>The action that puts the module back; null if there is no such field.</returns>
+    public static Action? SubstituteField(nn.Module root, string name, Func<nn.Module<Tensor, Tensor>> createSubstitute)
+    {
+        nn.Module parent = ParentOf(root, name), present = Find(root, name);
+        if (FieldOf(parent, present) is not { } field || !field.FieldType.IsAssignableFrom(typeof(nn.Module<Tensor, Tensor>))) return null;
+        field.SetValue(parent, createSubstitute());
+        return () => field.SetValue(parent, present);
+    }
+
     // TorchSharp's Sequential has no way to exchange a member.
     private static void ReplaceIn(Sequential sequential, nn.Module present, nn.Module<Tensor, Tensor> replacement)
     {

@@ -36,5 +36,5 @@ internal static class UnevenRows
         return HostStaging.ToDevice(all, rows.device).MoveToOuterDisposeScope();
     }
 
-    private static long CountRowBytes(Tensor rows) => rows.shape[1..].Aggregate(rows.ElementSize, static (bytes, length) => bytes * length);
+    public static long CountRowBytes(Tensor rows) => rows.shape[1..].Aggregate(rows.ElementSize, static (bytes, length) => bytes * length);
 }

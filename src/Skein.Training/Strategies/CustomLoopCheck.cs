@@ -18,14 +18,22 @@ internal sealed class CustomLoopCheck(Strategy strategy)
     /// <summary>Receives the warnings. Null: standard error.</summary>
     public ILogger? Logger { get; set; }
 
+    /// <summary>Whether a <see cref="DistributedLoop"/> drives the strategy, and makes its own checks.</summary>
+    public bool IsOfDistributedLoop { get; set; }
+
     public void OnBatch() => batches++;
 
     public void OnStep(bool isCustom)
     {
         if (isCustom && !hasStepped && Environment.GetEnvironmentVariable("SKEIN_CHECKPOINT_DIR") is { Length: > 0 } directory)
         {
-            Warn("the launcher's checkpoint options apply only to a Trainer: this custom training loop is neither saved nor resumed "
-                + $"unless it does so itself, in {directory} (SKEIN_CHECKPOINT_DIR)");
+            Warn("the launcher's checkpoint options apply only to a Trainer or a DistributedLoop: this custom training loop is neither "
+                + $"saved nor resumed unless it does so itself, in {directory} (SKEIN_CHECKPOINT_DIR)");
+        }
+
+        if (!hasStepped && !IsOfDistributedLoop && LaunchedStrategy.Read() is not null)
+        {
+            Warn($"--strategy has no effect on this training: it applies only to a {nameof(DistributedLoop)}");
         }
 
         hasStepped = true;

@@ -16,6 +16,9 @@ internal sealed class GlobalBatchNorm(ProcessGroup group) : IBatchNormalizer, ID
 
     public BackwardFailure Failure { get; } = new();
 
+    /// <summary>Whether the running pass exchanges nothing, because some rank does not run it.</summary>
+    public bool IsAlone { get; set; }
+
     public Tensor Normalize(BatchNorm norm, Tensor input) => Normalize(
         new BatchNormValues(norm.weight, norm.bias, norm.running_mean, norm.running_var, norm.num_batches_tracked, norm.eps, norm.momentum),
         input,
@@ -32,13 +35,14 @@ internal sealed class GlobalBatchNorm(ProcessGroup group) : IBatchNormalizer, ID
         }
 
         using DisposeScope scope = NewDisposeScope();
-        bool isDummy = collectives.WorldSize > 1 && PassCollectives.Join() == PassRole.Dummy;
+        bool isAlone = IsAlone || collectives.WorldSize == 1;
+        bool isDummy = !isAlone && PassCollectives.Join() == PassRole.Dummy;
         long channels = input.shape[1];
         long[] dimensions = [0, .. Enumerable.Range(2, (int)input.dim() - 2).Select(static dimension => (long)dimension)];
         long[] shape = [1, channels, .. Enumerable.Repeat(1L, (int)input.dim() - 2)];
         Tensor wide = input.to(float32);
         Tensor own = full(1, (float)(input.numel() / channels), device: input.device);
-        Tensor sums = Sum(Counted(cat([wide.sum(dimensions), own])));                                   // [channels + 1]
+        Tensor sums = Total(Counted(cat([wide.sum(dimensions), own])));                                 // [channels + 1]
         Tensor count = sums[channels].detach().clamp_min(1);
         Tensor mean = sums.narrow(0, 0, channels) / count;
         // A single value has no variance, so the running statistics stand in, as in BatchNormHooks. The host need not wait for the count.
@@ -46,7 +50,7 @@ internal sealed class GlobalBatchNorm(ProcessGroup group) : IBatchNormalizer, ID
         if (layer.RunningMean is not null) mean = where(hasVariance, mean, layer.RunningMean.to(float32));
         // From the mean, and not from the sum of squares, whose digits it would take.
         Tensor centred = Counted(wide - mean.view(shape));
-        Tensor variance = Sum(centred.square().sum(dimensions)) / count;
+        Tensor variance = Total(centred.square().sum(dimensions)) / count;
         if (layer.RunningVariance is not null) variance = where(hasVariance, variance, layer.RunningVariance.to(float32));
         if (isTraining && layer.RunningMean is not null) Track(layer, mean, variance, count);
         Tensor output = centred * (variance + layer.Epsilon).rsqrt().view(shape);
@@ -56,6 +60,8 @@ internal sealed class GlobalBatchNorm(ProcessGroup group) : IBatchNormalizer, ID
 
         // Multiplied, not replaced, so that a dummy pass still reaches the collectives of the backward pass.
         Tensor Counted(Tensor values) => isDummy ? values * 0 : values;
+
+        Tensor Total(Tensor part) => isAlone ? part : Sum(part);
     }
 
     public void Dispose() => collectives.Dispose();
@@ -71,7 +77,7 @@ internal sealed class GlobalBatchNorm(ProcessGroup group) : IBatchNormalizer, ID
         layer.RunningVariance!.mul_(1 - share).add_(unbiased.to(layer.RunningVariance.dtype), alpha: share);
     }
 
-    private Tensor Sum(Tensor part) => collectives.WorldSize == 1 ? part : SumOverRanks.apply(part, this);
+    private Tensor Sum(Tensor part) => SumOverRanks.apply(part, this);
 
     /// <summary>Adds up over the ranks, in the backward pass too, since every rank's loss depends on every rank's part.</summary>
     private sealed class SumOverRanks : autograd.SingleTensorFunction<SumOverRanks>
@@ -87,6 +93,7 @@ internal sealed class GlobalBatchNorm(ProcessGroup group) : IBatchNormalizer, ID
         public override List<Tensor> backward(autograd.AutogradContext ctx, Tensor grad_output)
         {
             var norm = (GlobalBatchNorm)ctx.get_data(nameof(GlobalBatchNorm));
+            if (norm.IsAlone) return [grad_output, null!];
             Tensor? sum = null;
             // Through the function again, so that a gradient penalty can differentiate this pass.
             norm.Failure.Run(() => sum = is_grad_enabled() ? norm.Sum(grad_output) : norm.collectives.AllReduce(grad_output));

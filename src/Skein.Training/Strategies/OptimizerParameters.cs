@@ -99,6 +99,19 @@ internal static class OptimizerParameters
         };
     }
 
+    /// <summary>Undoes <see cref="Move"/>, while the shards exist: gives each group its earlier parameters, with new state.</summary>
+    public static void Reset(optim.Optimizer optimizer, IReadOnlyList<Parameter[]> earlier)
+    {
+        if (optimizer is not OptimizerHelper helper || optimizer.ParamGroups is not IList<ParamGroup> groups) return;
+        foreach (Tensor state in helper.state_dict().State.SelectMany(ValuesOf).OfType<Tensor>()) state.Dispose();
+        for (int i = 0; i < groups.Count; i++)
+        {
+            Parameter[] parameters = i < earlier.Count ? earlier[i] : [.. groups[i].Parameters];
+            TakeOn(optimizer, groups, groups[i], parameters);
+            groups[i].Parameters = parameters;
+        }
+    }
+
     private static bool HasMadeSteps(TorchSharp.Modules.OptimizerState state) =>
         state is SGD.State { momentum_buffer: not null } or MomentumState { momentum_buffer: not null }
         || ValuesOf(state).Any(static value => value is long and not 0);

@@ -18,7 +18,13 @@ public static class RankGenerator
     public static void Seed(Strategy strategy, long seed)
     {
         ArgumentNullException.ThrowIfNull(strategy);
-        var mixed = new SplitMix64(seed, strategy.Rank);
+        Seed(strategy.Rank, seed);
+    }
+
+    /// <summary>Seeds the generators with one of a seed's streams.</summary>
+    internal static void Seed(int stream, long seed)
+    {
+        var mixed = new SplitMix64(seed, stream);
         // TorchSharp takes seeds from 0.
         DeviceGenerator.SeedAll((long)(mixed.NextDouble() * (1L << 53)));
     }

@@ -87,6 +87,9 @@ public abstract partial class Strategy
     /// <summary>The time that this rank has spent in collectives, beside its computation too.</summary>
     internal TimeSpan CollectiveTime => Others.Groups.Aggregate(TimeSpan.Zero, static (sum, group) => sum + group.CollectiveTime);
 
+    /// <summary>Counts a wait for the other ranks that happened outside this strategy.</summary>
+    internal void AddCommunicationTime(TimeSpan waited) => CommunicationTime += waited;
+
     /// <summary>The total time that this rank has spent copying gradients into send buffers, for the step's time breakdown.</summary>
     protected internal virtual TimeSpan GradientCopyTime => TimeSpan.Zero;
 

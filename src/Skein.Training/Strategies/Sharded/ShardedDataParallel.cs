@@ -39,6 +39,7 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
     private bool returnsMemory;
     private Func<UnitPasses>? createPasses;
     private Action? unguard;
+    private bool isAbandoned;
 
     /// <summary>
     /// Creates a strategy that shards a model across <paramref name="group"/>. The caller disposes the group after the strategy.
@@ -147,6 +148,24 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
         return new Gathering(Group, units);
     }
 
+    /// <summary>
+    /// Reports a failure in a forward pass instead of throwing it through the program's loop. The handler must throw, or call
+    /// <see cref="Abandon"/>.
+    /// </summary>
+    internal void HandleForwardFailures(Action<SkeinException> handler) => passes!.ForwardFailed = handler;
+
+    /// <summary>
+    /// Stops communicating, after a rank was lost or before the model is sharded anew. Returns true if the model then has zeros for its
+    /// weights, as in stage 3.
+    /// </summary>
+    internal bool Abandon()
+    {
+        isAbandoned = true;
+        passes?.IsAbandoned = true;
+        foreach (ShardedUnit unit in units) unit.Abandon();
+        return units.Exists(static unit => unit.FreesParameters);
+    }
+
     IReadOnlyList<ParameterHolder> IModelLayout.Holders(nn.Module model)
     {
         foreach (ShardedUnit unit in units) unit.TakeWrites();
@@ -208,7 +227,7 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
             foreach (ShardedUnit unit in units) unit.Dispose();
             units.Clear();
             unguard?.Invoke();
-            if (FreesParameters && model is not null)
+            if (FreesParameters && model is not null && !isAbandoned)
             {
                 MissingWeights.Guard(model, static _ => true, MissingWeights.IsSharded, MissingWeights.DescribeLost);
             }

@@ -28,6 +28,7 @@ internal sealed class ShardedUnit : IDisposable
     private IReadOnlyList<nn.Module>? outer;
     private ITransfer? gathering;
     private long checkedVersion;
+    private bool isAbandoned;
 
     /// <summary>Takes the parameters' present values, equal on all ranks.</summary>
     /// <param name="backend">Connects the ranks.</param>
@@ -154,6 +155,19 @@ internal sealed class ShardedUnit : IDisposable
         IsGathered = false;
     }
 
+    /// <summary>Gives parameters that need other ranks zeros for good. The shard keeps its values.</summary>
+    public void Abandon()
+    {
+        if (!FreesParameters || isAbandoned) return;
+        gathering?.Abandon();
+        gathering = null;
+        if (!IsGathered) memory.Populate();
+        using (no_grad()) memory.Flat.zero_();
+        Publish();
+        IsHeld = true;
+        isAbandoned = true;
+    }
+
     /// <summary>Makes released parameters read as NaN, or throw again when they are used.</summary>
     public void ReadAsNaN(bool isAllowed)
     {
@@ -232,7 +246,7 @@ internal sealed class ShardedUnit : IDisposable
     public void Dispose()
     {
         gathering?.Abandon();
-        if (placeholders is null) CopyParameters();
+        if (placeholders is null || isAbandoned) CopyParameters();
         else placeholders.InstallLast();
         Shard.Dispose();
         ownPart.Dispose();

@@ -72,7 +72,7 @@ internal sealed partial class UnitPasses
 
     private void MeetInForward(MeetingPoint point)
     {
-        if (ForwardIsCollective) Meet(point);
+        if (ForwardIsCollective) RunInForward(() => Meet(point));
     }
 
     private void MeetInBackward(MeetingPoint point)

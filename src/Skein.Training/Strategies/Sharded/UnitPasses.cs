@@ -1,4 +1,5 @@
 using System.Diagnostics;
+using Skein.Collectives;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -59,6 +60,12 @@ internal sealed partial class UnitPasses : IDisposable
     public GradientClearing Clearing { get; }
 
     public LocalGradientNorm? LocalNorm { get; set; }
+
+    /// <summary>Receives the failure of a forward pass's collective; null to throw it.</summary>
+    public Action<SkeinException>? ForwardFailed { get; set; }
+
+    /// <summary>Whether forward passes must no longer communicate.</summary>
+    public bool IsAbandoned { get; set; }
 
     /// <summary>From now on backward passes only add to this rank's own gradients.</summary>
     public void Pause() => paused++;
@@ -136,24 +143,36 @@ internal sealed partial class UnitPasses : IDisposable
         {
             Keep = visit.Unit.CopyIfView,
             PreservesInputs = visit.Unit.IsFoundBlock,
-            ForwardBegins = () =>
+            ForwardBegins = () => RunInForward(() =>
             {
                 CheckCaller(visit.Unit);
                 CountPass(isForward: true);
                 Clearing.FollowModel(visit.Unit);
                 Gather(index, 1);
                 visit.Calls++;
-            },
-            ForwardEnds = (hasGraph, isTold) =>
+            }),
+            ForwardEnds = (hasGraph, isTold) => RunInForward(() =>
             {
                 // A custom loop that follows a trainer may read a block's weights or gradients after the call.
                 bool mayBeRead = hasGraph && visit.Unit.IsFoundBlock && !Clearing.IsSuspended;
                 if (!isTold || mayBeRead) visit.IsKept = visit.HasBegunBackward = true;
                 if (--visit.Calls == 0 && !visit.IsKept && !(hasGraph && keeps)) visit.Unit.Release();
-            },
+            }),
             BackwardBegins = () => failure.Run(() => BeforeBackward(index, reads)),
             BackwardEnds = () => failure.Run(() => AfterBackward(visit, module, isLast)),
         }.Register(module);
+    }
+
+    private void RunInForward(Action hook)
+    {
+        try
+        {
+            if (!IsAbandoned) hook();
+        }
+        catch (SkeinException error) when (ForwardFailed is not null)
+        {
+            ForwardFailed(error);
+        }
     }
 
     // Stage 1 hooks no unit, but a custom loop's passes must still be told apart.

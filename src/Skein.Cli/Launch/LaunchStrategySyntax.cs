@@ -1,0 +1,91 @@
+using System.CommandLine;
+using Skein.Cli.Servers;
+using Skein.Hosting.Clusters;
+using Skein.Training;
+using Skein.Training.Compression;
+
+namespace Skein.Cli.Launch;
+
+/// <summary>The strategy options of <c>skein launch</c>, which are those of <c>skein train</c> that a custom loop can follow.</summary>
+internal static class LaunchStrategySyntax
+{
+    private const string Compression = "--compression";
+
+    private static readonly Option<string?> Strategy = NewOption.Text(
+        "--strategy", "S", "Strategy of the program's DistributedLoop: ddp or sharded [default: ddp]");
+
+    private static readonly string[] Settings =
+        ["--zero", "--offload-optimizer", "--bucket-mib", "--compression-warmup", "--compression-clip", "--backend"];
+
+    /// <summary>The options, apart from <c>--compression</c>, which parameter servers have too.</summary>
+    public static IReadOnlyList<Option> All { get; } = [Strategy, .. JobFlags.Named(Settings)];
+
+    /// <summary>Returns the variables for the ranks; none without these options.</summary>
+    /// <exception cref="UsageException">The strategy cannot serve a custom loop, or does not take an option.</exception>
+    public static Dictionary<string, string> Read(ParseResult parsed, string[] program, int ranks)
+    {
+        bool hasServers = parsed.IsWritten(JobFlags.Get(ServerSyntax.ServersName));
+        IEnumerable<Option> options = hasServers ? All : [.. All, JobFlags.Get(Compression)];
+        Option[] given = [.. options.Where(parsed.IsWritten)];
+        if (given is not [var first, ..]) return [];
+        if (hasServers) throw new UsageException($"{first.Name} cannot be combined with {ServerSyntax.ServersName}: remove one of the two");
+        if (NodeCommand.RunsTraining(program))
+        {
+            throw new UsageException($"{first.Name} of skein launch applies only to a DistributedLoop: pass it to skein train, after --");
+        }
+
+        JobSpec spec = SelectOptions(JobFlags.Read(parsed));
+        StrategyKind kind = ChooseKind(parsed.GetValue(Strategy) ?? DataParallelTraining.Ddp, ranks);
+        StrategyTable.Check(spec, kind);
+        StrategyTable.ReportUnused(spec, kind);
+        Dictionary<string, string> variables = [];
+        if (spec.Backend is { } backend) variables[BackendSettings.Variable] = backend;
+        bool choosesStrategy = Array.Exists(given, static option => option.Name != "--backend");
+        if (choosesStrategy) variables[LaunchedStrategy.Variable] = Describe(spec, kind).Format();
+        return variables;
+    }
+
+    private static JobSpec SelectOptions(JobSpec all) => new()
+    {
+        Zero = all.Zero,
+        OffloadOptimizer = all.OffloadOptimizer,
+        BucketMib = all.BucketMib,
+        Compression = all.Compression,
+        CompressionWarmup = all.CompressionWarmup,
+        CompressionClip = all.CompressionClip,
+        Backend = all.Backend,
+    };
+
+    private static StrategyKind ChooseKind(string name, int ranks)
+    {
+        StrategyKind kind = StrategyTable.Find(name);
+        if (kind.Flag == Strategies.Single && ranks > 1)
+        {
+            throw new UsageException($"--strategy is {name}, but there are {ranks} ranks: use ddp or sharded, or -n 1");
+        }
+
+        if (kind.Flag is Strategies.Single or Strategies.Ddp or Strategies.Sharded) return kind;
+        throw new UsageException(
+            $"--strategy {name} cannot serve a DistributedLoop, whose ranks run the model themselves and have the same weights after every "
+            + "step: use ddp, with --compression on a slow network, or sharded");
+    }
+
+    private static LaunchedStrategy Describe(JobSpec spec, StrategyKind kind)
+    {
+        CompressionOptions? compression = CompressionSettings.Read(spec);
+        if (compression is not null && spec.Backend == "nccl")
+        {
+            throw new UsageException("--backend nccl does not work with --compression: remove one of the two options");
+        }
+
+        return new LaunchedStrategy
+        {
+            Zero = kind.Flag == Strategies.Sharded ? (ZeroStage?)spec.Zero ?? ZeroStage.Parameters : null,
+            OffloadOptimizer = spec.OffloadOptimizer,
+            BucketBytes = (int?)(spec.BucketMib * (1 << 20)),
+            Compression = compression is null ? null : spec.Compression,
+            CompressionWarmup = compression?.WarmupSteps ?? 0,
+            CompressionClip = compression?.ClipNorm,
+        };
+    }
+}

@@ -1,0 +1,103 @@
+using System.Collections;
+using System.Globalization;
+using System.Runtime.CompilerServices;
+using System.Text;
+using Skein.Training.Data;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>
+/// Slices a batch of any common type. Its <em>columns</em> are tensors and lists of samples, each with one entry per sample. Tuples,
+/// dictionaries and lists of tensors hold columns, and numbers and strings pass through.
+/// </summary>
+internal static class BatchParts
+{
+    /// <summary>Returns the number of samples.</summary>
+    /// <exception cref="ArgumentException">The batch cannot be sliced, or its columns differ in length.</exception>
+    public static int Count(object? batch, int dimension)
+    {
+        long[] lengths = [.. ListColumns(batch).Select(column => column is Tensor tensor ? tensor.size(dimension) : ((IList)column).Count)];
+        if (lengths is [> 0 and var first, ..] && Array.TrueForAll(lengths, length => length == first)) return checked((int)first);
+        throw new ArgumentException(
+            $"the batch's tensors and lists have [{string.Join(", ", lengths)}] entries in dimension {dimension}, but each needs one per "
+            + "sample: pass the right dimension, or split the samples' indices and then collate this rank's");
+    }
+
+    /// <summary>Returns a batch of the same type with a range of the samples. Its tensors are views.</summary>
+    public static object? Slice(object? batch, int dimension, int start, int count)
+    {
+        return batch switch
+        {
+            Tensor tensor when tensor.dim() > 0 => tensor.narrow(dimension, start, count),
+            ITuple tuple => Activator.CreateInstance(tuple.GetType(), [.. ListItems(tuple).Select(SliceItem)]),
+            IDictionary named => SliceDictionary(named),
+            IList list when HoldsColumns(list) => CreateList(list, list.Cast<object?>().Select(SliceItem)),
+            IList list => CreateList(list, list.Cast<object?>().Skip(start).Take(count)),
+            _ => batch,
+        };
+
+        object? SliceItem(object? item) => Slice(item, dimension, start, count);
+
+        IDictionary SliceDictionary(IDictionary named)
+        {
+            var part = (IDictionary)Activator.CreateInstance(named.GetType())!;
+            foreach (DictionaryEntry entry in named) part[entry.Key] = SliceItem(entry.Value);
+            return part;
+        }
+    }
+
+    /// <summary>Returns a checksum of some elements of the tensors and numbers in a batch or sample. It ignores other types.</summary>
+    public static uint ComputeChecksum(object? batch)
+    {
+        object?[] leaves = [.. ListLeaves(batch)];
+        ulong hash = BatchReader<object?[]>.ChecksumOf(leaves, 0);
+        foreach (IConvertible value in leaves.OfType<IConvertible>())
+        {
+            hash = Fingerprint.Of(Encoding.UTF8.GetBytes(value.ToString(CultureInfo.InvariantCulture)), hash);
+        }
+
+        return (uint)hash;
+    }
+
+    private static IEnumerable<object> ListColumns(object? batch) => batch switch
+    {
+        null or IConvertible => [],
+        Tensor tensor => tensor.dim() > 0 ? [tensor] : [],
+        ITuple { Length: < 8 } tuple => ListItems(tuple).SelectMany(ListColumns),
+        IDictionary named => named.Values.Cast<object?>().SelectMany(ListColumns),
+        IList list when HoldsColumns(list) => list.Cast<object?>().SelectMany(ListColumns),
+        IList list => [list],
+        _ => throw new ArgumentException(
+            $"a {batch.GetType().Name} cannot be split among the ranks: use a tensor, an array or list of samples, or a tuple or "
+            + "dictionary of those; or a DataLoader with a collate function"),
+    };
+
+    private static IEnumerable<object?> ListLeaves(object? value) => value switch
+    {
+        ITuple tuple => ListItems(tuple).SelectMany(ListLeaves),
+        IDictionary named => named.Values.Cast<object?>().SelectMany(ListLeaves),
+        IList list => list.Cast<object?>().SelectMany(ListLeaves),
+        _ => [value],
+    };
+
+    private static IEnumerable<object?> ListItems(ITuple tuple) => Enumerable.Range(0, tuple.Length).Select(index => tuple[index]);
+
+    // As in TorchSharp's loaders, a list of tensors has the inputs and the labels, and not the samples.
+    private static bool HoldsColumns(IList list) => list is IEnumerable<Tensor>;
+
+    private static IList CreateList(IList like, IEnumerable<object?> items)
+    {
+        object?[] all = [.. items];
+        if (like is Array)
+        {
+            var array = Array.CreateInstanceFromArrayType(like.GetType(), all.Length);
+            Array.Copy(all, array, all.Length);
+            return array;
+        }
+
+        var list = (IList)Activator.CreateInstance(like.GetType())!;
+        foreach (object? item in all) list.Add(item);
+        return list;
+    }
+}

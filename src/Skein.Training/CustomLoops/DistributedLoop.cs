@@ -1,0 +1,226 @@
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+using LRScheduler = TorchSharp.torch.optim.lr_scheduler.LRScheduler;
+
+namespace Skein.Training;
+
+/// <summary>
+/// Distributes an existing TorchSharp training loop. The program keeps its model, its loader, its mean loss and its loops, and then runs
+/// alone, on many ranks, sharded, with checkpoints or elastically, as the options of <c>skein launch</c> say. Not thread-safe.
+/// </summary>
+/// <example>
+/// <code>
+/// using var loop = new DistributedLoop(model, optimizer, scheduler);
+/// foreach (int epoch in loop.Epochs(10))
+/// {
+///     foreach (var batch in loop.Batches(loader)) loop.Step(nn.functional.mse_loss(model.call(batch[0]), batch[1]));
+///     scheduler.step();
+/// }
+/// if (loop.IsMain) model.save("model.bin");
+/// </code>
+/// </example>
+/// <remarks>
+/// The first loop gives all ranks the weights of rank 0, or those of a checkpoint. Checkpoints are saved between iterations. If they are
+/// on, Ctrl-C and SIGTERM save one and throw <see cref="TrainingCanceledException"/>, which ends the process with 130 or 75 unless the
+/// program catches it.
+/// <para>
+/// Each iteration seeds LibTorch's generator from the program's <c>manual_seed</c> and the position. The ranks draw the same numbers in the
+/// body of <see cref="Epochs"/>, and different ones once they have a batch.
+/// </para>
+/// <para>
+/// When an elastic job loses a rank, the rest of the iteration has no effect: <see cref="Step"/> changes nothing, metrics are NaN and
+/// <see cref="IsMain"/> is false. The loops then go back to the last state that has survived, and repeat the iterations since.
+/// </para>
+/// </remarks>
+public sealed class DistributedLoop : IDisposable
+{
+    private readonly LoopJob job;
+    private readonly LoopSteps steps;
+    private readonly LoopIterations iterations;
+    private readonly LoopBatches batches;
+    private readonly LoopResults results;
+
+    /// <summary>Joins the launcher's job, or else runs alone. The caller keeps ownership of the arguments.</summary>
+    /// <param name="model">The model. If it is on the first GPU, it moves to this rank's GPU.</param>
+    /// <param name="optimizer">An optimizer over the model's parameters.</param>
+    /// <param name="scheduler">The optimizer's scheduler, which the program steps itself, and the loop saves; or null.</param>
+    /// <param name="options">Settings that replace the launcher's, as for <c>torchrun</c> or <c>mpirun</c>; or null.</param>
+    /// <exception cref="NotSupportedException">The strategy cannot serve a custom loop.</exception>
+    public DistributedLoop(
+        nn.Module model, optim.Optimizer optimizer, LRScheduler? scheduler = null, DistributedLoopOptions? options = null)
+    {
+        ArgumentNullException.ThrowIfNull(model);
+        ArgumentNullException.ThrowIfNull(optimizer);
+        job = new LoopJob(options ?? new DistributedLoopOptions());
+        var meetings = new LoopMeetings(job);
+        var recovery = new LoopRecovery(job, meetings);
+        steps = new LoopSteps(job, meetings, recovery);
+        results = new LoopResults(job, meetings, recovery);
+        iterations = new LoopIterations(job, meetings, recovery, steps);
+        batches = new LoopBatches(job, meetings, recovery, iterations, results);
+        job.Models.BatchNorm = new LoopBatchNorm(job, meetings);
+        Add(model, optimizer, scheduler);
+        job.Join();
+    }
+
+    /// <summary>Whether this is the one rank that should print and write files.</summary>
+    public bool IsMain => Rank == 0 && !job.IsRecovering;
+
+    /// <summary>This process's rank, from 0. It may change in an elastic job.</summary>
+    public int Rank => job.Fit.Group.Rank;
+
+    /// <summary>The number of ranks. It may change in an elastic job.</summary>
+    public int WorldSize => job.Fit.Group.WorldSize;
+
+    /// <summary>
+    /// The program's own state, such as a best loss, a counter or an EMA model. Register it before the first loop, and it is saved and
+    /// restored with the model.
+    /// </summary>
+    public ExtraState ExtraState => job.Extra;
+
+    /// <summary>Adds another model, such as a GAN's discriminator, or another optimizer of a model. All are saved together.</summary>
+    /// <param name="model">The model.</param>
+    /// <param name="optimizer">An optimizer over the model's parameters.</param>
+    /// <param name="scheduler">The optimizer's scheduler, or null.</param>
+    /// <exception cref="InvalidOperationException">Training has begun.</exception>
+    /// <exception cref="ArgumentException">The loop has the optimizer already, or a parameter belongs to another of its models.</exception>
+    public void Add(nn.Module model, optim.Optimizer optimizer, LRScheduler? scheduler = null)
+    {
+        ArgumentNullException.ThrowIfNull(model);
+        ArgumentNullException.ThrowIfNull(optimizer);
+        job.Models.Add(model, optimizer, scheduler);
+    }
+
+    /// <summary>
+    /// Enumerates the epochs from 0 to <paramref name="count"/> - 1. A resumed job starts where it stopped. If any rank leaves this or
+    /// another loop with <c>break</c>, all ranks leave it.
+    /// </summary>
+    /// <param name="count">The number of epochs, 0 or more.</param>
+    public IEnumerable<int> Epochs(int count)
+    {
+        ArgumentOutOfRangeException.ThrowIfNegative(count);
+        return iterations.Run(LoopKind.Epochs, () => new CountedSource(count));
+    }
+
+    /// <summary>
+    /// Enumerates the steps from 0 to <paramref name="count"/> - 1, for a loop that draws its own batches with <see cref="Batch"/>. A
+    /// resumed job starts where it stopped.
+    /// </summary>
+    /// <param name="count">The number of steps, 0 or more.</param>
+    public IEnumerable<int> Steps(int count)
+    {
+        ArgumentOutOfRangeException.ThrowIfNegative(count);
+        return iterations.Run(LoopKind.Steps, () => new CountedSource(count));
+    }
+
+    /// <summary>
+    /// Enumerates this rank's part of each of a loader's batches, for training or evaluation, and loads only those samples. A resumed job
+    /// starts at the batch where it stopped.
+    /// </summary>
+    /// <param name="loader">
+    /// The same on every rank. Its batch size is global. If it shuffles, the order follows its seed, or else <c>manual_seed</c>, and
+    /// changes with every pass that trains.
+    /// </param>
+    /// <remarks>If a batch has fewer samples than there are ranks, the others get one sample that has no weight, or skip it.</remarks>
+    /// <exception cref="InvalidOperationException">The ranks' loaders differ in their samples or batch size.</exception>
+    /// <exception cref="NotSupportedException">The loader's sampler is endless, or draws samples from a generator of its own.</exception>
+    public IEnumerable<TBatch> Batches<TSample, TBatch>(DataLoader<TSample, TBatch> loader)
+    {
+        ArgumentNullException.ThrowIfNull(loader);
+        return batches.Enumerate(loader);
+    }
+
+    /// <summary>Enumerates this rank's part of each batch of any other sequence. Every rank reads the whole batches.</summary>
+    /// <param name="source">The global batches, of the types that <see cref="Batch"/> takes, and the same on every rank.</param>
+    /// <param name="dimension">The tensors' batch dimension.</param>
+    /// <inheritdoc cref="Batch" path="/exception"/>
+    public IEnumerable<TBatch> Batches<TBatch>(IEnumerable<TBatch> source, int dimension = 0)
+    {
+        ArgumentNullException.ThrowIfNull(source);
+        return batches.Enumerate(source, dimension);
+    }
+
+    /// <summary>Draws a global batch, with the same random numbers on every rank, and returns this rank's part of it.</summary>
+    /// <param name="draw">Returns a tensor, an array or list of samples, or a tuple, list or dictionary of those.</param>
+    /// <param name="dimension">The tensors' batch dimension.</param>
+    /// <exception cref="ArgumentException">The batch has another type, or its tensors differ in their number of samples.</exception>
+    /// <exception cref="InvalidOperationException">The ranks have different batches.</exception>
+    public TBatch Batch<TBatch>(Func<TBatch> draw, int dimension = 0)
+    {
+        ArgumentNullException.ThrowIfNull(draw);
+        return batches.Draw(draw, dimension);
+    }
+
+    /// <summary>
+    /// Replaces <c>loss.backward()</c> where gradients accumulate: adds the gradient of a micro-batch's loss to those of the next
+    /// <see cref="Step"/>. As in one process, the gradients are summed.
+    /// </summary>
+    /// <param name="loss">The mean loss over this rank's samples.</param>
+    /// <param name="weight">The number of terms in that mean, such as tokens, 0 or more; null for the number of samples.</param>
+    public void Backward(Tensor loss, double? weight = null)
+    {
+        ArgumentNullException.ThrowIfNull(loss);
+        steps.Backward(loss, weight);
+    }
+
+    /// <summary>
+    /// Runs the backward pass, averages the gradients over the ranks, clips them, updates the parameters and clears the gradients. If a
+    /// rank skips the call, the step is that of the other ranks' samples.
+    /// </summary>
+    /// <param name="loss">The mean loss over this rank's samples; null to apply only the gradients of <see cref="Backward"/>.</param>
+    /// <param name="maxNorm">The norm to clip each optimizer's gradient to, like <c>clip_grad_norm_</c>, above 0; or null.</param>
+    /// <param name="optimizer">The optimizer to step; null for all of them.</param>
+    /// <param name="weight">The number of terms in the mean, such as tokens, 0 or more; null for the number of samples.</param>
+    /// <returns>The mean loss over the global batch, the same on every rank.</returns>
+    /// <exception cref="ArgumentException">The optimizer is not one of the loop's.</exception>
+    /// <exception cref="InvalidOperationException">The ranks are in different steps, or the model has become NaN or infinite.</exception>
+    public float Step(Tensor? loss = null, double? maxNorm = null, optim.Optimizer? optimizer = null, double? weight = null)
+    {
+        if (maxNorm <= 0 || maxNorm is double.NaN) throw new ArgumentOutOfRangeException(nameof(maxNorm), maxNorm, "it must be above 0");
+        return steps.Step(loss, maxNorm, optimizer is null ? LoopModels.AllOptimizers : job.Models.IndexOf(optimizer), weight);
+    }
+
+    /// <summary>
+    /// Returns the mean of a value over the ranks, each weighted by its samples: those of the current batch or, after a loop over
+    /// <c>Batches</c>, those of the whole pass. Call it on every rank.
+    /// </summary>
+    /// <param name="value">A mean over this rank's samples, such as a loss or an accuracy.</param>
+    public double Mean(double value) => results.Mean(value);
+
+    /// <summary>Returns the sum of a value over the ranks. Call it on every rank.</summary>
+    /// <param name="value">A sum over this rank's samples, such as the number of correct predictions.</param>
+    public double Sum(double value) => results.Sum(value);
+
+    /// <summary>
+    /// Returns the rows of all ranks in rank order, without gradients; within a batch, that is the batch's order. Call it on every rank.
+    /// </summary>
+    /// <param name="rows">This rank's rows, [n, …], such as predictions. The other dimensions must be the same on every rank.</param>
+    public Tensor Gather(Tensor rows)
+    {
+        ArgumentNullException.ThrowIfNull(rows);
+        if (rows.dim() == 0) throw new ArgumentException($"a scalar has no rows: use {nameof(Mean)} or {nameof(Sum)}", nameof(rows));
+        return results.Gather(rows);
+    }
+
+    /// <summary>
+    /// Saves a whole model, even if it is sharded, in the format of <c>model.save</c>, or as safetensors if the path ends in
+    /// <c>.safetensors</c>. The main rank writes the file, and replaces an earlier one only once the new one is complete.
+    /// </summary>
+    /// <param name="path">The file.</param>
+    /// <param name="model">One of the loop's models; null for the first.</param>
+    /// <exception cref="IOException">The file cannot be written.</exception>
+    public void Save(string path, nn.Module? model = null)
+    {
+        ArgumentException.ThrowIfNullOrEmpty(path);
+        results.Save(path, model is null ? 0 : job.Models.IndexOf(model));
+    }
+
+    /// <summary>Completes the run's records and leaves the job. Under ZeRO stage 3, the models have no weights afterwards.</summary>
+    public void Dispose()
+    {
+        using (job)
+        {
+            if (!job.HasEnded && !LoopJob.IsExceptionInFlight) results.Finish();
+        }
+    }
+}

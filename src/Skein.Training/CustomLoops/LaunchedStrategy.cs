@@ -1,0 +1,48 @@
+using System.Text.Json;
+using Skein.Collectives;
+using Skein.Training.Compression;
+
+namespace Skein.Training;
+
+/// <summary>The strategy that <c>skein launch</c> has chosen for a <see cref="DistributedLoop"/>, and passes in a variable.</summary>
+internal sealed record LaunchedStrategy
+{
+    public const string Variable = "SKEIN_LOOP_STRATEGY";
+
+    /// <summary>The ZeRO stage; null for data parallel.</summary>
+    public ZeroStage? Zero { get; init; }
+
+    public bool OffloadOptimizer { get; init; }
+
+    public int? BucketBytes { get; init; }
+
+    /// <summary>The text of the <see cref="CompressionRules"/>; null for none.</summary>
+    public string? Compression { get; init; }
+
+    public int CompressionWarmup { get; init; }
+
+    public double? CompressionClip { get; init; }
+
+    /// <summary>Returns the launcher's choice; null if it has made none.</summary>
+    public static LaunchedStrategy? Read() =>
+        Environment.GetEnvironmentVariable(Variable) is { Length: > 0 } text ? JsonSerializer.Deserialize<LaunchedStrategy>(text) : null;
+
+    /// <summary>Returns the value of <see cref="Variable"/>.</summary>
+    public string Format() => JsonSerializer.Serialize(this);
+
+    public Strategy Create(ProcessGroup group)
+    {
+        if (Zero is { } stage) return new ShardedDataParallel(group, new() { Stage = stage, OffloadOptimizer = OffloadOptimizer });
+        var options = new DataParallelOptions();
+        if (BucketBytes is { } bytes) options = options with { BucketBytes = bytes, RefinesBuckets = false };
+        if (Compression is null) return new DataParallel(group, options);
+
+        var compression = new CompressionOptions
+        {
+            Rules = CompressionRules.Parse(Compression),
+            WarmupSteps = CompressionWarmup,
+            ClipNorm = CompressionClip,
+        };
+        return new DataParallel(group, options with { Compression = compression });
+    }
+}

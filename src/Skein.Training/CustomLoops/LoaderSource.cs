@@ -1,0 +1,90 @@
+using System.Runtime.InteropServices;
+using Skein.Training.Data;
+using TorchSharp;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>
+/// One pass over a TorchSharp loader, in a trainer's order. A second loader reads this rank's samples, so that the threads, the collate
+/// function and the lifetime of a batch are those that the program has chosen.
+/// </summary>
+internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoader<TSample, TBatch> loader)
+    : LoopBatchSource<TBatch>(batches)
+{
+    private DistributedSampler? sampler;
+    private LoaderOrder order;
+    private IEnumerator<TBatch>? reading;
+    private bool isCompared;
+    private int batch;
+
+    public override bool MoveTo(LoopLevel level)
+    {
+        reading?.Dispose();
+        reading = null;
+        if (loader.Count == 0 || loader.dataset.Count == 0) return false;
+        sampler ??= CreateSampler();
+        if (sampler is null) return false;
+        int index = checked((int)level.Index);
+        // After a restore, earlier batches may have had another size.
+        if (index != batch + 1 || !level.HasIterated) sampler.GoTo(new() { Epoch = sampler.Epoch, Step = index, Samples = level.Samples });
+        batch = index;
+        level.Length = sampler.BatchesPerEpoch;
+        level.TotalSamples = sampler.Length;
+        return level.Samples < sampler.Length && batch < sampler.BatchesPerEpoch;
+    }
+
+    public override void Dispose()
+    {
+        reading?.Dispose();
+        base.Dispose();
+    }
+
+    protected override int BeginBatch(LoopLevel level)
+    {
+        if (!isCompared && level.Index == 0) CompareRanks();
+        isCompared = true;
+        return sampler!.GlobalBatchSize(batch);
+    }
+
+    protected override TBatch Read(int start, LoopShare share)
+    {
+        long[] indices = sampler!.LocalIndices(batch).Slice(start, Math.Max(1, share.Local)).ToArray();
+        if (order.Indices is { } selected) indices = Array.ConvertAll(indices, place => selected[place]);
+        var part = new DataLoader<TSample, TBatch>(
+            loader.dataset, indices.Length, loader.collate_fn, indices, ChooseDevice(), loader.num_workers, drop_last: false,
+            loader.DisposeBatch, disposeDataset: false);
+        reading = part.GetEnumerator();
+        reading.MoveNext();
+        return reading.Current;
+    }
+
+    // The program's "cuda" or "cuda:0" stands for the GPU that its model has moved to.
+    private Device ChooseDevice()
+    {
+        if (loader.Device is not { type: DeviceType.CUDA, index: <= 0 }) return loader.Device;
+        return Job.Models.All[0].Parameters is [{ device_type: DeviceType.CUDA } first, ..] ? first.device : loader.Device;
+    }
+
+    private DistributedSampler? CreateSampler()
+    {
+        int count = checked((int)loader.dataset.Count);
+        const string remedy = "let it draw a limited number of samples from torch's own generator, as with torch.multinomial";
+        order = LoaderSampler.ReadOrder(loader.sampler, count, rewind: () => Job.Position.SeedCommonAt(-1), remedy);
+        count = order.Indices?.Length ?? count;
+        if (loader.drop_last && count < loader.batch_size) return null;
+        long seed = order.Seed ?? Job.Position.Seed;
+        // The ranks may change during the pass, so it has the global batches.
+        var created = new DistributedSampler(count, loader.batch_size, rank: 0, worldSize: 1, seed, order.Shuffles, loader.drop_last);
+        created.SetEpoch(Job.Position.TrainedPasses);
+        return created;
+    }
+
+    private void CompareRanks()
+    {
+        long[] layout = [sampler!.Length, loader.batch_size, order.Shuffles ? 1 : 0, order.Seed ?? 0, .. order.Indices ?? []];
+        uint checksum = (uint)Fingerprint.Of(MemoryMarshal.AsBytes(layout.AsSpan()));
+        Batches.CompareLoaders(loader.dataset, checksum, $"{sampler.Length} samples in batches of {loader.batch_size}");
+    }
+}

@@ -1,0 +1,129 @@
+using System.Numerics;
+using System.Runtime.CompilerServices;
+using Skein.Collectives;
+using Skein.Training.Data;
+using TorchSharp;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>Splits the batches of a <see cref="DistributedLoop"/> among the ranks, and checks that they split the same ones.</summary>
+internal sealed class LoopBatches(LoopJob job, LoopMeetings meetings, LoopRecovery recovery, LoopIterations iterations, LoopResults results)
+{
+    private readonly ConditionalWeakTable<object, StrongBox<uint>> firstSamples = [];
+    private long draws;
+    private uint firstDraw;
+
+    public LoopJob Job => job;
+
+    public LoopResults Results => results;
+
+    public IEnumerable<TBatch> Enumerate<TSample, TBatch>(DataLoader<TSample, TBatch> loader) =>
+        iterations.Run(LoopKind.Batches, () => new LoaderSource<TSample, TBatch>(this, loader));
+
+    public IEnumerable<TBatch> Enumerate<TBatch>(IEnumerable<TBatch> source, int dimension) =>
+        iterations.Run(LoopKind.Batches, () => new SequenceSource<TBatch>(this, source, dimension));
+
+    /// <inheritdoc cref="DistributedLoop.Batch"/>
+    public TBatch Draw<TBatch>(Func<TBatch> draw, int dimension)
+    {
+        recovery.Prepare();
+        LoopLevel level = job.Position.Current;
+        int number = ++level.Draws;
+        job.Position.SeedCommon(number);
+        TBatch batch = draw();
+        job.Position.SeedLocal(job.Fit.Group.Rank, number);
+        // A checksum makes the host wait for a GPU, so the comparisons thin out.
+        if (IsCompared(level.Index) && IsCompared(number - 1)) CompareBatch(batch);
+        if (++draws <= 2 && level.Kind == LoopKind.Steps && level.Depth == 1) WatchForRepetition(BatchParts.ComputeChecksum(batch));
+        else if (draws == 1) draws = 2;
+
+        (int start, LoopShare share) = Split(BatchParts.Count(batch, dimension));
+        Begin(level, share);
+        return Slice(batch, dimension, start, share);
+    }
+
+    /// <summary>Returns whether the ranks compare the batch of this index: the first, and those at the powers of two.</summary>
+    public static bool IsCompared(long index) => index == 0 || BitOperations.IsPow2(index);
+
+    /// <summary>Returns this rank's samples of a batch, or one dummy sample.</summary>
+    public static TBatch Slice<TBatch>(TBatch batch, int dimension, int start, LoopShare share) =>
+        share.Local == share.Global ? batch : (TBatch)BatchParts.Slice(batch, dimension, start, Math.Max(1, share.Local))!;
+
+    /// <summary>Returns this rank's share of a batch, and its first sample. A rank without samples gets the batch's last one.</summary>
+    public (int Start, LoopShare Share) Split(int samples)
+    {
+        (int start, int count) = DistributedSampler.Split(samples, job.Fit.Group.WorldSize, job.Fit.Group.Rank);
+        return (Math.Min(start, samples - 1), new LoopShare(count, samples));
+    }
+
+    /// <summary>Makes a batch the one that the next losses and metrics belong to.</summary>
+    public void Begin(LoopLevel level, LoopShare share)
+    {
+        level.Share = share;
+        results.BeginBatch();
+    }
+
+    /// <summary>Ends the job if the ranks are about to split different batches. Collective.</summary>
+    public void CompareBatch(object? batch)
+    {
+        if (job.Fit.Group.WorldSize == 1 || Compare(BatchParts.ComputeChecksum(batch), 0).HasSameBatches) return;
+        job.Fail(new InvalidOperationException(
+            "the ranks have different batches, so their parts would repeat some samples and miss others: call manual_seed before creating "
+            + "the data, give any System.Random a seed, and draw inside the function that Batch gets"));
+    }
+
+    /// <summary>Ends the job if the ranks' loaders differ, and warns if their first samples do. Collective.</summary>
+    public void CompareLoaders<TSample>(utils.data.Dataset<TSample> dataset, uint layout, string description)
+    {
+        if (job.Fit.Group.WorldSize == 1) return;
+        uint sample = firstSamples.GetValue(dataset, _ => new(ReadFirstSample(dataset))).Value;
+        (bool hasSameBatches, bool hasSameSample) = Compare(layout, sample);
+        if (!hasSameBatches)
+        {
+            job.Fail(new InvalidOperationException(
+                $"the ranks' loaders differ in their samples, batch size or seed, and this one has {description}: create the same loader "
+                + "over all the data on every rank, and enumerate it on every rank, not only if IsMain"));
+        }
+
+        if (hasSameSample) return;
+        job.Warn("the ranks read different values for a loader's first sample, so the result depends on their number and a resume differs: "
+            + "call manual_seed before creating or splitting the data, and give any System.Random a seed");
+    }
+
+    private uint ReadFirstSample<TSample>(utils.data.Dataset<TSample> dataset)
+    {
+        using IDisposable generator = DeviceGenerator.Preserve();
+        using DisposeScope scope = NewDisposeScope();
+        DeviceGenerator.SeedAll(0);
+        return BatchParts.ComputeChecksum(dataset.GetTensor(0));
+    }
+
+    private (bool HasSameBatches, bool HasSameSample) Compare(uint batches, uint sample)
+    {
+        try
+        {
+            if (job.Position.IsSeeking || !meetings.AreOpen) return (true, true);
+            if (!meetings.Attend(new Announcement(Intent.Compare, Weight: sample, Value: batches))) return (true, true);
+            Announcement[] present = [.. meetings.All.ToArray().Where(rank => meetings.IsPresent(rank))];
+            return (Array.TrueForAll(present, rank => rank.Value == batches), Array.TrueForAll(present, rank => rank.Weight == sample));
+        }
+        catch (SkeinException error)
+        {
+            job.Handle(error);
+            return (true, true);
+        }
+    }
+
+    // A generator of the program's own starts again with the process, and nothing else would show that.
+    private void WatchForRepetition(uint checksum)
+    {
+        if (draws == 2 && job.Position.FirstDraw == 0 && checksum != firstDraw) job.Position.FirstDraw = firstDraw;
+        if (draws > 1) return;
+        firstDraw = checksum;
+        if (job.Fit.Steps == 0 || checksum != job.Position.FirstDraw) return;
+        job.Warn("the resumed program draws the run's first batches again: draw them with torch's own generator, compute them from the "
+            + "step, or register their Generator or counter in ExtraState");
+    }
+}

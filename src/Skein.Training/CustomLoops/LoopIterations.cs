@@ -1,0 +1,221 @@
+using Skein.Collectives;
+using Skein.Training.Telemetry;
+
+namespace Skein.Training;
+
+/// <summary>
+/// Runs the program's loops. Everything that a trainer does between its steps happens at the boundaries between their iterations:
+/// checkpoints, requests to stop, and recovery.
+/// </summary>
+internal sealed class LoopIterations(LoopJob job, LoopMeetings meetings, LoopRecovery recovery, LoopSteps steps)
+{
+    private readonly LoopPosition position = job.Position;
+
+    public IEnumerable<T> Run<T>(LoopKind kind, Func<LoopSource<T>> createSource)
+    {
+        recovery.Prepare();
+        LoopLevel level = position.Open(kind);
+        bool isComplete = false;
+        try
+        {
+            level.HasTrained = !job.IsRecovering && position.IsTrained(level);
+            isComplete = level.HasTrained;
+            if (isComplete) yield break;
+            if (!job.IsRecovering && position.LeadsToTarget(level)) position.MoveToTarget(level);
+            using LoopSource<T> source = createSource();
+            while (PassBoundary(level, source))
+            {
+                if (Read(level, source, out T item)) yield return item;
+                level.Advance();
+            }
+
+            isComplete = true;
+            source.Complete(level);
+        }
+        finally
+        {
+            if (!isComplete && !job.HasEnded && !LoopJob.IsExceptionInFlight) Leave(level);
+            Close(level);
+        }
+    }
+
+    /// <summary>Returns whether the loop has another iteration, which a recovery may have changed. Collective.</summary>
+    private bool PassBoundary<T>(LoopLevel level, LoopSource<T> source)
+    {
+        if (position.Current != level)
+        {
+            job.Fail(new InvalidOperationException(
+                "two of the loop's enumerations advance in turn, but they must be nested: combine the sources first, as in "
+                + "loop.Batches(first.Zip(second))"));
+        }
+
+        while (true)
+        {
+            try
+            {
+                // One iteration, even of code that is going to be repeated, keeps the program's sums from being empty.
+                if (job.IsRecovering && !recovery.TryRewind(level)) return !level.HasIterated && source.MoveTo(level);
+                if (meetings.Leaving is not null) return Follow(level);
+                job.Fit.State!.Clock.Enter(StepPhase.Data);
+                bool hasNext = level.Index != LoopPosition.Left && source.MoveTo(level);
+                job.Fit.State.Clock.Enter(StepPhase.Other);
+                if (!position.IsSeeking || recovery.TryArrive(level, hasNext)) Meet(level, hasNext);
+                if (meetings.Leaving is not null) return Follow(level);
+                if (job.MustRegroup) continue;
+
+                position.Tick++;
+                steps.BeginIteration();
+                return hasNext;
+            }
+            catch (SkeinException error)
+            {
+                job.Handle(error);
+            }
+        }
+    }
+
+    private bool Read<T>(LoopLevel level, LoopSource<T> source, out T item)
+    {
+        StepClock? clock = job.Fit.State?.Clock;
+        level.HasIterated = true;
+        job.Fit.IsAtMark = false;
+        if (level.Kind == LoopKind.Epochs) position.SeedCommon(0);
+        else position.SeedLocal(job.Fit.Group.Rank, 0);
+        // The next step must not look stalled by the code between two loops.
+        if (level.Index == 0 || level.Kind == LoopKind.Epochs) clock?.Take();
+        clock?.Enter(StepPhase.Data);
+        bool isRead = source.TryRead(level, out item);
+        clock?.Enter(StepPhase.Forward);
+        return isRead;
+    }
+
+    /// <summary>Meets the other ranks if they may disagree or have work to do here, and does that work. Collective.</summary>
+    private void Meet(LoopLevel level, bool hasNext)
+    {
+        LoopFit fit = job.Fit;
+        bool isEdge = level.Index == 0 || !hasNext || level.Kind == LoopKind.Epochs;
+        bool mayRest = fit.KeepsState && level.IsResumable && !position.IsSeeking;
+        if (level.Kind == LoopKind.Epochs && level.Index != LoopPosition.Left) fit.Records?.BeginEpoch((int)level.Index);
+        Announcement own;
+        do
+        {
+            bool hasWork = fit.KeepsState && (isEdge || HasWork(fit));
+            bool hasGradients = (hasWork || (mayRest && !steps.HasSteppedAll)) && job.Models.HaveGradients;
+            if (mayRest && !hasGradients) fit.SetMark();
+            // A rank that has skipped a step always comes here, and the others meet it in that step.
+            if (steps.HasSteppedAll && !isEdge && !hasWork) return;
+            own = new Announcement(hasNext ? Intent.Next : Intent.End, level.Depth) { HasGradients = hasGradients };
+        }
+        while (!meetings.TryOnce(own) && meetings.Leaving is null);
+
+        if (meetings.Leaving is not null || !meetings.AreAllPresent || position.IsSeeking) return;
+        if (!hasNext) EndTraining(level);
+        if (!fit.KeepsState || AnyRankHasGradients()) return;
+        if (mayRest) Rest(level, hasNext, isEdge);
+        // An evaluation may outlast the grace period, and the mark before it is still valid.
+        else if (meetings.Requests.HasFlag(ControlRequests.Cancel) && fit.HasWeightsOfMark) fit.Rest(hasRequests: true);
+    }
+
+    private bool HasWork(LoopFit fit) => meetings.Requests != ControlRequests.None || fit.IsSaveDue || IsRecoveryPointDue(fit);
+
+    private bool IsRecoveryPointDue(LoopFit fit) =>
+        fit.Points is { } points && (points.IsEmpty || meetings.IsRecoveryPointWanted || points.IsMirrorDue(position.Tick));
+
+    private bool AnyRankHasGradients()
+    {
+        foreach (Announcement rank in meetings.All)
+        {
+            if (rank.HasGradients) return true;
+        }
+
+        return false;
+    }
+
+    private void Rest(LoopLevel level, bool hasNext, bool isEdge)
+    {
+        LoopFit fit = job.Fit;
+        // The meeting may have aligned the schedules.
+        fit.SetMark();
+        // With a point at every edge, a recovery seldom has to leave a loop.
+        if (isEdge || IsRecoveryPointDue(fit)) fit.Points?.Take(position.Tick, waits: isEdge);
+        meetings.IsRecoveryPointWanted = false;
+
+        // A resume from the end of an inner loop would run that loop empty, and one from the start of an evaluation would skip it.
+        bool isLast = !hasNext && level.Depth == 1;
+        bool suitsCheckpoint = (level.HasTrained || level.Kind == LoopKind.Epochs) && (hasNext || isLast);
+        bool isUrgent = (meetings.Requests & ~ControlRequests.Save) != ControlRequests.None;
+        if (!suitsCheckpoint && !isUrgent) return;
+        fit.Rest(hasRequests: meetings.Requests != ControlRequests.None);
+        meetings.Requests = ControlRequests.None;
+        if (isLast && suitsCheckpoint && !job.MustRegroup) fit.SaveFinal();
+    }
+
+    /// <summary>Gives all ranks the same model after a loop that has trained. Collective.</summary>
+    private void EndTraining(LoopLevel level)
+    {
+        if (!level.HasTrained) return;
+        foreach (LoopModel model in job.Models.All)
+        {
+            model.Strategy!.CompleteFit();
+            if (level.Depth == 1) model.Strategy.CheckFinite(LoopRecords.DivergenceRemedy);
+        }
+    }
+
+    /// <summary>Takes the other ranks along after a <c>break</c>. Collective.</summary>
+    private void Leave(LoopLevel level)
+    {
+        // An outer loop recovers, and repeats this one.
+        while (!job.IsRecovering || level.Depth == 1)
+        {
+            try
+            {
+                if (job.IsRecovering) recovery.RecoverToLeave();
+                if (meetings.Attend(new Announcement(Intent.Leave, level.Depth))) meetings.Leaving = meetings.Served;
+                Follow(level);
+                return;
+            }
+            catch (SkeinException error)
+            {
+                job.Handle(error);
+            }
+        }
+    }
+
+    /// <summary>Ends a loop because a rank has left it, or one around it. Returns false, for the lack of another iteration.</summary>
+    private bool Follow(LoopLevel level)
+    {
+        Announcement leaving = meetings.Leaving!.Value;
+        if (level.Depth > leaving.Subject) return false;
+        if (meetings.All[0].Intent != Intent.Leave && level.HasTrained)
+        {
+            job.Warn($"only {meetings.NameRanks(static rank => rank.Intent == Intent.Leave)} left a loop, and the others follow: to stop "
+                + "where one process would, decide by a value from Step, Mean or Sum");
+        }
+
+        meetings.Leaving = null;
+        position.Tick = leaving.Tick + 1;
+        level.MoveTo(LoopPosition.Left, 0);
+        if (position.IsSeeking && position.LeadsToTarget(level)) recovery.TryArrive(level, hasNext: false);
+        meetings.Attend(new Announcement(Intent.End, level.Depth));
+        if (meetings.AreAllPresent && !position.IsSeeking) EndTraining(level);
+        // No checkpoint is written here: a resume repeats the last iterations, and then decides again whether to stop.
+        bool mayRest = job.Fit.KeepsState && level.HasTrained && level.Depth == 1 && meetings.AreAllPresent;
+        if (mayRest) job.Fit.SetMark();
+        if (mayRest) job.Fit.Points?.Take(position.Tick, waits: true);
+        position.Tick++;
+        steps.BeginIteration();
+        return false;
+    }
+
+    private void Close(LoopLevel level)
+    {
+        if (job.HasEnded) return;
+        job.Fit.IsAtMark = false;
+        position.Close(level);
+        if (!level.HasTrained) job.Fit.State?.Clock.Take();
+        long key = -1 - level.Ordinal;
+        bool isCommon = position.Current is { Kind: LoopKind.Program or LoopKind.Epochs, Share: null };
+        if (isCommon) position.SeedCommon(key);
+        else position.SeedLocal(job.Fit.Group.Rank, key);
+    }
+}

@@ -1,0 +1,199 @@
+using System.Diagnostics.CodeAnalysis;
+using System.Runtime.ExceptionServices;
+using System.Runtime.InteropServices;
+using Skein.Collectives;
+using Skein.Collectives.Rendezvous;
+using Skein.Core;
+using Skein.Training.Checkpointing;
+using Skein.Training.Elastic;
+
+namespace Skein.Training;
+
+/// <summary>
+/// One rank's membership in the job of a <see cref="DistributedLoop"/>. A <see cref="Supervisor"/> expects to call its fit, but here the
+/// program has the control. So the supervisor runs in the background and awaits each <see cref="LoopFit"/>, which the program's thread
+/// ends before it waits for the next one. Only one of the two is ever at work.
+/// </summary>
+internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
+{
+    private readonly FitControl control = new();
+    private readonly HashSet<string> warned = [];
+    private readonly ProcessGroupOptions place = options.Group ?? LauncherEnvironment.Read();
+    private TaskCompletionSource<LoopFit> nextFit = new(TaskCreationOptions.RunContinuationsAsynchronously);
+    private Supervisor? supervisor;
+    private Task running = Task.CompletedTask;
+    private LoopSignals? signals;
+    private PeerLostException? loss;
+    private LoopFit? fit;
+
+    /// <summary>Whether the caller runs in a <c>finally</c> block because of an exception, rather than after a <c>break</c>.</summary>
+    public static bool IsExceptionInFlight => Marshal.GetExceptionPointers() != 0;
+
+    public LoopModels Models { get; } = new();
+
+    public LoopPosition Position { get; } = new();
+
+    public ExtraState Extra { get; } = new();
+
+    public CheckpointOptions? Checkpoints { get; private set; }
+
+    /// <summary>The current generation.</summary>
+    public LoopFit Fit => fit!;
+
+    public bool IsElastic => place.Elastic is not null;
+
+    /// <summary>Whether this process replaces one that has failed, or joins a job that others have begun.</summary>
+    public bool IsLate => place.Restarts > 0 || Fit.Group.Generation > 0;
+
+    /// <summary>Whether the generation is over, and <see cref="Regroup"/> must follow.</summary>
+    public bool MustRegroup { get; private set; }
+
+    /// <summary>Whether the ranks have regrouped, and the program is still inside loops that it must leave to reach their state.</summary>
+    public bool IsUnwinding { get; set; }
+
+    /// <summary>Whether the code that is running now will be repeated, and so must have no effect.</summary>
+    public bool IsRecovering => MustRegroup || IsUnwinding;
+
+    public bool HasEnded { get; private set; }
+
+    /// <summary>Joins the other ranks.</summary>
+    public void Join()
+    {
+        var launched = LaunchedStrategy.Read();
+        Func<ProcessGroup, Strategy> createStrategy = options.Strategy ?? (launched ?? new LaunchedStrategy()).Create;
+        Checkpoints = options.Checkpoints ?? LauncherCheckpoints.ReadNext();
+        if (Checkpoints is not null && HostProcess.HandlesSignals) signals = new LoopSignals(control);
+        CancellationToken token = signals?.Token ?? default;
+        supervisor = new Supervisor(place, control, IsElastic ? new GenerationLog(ReportGeneration) : null) { Saving = Checkpoints };
+        running = Task.Run(() => supervisor.RunAsync(RunGenerationAsync, token), CancellationToken.None);
+        try
+        {
+            WaitForFit();
+        }
+        catch
+        {
+            Dispose();
+            throw;
+        }
+
+        if (options.Strategy is not null && launched is not null) Warn("--strategy has no effect: the program sets its own Strategy");
+        if (options.Checkpoints is not null && LauncherCheckpoints.AreRequested)
+        {
+            Warn("the launcher's checkpoint options have no effect: the program sets its own Checkpoints");
+        }
+
+        Task<bool> RunGenerationAsync()
+        {
+            ProcessGroup group = supervisor.Group!;
+            control.ReadPause = () => IsElastic && group.HasNewcomers ? ControlRequests.Resize : ControlRequests.None;
+            return supervisor.FitAsync(new LoopFit(this, group, createStrategy, nextFit), token);
+        }
+    }
+
+    /// <summary>Writes a warning on the main rank, once.</summary>
+    public void Warn(string message)
+    {
+        if (Fit.Group.Rank == 0 && warned.Add(message)) HostProcess.WriteLine($"warning: {message}");
+    }
+
+    /// <summary>Deals with the failure of a collective: an elastic job survives a lost rank, and anything else ends the job.</summary>
+    public void Handle(SkeinException error)
+    {
+        if (MustRegroup) return;
+        if (error is CollectiveMismatchException && Fit.Strategy.Layout.ForwardIsCollective)
+        {
+            string remedy = "Under ZeRO stage 3, every rank must call the model equally often: call it on all ranks, or use --zero 2";
+            Fail(new CollectiveMismatchException($"{error.Message}. {remedy}", error));
+        }
+
+        if (!IsElastic || error is not PeerLostException lost) Fail(error);
+        else Interrupt(lost);
+    }
+
+    /// <summary>Ends the generation at a boundary that all ranks have reached, so that new ranks can join.</summary>
+    public void Pause() => Interrupt(null);
+
+    /// <summary>Hands this rank's state to the supervisor, and waits for the next generation.</summary>
+    public void Regroup()
+    {
+        nextFit = new(TaskCreationOptions.RunContinuationsAsynchronously);
+        Fit.End(loss, isLast: false);
+        WaitForFit();
+        MustRegroup = false;
+        IsUnwinding = true;
+    }
+
+    /// <summary>Ends the job with an error, after the supervisor has saved whatever it can.</summary>
+    [DoesNotReturn]
+    public void Fail(Exception error)
+    {
+        if (!HasEnded)
+        {
+            Fit.End(error, isLast: true);
+            WaitForEnd();
+        }
+
+        ExceptionDispatchInfo.Throw(error);
+    }
+
+    /// <summary>Ends a job that has completed.</summary>
+    public void Complete()
+    {
+        supervisor!.MarkDelivered();
+        Fit.End(null, isLast: true);
+        WaitForEnd();
+    }
+
+    public void Dispose()
+    {
+        if (!HasEnded && fit is not null)
+        {
+            // The program's own exception is the one to report.
+            HasEnded = true;
+            fit.End(new InvalidOperationException("the program has failed"), isLast: true);
+            running.ContinueWith(static done => done.Exception, TaskScheduler.Default).Block();
+        }
+
+        supervisor?.DisposeAsync().AsTask().Block();
+        supervisor = null;
+        signals?.Dispose();
+    }
+
+    private static void ReportGeneration(TrainingGeneration generation)
+    {
+        if (generation is { Lost: 0, Joined: 0 }) return;
+        string ranks = Plural.Count(generation.WorldSize, "rank");
+        string repeated = generation.StepsLost > 0 ? $", and repeats {Plural.Count(generation.StepsLost, "step")}" : "";
+        HostProcess.WriteLine($"elastic: training continues on {ranks} from step {generation.Step}{repeated}");
+    }
+
+    private void Interrupt(PeerLostException? cause)
+    {
+        MustRegroup = true;
+        loss = cause;
+        if (cause is not null) Models.AbandonShards();
+    }
+
+    private void WaitForFit()
+    {
+        if (Task.WhenAny(nextFit.Task, running).Block() == running) WaitForEnd();
+        fit = nextFit.Task.Block();
+    }
+
+    private void WaitForEnd()
+    {
+        HasEnded = true;
+        try
+        {
+            running.Block();
+        }
+        catch (OperationCanceledException stop)
+        {
+            // An exception that the program does not catch ends the process before any finally block runs.
+            bool isMain = supervisor!.Group?.Rank is 0 or null;
+            Dispose();
+            StopExit.Report(stop, isMain, isInterrupt: signals?.IsInterrupted == true);
+            throw;
+        }
+    }
+}

@@ -1,0 +1,110 @@
+using Skein.Training.LibTorch;
+using TorchSharp;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>One of a <see cref="DistributedLoop"/>'s models, with the strategy of the current generation.</summary>
+internal sealed class LoopModel(nn.Module module)
+{
+    private NamedParameter[] frozen = [];
+
+    public nn.Module Module => module;
+
+    public List<LoopOptimizer> Optimizers { get; } = [];
+
+    /// <summary>The strategy; null between generations.</summary>
+    public Strategy? Strategy { get; private set; }
+
+    /// <summary>The model's parameters, frozen or not.</summary>
+    public Parameter[] Parameters { get; private set; } = [];
+
+    /// <summary>Whether the weights were lost with the shards of an earlier generation, and are not restored yet.</summary>
+    public bool LacksWeights { get; set; }
+
+    /// <summary>The failures that the model's modules record during backward passes.</summary>
+    public IReadOnlyList<BackwardFailure> Failures { get; private set; } = [];
+
+    public static bool HasGradient(Parameter parameter)
+    {
+        using Tensor? gradient = parameter.grad;
+        return gradient is not null;
+    }
+
+    /// <summary>
+    /// Moves a model from the first GPU to this rank's, and makes that the current device, which <c>torch.CUDA</c> stands for. The
+    /// parameters stay the same objects, because the optimizer holds them.
+    /// </summary>
+    public void MoveToRankDevice(optim.Optimizer optimizer)
+    {
+        Tensor[] tensors = [.. module.parameters().Concat(module.buffers()).Where(static one => one.device_type == DeviceType.CUDA)];
+        if (tensors.Length == 0) return;
+        bool isOnFirstGpu = Array.TrueForAll(tensors, static one => one.device_index == 0);
+        if (isOnFirstGpu && RankDevice.Choose() is { index: > 0 } device)
+        {
+            using DisposeScope scope = NewDisposeScope();
+            ParameterData.Exchange(tensors, Array.ConvertAll(tensors, one => one.detach().to(device)));
+        }
+
+        int index = tensors[0].device_index;
+        if (Array.Exists(tensors, one => one.device_index != index)) return;
+        CudaRuntime.SetDevice(index);
+        using DisposeScope moved = NewDisposeScope();
+        (optimizer as OptimizerHelper)?.to(tensors[0].device);
+        moved.Detach(moved.DisposablesView);
+    }
+
+    /// <summary>Attaches the model, whose optimizers are bound. Collective.</summary>
+    public void Attach(Strategy strategy)
+    {
+        Strategy = strategy;
+        strategy.LoopCheck.IsOfDistributedLoop = true;
+        foreach (LoopOptimizer optimizer in Optimizers) optimizer.Binding.PrepareToShard(strategy, module);
+        strategy.Attach(module);
+        ListParameters();
+        Failures = BackwardFailure.Of(module);
+    }
+
+    /// <summary>Attaches the model again if the program has unfrozen a parameter. Collective.</summary>
+    /// <exception cref="NotSupportedException">The model is sharded.</exception>
+    public void FollowUnfreezing()
+    {
+        int unfrozen = Array.FindIndex(frozen, static entry => entry.Parameter.requires_grad);
+        if (unfrozen < 0) return;
+        if (Strategy!.DividesParameters)
+        {
+            throw new NotSupportedException(
+                $"the parameter '{frozen[unfrozen].Name}' was frozen when the model was sharded, and cannot be unfrozen: use "
+                + "--strategy ddp, or unfreeze it before the first loop");
+        }
+
+        Strategy.Attach(module);
+        ListParameters();
+    }
+
+    /// <summary>Gives a model that ZeRO stage 3 has sharded zeros for its weights, so that it can be called without other ranks.</summary>
+    public void AbandonShards() => LacksWeights |= (Strategy as ShardedDataParallel)?.Abandon() == true;
+
+    /// <summary>Ends a generation.</summary>
+    /// <param name="isLast">False if the model is going to be attached again.</param>
+    public void Release(bool isLast)
+    {
+        if (Strategy is null) return;
+        if (!isLast)
+        {
+            AbandonShards();
+            foreach (LoopOptimizer optimizer in Optimizers) optimizer.Reset();
+        }
+
+        Strategy.Dispose();
+        Strategy = null;
+    }
+
+    private void ListParameters()
+    {
+        IReadOnlyList<NamedParameter> all = ModelParameters.Of(module);
+        Parameters = [.. all.Select(static entry => entry.Parameter)];
+        frozen = [.. all.Where(static entry => !entry.Parameter.requires_grad)];
+    }
+}

@@ -1,0 +1,59 @@
+using Skein.Training.Optimizers;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+using LRScheduler = TorchSharp.torch.optim.lr_scheduler.LRScheduler;
+
+namespace Skein.Training;
+
+/// <summary>One of a <see cref="DistributedLoop"/>'s optimizers, with its schedule.</summary>
+internal sealed class LoopOptimizer(LoopModel owner, optim.Optimizer optimizer, LRScheduler? scheduler)
+{
+    private Parameter[][] groups = [];
+    private Parameter[] updated = [];
+    private int updatedGroups = -1;
+
+    public LoopModel Owner => owner;
+
+    public optim.Optimizer Optimizer => optimizer;
+
+    /// <summary>The schedule; null until the first <see cref="Bind"/>, since the program may still set it up.</summary>
+    public LoopSchedule Schedule { get; private set; } = null!;
+
+    /// <summary>Points the optimizer at this generation's parameters or shards.</summary>
+    public OptimizerBinding Binding { get; private set; } = null!;
+
+    /// <summary>The model's own parameters that it trains, even while it holds their shards.</summary>
+    public IReadOnlySet<Parameter> Parameters { get; private set; } = null!;
+
+    /// <summary>The parameters or shards that it updates. The program may add a group at any time.</summary>
+    public IReadOnlyList<Parameter> Updated
+    {
+        get
+        {
+            int count = optimizer.ParamGroups.Count();
+            if (count != updatedGroups) updated = [.. OptimizerParameters.Distinct(optimizer)];
+            updatedGroups = count;
+            return updated;
+        }
+    }
+
+    /// <summary>Whether the program has added a group since training began, which a program that starts again would lack.</summary>
+    public bool HasNewGroup => optimizer.ParamGroups.Count() > groups.Length;
+
+    /// <summary>Begins a generation.</summary>
+    public OptimizerBinding Bind()
+    {
+        if (Schedule is null)
+        {
+            groups = [.. optimizer.ParamGroups.OfType<ParamGroup>().Select(static group => group.Parameters.ToArray())];
+            Parameters = groups.SelectMany(static group => group).ToHashSet<Parameter>(ModelParameters.Identity);
+            Schedule = new LoopSchedule(optimizer, scheduler, owner.Module.parameters().Where(Parameters.Contains));
+        }
+
+        updatedGroups = -1;
+        return Binding = new OptimizerBinding(optimizer, null);
+    }
+
+    /// <summary>Returns the optimizer to the model's own parameters, without any state, for the next generation to restore.</summary>
+    public void Reset() => OptimizerParameters.Reset(optimizer, groups);
+}

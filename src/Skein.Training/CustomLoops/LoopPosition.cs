@@ -1,0 +1,166 @@
+namespace Skein.Training;
+
+/// <summary>
+/// Where a program is in its nested loops, and where it must get to after a restore. Every random number derives from the position, so no
+/// generator has to be saved.
+/// </summary>
+internal sealed class LoopPosition
+{
+    /// <summary>The index of a loop that the program has left with <c>break</c>.</summary>
+    public const long Left = long.MaxValue;
+
+    private const int CommonStream = -1;
+
+    private SavedLevel[]? target;
+    private long targetTick;
+
+    /// <summary>The innermost running loop, or the program outside them.</summary>
+    public LoopLevel Current { get; private set; } = new(null, LoopKind.Program);
+
+    /// <summary>The program's seed, as rank 0 had it at the start of the run.</summary>
+    public long Seed { get; set; }
+
+    /// <summary>Counts the boundaries between iterations, so that the ranks can tell which of them is behind.</summary>
+    public long Tick { get; set; }
+
+    /// <summary>The number of loops over batches that have trained and ended. It is the epoch of a loader's order.</summary>
+    public int TrainedPasses { get; private set; }
+
+    /// <summary>The checksum of the run's first drawn batch, once the second has differed from it; otherwise 0.</summary>
+    public long FirstDraw { get; set; }
+
+    /// <summary>Whether a state is restored, and the program has yet to reach the place where it was saved.</summary>
+    public bool IsSeeking => target is not null;
+
+    /// <summary>Whether the saved place is in the program's first loop itself, so that no code runs on the way there.</summary>
+    public bool IsTargetFirst => target is [{ Ordinal: 0 }];
+
+    /// <summary>The samples that the loop of the saved place had; 0 if that is unknown.</summary>
+    public long TargetTotalSamples => target![^1].TotalSamples;
+
+    /// <summary>The batch of the innermost iteration that has one.</summary>
+    public LoopShare? Share
+    {
+        get
+        {
+            LoopLevel? level = Current;
+            while (level is { Share: null }) level = level.Parent;
+            return level?.Share;
+        }
+    }
+
+    /// <summary>Begins a loop inside the running iteration.</summary>
+    public LoopLevel Open(LoopKind kind) => Current = new LoopLevel(Current, kind) { Ordinal = Current.InnerLoops++ };
+
+    /// <summary>Ends a loop.</summary>
+    public void Close(LoopLevel level)
+    {
+        Current = level.Parent!;
+        if (!level.HasTrained) return;
+        Current.TrainedLoops.Add(level.Ordinal);
+        if (level.Kind == LoopKind.Batches && !IsSeeking) TrainedPasses++;
+    }
+
+    /// <summary>Notes that the running iterations compute gradients.</summary>
+    public void MarkTrained()
+    {
+        for (LoopLevel? level = Current; level is { HasTrained: false }; level = level.Parent) level.HasTrained = true;
+    }
+
+    /// <summary>Seeds LibTorch with numbers that all ranks have in common.</summary>
+    /// <param name="key">Distinguishes the uses within an iteration.</param>
+    public void SeedCommon(long key) => RankGenerator.Seed(CommonStream, Mix(HashOf(Current), key));
+
+    /// <summary>Seeds LibTorch with numbers that no other rank has.</summary>
+    public void SeedLocal(int rank, long key) => RankGenerator.Seed(rank, Mix(HashOf(Current), key));
+
+    /// <summary>Seeds LibTorch for an iteration of the innermost loop, as it was or will be seeded when the loop is there.</summary>
+    public void SeedCommonAt(long index) => RankGenerator.Seed(CommonStream, Mix(HashOf(Current, index), long.MaxValue));
+
+    /// <summary>Returns the position as checkpoints store it.</summary>
+    public long[] ToNumbers()
+    {
+        List<long> numbers = [Seed, Tick, TrainedPasses, FirstDraw];
+        Append(Current);
+        return [.. numbers];
+
+        void Append(LoopLevel level)
+        {
+            if (level.Parent is not { } parent) return;
+            Append(parent);
+            numbers.AddRange(level.Ordinal, level.Index, level.Samples, level.TotalSamples, level.HasTrained ? 1 : 0);
+            numbers.Add(parent.TrainedLoops.Count);
+            foreach (int ordinal in parent.TrainedLoops) numbers.Add(ordinal);
+        }
+    }
+
+    /// <summary>Begins to seek the place of <see cref="ToNumbers"/>; none ends the seeking.</summary>
+    public void Seek(ReadOnlySpan<long> numbers)
+    {
+        target = null;
+        if (numbers.IsEmpty) return;
+        Seed = numbers[0];
+        targetTick = numbers[1];
+        TrainedPasses = (int)numbers[2];
+        FirstDraw = numbers[3];
+
+        var levels = new List<SavedLevel>();
+        ReadOnlySpan<long> rest = numbers[4..];
+        while (rest is [long ordinal, long index, long samples, long total, long hasTrained, long earlier, .. var after])
+        {
+            levels.Add(new((int)ordinal, index, samples, total, hasTrained != 0, after[..(int)earlier].ToArray()));
+            rest = after[(int)earlier..];
+        }
+
+        target = [.. levels];
+    }
+
+    /// <summary>Ends the seeking.</summary>
+    /// <param name="takesTick">False for a rank that is already past the saved place.</param>
+    public void Arrive(bool takesTick)
+    {
+        if (takesTick) Tick = targetTick;
+        target = null;
+    }
+
+    /// <summary>Returns whether the saved place is in some iteration of this loop.</summary>
+    public bool LeadsToTarget(LoopLevel level) => FindTarget(level)?.Ordinal == level.Ordinal;
+
+    /// <summary>Returns whether the saved place is between two iterations of this loop itself.</summary>
+    public bool HoldsTarget(LoopLevel level) => LeadsToTarget(level) && level.Depth == target!.Length;
+
+    /// <summary>Returns whether a loop comes before the one that leads to the saved place.</summary>
+    public bool PrecedesTarget(LoopLevel level) => level.Ordinal < FindTarget(level)?.Ordinal;
+
+    /// <summary>Returns whether the program has gone past the saved place.</summary>
+    public bool HasMissedTarget(LoopLevel level) =>
+        FindTarget(level) is { } saved && (level.Ordinal > saved.Ordinal || (level.Ordinal == saved.Ordinal && level.Index != saved.Index));
+
+    /// <summary>Returns whether the saved state already contains all training of this loop.</summary>
+    public bool IsTrained(LoopLevel level) => FindTarget(level)?.TrainedBefore.Contains(level.Ordinal) == true;
+
+    /// <summary>Moves a loop that <see cref="LeadsToTarget"/> to the iteration of the saved place.</summary>
+    public void MoveToTarget(LoopLevel level)
+    {
+        SavedLevel saved = FindTarget(level)!;
+        level.MoveTo(saved.Index, saved.Samples);
+        level.HasTrained = saved.HasTrained;
+    }
+
+    private static long Mix(long hash, long value) => (long)new SplitMix64(hash, value).State;
+
+    /// <summary>Returns the saved loop among the siblings of this one; null if the saved place is not in its parent's iteration.</summary>
+    private SavedLevel? FindTarget(LoopLevel level)
+    {
+        if (target is null || level.Depth > target.Length) return null;
+        LoopLevel parent = level.Parent!;
+        bool isInParent = parent.Depth == 0 || (LeadsToTarget(parent) && parent.Index == target[parent.Depth - 1].Index);
+        return isInParent ? target[level.Depth - 1] : null;
+    }
+
+    private long HashOf(LoopLevel level) => HashOf(level, level.Index);
+
+    private long HashOf(LoopLevel level, long index) => level.Parent is { } parent ? Mix(Mix(HashOf(parent), level.Ordinal), index) : Seed;
+
+    private sealed record SavedLevel(int Ordinal, long Index, long Samples, long TotalSamples, bool HasTrained, long[] TrainedBefore);
+}

@@ -1,0 +1,87 @@
+using Skein.Training.Recording;
+using Skein.Training.Telemetry;
+
+namespace Skein.Training;
+
+/// <summary>Counts a custom loop's steps, and reports them to the callbacks that record and watch a trainer's.</summary>
+internal sealed class LoopRecords(FitState fit, LoopPosition position)
+{
+    public const string DivergenceRemedy = "lower the learning rate, or pass maxNorm to Step";
+
+    private readonly TrainerState state = fit.Trainer;
+    private ITrainerCallback[]? callbacks;
+
+    /// <summary>Begins an epoch, or continues one.</summary>
+    public void BeginEpoch(int epoch)
+    {
+        if (state.Position.Epoch != epoch) state.Position = state.Position.AtEpoch(epoch);
+        fit.Tally.BeginEpoch(state.Position.Step);
+    }
+
+    public void BeginStep()
+    {
+        foreach (ITrainerCallback callback in callbacks ??= StartCallbacks()) callback.OnStepStart(fit);
+    }
+
+    /// <summary>Counts a step.</summary>
+    /// <param name="loss">The mean loss of all ranks.</param>
+    /// <param name="step">The first optimizer's step.</param>
+    /// <param name="share">The batch.</param>
+    public void EndStep(float loss, LossStep step, LoopShare share)
+    {
+        state.Position = state.Position.Next(share.Global);
+        fit.Tally.Add(new StepOutcome(loss, Stop: false), Math.Max(1, share.Global));
+        StepPhases phases = fit.Clock.Take();
+        double rate = step.Optimizer.ParamGroups.First().LearningRate;
+        TimeSpan computing = phases.Forward + phases.Backward + phases.Optimizer;
+        int epoch = state.Position.Epoch;
+        var info = new StepInfo(fit.Steps, epoch, loss, share.Global, rate, step.GradientNorm, computing, phases.Communication)
+        {
+            Phases = phases,
+            OwnLoss = step.LocalLoss,
+            OwnLossIsFinite = double.IsFinite(step.LocalLoss ?? 0),
+            OwnSamples = share.Local,
+            Metrics = fit.Metrics,
+        };
+        state.Membership?.OnStepEnd(fit, info);
+        foreach (ITrainerCallback callback in callbacks!) callback.OnStepEnd(fit, info);
+        foreach (ITrainerCallback callback in callbacks) callback.OnStepBoundary(fit);
+        state.Metrics.Clear();
+    }
+
+    /// <summary>Completes the records. Collective.</summary>
+    public TrainingReport End(FitEnd end)
+    {
+        TrainingReport report = fit.Report(fit.Steps, state.Position.Epoch, end);
+        // A finished run that is resumed takes no step, but still has a model and a summary.
+        if (fit.Steps > 0) callbacks ??= StartCallbacks();
+        foreach (ITrainerCallback callback in callbacks ?? []) callback.OnFitEnd(fit, report);
+        return report;
+    }
+
+    public void Interrupt(Exception? error)
+    {
+        foreach (ITrainerCallback callback in fit.Callbacks.Concat(callbacks ?? [])) callback.OnFitInterrupted(fit, error);
+    }
+
+    // Only now are the batch size and the lengths of the loops known.
+    private ITrainerCallback[] StartCallbacks()
+    {
+        int epochs = Math.Max(1, state.Position.Epoch);
+        long? iterations = 1;
+        for (LoopLevel level = position.Current; level.Parent is not null; level = level.Parent)
+        {
+            iterations *= level.Length;
+            if (level.Kind == LoopKind.Epochs) epochs = (int)level.Length!;
+        }
+
+        bool stepsInEveryIteration = position.Current.Index == 0 && position.Current.Kind is LoopKind.Steps or LoopKind.Batches;
+        fit.Plan(epochs, stepsInEveryIteration && position.Current.Depth > 0 ? iterations : null);
+        fit.BatchSize = position.Share?.Global ?? 0;
+        ITrainerCallback? recorder = ProgramRecorder.For(fit) ?? (ITrainerCallback?)ShardedModelGather.For(fit);
+        ITrainerCallback?[] all = [new TelemetryCallback(null), recorder, new FiniteWeightsCallback(DivergenceRemedy)];
+        ITrainerCallback[] started = [.. all.OfType<ITrainerCallback>()];
+        foreach (ITrainerCallback callback in started) callback.OnFitStart(fit);
+        return started;
+    }
+}

@@ -1,0 +1,134 @@
+using Skein.Collectives;
+
+namespace Skein.Training;
+
+/// <summary>
+/// Brings a program to the place of a restored state. A program that starts again skips the loops that have trained. One that has lost a
+/// rank leaves its inner loops, until it is in one that can repeat its way to that place.
+/// </summary>
+internal sealed class LoopRecovery(LoopJob job, LoopMeetings meetings)
+{
+    private readonly LoopPosition position = job.Position;
+
+    /// <summary>Attaches the models at the program's first call that needs them, and recovers if no loop is running. Collective.</summary>
+    public void Prepare()
+    {
+        if (job.HasEnded) throw new InvalidOperationException($"this {nameof(DistributedLoop)} has ended");
+        while (position.Current.Depth == 0 && (job.IsRecovering || job.Fit.State is null))
+        {
+            try
+            {
+                if (job.MustRegroup) Regroup();
+                if (job.IsUnwinding && position.Tick > 0) ContinueInPlace(takesTick: false);
+                else Attach();
+                job.IsUnwinding = false;
+            }
+            catch (SkeinException error)
+            {
+                job.Handle(error);
+            }
+        }
+    }
+
+    /// <summary>
+    /// Recovers at a boundary. Returns false if the program must leave this loop first, because the state is from outside it. Collective.
+    /// </summary>
+    public bool TryRewind(LoopLevel level)
+    {
+        if (job.MustRegroup) Regroup();
+        if (!position.IsSeeking) Attach();
+        if (CanRewind(level)) Attach();
+        // Attaching may have fallen back on an older checkpoint.
+        if (CanRewind(level))
+        {
+            position.MoveToTarget(level);
+        }
+        else if (position.IsSeeking)
+        {
+            if (level.Depth > 1 || position.PrecedesTarget(level)) return false;
+            LeaveInPlace(level);
+        }
+
+        job.IsUnwinding = false;
+        return true;
+    }
+
+    /// <summary>Recovers in a program that is leaving its outermost loop, and so cannot repeat it. Collective.</summary>
+    public void RecoverToLeave()
+    {
+        if (job.MustRegroup) Regroup();
+        ContinueInPlace(takesTick: true);
+        job.IsUnwinding = false;
+        job.Warn($"the program has left its loop during a recovery, so training ends at step {job.Fit.Steps}");
+    }
+
+    /// <summary>Follows a seeking program through a boundary. Returns false if it must go on seeking inside the iteration.</summary>
+    /// <exception cref="InvalidDataException">The program has other loops than the one that saved the state.</exception>
+    public bool TryArrive(LoopLevel level, bool hasNext)
+    {
+        if (position.HasMissedTarget(level))
+        {
+            job.Fail(new InvalidDataException(
+                $"the program has not reached the loop in which step {job.Fit.Steps} was saved: resume with the same loops, and do not "
+                + "let a variable that is missing from ExtraState decide whether one runs"));
+        }
+
+        if (!position.LeadsToTarget(level)) return true;
+        if (hasNext && !position.HoldsTarget(level)) return false;
+        long saved = position.TargetTotalSamples;
+        if (position.HoldsTarget(level) && saved != level.TotalSamples && level.Index is > 0 and < LoopPosition.Left)
+        {
+            job.Warn($"the data has changed from {saved} to {level.TotalSamples} samples: this pass may repeat some and skip others");
+        }
+
+        Arrive(takesTick: true);
+        return true;
+    }
+
+    private bool CanRewind(LoopLevel level) =>
+        position.LeadsToTarget(level) && (level.HasTrained || level.Kind == LoopKind.Epochs || level.Index == 0);
+
+    private void Regroup()
+    {
+        job.Regroup();
+        meetings.Leaving = null;
+        meetings.Requests = ControlRequests.None;
+        position.Seek(job.Fit.SurvivingPosition);
+    }
+
+    private void Attach()
+    {
+        if (job.Fit.State is not null) return;
+        job.Fit.Attach();
+        meetings.MayLag = job.IsElastic;
+    }
+
+    // No loop surrounds this one, so the program cannot go back before it.
+    private void LeaveInPlace(LoopLevel level)
+    {
+        if (level.HasTrained)
+        {
+            job.Fail(new InvalidOperationException("the surviving state is from an earlier loop, so this process must start again"));
+        }
+
+        ContinueInPlace(takesTick: false);
+        if (level.Index > 0) job.Warn("a rank was lost during an evaluation outside Epochs, so its metrics miss or repeat some samples");
+    }
+
+    private void ContinueInPlace(bool takesTick)
+    {
+        // The program may have stepped its schedulers since the state was saved.
+        double[][] schedules = [.. job.Models.Optimizers.Select(static optimizer => optimizer.Schedule.Read())];
+        Attach();
+        if (position.IsSeeking) Arrive(takesTick);
+        foreach ((LoopOptimizer optimizer, double[] values) in job.Models.Optimizers.Zip(schedules)) optimizer.Schedule.Write(values);
+    }
+
+    private void Arrive(bool takesTick)
+    {
+        meetings.Attend(Intent.Arrive);
+        if (!position.IsTargetFirst) job.Fit.RestoreAgain();
+        position.Arrive(takesTick);
+        job.Fit.Start();
+    }
+}

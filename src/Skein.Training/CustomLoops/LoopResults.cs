@@ -1,0 +1,242 @@
+using Skein.Collectives;
+using Skein.Collectives.Files;
+using Skein.Training.Checkpointing;
+using TorchSharp;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>Combines what the ranks of a <see cref="DistributedLoop"/> have produced: their metrics, their rows and the model.</summary>
+internal sealed class LoopResults
+{
+    private readonly LoopJob job;
+    private readonly LoopMeetings meetings;
+    private readonly LoopRecovery recovery;
+
+    // The latest pass over batches, until the program has another batch.
+    private (long Samples, bool HadDummy)? pass;
+    private bool isEvaluationUncombined;
+
+    public LoopResults(LoopJob job, LoopMeetings meetings, LoopRecovery recovery)
+    {
+        this.job = job;
+        this.meetings = meetings;
+        this.recovery = recovery;
+        meetings.Assist += Assist;
+    }
+
+    /// <summary>The number of the program's calls that have combined values.</summary>
+    public long Calls { get; private set; }
+
+    /// <summary>Notes that the next values belong to a new batch.</summary>
+    public void BeginBatch() => pass = null;
+
+    /// <summary>Notes that the next values belong to a whole pass.</summary>
+    /// <param name="samples">This rank's samples in it.</param>
+    /// <param name="hadDummy">Whether any rank was given a dummy sample.</param>
+    /// <param name="isUncombined">Whether it was an evaluation in which the program has combined no value.</param>
+    public void EndPass(long samples, bool hadDummy, bool isUncombined)
+    {
+        CheckCombined();
+        pass = (samples, hadDummy);
+        isEvaluationUncombined = isUncombined && meetings.AreOpen && job.Fit.Group.WorldSize > 1;
+    }
+
+    /// <inheritdoc cref="DistributedLoop.Mean"/>
+    public double Mean(double value)
+    {
+        double weight = pass?.Samples ?? job.Position.Share?.Local ?? 1;
+        if (!Combine(new Announcement(Intent.Reduce, Weight: weight, Value: value))) return double.NaN;
+        double total = meetings.SumWeights(), mean = 0;
+        foreach (Announcement rank in meetings.All)
+        {
+            if (meetings.IsPresent(rank) && rank.Weight > 0) mean += rank.Value * (rank.Weight / total);
+        }
+
+        return total > 0 ? mean : double.NaN;
+    }
+
+    /// <inheritdoc cref="DistributedLoop.Sum"/>
+    public double Sum(double value)
+    {
+        if (!Combine(new Announcement(Intent.Reduce, Value: IsDummy ? 0 : value))) return double.NaN;
+        double sum = 0;
+        foreach (Announcement rank in meetings.All) sum += meetings.IsPresent(rank) ? rank.Value : 0;
+        return sum;
+    }
+
+    /// <inheritdoc cref="DistributedLoop.Gather"/>
+    public Tensor Gather(Tensor rows)
+    {
+        using DisposeScope scope = NewDisposeScope();
+        Tensor local = rows.detach().narrow(0, 0, IsDummy ? 0 : rows.shape[0]);
+        try
+        {
+            var own = new Announcement(Intent.Gather, Weight: local.shape[0], Value: UnevenRows.CountRowBytes(rows));
+            if (Combine(own)) return GatherRows(local).MoveToOuterDisposeScope();
+        }
+        catch (SkeinException error)
+        {
+            job.Handle(error);
+        }
+
+        return rows.detach().clone().MoveToOuterDisposeScope();
+    }
+
+    /// <inheritdoc cref="DistributedLoop.Save"/>
+    public void Save(string path, int model)
+    {
+        do
+        {
+            recovery.Prepare();
+            if (!meetings.AreOpen) return;
+            try
+            {
+                // A whole model needs no other rank.
+                if (NeedsOtherRanks && !meetings.Attend(new Announcement(Intent.Save, model))) return;
+                bool writes = job.Fit.Group.Rank == (NeedsOtherRanks ? FindFirstPresentRank() : 0);
+                WriteModel(job.Models.All[model], writes ? path : null);
+                return;
+            }
+            catch (SkeinException error)
+            {
+                job.Handle(error);
+            }
+        }
+        while (job.Position.Current.Depth == 0);
+    }
+
+    /// <summary>Waits for the other ranks, which may still need this one to save the model, and completes the job.</summary>
+    public void Finish()
+    {
+        CheckCombined();
+        try
+        {
+            if (job.Fit.State is not null && !job.IsRecovering && meetings.Attend(Intent.Finish)) CompleteRecords();
+        }
+        catch (SkeinException error) when (error is PeerLostException or CollectiveTimeoutException)
+        {
+            // Training is over, and the main rank may take long for its last work. But if it is the lost one, the job must not succeed.
+            if (error is PeerLostException && job.IsElastic && job.Fit.Group.Rank > 0) job.Fail(error);
+        }
+
+        job.Complete();
+    }
+
+    private bool IsDummy => pass is null && job.Position.Share is { Local: 0 };
+
+    private bool NeedsOtherRanks => job.Fit.Strategy.Layout.ForwardIsCollective;
+
+    private static void WriteModel(LoopModel model, string? path)
+    {
+        using DisposeScope scope = NewDisposeScope();
+        using IEnumerator<(string Name, Tensor Value)> state = model.Strategy!.FullState(model.Module).GetEnumerator();
+        try
+        {
+            if (path?.EndsWith(".safetensors", StringComparison.OrdinalIgnoreCase) == true) SafeTensors.Write(path, Remaining());
+            else if (path is not null) DurableFile.Write(path, WriteTorchSharp);
+        }
+        finally
+        {
+            // The other ranks gather every tensor, even if this one could not write the file.
+            while (state.MoveNext()) { }
+        }
+
+        IEnumerable<(string Name, Tensor Value)> Remaining()
+        {
+            while (state.MoveNext()) yield return state.Current;
+        }
+
+        // Module.save needs all tensors at once.
+        void WriteTorchSharp(FileStream file)
+        {
+            using var writer = new BinaryWriter(file, System.Text.Encoding.UTF8, leaveOpen: true);
+            writer.Write7BitEncodedInt(model.Module.state_dict().Count);
+            foreach ((string name, Tensor value) in Remaining())
+            {
+                writer.Write(name);
+                value.Save(writer);
+            }
+        }
+    }
+
+    /// <summary>Meets the other ranks with a value. Returns false if the result is going to be dropped.</summary>
+    private bool Combine(Announcement own)
+    {
+        Calls++;
+        isEvaluationUncombined = false;
+        bool isOutsideLoops = job.Position.Current.Depth == 0;
+        while (true)
+        {
+            recovery.Prepare();
+            try
+            {
+                if (!meetings.AreOpen || !meetings.Attend(own)) return false;
+                break;
+            }
+            catch (SkeinException error)
+            {
+                job.Handle(error);
+                if (isOutsideLoops) job.Warn("a rank was lost outside Epochs, so a metric misses its samples");
+            }
+        }
+
+        // A restarted rank must not add its first metric to another's second.
+        if (isOutsideLoops) job.Position.Tick++;
+        if (pass is { HadDummy: true })
+        {
+            job.Warn("a batch had fewer samples than there are ranks, so sums over this pass count a sample twice: call Mean, Sum or "
+                + "Gather for each batch instead");
+        }
+
+        bool mayBeAbsent = meetings.Served.MayLag || job.Position.Share?.Global < job.Fit.Group.WorldSize;
+        if (!meetings.AreAllPresent && !mayBeAbsent)
+        {
+            job.Warn($"{meetings.NameRanks(rank => !meetings.IsPresent(rank))} did not call Mean, Sum or Gather with the others, so the "
+                + "result lacks those samples: call it on every rank, not only if IsMain");
+        }
+
+        return true;
+    }
+
+    private void Assist(Announcement served)
+    {
+        if (served.Intent == Intent.Save) WriteModel(job.Models.All[served.Subject], null);
+        if (served.Intent == Intent.Gather)
+        {
+            using Tensor none = empty([0, (long)served.Value], uint8);
+            GatherRows(none).Dispose();
+        }
+
+        bool isCombined = served.Intent is Intent.Reduce or Intent.Gather;
+        if (isCombined && job.Position.Current.Depth == 0 && served.Tick == job.Position.Tick) job.Position.Tick++;
+    }
+
+    private Tensor GatherRows(Tensor local)
+    {
+        Announcement[] all = meetings.All.ToArray();
+        if (Array.Exists(all, rank => meetings.IsPresent(rank) && rank.Value != meetings.Served.Value))
+        {
+            job.Fail(new InvalidOperationException("the ranks gather rows of different sizes: pad them to the same shape"));
+        }
+
+        long[] counts = Array.ConvertAll(all, rank => meetings.IsPresent(rank) ? (long)rank.Weight : 0);
+        return UnevenRows.Gather(job.Fit.Group, local, counts);
+    }
+
+    private int FindFirstPresentRank() => Array.FindIndex(meetings.All.ToArray(), rank => meetings.IsPresent(rank));
+
+    private void CompleteRecords()
+    {
+        job.Fit.Checkpoints?.Complete();
+        bool isModelDisposed = Array.Exists(job.Models.All[0].Parameters, static parameter => parameter.IsInvalid);
+        if (meetings.AreAllPresent && !isModelDisposed) job.Fit.Records?.End(FitEnd.Epochs);
+    }
+
+    private void CheckCombined()
+    {
+        if (!isEvaluationUncombined) return;
+        job.Warn("a loop over Batches gave each rank only its part of the data, and the program has not combined their results: pass "
+            + "each metric to loop.Mean, loop.Sum or loop.Gather");
+    }
+}

@@ -1,0 +1,128 @@
+using System.Collections;
+using System.Globalization;
+using System.Reflection;
+using Skein.Training.Optimizers;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+using LRScheduler = TorchSharp.torch.optim.lr_scheduler.LRScheduler;
+
+namespace Skein.Training;
+
+/// <summary>
+/// The numbers around an optimizer that a program changes as it trains: the hyperparameters, the fields of its scheduler, and which
+/// parameters are frozen. A trainer replays its schedulers instead, but here only the program knows when it steps them, and with what.
+/// </summary>
+internal sealed class LoopSchedule
+{
+    private const BindingFlags OwnFields = BindingFlags.Instance | BindingFlags.Public | BindingFlags.NonPublic | BindingFlags.DeclaredOnly;
+
+    private readonly optim.Optimizer optimizer;
+    private readonly bool hasScheduler;
+    private readonly List<Setting> settings;
+    private readonly double[] initial;
+    private double firstRate = double.NaN;
+
+    // Until the first step after a restore.
+    private double? restoredRate;
+
+    public LoopSchedule(optim.Optimizer optimizer, LRScheduler? scheduler, IEnumerable<Parameter> parameters)
+    {
+        this.optimizer = optimizer;
+        hasScheduler = scheduler is not null;
+        settings = [.. Hyperparameters.List(optimizer), new(() => firstRate, value => firstRate = value)];
+        if (scheduler is not null) AddFields(scheduler, []);
+        foreach (Parameter parameter in parameters)
+        {
+            settings.Add(new(() => parameter.requires_grad ? 1 : 0, value => parameter.requires_grad = value != 0));
+        }
+
+        initial = Read();
+    }
+
+    /// <summary>The length of <see cref="Save"/>.</summary>
+    public int SavedLength => 2 * initial.Length;
+
+    /// <summary>The first group's learning rate.</summary>
+    public double Rate => optimizer.ParamGroups.First().LearningRate;
+
+    public double[] Read() => [.. settings.Select(static setting => setting.Read())];
+
+    public void Write(ReadOnlySpan<double> values)
+    {
+        for (int i = 0; i < settings.Count; i++) settings[i].Write(values[i]);
+    }
+
+    /// <summary>Returns the initial values, followed by the current ones.</summary>
+    public double[] Save() => [.. initial, .. Read()];
+
+    /// <summary>Restores the values that the saved run had changed. The others are the program's, which may have been edited.</summary>
+    public void Restore(ReadOnlySpan<double> saved, Action<string> warn)
+    {
+        double[] values = [.. initial];
+        for (int i = 0; i < values.Length; i++)
+        {
+            double first = saved[i], last = saved[values.Length + i];
+            if (first.Equals(last)) continue;
+            values[i] = last;
+            if (!first.Equals(initial[i])) warn("the program's learning rate or schedule has changed, but the checkpoint's continues");
+        }
+
+        Write(values);
+        restoredRate = Rate;
+    }
+
+    /// <summary>Before a step: warns if the first one after a restore shows that the program's own schedule has started again.</summary>
+    public void CheckRate(Action<string> warn)
+    {
+        if (double.IsNaN(firstRate)) firstRate = Rate;
+        if (restoredRate is not { } restored) return;
+        restoredRate = null;
+        bool hasRestarted = Rate == firstRate;
+        bool mayRestart = !hasScheduler && Rate == restored;
+        if (restored == firstRate || !(hasRestarted || mayRestart)) return;
+        warn("the program changes the learning rate itself, and a scheduler or counter that the loop does not know starts again after a "
+            + "resume: pass the scheduler to the loop, register the counter in ExtraState, or compute the rate from Epochs or Steps");
+    }
+
+    private static bool IsNumber(Type type) => type == typeof(double) || type == typeof(float) || type == typeof(int)
+        || type == typeof(long) || type == typeof(bool);
+
+    private static Setting CreateSetting(Type type, Func<object?> read, Action<object> write) => new(
+        () => Convert.ToDouble(read(), CultureInfo.InvariantCulture),
+        value => write(Convert.ChangeType(value, type, CultureInfo.InvariantCulture)));
+
+    private void AddFields(LRScheduler scheduler, HashSet<LRScheduler> seen)
+    {
+        if (!seen.Add(scheduler)) return;
+        for (Type? type = scheduler.GetType(); type is not null; type = type.BaseType)
+        {
+            foreach (FieldInfo field in type.GetFields(OwnFields).OrderBy(static one => one.Name, StringComparer.Ordinal))
+            {
+                AddField(scheduler, field, seen);
+            }
+        }
+    }
+
+    private void AddField(LRScheduler scheduler, FieldInfo field, HashSet<LRScheduler> seen)
+    {
+        switch (field.GetValue(scheduler))
+        {
+            case not null when IsNumber(field.FieldType):
+                settings.Add(CreateSetting(field.FieldType, () => field.GetValue(scheduler), value => field.SetValue(scheduler, value)));
+                break;
+            case IList<double> and IList { IsReadOnly: false } list:
+                foreach (int index in Enumerable.Range(0, list.Count))
+                {
+                    settings.Add(CreateSetting(typeof(double), () => list[index], value => list[index] = value));
+                }
+
+                break;
+            case LRScheduler inner:
+                AddFields(inner, seen);
+                break;
+            case IEnumerable<LRScheduler> chained:
+                foreach (LRScheduler inner in chained) AddFields(inner, seen);
+                break;
+        }
+    }
+}

@@ -1,0 +1,258 @@
+using System.Diagnostics;
+using Skein.Collectives;
+using Skein.Collectives.Chaos;
+using Skein.Training.LibTorch;
+using Skein.Training.Telemetry;
+using TorchSharp;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>
+/// The backward passes and updates of a <see cref="DistributedLoop"/>. Each rank's mean loss is scaled by its share of the global batch,
+/// so that the strategy's average is the gradient of one process.
+/// </summary>
+internal sealed class LoopSteps
+{
+    private readonly LoopJob job;
+    private readonly LoopMeetings meetings;
+    private readonly LoopRecovery recovery;
+
+    // The optimizers of the running iteration. Their steps count as one, until any of them takes a second.
+    private readonly HashSet<LoopOptimizer> stepped = [];
+    private LoopFit? stepGeneration;
+    private bool hasAccumulated;
+    private long lastEnd = Stopwatch.GetTimestamp();
+
+    public LoopSteps(LoopJob job, LoopMeetings meetings, LoopRecovery recovery)
+    {
+        this.job = job;
+        this.meetings = meetings;
+        this.recovery = recovery;
+        meetings.Assist += Assist;
+    }
+
+    /// <summary>Whether every optimizer has stepped in the running iteration of this generation.</summary>
+    public bool HasSteppedAll => stepped.Count == job.Models.Optimizers.Count && stepGeneration == job.Fit;
+
+    public void BeginIteration() => stepped.Clear();
+
+    /// <inheritdoc cref="DistributedLoop.Backward"/>
+    public void Backward(Tensor loss, double? weight)
+    {
+        if (!Begin(loss, weight)) return;
+        try
+        {
+            var own = new Announcement(Intent.Backward, Weight: WeightOf(weight));
+            if (!meetings.Attend(own)) return;
+            PrepareModels(loss);
+            hasAccumulated = true;
+            using Tensor scaled = loss * (job.Fit.Group.WorldSize * ShareOf(own));
+            StepPhase before = job.Fit.State!.Clock.Enter(StepPhase.Backward);
+            RunBackward(() => scaled.backward(), synchronized: null);
+            job.Fit.State.Clock.Enter(before);
+        }
+        catch (SkeinException error)
+        {
+            Handle(error);
+        }
+    }
+
+    /// <inheritdoc cref="DistributedLoop.Step"/>
+    public float Step(Tensor? loss, double? maxNorm, int optimizer, double? weight)
+    {
+        try
+        {
+            if (Begin(loss, weight))
+            {
+                InjectFaults();
+                var own = new Announcement(Intent.Step, optimizer, loss is null ? 0 : WeightOf(weight), maxNorm ?? 0);
+                if (meetings.Attend(own)) return Update(loss, ShareOf(own));
+            }
+        }
+        catch (SkeinException error)
+        {
+            Handle(error);
+        }
+
+        ClearGradients(except: []);
+        return (float)(loss?.ReadNumber() ?? 0);
+    }
+
+    /// <summary>Returns false if the call must have no effect, because a restored state has it already or it will be repeated.</summary>
+    private bool Begin(Tensor? loss, double? weight)
+    {
+        if (loss is not null && loss.numel() != 1)
+        {
+            throw new ArgumentException($"the loss has the shape [{string.Join(", ", loss.shape)}]: pass its mean()", nameof(loss));
+        }
+
+        if (weight is { } given && !(double.IsFinite(given) && given >= 0))
+        {
+            throw new ArgumentOutOfRangeException(nameof(weight), weight, "the weight must be finite and at least 0");
+        }
+
+        recovery.Prepare();
+        if (job.Position.IsSeeking) return false;
+        job.Position.MarkTrained();
+        return meetings.AreOpen;
+    }
+
+    private void Handle(SkeinException error)
+    {
+        // Outside a loop, nothing could repeat the step.
+        if (job.Position.Current.Depth == 0) job.Fail(error);
+        job.Handle(error);
+    }
+
+    private void Assist(Announcement served)
+    {
+        if (served.Intent is not (Intent.Backward or Intent.Step)) return;
+        job.Fit.IsAtMark = false;
+        job.Position.MarkTrained();
+        if (served.Intent == Intent.Step) Update(null, 0);
+        else PrepareModels(null);
+        hasAccumulated = served.Intent == Intent.Backward;
+    }
+
+    private double WeightOf(double? given) => job.Position.Share switch
+    {
+        { Local: 0 } => 0,
+        { Local: var samples } => given ?? samples,
+        null => given ?? 1,
+    };
+
+    private double ShareOf(Announcement own) => own.Weight > 0 ? own.Weight / meetings.SumWeights() : 0;
+
+    private void InjectFaults()
+    {
+        InjectedFaults faults = InjectedFaults.OfThisProcess;
+        faults.BeforeStep(job.Fit.Steps + 1, draw => BitFlip.In(job.Fit.Strategy.Layout.Holders(job.Models.First), draw));
+        if (faults.Slowdown > 1) Task.Delay(Stopwatch.GetElapsedTime(lastEnd) * (faults.Slowdown - 1)).Block();
+    }
+
+    /// <summary>Runs the step that the ranks have just agreed on, and returns its loss. Collective.</summary>
+    private float Update(Tensor? loss, double share)
+    {
+        using DisposeScope scope = NewDisposeScope();
+        LoopFit fit = job.Fit;
+        Announcement served = meetings.Served;
+        IReadOnlyList<LoopOptimizer> all = job.Models.Optimizers;
+        IReadOnlyList<LoopOptimizer> optimizers = served.Subject == LoopModels.AllOptimizers ? all : [all[served.Subject]];
+        PrepareModels(loss);
+        // The gradients of the other optimizers are kept only if the program has accumulated them, and not if this loss leaves them.
+        LoopOptimizer[] accumulating = optimizers.Count == all.Count
+            ? []
+            : [.. all.Except(optimizers).Where(static other => other.Parameters.Any(LoopModel.HasGradient))];
+        if (stepGeneration != fit || stepped.Overlaps(optimizers)) stepped.Clear();
+        stepGeneration = fit;
+        bool isNewStep = stepped.Count == 0;
+        if (isNewStep) fit.Records!.BeginStep();
+
+        (LossStep first, float mean) = Run(optimizers[0], loss, share, served);
+        for (int i = 1; i < optimizers.Count; i++) Run(optimizers[i], null, 0, served);
+        ClearGradients(accumulating);
+
+        if (isNewStep) fit.Records!.EndStep(mean, first, job.Position.Share ?? default);
+        else fit.State!.Log($"loss_{served.Subject + 1}", mean);
+        fit.State!.Clock.Enter(StepPhase.Other);
+        lastEnd = Stopwatch.GetTimestamp();
+        return mean;
+    }
+
+    private (LossStep Step, float Loss) Run(LoopOptimizer optimizer, Tensor? loss, double share, Announcement served)
+    {
+        LoopFit fit = job.Fit;
+        Strategy strategy = optimizer.Owner.Strategy!;
+        optimizer.Schedule.CheckRate(job.Warn);
+        if (optimizer.HasNewGroup && fit.KeepsState)
+        {
+            job.Warn("a parameter group was added during training, and a resume would lack it: add it before the first loop, frozen");
+        }
+
+        // Without a pass on every rank, the reductions must wait for the end of the passes, where their order is fixed.
+        LoopModel? synchronized = meetings.AreAllPresent ? optimizer.Owner : null;
+        var step = new LossStep(optimizer.Optimizer, optimizer.Updated, loss, share)
+        {
+            MaxNorm = served.Value > 0 ? served.Value : null,
+            Surround = backward => RunBackward(backward, synchronized),
+            Agreed = _ =>
+            {
+                fit.State!.Clock.Enter(StepPhase.Optimizer);
+                fit.State.Trainer.Membership?.BeforeUpdate();
+                fit.HasWeightsOfMark = false;
+            },
+        };
+        fit.State!.Clock.Enter(StepPhase.Backward);
+        strategy.Layout.BeginCustomStep();
+        StepOutcome outcome = strategy.Run(step);
+        stepped.Add(optimizer);
+        return (step, outcome.Loss);
+    }
+
+    /// <summary>Runs a backward pass in which only one model's gradients, if any, may be sent.</summary>
+    private void RunBackward(Action backward, LoopModel? synchronized)
+    {
+        job.Models.BatchNorm.BeginBackward(meetings.AreAllPresent);
+        IDisposable?[] pauses = [.. job.Models.All.Select(model => model == synchronized ? null : model.Strategy!.NoSync())];
+        try
+        {
+            backward();
+        }
+        finally
+        {
+            foreach (IDisposable? pause in pauses) pause?.Dispose();
+            job.Models.BatchNorm.BeginBackward(isOfAllRanks: true);
+        }
+
+        foreach (LoopModel model in job.Models.All)
+        {
+            foreach (BackwardFailure failure in model.Failures) failure.ThrowIfAny();
+        }
+    }
+
+    /// <summary>Follows the program's changes to the models, and names the habits that one process would hide. Collective.</summary>
+    private void PrepareModels(Tensor? loss)
+    {
+        if (!meetings.AreAllPresent && job.Fit.Strategy.Layout.ForwardIsCollective)
+        {
+            job.Fail(new InvalidOperationException(
+                $"{meetings.NameRanks(rank => !meetings.IsPresent(rank))} skipped step {job.Fit.Steps + 1}, but under ZeRO stage 3 "
+                + "every rank must run the backward pass: call Step with weight: 0 instead, or use --zero 2"));
+        }
+
+        foreach (LoopModel model in job.Models.All) model.FollowUnfreezing();
+        if (job.Position.Current.Depth == 0 && job.Fit.KeepsState)
+        {
+            job.Warn("a step outside Epochs, Steps and Batches is neither saved nor recovered: count the steps with loop.Steps(count)");
+        }
+
+        if (job.Fit.Group.WorldSize == 1) return;
+        if (loss is not null && job.Position.Share is null)
+        {
+            job.Warn("a step has no batch from Batches or Batch, so each rank trains on a whole batch instead of its part of one: use "
+                + "loop.Batches(loader), or loop.Batch(() => ...) around the code that draws the batch");
+        }
+
+        // With equal shares, the average of such gradients is right unless the program has clipped them.
+        bool mayBeWrong = meetings.SumWeights() == 0 || meetings.SumWeights() != meetings.Served.Weight * job.Fit.Group.WorldSize;
+        if (mayBeWrong && !hasAccumulated && job.Models.Optimizers.Count == 1 && job.Models.HaveGradients)
+        {
+            job.Warn("the program calls loss.backward() itself, so its gradients are not weighted by the ranks' samples, and "
+                + "clip_grad_norm_ sees only one rank's: use loop.Backward(loss), and pass maxNorm to Step");
+        }
+    }
+
+    private void ClearGradients(LoopOptimizer[] except)
+    {
+        hasAccumulated = false;
+        foreach (LoopModel model in job.Models.All)
+        {
+            foreach (Parameter parameter in model.Parameters)
+            {
+                if (except.Length == 0 || !except.Any(optimizer => optimizer.Parameters.Contains(parameter))) parameter.grad = null;
+            }
+        }
+    }
+}

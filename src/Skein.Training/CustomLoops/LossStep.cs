@@ -1,0 +1,36 @@
+using Skein.Training.LibTorch;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>
+/// A step whose forward pass the program has run. The strategy runs the backward pass, so that it can overlap it with communication.
+/// </summary>
+/// <param name="optimizer">The optimizer to step.</param>
+/// <param name="updated">Its parameters.</param>
+/// <param name="loss">The mean loss of this rank's samples; null if the gradients are already there.</param>
+/// <param name="share">The weight of that loss in the mean of all ranks.</param>
+internal sealed class LossStep(optim.Optimizer optimizer, IReadOnlyList<Parameter> updated, Tensor? loss, double share)
+    : TrainingStep(optimizer, updated, weight: 1, stop: false)
+{
+    /// <summary>Runs a backward pass in the surroundings that it needs.</summary>
+    public required Action<Action> Surround { get; init; }
+
+    /// <summary>This rank's loss, once the step has run; null if it has no weight.</summary>
+    public double? LocalLoss { get; private set; }
+
+    internal override StepOutcome Run(double scale, Action<Tensor, bool> backward, int passes)
+    {
+        double factor = scale * share;
+        if (loss is not null)
+        {
+            using Tensor? scaled = factor == 1 ? null : loss * factor;
+            Surround(() => backward(scaled ?? loss, true));
+            if (share > 0) LocalLoss = loss.ReadNumber();
+        }
+
+        if (!Owner.KeepsSparseGradients) DenseGradients.Make(Owner.Trained);
+        return new StepOutcome((float)(factor * (LocalLoss ?? 0)), Stop: false);
+    }
+}

@@ -1,0 +1,69 @@
+using TorchSharp;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>
+/// One pass over a sequence of global batches. Every rank reads all of them, with the same random numbers, and a restore reads its way
+/// back to its batch.
+/// </summary>
+internal sealed class SequenceSource<TBatch>(LoopBatches batches, IEnumerable<TBatch> source, int dimension)
+    : LoopBatchSource<TBatch>(batches)
+{
+    private IEnumerator<TBatch>? reading;
+    private IReadOnlyList<IDisposable> views = [];
+    private long current = -1;
+    private bool hasCurrent;
+
+    public override bool MoveTo(LoopLevel level)
+    {
+        DisposeViews();
+        if (reading is null || level.Index < current)
+        {
+            reading?.Dispose();
+            // A reader may shuffle as soon as it is enumerated.
+            Job.Position.SeedCommonAt(-1);
+            reading = source.GetEnumerator();
+            current = -1;
+            hasCurrent = true;
+        }
+
+        while (hasCurrent && current < level.Index)
+        {
+            Job.Position.SeedCommonAt(++current);
+            hasCurrent = reading.MoveNext();
+        }
+
+        if (source.TryGetNonEnumeratedCount(out int count)) level.Length = count;
+        return hasCurrent;
+    }
+
+    public override void Dispose()
+    {
+        DisposeViews();
+        reading?.Dispose();
+        base.Dispose();
+    }
+
+    protected override int BeginBatch(LoopLevel level)
+    {
+        if (LoopBatches.IsCompared(level.Index)) Batches.CompareBatch(reading!.Current);
+        return BatchParts.Count(reading!.Current, dimension);
+    }
+
+    protected override TBatch Read(int start, LoopShare share)
+    {
+        TBatch batch = reading!.Current;
+        using DisposeScope scope = NewDisposeScope();
+        TBatch part = LoopBatches.Slice(batch, dimension, start, share);
+        views = scope.DisposablesView;
+        scope.Detach(views);
+        return part;
+    }
+
+    private void DisposeViews()
+    {
+        foreach (IDisposable view in views) view.Dispose();
+        views = [];
+    }
+}

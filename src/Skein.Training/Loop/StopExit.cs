@@ -1,0 +1,36 @@
+using Skein.Core;
+
+namespace Skein.Training;
+
+/// <summary>
+/// Gives a program that a signal has stopped its exit code. If it does not catch the cancellation, it ends without a stack trace.
+/// </summary>
+internal static class StopExit
+{
+    public const int InterruptedCode = 130;
+
+    private const int SavedCode = 75;
+    private const int TerminatedCode = 143;
+
+    private static int hasStopped;
+
+    /// <summary>Sets the exit code, and says on the main rank whether the training is saved. Only the first call counts.</summary>
+    public static void Report(OperationCanceledException stop, bool isMain, bool isInterrupt = false)
+    {
+        if (Interlocked.Exchange(ref hasStopped, 1) == 1) return;
+        long? saved = (stop as TrainingCanceledException)?.SavedStep;
+        int code = isInterrupt ? InterruptedCode : saved is null ? TerminatedCode : SavedCode;
+        Environment.ExitCode = code;
+        // The runtime prints the stack trace and aborts only after this event.
+        AppDomain.CurrentDomain.UnhandledException += (_, unhandled) =>
+        {
+            if ((unhandled.ExceptionObject as Exception)?.GetBaseException() is OperationCanceledException) Environment.Exit(code);
+        };
+        if (!isMain) return;
+
+        string signal = isInterrupt ? "Ctrl-C" : "SIGTERM";
+        HostProcess.WriteLine(saved is null
+            ? $"skein: stopped by {signal} without a new checkpoint; --resume continues from the latest one, if there is one"
+            : $"skein: stopped by {signal}; step {saved} is saved: continue with --resume");
+    }
+}

@@ -1,0 +1,132 @@
+using TorchSharp.Modules;
+using static Skein.Training.Tests.LoopKit;
+using static TorchSharp.torch;
+
+namespace Skein.Training.Tests;
+
+/// <summary>A <see cref="DistributedLoop"/> names the habits that are right in one process, and would be wrong on many.</summary>
+public sealed class LoopMistakeTests : IDisposable
+{
+    private readonly LoopKit kit = new();
+
+    public void Dispose() => kit.Dispose();
+
+    [Theory]
+    [InlineData("unsplit", "each rank trains on a whole batch")]
+    [InlineData("uncombined", "has not combined their results")]
+    [InlineData("main-metric", "rank 1 did not call Mean")]
+    [InlineData("local-schedule", "learning rates differ")]
+    [InlineData("own-backward", "calls loss.backward() itself")]
+    [InlineData("other-data", "different values for a loader's first sample")]
+    [InlineData("local-break", "only rank 1 left a loop")]
+    public async Task A_habit_that_changes_the_result_gets_one_warning_and_the_replicas_stay_equal(string habit, string warning)
+    {
+        float[][] values = await kit.RunAsync(2, options =>
+        {
+            using Sequential model = CreateModel();
+            using var optimizer = optim.SGD(model.parameters(), 0.05);
+            var scheduler = optim.lr_scheduler.ExponentialLR(optimizer, 0.5);
+            using var loop = new DistributedLoop(model, optimizer, scheduler, options);
+            var loader = utils.data.DataLoader(utils.data.TensorDataset(Features + (habit == "other-data" ? loop.Rank : 0), Labels), 7);
+            foreach (int epoch in loop.Epochs(2))
+            {
+                foreach (IList<Tensor> batch in habit == "unsplit" ? loader : loop.Batches(loader))
+                {
+                    if (habit == "own-backward") Loss(model, batch).backward();
+                    loop.Step(Loss(model, batch));
+                }
+
+                if (habit == "uncombined") _ = loop.Batches(loader).Count();
+                if (habit == "main-metric" && loop.IsMain) loop.Mean(1);
+                if (habit != "local-schedule" || loop.IsMain) scheduler.step();
+                if (habit == "local-break" && loop.Rank == 1) break;
+            }
+
+            return ValuesOf(model);
+        });
+
+        Assert.Contains(warning, Assert.Single(kit.Warnings));
+        Assert.Equal(values[0], values[1]);
+    }
+
+    [Theory]
+    [InlineData("other-batches", 0, "the ranks have different batches")]
+    [InlineData("other-batch-size", 0, "the ranks' loaders differ")]
+    [InlineData("main-loop", 0, "not only if IsMain")]
+    [InlineData("zipped", 0, "loop.Batches(first.Zip(second))")]
+    [InlineData("skipped", 3, "call Step with weight: 0")]
+    public async Task A_loop_that_cannot_be_right_fails_on_every_rank_with_the_remedy(string habit, int zero, string remedy)
+    {
+        kit.Zero = zero;
+        string[] errors = await kit.RunAsync(2, options =>
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), null, options);
+            return Assert.Throws<InvalidOperationException>(() =>
+            {
+                foreach (int epoch in loop.Epochs(2))
+                {
+                    if (habit == "other-batches") loop.Batch(() => Features + loop.Rank);
+                    if (habit == "main-loop" && loop.IsMain) _ = loop.Batches(CreateLoader()).Count();
+                    if (habit == "zipped") _ = loop.Batches(CreateLoader()).Zip(loop.Batches(CreateLoader())).Count();
+                    foreach (IList<Tensor> batch in loop.Batches(CreateLoader(habit == "other-batch-size" ? 4 + loop.Rank : 4)))
+                    {
+                        Tensor loss = Loss(model, batch);
+                        if (habit != "skipped" || loop.IsMain) loop.Step(loss);
+                    }
+                }
+            }).Message;
+        });
+
+        Assert.All(errors, error => Assert.Contains(remedy, error));
+    }
+
+    [Theory]
+    [InlineData("scheduler", "changes the learning rate itself")]
+    [InlineData("counter", "changes the learning rate itself")]
+    [InlineData("batches", "draws the run's first batches again")]
+    [InlineData("rate", "the checkpoint's continues")]
+    [InlineData("step", null)]
+    public async Task A_resume_names_the_state_that_has_started_again(string state, string? warning)
+    {
+        kit.Checkpoints = kit.SaveEvery(3, resumes: true);
+        await kit.RunAsync(1, options => Train(options, steps: 3));
+        Assert.Empty(kit.Warnings);
+        await kit.RunAsync(1, options => Train(options, steps: 5));
+
+        Assert.Equal(warning is null ? 0 : 1, kit.Warnings.Length);
+        Assert.All(kit.Warnings, line => Assert.Contains(warning!, line));
+
+        int Train(DistributedLoopOptions options, int steps)
+        {
+            using Sequential model = CreateModel();
+            using var optimizer = optim.SGD(model.parameters(), state == "rate" ? 0.01 * steps : 0.05);
+            var scheduler = optim.lr_scheduler.ExponentialLR(optimizer, 0.5);
+            using var loop = new DistributedLoop(model, optimizer, state == "rate" ? scheduler : null, options);
+            int counter = 0;
+            foreach (int step in loop.Steps(steps))
+            {
+                double rate = 0.1 / (1 + (state == "step" ? step : counter));
+                if (state is "counter" or "step") optimizer.ParamGroups.First().LearningRate = rate;
+                int first = state == "batches" ? counter : step;
+                loop.Step(model.call(loop.Batch(() => Features[first..(first + 4)])).mean());
+                if (state is "scheduler" or "rate") scheduler.step();
+                counter++;
+            }
+
+            return 0;
+        }
+    }
+
+    [Fact]
+    public void A_strategy_whose_ranks_have_different_weights_is_refused_by_name()
+    {
+        using Sequential model = CreateModel();
+        var options = new DistributedLoopOptions { Strategy = static group => new LocalSgd(group) };
+        using var optimizer = optim.SGD(model.parameters(), 0.1);
+
+        var error = Assert.Throws<NotSupportedException>(() => new DistributedLoop(model, optimizer, null, options));
+
+        Assert.StartsWith("LocalSgd cannot serve a DistributedLoop", error.Message);
+    }
+}
