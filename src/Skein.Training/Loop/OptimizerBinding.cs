@@ -26,6 +26,7 @@ internal sealed class OptimizerBinding(optim.Optimizer? optimizer, Func<Optimize
     {
         if (factory is not null || !strategy.DividesParameters) return;
         optim.Optimizer given = Current!;
+        strategy.RepeatedParameters.Run(given, model);
         redirect ??= ReferenceEquals(given, strategy.AttachedOptimizer) ? _ => given : OptimizerParameters.Move(given, model);
     }
 
@@ -43,6 +44,7 @@ internal sealed class OptimizerBinding(optim.Optimizer? optimizer, Func<Optimize
         OptimizedParameters? offered = factory is null ? null : strategy.OptimizedParameters(model);
         bool isNew = Current is null;
         Current ??= factory!(offered!);
+        strategy.RepeatedParameters.Run(Current, model);
         IReadOnlyList<Parameter> now = offered is null ? trained : [.. offered];
         if (offered is not null && !isNew) OptimizerParameters.Add(Current, [.. now.Where(one => !known.Contains(one))], offered);
         if (factory is null && OptimizerParameters.HasDisposed(Current))

@@ -75,7 +75,8 @@ internal sealed class ReachableCode
         foreach (MethodBase called in body.Select(static one => one.Member).OfType<MethodBase>()) AddMethod(called);
     }
 
-    private static Instruction[] ReadBody(MethodBase method)
+    /// <summary>Returns a method's instructions; none if they cannot be read.</summary>
+    public static Instruction[] ReadBody(MethodBase method)
     {
         try
         {

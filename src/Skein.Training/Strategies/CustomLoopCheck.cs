@@ -46,11 +46,18 @@ internal sealed class CustomLoopCheck(Strategy strategy)
 
         isChecked = true;
         ulong hash = strategy.Trained.Aggregate(0UL, static (seed, parameter) => Replicas.Hash(parameter, seed));
-        double[][] hashes = strategy.Gather([hash >> 32, hash & uint.MaxValue]);
-        if (hashes.All(other => other.SequenceEqual(hashes[0]))) return;
+        if (IsEqualOnAllRanks(hash)) return;
         throw new InvalidOperationException(hasStepped
-            ? "the ranks ended with different parameters: if the loop calls optimizer.step() besides strategy.Step, remove that call"
+            ? "the ranks ended with different parameters: if the loop calls optimizer.step() besides strategy.Step, remove that call; "
+                + "if it loads or changes weights on one rank, do that before Attach, or on every rank"
             : $"the ranks ended with different parameters, because the loop never called Step: {Remedy}");
+    }
+
+    /// <summary>Returns whether all ranks have the same hash. Collective.</summary>
+    public bool IsEqualOnAllRanks(ulong hash)
+    {
+        double[][] hashes = strategy.Gather([hash >> 32, hash & uint.MaxValue]);
+        return hashes.All(other => other.SequenceEqual(hashes[0]));
     }
 
     /// <summary>Warns about a loop that seems to have trained without the strategy. It needs no other rank.</summary>
@@ -67,8 +74,11 @@ internal sealed class CustomLoopCheck(Strategy strategy)
     /// <summary>Logs a warning on the main rank.</summary>
     public void Warn(string message)
     {
-        if (strategy.IsMain) (Logger ?? LauncherEnvironment.CreateLogger()).LogWarning("{Message}", message);
+        if (strategy.IsMain) WarnOnThisRank(message);
     }
+
+    /// <summary>Logs a warning about something that the main rank may not see.</summary>
+    public void WarnOnThisRank(string message) => (Logger ?? LauncherEnvironment.CreateLogger()).LogWarning("{Message}", message);
 
     private static bool HasGradient(Parameter parameter)
     {

@@ -10,6 +10,8 @@ public abstract partial class Strategy
 
     internal OptimizerCheck OptimizerCheck => field ??= new(this);
 
+    internal RepeatedParameterCheck RepeatedParameters => field ??= new(this);
+
     /// <summary>Returns the names of Muon's matrices. For a model that is to be divided, the first call must come before that.</summary>
     internal IReadOnlySet<string> FindHiddenMatrices(nn.Module attached) =>
         DividesParameters ? hiddenMatrices ??= HiddenMatrices.FindNames(attached) : HiddenMatrices.FindNames(attached);

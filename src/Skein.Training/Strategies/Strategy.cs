@@ -139,6 +139,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         changeCheck = new ModelChangeCheck(model, isServed: this is IServedModel);
         FrozenBase = FrozenBase.Of(model, () => Layout.Holders(model), Others.Groups);
         probe = FrozenBase is null ? null : new AdapterProbe(model);
+        StepCheck.OnAttach();
     }
 
     /// <summary>
@@ -155,6 +156,8 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     public void Attach(nn.Module model, optim.Optimizer optimizer)
     {
         ArgumentNullException.ThrowIfNull(optimizer);
+        ArgumentNullException.ThrowIfNull(model);
+        RepeatedParameters.Run(optimizer, model);
         // Before others are in the place of the parameters that the optimizer is over.
         Func<OptimizedParameters, optim.Optimizer>? move = DividesParameters ? OptimizerParameters.Move(optimizer, model) : null;
         Attach(model);
@@ -167,7 +170,10 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     /// <summary>
     /// Returns this rank's slice of a global batch, so that a custom training loop can iterate over its data as in a single process.
     /// </summary>
-    /// <param name="batch">The same on every rank, of any shape.</param>
+    /// <param name="batch">
+    /// The same on every rank, of any shape. A shuffling <c>DataLoader</c> without a seed gives each rank another; <c>DistributedLoop</c>
+    /// splits such a loader correctly.
+    /// </param>
     /// <param name="dimension">The batch dimension.</param>
     /// <returns>
     /// A view of the batch. If it does not divide evenly, the first ranks get one extra sample, and the last ranks may get none.
@@ -177,6 +183,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         ArgumentNullException.ThrowIfNull(batch);
         LoopCheck.OnBatch();
         (int start, int count) = DistributedSampler.Split((int)batch.shape[dimension], WorldSize, Rank);
+        StepCheck.Batches.Record(() => SampleHashes.Of(batch, dimension));
         return batch.narrow(dimension, start, count);
     }
 
@@ -190,6 +197,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         ArgumentNullException.ThrowIfNull(batch);
         LoopCheck.OnBatch();
         (int start, int count) = DistributedSampler.Split(batch.Count, WorldSize, Rank);
+        StepCheck.Batches.Record(() => SampleHashes.Of(batch));
         return [.. batch.Skip(start).Take(count)];
     }
 
@@ -209,6 +217,10 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     /// the sum over ranks divided by the sum of their weights (an estimate of it, if ranks step independently). A mean loss over equal
     /// local batches needs no weight; a loss summed over n samples has weight n.
     /// </summary>
+    /// <remarks>
+    /// A mean loss with weight n makes the gradient n times too small, which this method cannot detect, because it never sees the loss.
+    /// <c>DistributedLoop</c> takes the mean loss, and weights it itself.
+    /// </remarks>
     /// <param name="optimizer">The attached optimizer, or one created from <see cref="OptimizedParameters"/>.</param>
     /// <param name="weight">The weight of this rank's gradients, 0 or more.</param>
     /// <param name="maxNorm">The norm to clip the whole model's gradient to, or null for no clipping.</param>
@@ -224,6 +236,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         }
 
         if (model is null) throw new InvalidOperationException("no model is attached; call Attach before the first step");
+        RepeatedParameters.Run(optimizer, model);
         IReadOnlySet<Parameter> updated = OptimizerParameters.Distinct(optimizer);
         if (updated.Count == 0 && Layout.OptimizesPieces)
         {
@@ -245,6 +258,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         Layout.BeginCustomStep();
         if (weight > 0) probe?.CheckAnyCalled();
         if (!KeepsSparseGradients) DenseGradients.Make(Trained);
+        StepCheck.BeforeStep(model, optimizer);
         long began = Stopwatch.GetTimestamp();
         modules?.EndBackward(began);
         bool ends = Run(new TrainingStep(optimizer, [.. updated], (float)weight, stop) { MaxNorm = maxNorm, MaxValue = maxValue }).Stop;
@@ -252,6 +266,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         // A trainer has its own.
         modules ??= ModuleSpans.Of(model);
         modules?.EndStep();
+        StepCheck.AfterStep();
         return ends;
     }
 
@@ -266,11 +281,14 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     public void Complete()
     {
         CompleteFit();
+        StepCheck.OnComplete();
         LoopCheck.OnComplete();
         CheckFinite(FiniteModelCheck.DefaultRemedy);
     }
 
     internal CustomLoopCheck LoopCheck => field ??= new(this);
+
+    internal CustomStepCheck StepCheck => field ??= new(this);
 
     /// <summary>Completes the training of a <see cref="Trainer"/>, which needs no check of its loop.</summary>
     /// <param name="updateBuffers">Called once the model has its final parameters, before its buffers are synchronized.</param>
