@@ -155,6 +155,12 @@ public sealed partial record CheckpointIndex
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     internal string? RankState { get; init; }
 
+    /// <summary>The note of a loop that calls <see cref="TrainingCheckpoints"/> itself; null if it has nothing to record.</summary>
+    [JsonInclude]
+    [JsonPropertyName("custom_loop")]
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    internal CustomLoopNote? CustomLoop { get; init; }
+
     /// <summary>The total size of <see cref="Files"/>.</summary>
     internal long Bytes => Files.Values.Sum();
 
@@ -246,6 +252,11 @@ public sealed partial record CheckpointIndex
         }
 
         if (TrainedSeconds is < 0 or > int.MaxValue) throw new InvalidDataException($"its 'trained_seconds' is {TrainedSeconds}");
+        if (CustomLoop is { GivenSteps: < 0 } or { LearningRates: { First: null } or { Saved: null } })
+        {
+            throw new InvalidDataException("its 'custom_loop' has negative steps or lacks learning rates");
+        }
+
         StepRanges.Parse(SkipSteps);
         foreach ((string file, long length) in Files)
         {

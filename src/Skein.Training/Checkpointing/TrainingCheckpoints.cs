@@ -20,6 +20,7 @@ public sealed class TrainingCheckpoints : IDisposable
     private readonly bool isSuccessor;
     private readonly CheckpointLock held;
     private readonly ProcessGroup[] groups;
+    private readonly CustomLoopSaves loopSaves;
 
     // Null if all ranks see the same storage.
     private readonly FileRelay? relay;
@@ -35,6 +36,7 @@ public sealed class TrainingCheckpoints : IDisposable
 
     // Whether a custom loop has resumed and not completed. An exception in it is seen only as the disposal that follows.
     private bool isLoopRunning;
+    private CustomLoopNote? loopNote;
 
     /// <summary>
     /// Creates the checkpoint manager for a run, which locks the storage against other jobs until it is disposed. The lock is taken
@@ -61,6 +63,7 @@ public sealed class TrainingCheckpoints : IDisposable
         (this.options, this.strategy, folder) = (options, strategy, new CheckpointFolder(options.Storage));
         (this.isSuccessor, held) = (isSuccessor, new CheckpointLock(options.Storage));
         groups = [.. strategy.Others.Groups.Where(static group => group.WorldSize > 1)];
+        loopSaves = new CustomLoopSaves(strategy, groups, options.Warn);
         Since = origin = options.Clock.GetUtcNow();
         if (options.Resume && strategy.IsMain) folder.CheckLevel();
         if (strategy.IsMain && !isSuccessor && (options.Resume || options.EverySteps is not null)) UnrecognizedFiles.Check(options);
@@ -112,6 +115,10 @@ public sealed class TrainingCheckpoints : IDisposable
     internal long? Stored => Latest ?? ownResumed;
 
     /// <summary>Loads the model and optimizer from <see cref="CheckpointOptions.ResumeFrom"/> or the latest intact checkpoint.</summary>
+    /// <remarks>
+    /// Learning rates and schedulers are not restored: step a scheduler up to the returned position, or use <c>DistributedLoop</c>. The
+    /// next step warns if the schedule has evidently restarted.
+    /// </remarks>
     /// <param name="model">Attached to the strategy.</param>
     /// <param name="optimizer">Over <see cref="Strategy.OptimizedParameters"/>.</param>
     /// <returns>The saved position; null if there is no checkpoint, in which case nothing has changed.</returns>
@@ -122,7 +129,7 @@ public sealed class TrainingCheckpoints : IDisposable
         Take(checkpoint.State, [.. LearnedState.Of(strategy, model, optimizer, checkpoint.State), RankGenerator.State(strategy)], model);
         ReleaseFound();
         isLoopRunning = true;
-        return checkpoint.Index.Position;
+        return loopSaves.Resume(checkpoint.Index, optimizer, isOwn: ownResumed is not null);
     }
 
     /// <summary>
@@ -131,9 +138,17 @@ public sealed class TrainingCheckpoints : IDisposable
     /// </summary>
     /// <param name="model">Attached to the strategy.</param>
     /// <param name="optimizer">Over <see cref="Strategy.OptimizedParameters"/>.</param>
-    /// <param name="position">Where the training is.</param>
-    public void Save(nn.Module model, optim.Optimizer optimizer, TrainingPosition position) =>
-        Save(() => [.. LearnedState.Of(strategy, model, optimizer), RankGenerator.State(strategy)], position);
+    /// <param name="position">
+    /// The position for <see cref="Load"/> to return. Its <see cref="TrainingPosition.TotalSteps"/> number the checkpoint; if they have not
+    /// grown although the model was trained, the strategy's count of steps does.
+    /// </param>
+    public void Save(nn.Module model, optim.Optimizer optimizer, TrainingPosition position)
+    {
+        ArgumentNullException.ThrowIfNull(optimizer);
+        long step = loopSaves.ChooseStep(position);
+        loopNote = loopSaves.Describe(optimizer, position, step);
+        Save(() => [.. LearnedState.Of(strategy, model, optimizer), RankGenerator.State(strategy)], position with { TotalSteps = step });
+    }
 
     /// <summary>
     /// Waits until the checkpoint being written in the background is complete, or its failure has been reported to
@@ -276,6 +291,7 @@ public sealed class TrainingCheckpoints : IDisposable
         DataRules = options.Note.DataRules,
         DataVersion = options.Note.DataVersion,
         Order = Order,
+        CustomLoop = loopNote,
         Options = options.Job?.Options,
         Resolved = options.Job?.Resolved,
         SkipSteps = options.Job?.SkipSteps,

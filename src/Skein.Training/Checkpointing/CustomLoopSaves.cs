@@ -1,0 +1,88 @@
+using System.Globalization;
+using System.Text.Json.Serialization;
+using Skein.Collectives;
+using static TorchSharp.torch;
+
+namespace Skein.Training.Checkpointing;
+
+/// <summary>The facts that only a custom loop's checkpoints record.</summary>
+/// <param name="GivenSteps">The total steps of the position that the loop gave; null if they are the checkpoint's step.</param>
+/// <param name="LearningRates">The evidence that the loop has a learning-rate schedule; null if there is none.</param>
+internal sealed record CustomLoopNote(
+    [property: JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)] long? GivenSteps,
+    [property: JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)] RateChange? LearningRates);
+
+/// <summary>Numbers the checkpoints of a custom loop, and warns if it resumes without its learning-rate schedule.</summary>
+/// <remarks>
+/// A resume takes the checkpoint with the highest step, and a step is written only once. A loop may give only its epoch, or count steps
+/// within the epoch. Its checkpoints are then numbered by the strategy's steps, and loading returns the position as it was given.
+/// </remarks>
+internal sealed class CustomLoopSaves(Strategy strategy, IReadOnlyList<ProcessGroup> groups, Action<string> warn)
+{
+    private Mark? last;
+
+    // The step of the loaded checkpoint, less the strategy's steps at that time.
+    private long offset;
+
+    private long CompletedSteps => strategy.StepCheck.CompletedSteps;
+
+    /// <summary>Notes a checkpoint that was loaded, and returns the position that the loop gave for it.</summary>
+    /// <param name="index">The checkpoint's index.</param>
+    /// <param name="optimizer">The loop's optimizer.</param>
+    /// <param name="isOwn">Whether the checkpoint is in the storage that the loop saves to.</param>
+    public TrainingPosition Resume(CheckpointIndex index, optim.Optimizer optimizer, bool isOwn)
+    {
+        TrainingPosition given = index.Position with { TotalSteps = index.CustomLoop?.GivenSteps ?? index.Position.TotalSteps };
+        offset = index.Step - CompletedSteps;
+        if (isOwn) last = new Mark(given, index.Step, CompletedSteps);
+        strategy.StepCheck.RatesOf(optimizer).ExpectToContinue(index.CustomLoop?.LearningRates, WarnOfRestart);
+        return given;
+    }
+
+    /// <summary>Returns the step under which to save a position; that of the last checkpoint if nothing is new. Collective.</summary>
+    public long ChooseStep(TrainingPosition given)
+    {
+        long step = last is null || given.TotalSteps > last.Step ? given.TotalSteps : ChooseStepAfter(last, given);
+        last = new Mark(given, step, CompletedSteps);
+        return step;
+    }
+
+    /// <summary>Returns the note for a checkpoint; null if it would be empty.</summary>
+    public CustomLoopNote? Describe(optim.Optimizer optimizer, TrainingPosition given, long step)
+    {
+        RateChange? rates = strategy.StepCheck.RatesOf(optimizer).FindChange(optimizer);
+        long? givenSteps = step == given.TotalSteps ? null : given.TotalSteps;
+        return rates is null && givenSteps is null ? null : new CustomLoopNote(givenSteps, rates);
+    }
+
+    private static string Format(double[] rates) =>
+        string.Join(", ", rates.Select(static rate => rate.ToString("G4", CultureInfo.InvariantCulture)));
+
+    private long ChooseStepAfter(Mark previous, TrainingPosition given)
+    {
+        // A loop in one process may step its optimizer itself, so that only its position shows the progress.
+        bool isNewPosition = given.TotalSteps == 0 && previous.Given.TotalSteps == 0 && given != previous.Given;
+        bool hasTrained = CompletedSteps > previous.CompletedSteps || isNewPosition;
+        long step = hasTrained ? Math.Max(previous.Step + 1, offset + CompletedSteps) : ChooseStepWithoutTraining(previous, given);
+        // Ranks that step independently may have counted differently.
+        return strategy.Traits.StepsInLockstep ? step : Agreement.Gather(groups, step).All.Max();
+    }
+
+    private static long ChooseStepWithoutTraining(Mark previous, TrainingPosition given)
+    {
+        if (given.TotalSteps == previous.Given.TotalSteps) return previous.Step;
+        bool wasRenumbered = previous.Step != previous.Given.TotalSteps;
+        return wasRenumbered ? previous.Step + 1 : given.TotalSteps;
+    }
+
+    private void WarnOfRestart(RateChange change)
+    {
+        if (!strategy.IsMain) return;
+        warn($"the learning rate was {Format(change.Saved)} at the checkpoint, but is back at its initial {Format(change.First)}, so the "
+            + "schedule has restarted and the run will differ from an uninterrupted one: after Load, step the scheduler up to the "
+            + "returned position, or use DistributedLoop, which resumes schedulers");
+    }
+
+    /// <summary>A checkpoint: the position that the loop gave, its step in the storage, and the strategy's steps at that time.</summary>
+    private sealed record Mark(TrainingPosition Given, long Step, long CompletedSteps);
+}
