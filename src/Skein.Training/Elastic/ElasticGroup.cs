@@ -13,6 +13,10 @@ namespace Skein.Training.Elastic;
 /// For strategies that leave the whole model on each rank, such as <see cref="DataParallel"/>; for the others there is
 /// <see cref="ElasticTrainer{TBatch}"/>. The training thread makes all calls. Once ranks have changed, every step uses the optimizer
 /// hyperparameters of the rank that has missed the fewest steps, so a late rank's scheduler cannot make the replicas diverge.
+/// <para>
+/// Only <see cref="Step"/> recovers. A failure during another collective, such as <c>Strategy.Gather</c>, throws on the other ranks. If all
+/// of them end, the restarted job warns that it starts again from step 0. <c>DistributedLoop</c> covers evaluations too.
+/// </para>
 /// </remarks>
 public sealed class ElasticGroup : IAsyncDisposable
 {
@@ -21,6 +25,7 @@ public sealed class ElasticGroup : IAsyncDisposable
     private readonly optim.Optimizer optimizer;
     private readonly ProcessGroupOptions? options;
     private readonly double[] initialRates;
+    private readonly LoopProgress progress = new();
     private ProcessGroup group;
     private OptimizerSettings? settings;
     private Schedules? schedules;
@@ -103,6 +108,7 @@ public sealed class ElasticGroup : IAsyncDisposable
         {
             hasNewcomers = !TrySynchronizeSettings() | Strategy.Step(optimizer, weight, stop: group.HasNewcomers);
             Steps++;
+            progress.EndStep(group);
         }
         catch (PeerLostException) when (Strategy.IsConsistent)
         {
@@ -138,6 +144,7 @@ public sealed class ElasticGroup : IAsyncDisposable
     /// <summary>Leaves the job normally.</summary>
     public async ValueTask DisposeAsync()
     {
+        await progress.Noting.ConfigureAwait(false);
         await Strategy.DisposeAsync().ConfigureAwait(false);
         await LeaveAsync(settings, group).ConfigureAwait(false);
     }
@@ -183,6 +190,7 @@ public sealed class ElasticGroup : IAsyncDisposable
 
         strategy.Attach(model, optimizer);
         Strategy = strategy;
+        LoopProgress.CheckStart(group, strategy, hasState: state is not null);
         if (state is null) return strategy;
         LearnedState.Take(state, [.. Learned(state)], strategy, model);
         long missed = Steps - seenSteps - (Steps > before ? 1 : 0);

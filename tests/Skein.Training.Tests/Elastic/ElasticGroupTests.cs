@@ -1,4 +1,5 @@
 using Skein.Collectives;
+using Skein.TestKit;
 using Skein.Training.Data;
 using Skein.Training.Elastic;
 using TorchSharp;
@@ -28,6 +29,49 @@ public sealed class ElasticGroupTests
     {
         float[] expected = (await RunAsync(cyclesMomentum: false, isOwned: false, static _ => null))[0];
         Assert.All(await RunAsync(cyclesMomentum: false, isOwned: true, static rank => 6 + (7 * rank)), own => Assert.Equal(expected, own));
+    }
+
+    [Theory]
+    [InlineData("evaluation", 1)]
+    [InlineData("step", 0)]
+    [InlineData("never", 0)]
+    [Trait("Tier", "Full")]
+    public async Task Only_a_job_that_has_lost_its_model_says_that_it_starts_again(string death, int warnings)
+    {
+        var logger = new RecordingLogger();
+        await using var job = new ThreadJob(2, new ElasticSize(2, 2));
+        long[] starts = await job.RunAsync(async options =>
+        {
+            long start = await TrainAsync(options);
+            // A second model rightly starts from step 0.
+            if (death == "never") await TrainAsync(options);
+            return start;
+        });
+        Assert.Equal(death == "step" ? 3 : 0, starts.Max());
+        Assert.Equal(warnings, logger.Warnings.Length);
+        Assert.All(logger.Warnings, static warning => Assert.Matches("from step 0.*DistributedLoop", warning));
+
+        async Task<long> TrainAsync(ProcessGroupOptions options)
+        {
+            using nn.Module<Tensor, Tensor> model = Models.Mlp();
+            using var optimizer = optim.SGD(model.parameters(), 0.1);
+            await using var ranks = await ElasticGroup.JoinAsync(Create, model, optimizer, options);
+            long start = ranks.Steps;
+            while (ranks.Steps < 5)
+            {
+                using DisposeScope scope = NewDisposeScope();
+                if (death != "never" && options is { Restarts: 0, Rank: 1 } && ranks.Steps == 3) throw new ThreadJob.Death();
+                bool hasFailed = death == "evaluation" && Record.Exception(() => ranks.Strategy.Gather([1])) is PeerLostException;
+                if (hasFailed) throw new ThreadJob.Death();
+                optimizer.zero_grad();
+                model.call(ones(1, 20)).sum().backward();
+                ranks.Step();
+            }
+
+            return start;
+        }
+
+        Strategy Create(ProcessGroup group) => new DataParallel(group) { LoopCheck = { Logger = logger } };
     }
 
     private static async Task<float[][]> RunAsync(bool cyclesMomentum, bool isOwned, Func<int, long?> deathOf)

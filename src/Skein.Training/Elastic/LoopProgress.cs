@@ -1,0 +1,55 @@
+using System.Collections.Concurrent;
+using Skein.Collectives;
+
+namespace Skein.Training.Elastic;
+
+/// <summary>
+/// Notes in the job's store that an elastic custom loop has trained. The store outlives the workers, so their successors can tell a job
+/// that has lost its model from a new one.
+/// </summary>
+internal sealed class LoopProgress
+{
+    // A process that trains several models, one after another, rightly starts each from step 0.
+    private static readonly ConcurrentDictionary<(string Job, int Process, int Restarts), bool> Joined = new();
+
+    private long notedGeneration = -1;
+
+    /// <summary>The write to the store that may still be under way.</summary>
+    public Task Noting { get; private set; } = Task.CompletedTask;
+
+    /// <summary>Warns if the job had trained, but no rank of a process's first generation has its state.</summary>
+    public static void CheckStart(ProcessGroup group, Strategy strategy, bool hasState)
+    {
+        if (group.Job is not { Options.Elastic: not null, Store: { } store } job) return;
+        bool isFirstLoop = Joined.TryAdd((job.Options.JobId, job.Processes[group.Rank], job.Options.Restarts), true);
+        if (hasState || !isFirstLoop || group.Generation == 0 || group.Rank != 0) return;
+        long generations = store.AddAsync(KeyOf(group), 0).Block();
+        if (generations == 0) return;
+        strategy.LoopCheck.Warn(
+            $"every rank that had the trained model has ended, so the job starts again from step 0: {nameof(ElasticGroup)} recovers only "
+            + "from a failure during Step, not during another collective such as Gather; use DistributedLoop, with checkpoints");
+    }
+
+    /// <summary>Notes a generation's first step, without waiting for the store.</summary>
+    public void EndStep(ProcessGroup group)
+    {
+        if (notedGeneration == group.Generation || group.Rank != 0) return;
+        notedGeneration = group.Generation;
+        Noting = NoteAsync(group);
+    }
+
+    private static string KeyOf(ProcessGroup group) => $"{group.Job.Options.JobId}/trained-generations";
+
+    private static async Task NoteAsync(ProcessGroup group)
+    {
+        if (group.Job is not { Options.Elastic: not null, Store: { } store }) return;
+        try
+        {
+            await store.AddAsync(KeyOf(group), 1).ConfigureAwait(false);
+        }
+        catch (Exception error) when (error is SkeinException or ObjectDisposedException)
+        {
+            // The step has succeeded, and the next rendezvous reports a store that is gone.
+        }
+    }
+}
