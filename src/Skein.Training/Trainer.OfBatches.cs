@@ -19,6 +19,8 @@ namespace Skein.Training;
 public class Trainer<TBatch>
 {
     private readonly TrainerCalls calls;
+    private readonly DefaultBatchSize defaultBatchSize;
+    private readonly int? givenBatchSize;
 
     /// <summary>Creates a trainer for <paramref name="model"/>. The caller keeps ownership of all arguments.</summary>
     /// <param name="model">The model; training runs on the device of its parameters.</param>
@@ -79,6 +81,7 @@ public class Trainer<TBatch>
         ArgumentNullException.ThrowIfNull(model);
         Core = new TrainerState(model, new OptimizerBinding(optimizer, createOptimizer));
         (Objective, calls) = (objective, new TrainerCalls(Core));
+        defaultBatchSize = new DefaultBatchSize(Core);
     }
 
     /// <summary>The optimizer, which the caller must dispose. With an optimizer factory, it is null until the first fit.</summary>
@@ -87,8 +90,11 @@ public class Trainer<TBatch>
     /// <summary>The distribution strategy. Default: a single process.</summary>
     public Strategy Strategy { get => Core.Strategy; init => Core.Strategy = value; }
 
-    /// <summary>The global batch size: samples per optimizer step across all ranks, 1 or more. Default 64.</summary>
-    public int BatchSize { get; init; } = 64;
+    /// <summary>
+    /// The global batch size: samples per optimizer step across all ranks, 1 or more. Default 64, but a fit on <c>Dataset.Of(loader)</c>
+    /// takes the loader's batch size, which evaluations and predictions then use too.
+    /// </summary>
+    public int BatchSize { get => givenBatchSize ?? defaultBatchSize.Value; init => givenBatchSize = value; }
 
     /// <summary>
     /// The number of micro-batches that each rank accumulates per step, 1 or more. It saves memory without changing the result.
@@ -412,6 +418,12 @@ public class Trainer<TBatch>
     /// with the same state. Settings such as learning rates are not restored, and missing optimizer state is initialized.
     /// </summary>
     public void Restore(TrainingState state) => Core.Restore(Checked(state));
+
+    /// <inheritdoc cref="DefaultBatchSize.Choose"/>
+    internal void ChooseBatchSize(Dataset<TBatch> data)
+    {
+        if (givenBatchSize is null) defaultBatchSize.Choose(data);
+    }
 
     /// <summary>Trains like <c>FitAsync</c>, but pauses and returns null when new ranks are waiting to join an elastic job.</summary>
     internal Task<TrainingReport?> FitUntilResizeAsync(Dataset<TBatch> data, int epochs, CancellationToken cancellationToken) => calls.Fit(

@@ -21,7 +21,8 @@ public static class Dataset
 
     /// <summary>
     /// Creates a dataset from the samples that a TorchSharp data loader's sampler selects, and its collate function. The sampler must
-    /// select the same samples on every rank. The trainer decides the batch size and the shuffling, because it shards each batch.
+    /// select the same samples on every rank. The trainer shuffles and shards the batches itself. Unless its
+    /// <c>BatchSize</c> is set, it takes the loader's as the global batch size.
     /// </summary>
     /// <param name="loader">The loader; the caller remains responsible for disposing it.</param>
     /// <param name="readers">
@@ -38,7 +39,7 @@ public static class Dataset
         var reading = new Lock();
         var all = new Collated<TSample, TBatch>(
             loader.dataset.Count, readers == 1 ? ReadAlone : loader.dataset.GetTensor,
-            (samples, device) => loader.collate_fn(samples, device), readers);
+            (samples, device) => loader.collate_fn(samples, device), readers, loader.batch_size);
         return LoaderSampler.Read(loader.sampler, all.Count) is { } indices ? new Sampled<TBatch>(all, indices) : all;
 
         TSample ReadAlone(long index)
@@ -54,6 +55,8 @@ public static class Dataset
 
         public override int Count => selected.Count;
 
+        internal override int? LoaderBatchSize => all.LoaderBatchSize;
+
         public override TBatch Gather(ReadOnlySpan<long> samples, Device device) => selected.Gather(samples, device);
 
         internal override string Digest() => $"a loader whose sampler has the checksum {checksum:x8}";
@@ -62,12 +65,15 @@ public static class Dataset
     }
 
     private sealed class Collated<TSample, TBatch>(
-        long count, Func<long, TSample> read, Func<IReadOnlyList<TSample>, Device, TBatch> collate, int readers = 1) : Dataset<TBatch>
+        long count, Func<long, TSample> read, Func<IReadOnlyList<TSample>, Device, TBatch> collate, int readers = 1,
+        int? batchSize = null) : Dataset<TBatch>
     {
         public override int Count { get; } = count is > 0 and <= int.MaxValue
             ? (int)count
             : throw new ArgumentException(
                 $"the dataset has {count} samples, but must have between 1 and {int.MaxValue}", nameof(count));
+
+        internal override int? LoaderBatchSize => batchSize > 0 ? batchSize : null;
 
         public override TBatch Gather(ReadOnlySpan<long> samples, Device device)
         {

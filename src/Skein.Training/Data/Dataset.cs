@@ -87,6 +87,9 @@ public abstract class Dataset<TBatch>
     /// <summary>True if the other ranks have different samples.</summary>
     internal virtual bool IsOfThisRank => false;
 
+    /// <summary>The batch size of the TorchSharp loader that the samples come from; null if there is none.</summary>
+    internal virtual int? LoaderBatchSize => null;
+
     /// <summary>The weights with which a fit draws the samples; null if it takes each once.</summary>
     internal virtual SampleWeights? Weights => null;
 
@@ -153,6 +156,8 @@ public abstract class Dataset<TBatch>
 
         internal override Division? Division => source.Division?.Among(indices);
 
+        internal override int? LoaderBatchSize => source.LoaderBatchSize;
+
         internal override SampleWeights? Weights => source.Weights?.Among(indices);
 
         internal override bool IsOfThisRank => source.IsOfThisRank;
@@ -174,6 +179,8 @@ public abstract class Dataset<TBatch>
 
         internal override bool IsOfThisRank => true;
 
+        internal override int? LoaderBatchSize => source.LoaderBatchSize;
+
         internal override SampleWeights? Weights => source.Weights;
 
         internal override bool IsInMemory => source.IsInMemory;
@@ -190,6 +197,8 @@ public abstract class Dataset<TBatch>
         public override TBatch Gather(ReadOnlySpan<long> samples, Device device) => source.Gather(samples, device);
 
         protected internal override Dataset<TBatch> ForEpoch(long seed, int epoch) => source.ForEpoch(seed, epoch);
+
+        internal override int? LoaderBatchSize => source.LoaderBatchSize;
 
         internal override SampleWeights Weights => weights;
 
@@ -215,6 +224,8 @@ public abstract class Dataset<TBatch>
         protected internal override Dataset<TOther> ForEpoch(long seed, int epoch) => source.ForEpoch(seed, epoch).Select(transform);
 
         internal override Division? Division => source.Division;
+
+        internal override int? LoaderBatchSize => source.LoaderBatchSize;
 
         internal override SampleWeights? Weights => source.Weights;
 

@@ -16,9 +16,10 @@ internal static class StateKinds
     public const string FrozenBase = "frozen-base";
     public const string LossScale = "loss-scale";
     public const string RecentShares = "recent-shares";
+    public const string BatchSize = "batch-size";
 
     /// <summary>Returns whether <paramref name="kind"/> is one of these.</summary>
     public static bool IsOfTrainer(string kind) =>
         kind is Losses or EpochLoss or Evaluations or Fits or Best or Schedule or Stream or TrainedRanges or Stopped or Extra
-            or FrozenBase or RecentShares;
+            or FrozenBase or RecentShares or BatchSize;
 }

@@ -12,7 +12,6 @@ namespace Skein.Training;
 internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
 {
     private CheckpointOptions? ofJob;
-    private CheckpointIndex? resumedIndex;
 
     /// <summary>The effective settings; null for no checkpoints.</summary>
     public CheckpointOptions? Options { get => (ofJob ??= ReleasedCheckpoints.OfJob(state.Strategy, field)) ?? field; set; }
@@ -31,6 +30,9 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
 
     /// <summary>Describes the next fit's data, if that decides whether a checkpoint is resumed; otherwise null.</summary>
     public Func<SampleOrder>? ExpectedOrder { get; set; }
+
+    /// <summary>The index of the checkpoint to resume from, until a fit has taken it over; otherwise null.</summary>
+    public CheckpointIndex? ResumedIndex { get; private set; }
 
     /// <summary>The totals so far.</summary>
     public CheckpointTally Total => Current?.AddTo(Earlier) ?? Earlier;
@@ -68,7 +70,7 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
     {
         if (Current!.Find() is not { } checkpoint) return;
         state.Resume(checkpoint.State);
-        resumedIndex = checkpoint.Index;
+        ResumedIndex = checkpoint.Index;
     }
 
     /// <summary>Records the sample order in this fit's checkpoints, and warns if the resumed checkpoint had another.</summary>
@@ -76,7 +78,7 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
     {
         if (Current is null) return;
         Current.Order = order();
-        if (state.Strategy.IsMain && resumedIndex is not null && Current.Order.WarningAbout(resumedIndex) is { } warning)
+        if (state.Strategy.IsMain && ResumedIndex is not null && Current.Order.WarningAbout(ResumedIndex) is { } warning)
         {
             Options!.Warn(warning);
         }
@@ -84,7 +86,7 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
 
     public void OnFitStart(FitContext fit)
     {
-        resumedIndex = null;
+        ResumedIndex = null;
         if (Current is null) return;
         Current.ReplaceEarlierRun(fit.Position);
         state.Control.Abandon = fit.Strategy.Others.Abandon;

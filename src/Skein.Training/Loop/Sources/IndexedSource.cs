@@ -52,8 +52,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
                 $"each rank of {strategy.GetType().Name} counts its own steps, which name no batch: remove {nameof(trainer.SkipSteps)}");
         }
 
-        if (FindObstacleToBalance() is { } obstacle) balancer.RuleOut(obstacle);
-        else balancer.Open(Math.Min(trainer.BatchSize, data.Count), trainer.GradientAccumulation);
+        OpenBalancer();
         bool comparesData = data.PreprocessingDigest is not null || State.Checkpoints.Options is { Job: not null, Resume: true };
         State.Checkpoints.ExpectedOrder = comparesData ? () => SampleOrder.Of(data, data.Count, trainer.Seed, trainer.Shuffle) : null;
         if (!State.IsNew) return;
@@ -62,6 +61,10 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
 
     public override void CheckAgreement(params (string What, object? Value)[] settings)
     {
+        // Only now, because it depends on the checkpoint that the fit resumes from.
+        int assumed = trainer.BatchSize;
+        trainer.ChooseBatchSize(data);
+        if (trainer.BatchSize != assumed) OpenBalancer();
         count = TrainingAgreement.CountsOfRanks(strategy, data).Sum();
         TrainingAgreement.Check(
             strategy, data,
@@ -152,6 +155,12 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     {
         if (State.SharedWork is { } work) work.Rewind(cause);
         else if (cause is SkeinException) RewindUnsharedSteps(fit);
+    }
+
+    private void OpenBalancer()
+    {
+        if (FindObstacleToBalance() is { } obstacle) balancer.RuleOut(obstacle);
+        else balancer.Open(Math.Min(trainer.BatchSize, data.Count), trainer.GradientAccumulation);
     }
 
     private long? FindStepLimit(int epochs)
