@@ -26,6 +26,7 @@
     - href: tasks/tuning.md
 - name: Your own model
   items:
+    - href: own-model/distributed-loop.md
     - href: own-model/data.md
     - href: own-model/loops.md
     - href: own-model/workloads.md

@@ -27,6 +27,8 @@ return await new RootCommand("Benchmarks of whole processes")
     DataParallelBenchmark.Command(),
     DataParallelWorker.Command(),
     PlainLoopBenchmark.Command(),
+    DistributedLoopBenchmark.Command(),
+    DistributedLoopBenchmark.WorkerCommand(),
     StartupBenchmark.Command(),
     LossCurve.Command(),
     QualityBenchmark.Command(),

@@ -1,47 +1,43 @@
-// A loop of one's own over a module of one's own. Four lines make it distributed, marked 1 to 4; the rest is TorchSharp.
+// A custom training loop over a custom module. The marked lines distribute it; the rest is TorchSharp. The options of skein launch choose
+// the number of ranks, sharding, checkpoints and elasticity.
 using Skein.Training;
 using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
-random.manual_seed(1);                                                            // the same numbers on every rank
+random.manual_seed(1);                                                            // the same data on every rank
 using Tensor points = (rand(1024, 2) * 2) - 1;
-using Tensor labels = points.square().sum(1).lt(0.6).to(float32);                 // inside of a circle or not
+using Tensor labels = points.square().sum(1).lt(0.6).to(float32);                 // inside a circle or not
+using var loader = utils.data.DataLoader(utils.data.TensorDataset(points, labels), 64, shuffle: true);
 using var model = new Circle();
-using var optimizer = optim.Adam(model.parameters(), 0.01);
-await using var strategy = await Strategy.JoinAsync(group => new DataParallel(group), model, optimizer);   // 1: one model on all ranks
+using var optimizer = optim.Adam(model.parameters(), 0.03);
+var scheduler = optim.lr_scheduler.CosineAnnealingLR(optimizer, 20);
 
-using var shuffling = new Generator(1);                                           // the same order on every rank, whatever else is drawn
-for (int epoch = 0; epoch < 20; epoch++)
+using var loop = new DistributedLoop(model, optimizer, scheduler);                // 1: joins the launcher's job
+foreach (int epoch in loop.Epochs(20))                                            // 2: resumes where the job stopped
 {
-    using Tensor order = randperm(1024, generator: shuffling);
-    for (int i = 0; i < 1024; i += 64)
+    foreach (IList<Tensor> batch in loop.Batches(loader))                         // 3: loads this rank's part of each batch
     {
         using DisposeScope scope = NewDisposeScope();
-        Tensor mine = strategy.PartOf(order[i..(i + 64)]);                        // 2: the ranks share each batch out
-        optimizer.zero_grad();
-        Loss(model.call(points[mine]), labels[mine]).backward();
-        strategy.Step(optimizer, weight: mine.numel());                           // 3: the optimizer's step, by the gradient of all ranks
+        loop.Step(Loss(model.call(batch[0]), batch[1]));                          // 4: backward, exchange and update
     }
+
+    scheduler.step();
 }
 
-strategy.Complete();                                                              // 4: every rank has the final model
-
 model.eval();
-double[][] sums;                                                                  // of each rank's samples
+double loss, accuracy;
 using (no_grad())
 using (NewDisposeScope())
 {
-    Tensor output = model.call(strategy.PartOf(points)), expected = strategy.PartOf(labels);
-    sums = strategy.Gather([Loss(output, expected).ToDouble(), output.gt(0).eq(expected.to(@bool)).sum().ToDouble()]);
+    Tensor output = model.call(points);
+    loss = Loss(output, labels).ToDouble();
+    accuracy = output.gt(0).eq(labels.to(@bool)).to(float32).mean().ToDouble();
 }
 
-double loss = sums.Sum(rank => rank[0]) / 1024, accuracy = sums.Sum(rank => rank[1]) / 1024;
-if (strategy.IsMain) Console.WriteLine($"{strategy.WorldSize} ranks, loss {loss:0.0000}, accuracy {accuracy:0.000}");
+if (loop.IsMain) Console.WriteLine($"{loop.WorldSize} ranks, loss {loss:0.0000}, accuracy {accuracy:0.000}");   // 5: one rank prints
 
-// The sum over samples, so that ranks with unequally many count as they should.
-static Tensor Loss(Tensor output, Tensor labels) =>
-    nn.functional.binary_cross_entropy_with_logits(output, labels, reduction: nn.Reduction.Sum);
+static Tensor Loss(Tensor output, Tensor labels) => nn.functional.binary_cross_entropy_with_logits(output, labels);
 
 internal sealed class Circle : nn.Module<Tensor, Tensor>
 {

@@ -9,6 +9,12 @@ if (args is ["plain", string program, string mode])
     return 0;
 }
 
+if (args is ["loop", string loopMode, string folder])
+{
+    LoopProgram.Run(loopMode, folder);
+    return 0;
+}
+
 try
 {
     if (args is ["elastic" or "remember", string kind, string directory])

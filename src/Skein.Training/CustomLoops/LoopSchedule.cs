@@ -29,7 +29,7 @@ internal sealed class LoopSchedule
     {
         this.optimizer = optimizer;
         hasScheduler = scheduler is not null;
-        settings = [.. Hyperparameters.List(optimizer), new(() => firstRate, value => firstRate = value)];
+        settings = [.. GroupSettings.List(optimizer), new(() => firstRate, value => firstRate = value)];
         if (scheduler is not null) AddFields(scheduler, []);
         foreach (Parameter parameter in parameters)
         {

@@ -33,7 +33,7 @@ internal sealed class OptimizerSettings : IAsyncDisposable
     /// <returns>Whether a learning rate of this rank was different.</returns>
     public bool Synchronize()
     {
-        Setting[] settings = [.. Hyperparameters.List(optimizer)];
+        Setting[] settings = [.. GroupSettings.List(optimizer)];
         double[] values = Array.ConvertAll(settings, static setting => setting.Read());
         double[] rates = ReadRates();
         group.Broadcast<double>(values, leader);

@@ -5,7 +5,7 @@ using static TorchSharp.torch;
 namespace Skein.Training.Optimizers;
 
 /// <summary>Lists the numbers of an optimizer that a scheduler may change.</summary>
-internal static class Hyperparameters
+internal static class GroupSettings
 {
     /// <summary>Returns each group's learning rate and its other options, such as the momentum. An option that is not set is NaN.</summary>
     public static IEnumerable<Setting> List(optim.Optimizer optimizer)

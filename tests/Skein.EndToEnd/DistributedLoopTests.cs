@@ -1,0 +1,81 @@
+using System.Text.Json;
+
+namespace Skein.EndToEnd;
+
+/// <summary>One program with a <c>DistributedLoop</c> follows the options and signals of <c>skein launch</c>.</summary>
+[Trait("Part", "faults")]
+public sealed class DistributedLoopTests : IDisposable
+{
+    private readonly string directory = Directory.CreateTempSubdirectory("skein-distributed-loop-").FullName;
+
+    public void Dispose() => Directory.Delete(directory, recursive: true);
+
+    [Theory]
+    [InlineData(SkeinProcess.Interrupt, 130, "sharded")]
+    [InlineData(SkeinProcess.Terminate, 75, "ddp")]
+    [Trait("Platform", "Unix")]
+    [Trait("Duration", "Long")]
+    [Trait("Workers", "Cold")]
+    public async Task A_stopped_loop_saves_and_resumes_within_its_epoch_to_the_same_bits(int signal, int exitCode, string strategy)
+    {
+        string run = Path.Combine(directory, "run");
+        string[] saving = ["--strategy", strategy, "--run-dir", run, "--checkpoint-every", "1000"];
+        await using (SkeinProcess job = SkeinProcess.Start(Launch(saving, "wait")))
+        {
+            await job.WaitForLinesAsync(2, static line => line.Contains("waiting", StringComparison.Ordinal));
+            job.Signal(signal);
+            Assert.Equal(exitCode, await job.ExitAsync());
+            Assert.Single(job.Errors, static line => line.Contains("is saved: continue with --resume", StringComparison.Ordinal));
+            Assert.DoesNotContain(job.Errors, static line => line.Contains("Exception", StringComparison.Ordinal));
+        }
+
+        var resumed = await SkeinProcess.RunAsync(Launch([.. saving, "--resume"], "run"));
+        var whole = await SkeinProcess.RunAsync(Launch(["--strategy", strategy], "run"));
+
+        Assert.Equal((0, 0), (resumed.ExitCode, whole.ExitCode));
+        Assert.Equal(ReadValues(whole.Output, "result"), ReadValues(resumed.Output, "result"));
+        Assert.Contains("resumed from", Assert.Single(resumed.Errors));
+        Assert.Single(ReadValues(whole.Output, "common"));
+        Assert.Equal(2, ReadValues(whole.Output, "noise").Length);
+        using var summary = JsonDocument.Parse(await File.ReadAllTextAsync(Path.Combine(run, "summary.json")));
+        Assert.Equal(3 * 45, summary.RootElement.GetProperty("steps").GetInt32());
+        Assert.Equal(strategy, summary.RootElement.GetProperty("strategy").GetString());
+    }
+
+    [Theory]
+    [InlineData("ddp")]
+    [InlineData("sharded")]
+    [Trait("Workers", "Cold")]
+    [Trait("Duration", "Long")]
+    public async Task A_worker_that_is_killed_in_an_evaluation_changes_no_bit(string strategy)
+    {
+        var disturbed = await SkeinProcess.RunAsync(Launch(["--strategy", strategy, "--elastic", "2:2"], "die"));
+        var whole = await SkeinProcess.RunAsync(Launch(["--strategy", strategy], "run"));
+
+        Assert.Equal((0, 0), (disturbed.ExitCode, whole.ExitCode));
+        Assert.Equal(ReadValues(whole.Output, "result"), ReadValues(disturbed.Output, "result"));
+        Assert.Contains(disturbed.Errors, static line => line.EndsWith("continues on 2 ranks from step 90", StringComparison.Ordinal));
+    }
+
+    [Theory]
+    [InlineData("--strategy local-sgd cannot serve a DistributedLoop", "--strategy", "local-sgd")]
+    [InlineData("--zero needs --strategy sharded", "--zero", "2")]
+    [InlineData("--compression", "--strategy", "sharded", "--compression", "fp16")]
+    [InlineData("--zero", "--strategy", "sharded", "--zero", "4")]
+    public async Task A_strategy_that_the_loop_cannot_follow_is_refused_before_the_start(string message, params string[] options)
+    {
+        var (code, _, errors) = await SkeinProcess.RunAsync(Launch(options, "run"));
+
+        Assert.Equal(2, code);
+        Assert.Contains(message, Assert.Single(errors));
+    }
+
+    private static string[] ReadValues(string[] output, string name) =>
+        [.. output.SelectMany(line => line.Split($"{name} ").Skip(1)).Select(static rest => rest.Split(' ')[0]).Distinct()];
+
+    private string[] Launch(string[] options, string mode) =>
+    [
+        "launch", "-n", "2", .. options, "--", "dotnet", Path.Combine(AppContext.BaseDirectory, "Skein.TrainingWorker.dll"), "loop", mode,
+        directory,
+    ];
+}

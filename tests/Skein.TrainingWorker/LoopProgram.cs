@@ -1,0 +1,49 @@
+using System.Diagnostics;
+using Skein.Training;
+using Skein.Training.Checkpointing;
+using static TorchSharp.torch;
+
+namespace Skein.TrainingWorker;
+
+/// <summary>A synchronous program with a <see cref="DistributedLoop"/>, which takes all its settings from the launcher.</summary>
+internal static class LoopProgram
+{
+    /// <param name="mode">"run"; "wait" to slow down until a signal comes; or "die" to kill rank 1 once, in an evaluation.</param>
+    /// <param name="directory">Receives the model.</param>
+    public static void Run(string mode, string directory)
+    {
+        random.manual_seed(1);
+        Tensor x = randn(400, 4), y = x.square().sum(1, keepdim: true);
+        using var loader = utils.data.DataLoader(utils.data.TensorDataset(x, y), 9, shuffle: true);
+        using var model = nn.Sequential(nn.Linear(4, 8), nn.Dropout(0.1), nn.Tanh(), nn.Linear(8, 1));
+        using var optimizer = optim.AdamW(model.parameters(), 0.02);
+        var scheduler = optim.lr_scheduler.ExponentialLR(optimizer, 0.99);
+        using var loop = new DistributedLoop(model, optimizer, scheduler);
+        string died = Path.Combine(directory, "died"), path = Path.Combine(directory, "model.bin");
+        foreach (int epoch in loop.Epochs(3))
+        {
+            float common = rand(1).item<float>();
+            foreach ((int index, IList<Tensor> batch) in loop.Batches(loader).Index())
+            {
+                using var scope = NewDisposeScope();
+                if ((epoch, index) == (0, 0)) Console.WriteLine($"common {common} noise {rand(1).item<float>()}");
+                if (mode == "wait" && (epoch, index) == (1, 3)) Console.WriteLine("waiting");
+                if (mode == "wait" && epoch > 0 && index >= 3) Task.Delay(100).Wait();
+                loop.Step(nn.functional.mse_loss(model.call(batch[0]), batch[1]));
+                scheduler.step();
+            }
+
+            if (mode == "die" && epoch == 1 && loop.Rank == 1 && !File.Exists(died))
+            {
+                File.WriteAllText(died, "");
+                Process.GetCurrentProcess().Kill();
+            }
+
+            loop.Mean(model.call(x).mean().item<float>());
+        }
+
+        loop.Save(path);
+        using var saved = nn.Sequential(nn.Linear(4, 8), nn.Dropout(0.1), nn.Tanh(), nn.Linear(8, 1));
+        if (loop.IsMain) Console.WriteLine($"result {ParameterChecksum.Of(saved.load(path))}");
+    }
+}
