@@ -15,6 +15,7 @@
 extern "C" {
 void simulatedBeforeAccess(void (*hook)(int device));
 void simulatedCountWait(int device);
+void simulatedSetDevice(int device);
 void simulatedKeepFreed(bool keeps);
 long simulatedCount(int device, int counter);
 }
@@ -100,7 +101,13 @@ void simulatedBlockQuery() {
 }
 }
 
-cudaError_t cudaSetDevice(int device) { return device < 0 || device >= MostDevices ? cudaErrorInvalidDevice : Return(&current, device); }
+cudaError_t cudaSetDevice(int device) {
+  if (device < 0 || device >= MostDevices) return cudaErrorInvalidDevice;
+  // LibTorch's current device is the runtime's.
+  simulatedSetDevice(device);
+  return Return(&current, device);
+}
+
 cudaError_t cudaGetDevice(int* device) { return Return(device, current); }
 cudaError_t cudaGetLastError() { return cudaSuccess; }
 const char* cudaGetErrorString(cudaError_t) { return "error of the simulated runtime"; }

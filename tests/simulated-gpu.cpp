@@ -355,5 +355,6 @@ void simulatedKeepFreed(bool keeps) { keepsFreed = keeps; }
 // count the runtime's own waits.
 void* simulatedHostAddress(const void* address) { return HostAddress(address); }
 void simulatedBeforeAccess(void (*hook)(int device)) { beforeAccess = hook; }
+void simulatedSetDevice(int device) { currentDevice = device; }
 void simulatedCountWait(int device) { Count(Waits, device, "runtime"); }
 }

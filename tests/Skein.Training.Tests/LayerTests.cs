@@ -20,7 +20,8 @@ public sealed class LayerTests
         "Callbacks Checkpointing Planning",
         "Recording",
         "Loop+.",
-        "Checks Elastic Shrinking");
+        "Checks Elastic Shrinking",
+        "CustomLoops");
 
     [Fact]
     [Trait("Tier", "Full")]

@@ -1,6 +1,7 @@
 using System.Diagnostics;
 using Skein.Training;
 using Skein.Training.Checkpointing;
+using TorchSharp;
 using static TorchSharp.torch;
 
 namespace Skein.TrainingWorker;
@@ -45,5 +46,26 @@ internal static class LoopProgram
         loop.Save(path);
         using var saved = nn.Sequential(nn.Linear(4, 8), nn.Dropout(0.1), nn.Tanh(), nn.Linear(8, 1));
         if (loop.IsMain) Console.WriteLine($"result {ParameterChecksum.Of(saved.load(path))}");
+    }
+
+    /// <summary>Trains like a program that knows only one GPU, and prints where its tensors were, and its losses.</summary>
+    public static void RunOn(Device device)
+    {
+        random.manual_seed(1);
+        Tensor x = randn(40, 4), y = x.square().sum(1, keepdim: true);
+        using var loader = utils.data.DataLoader(utils.data.TensorDataset(x, y), 13, shuffle: true, device: device);
+        using var model = nn.Sequential(nn.Linear(4, 8, hasBias: false), nn.BatchNorm1d(8), nn.Tanh(), nn.Linear(8, 1)).to(device);
+        using var optimizer = optim.AdamW(model.parameters(), 0.02);
+        using var loop = new DistributedLoop(model, optimizer);
+        foreach (int epoch in loop.Epochs(2))
+        {
+            foreach (IList<Tensor> batch in loop.Batches(loader))
+            {
+                using var scope = NewDisposeScope();
+                Tensor targets = batch[1] + ones(1).to(device);
+                float loss = loop.Step(nn.functional.mse_loss(model.call(batch[0]), targets), maxNorm: 1);
+                Console.WriteLine(loop.IsMain ? $"loss {loss}" : $"rank {loop.Rank} uses {targets.device}");
+            }
+        }
     }
 }

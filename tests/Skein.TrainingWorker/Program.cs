@@ -9,6 +9,12 @@ if (args is ["plain", string program, string mode])
     return 0;
 }
 
+if (args is ["loop-on", string device])
+{
+    LoopProgram.RunOn(TorchSharp.torch.device(device));
+    return 0;
+}
+
 if (args is ["loop", string loopMode, string folder])
 {
     LoopProgram.Run(loopMode, folder);

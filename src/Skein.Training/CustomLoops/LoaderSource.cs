@@ -17,6 +17,7 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
     private LoaderOrder order;
     private IEnumerator<TBatch>? reading;
     private bool isCompared;
+    private long fingerprint;
     private int batch;
 
     public override bool MoveTo(LoopLevel level)
@@ -31,7 +32,7 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
         if (index != batch + 1 || !level.HasIterated) sampler.GoTo(new() { Epoch = sampler.Epoch, Step = index, Samples = level.Samples });
         batch = index;
         level.Length = sampler.BatchesPerEpoch;
-        level.TotalSamples = sampler.Length;
+        level.Fingerprint = fingerprint;
         return level.Samples < sampler.Length && batch < sampler.BatchesPerEpoch;
     }
 
@@ -78,13 +79,14 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
         // The ranks may change during the pass, so it has the global batches.
         var created = new DistributedSampler(count, loader.batch_size, rank: 0, worldSize: 1, seed, order.Shuffles, loader.drop_last);
         created.SetEpoch(Job.Position.TrainedPasses);
+        long[] layout = [count, order.Shuffles ? 1 : 0, seed, .. order.Indices ?? []];
+        fingerprint = (long)Fingerprint.Of(MemoryMarshal.AsBytes(layout.AsSpan()));
         return created;
     }
 
     private void CompareRanks()
     {
-        long[] layout = [sampler!.Length, loader.batch_size, order.Shuffles ? 1 : 0, order.Seed ?? 0, .. order.Indices ?? []];
-        uint checksum = (uint)Fingerprint.Of(MemoryMarshal.AsBytes(layout.AsSpan()));
-        Batches.CompareLoaders(loader.dataset, checksum, $"{sampler.Length} samples in batches of {loader.batch_size}");
+        uint checksum = (uint)(fingerprint + (2L * loader.batch_size) + (loader.drop_last ? 1 : 0));
+        Batches.CompareLoaders(loader.dataset, checksum, $"{sampler!.Length} samples in batches of {loader.batch_size}");
     }
 }

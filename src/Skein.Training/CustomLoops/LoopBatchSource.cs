@@ -27,7 +27,7 @@ internal abstract class LoopBatchSource<TBatch>(LoopBatches batches) : LoopSourc
     public sealed override void Complete(LoopLevel level)
     {
         bool combinesBatches = batches.Results.Calls > callsBefore;
-        bool isEvaluation = !level.HasTrained && level.HasIterated;
+        bool isEvaluation = !level.HasTrained && level.HasIterated && level.Index != LoopPosition.Left;
         batches.Results.EndPass(localSamples, hadDummy && isEvaluation && !combinesBatches, isEvaluation && !combinesBatches);
     }
 

@@ -22,8 +22,12 @@ internal sealed class LoopBatches(LoopJob job, LoopMeetings meetings, LoopRecove
     public IEnumerable<TBatch> Enumerate<TSample, TBatch>(DataLoader<TSample, TBatch> loader) =>
         iterations.Run(LoopKind.Batches, () => new LoaderSource<TSample, TBatch>(this, loader));
 
-    public IEnumerable<TBatch> Enumerate<TBatch>(IEnumerable<TBatch> source, int dimension) =>
-        iterations.Run(LoopKind.Batches, () => new SequenceSource<TBatch>(this, source, dimension));
+    public IEnumerable<TBatch> Enumerate<TBatch>(IEnumerable<TBatch> source, int dimension)
+    {
+        // A training function may take its loader as a plain sequence.
+        if (source is DataLoader<TBatch, TBatch> loader && dimension == 0) return Enumerate(loader);
+        return iterations.Run(LoopKind.Batches, () => new SequenceSource<TBatch>(this, source, dimension));
+    }
 
     /// <inheritdoc cref="DistributedLoop.Batch"/>
     public TBatch Draw<TBatch>(Func<TBatch> draw, int dimension)
@@ -71,7 +75,7 @@ internal sealed class LoopBatches(LoopJob job, LoopMeetings meetings, LoopRecove
         if (job.Fit.Group.WorldSize == 1 || Compare(BatchParts.ComputeChecksum(batch), 0).HasSameBatches) return;
         job.Fail(new InvalidOperationException(
             "the ranks have different batches, so their parts would repeat some samples and miss others: call manual_seed before creating "
-            + "the data, give any System.Random a seed, and draw inside the function that Batch gets"));
+            + "the data, give any System.Random a seed, pass a DataLoader itself to Batches, and draw inside the function that Batch gets"));
     }
 
     /// <summary>Ends the job if the ranks' loaders differ, and warns if their first samples do. Collective.</summary>
@@ -92,7 +96,7 @@ internal sealed class LoopBatches(LoopJob job, LoopMeetings meetings, LoopRecove
             + "call manual_seed before creating or splitting the data, and give any System.Random a seed");
     }
 
-    private uint ReadFirstSample<TSample>(utils.data.Dataset<TSample> dataset)
+    private static uint ReadFirstSample<TSample>(utils.data.Dataset<TSample> dataset)
     {
         using IDisposable generator = DeviceGenerator.Preserve();
         using DisposeScope scope = NewDisposeScope();

@@ -101,6 +101,9 @@ internal sealed class LoopFit : IFit
     /// <summary>Attaches the models, restores the surviving state or a checkpoint, and begins to seek its position. Collective.</summary>
     public void Attach()
     {
+        // The program may be inside a dispose scope, which must not free the strategies' tensors.
+        using TorchSharp.DisposeScope scope = NewDisposeScope();
+        using var detaching = new Core.OnDispose(() => scope.Detach(scope.DisposablesView));
         core = CreateTrainerState();
         job.Models.Attach(core, () => createStrategy(Group), job.Handle);
         storage = core.Checkpoints.Open();

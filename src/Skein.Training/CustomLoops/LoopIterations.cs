@@ -15,14 +15,18 @@ internal sealed class LoopIterations(LoopJob job, LoopMeetings meetings, LoopRec
     {
         recovery.Prepare();
         LoopLevel level = position.Open(kind);
+        if (!job.IsRecovering && position.IsTrained(level))
+        {
+            level.HasTrained = true;
+            Close(level);
+            yield break;
+        }
+
+        if (!job.IsRecovering && position.LeadsToTarget(level)) position.MoveToTarget(level);
+        using LoopSource<T> source = createSource();
         bool isComplete = false;
         try
         {
-            level.HasTrained = !job.IsRecovering && position.IsTrained(level);
-            isComplete = level.HasTrained;
-            if (isComplete) yield break;
-            if (!job.IsRecovering && position.LeadsToTarget(level)) position.MoveToTarget(level);
-            using LoopSource<T> source = createSource();
             while (PassBoundary(level, source))
             {
                 if (Read(level, source, out T item)) yield return item;
@@ -30,11 +34,11 @@ internal sealed class LoopIterations(LoopJob job, LoopMeetings meetings, LoopRec
             }
 
             isComplete = true;
-            source.Complete(level);
         }
         finally
         {
             if (!isComplete && !job.HasEnded && !LoopJob.IsExceptionInFlight) Leave(level);
+            source.Complete(level);
             Close(level);
         }
     }

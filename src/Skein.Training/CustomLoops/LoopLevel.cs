@@ -29,8 +29,8 @@ internal sealed class LoopLevel(LoopLevel? parent, LoopKind kind)
     /// <summary>The samples of the earlier iterations, on all ranks.</summary>
     public long Samples { get; set; }
 
-    /// <summary>The samples of the whole loop; 0 if that is unknown.</summary>
-    public long TotalSamples { get; set; }
+    /// <summary>A checksum of whatever decides the loop's batches, which shows whether a resume continues the same pass.</summary>
+    public long Fingerprint { get; set; }
 
     /// <summary>The expected number of iterations; null if that is unknown.</summary>
     public long? Length { get; set; }

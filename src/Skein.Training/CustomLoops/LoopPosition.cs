@@ -35,8 +35,8 @@ internal sealed class LoopPosition
     /// <summary>Whether the saved place is in the program's first loop itself, so that no code runs on the way there.</summary>
     public bool IsTargetFirst => target is [{ Ordinal: 0 }];
 
-    /// <summary>The samples that the loop of the saved place had; 0 if that is unknown.</summary>
-    public long TargetTotalSamples => target![^1].TotalSamples;
+    /// <summary>The <see cref="LoopLevel.Fingerprint"/> that the loop of the saved place had.</summary>
+    public long TargetFingerprint => target![^1].Fingerprint;
 
     /// <summary>The batch of the innermost iteration that has one.</summary>
     public LoopShare? Share
@@ -88,7 +88,7 @@ internal sealed class LoopPosition
         {
             if (level.Parent is not { } parent) return;
             Append(parent);
-            numbers.AddRange(level.Ordinal, level.Index, level.Samples, level.TotalSamples, level.HasTrained ? 1 : 0);
+            numbers.AddRange(level.Ordinal, level.Index, level.Samples, level.Fingerprint, level.HasTrained ? 1 : 0);
             numbers.Add(parent.TrainedLoops.Count);
             foreach (int ordinal in parent.TrainedLoops) numbers.Add(ordinal);
         }
@@ -106,9 +106,9 @@ internal sealed class LoopPosition
 
         var levels = new List<SavedLevel>();
         ReadOnlySpan<long> rest = numbers[4..];
-        while (rest is [long ordinal, long index, long samples, long total, long hasTrained, long earlier, .. var after])
+        while (rest is [long ordinal, long index, long samples, long fingerprint, long hasTrained, long earlier, .. var after])
         {
-            levels.Add(new((int)ordinal, index, samples, total, hasTrained != 0, after[..(int)earlier].ToArray()));
+            levels.Add(new((int)ordinal, index, samples, fingerprint, hasTrained != 0, after[..(int)earlier].ToArray()));
             rest = after[(int)earlier..];
         }
 
@@ -162,5 +162,5 @@ internal sealed class LoopPosition
 
     private long HashOf(LoopLevel level, long index) => level.Parent is { } parent ? Mix(Mix(HashOf(parent), level.Ordinal), index) : Seed;
 
-    private sealed record SavedLevel(int Ordinal, long Index, long Samples, long TotalSamples, bool HasTrained, long[] TrainedBefore);
+    private sealed record SavedLevel(int Ordinal, long Index, long Samples, long Fingerprint, bool HasTrained, long[] TrainedBefore);
 }

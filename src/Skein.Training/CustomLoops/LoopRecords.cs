@@ -1,5 +1,4 @@
 using Skein.Training.Recording;
-using Skein.Training.Telemetry;
 
 namespace Skein.Training;
 

@@ -75,10 +75,11 @@ internal sealed class LoopRecovery(LoopJob job, LoopMeetings meetings)
 
         if (!position.LeadsToTarget(level)) return true;
         if (hasNext && !position.HoldsTarget(level)) return false;
-        long saved = position.TargetTotalSamples;
-        if (position.HoldsTarget(level) && saved != level.TotalSamples && level.Index is > 0 and < LoopPosition.Left)
+        bool isWithinPass = position.HoldsTarget(level) && level.Index is > 0 and < LoopPosition.Left;
+        if (isWithinPass && position.TargetFingerprint != level.Fingerprint)
         {
-            job.Warn($"the data has changed from {saved} to {level.TotalSamples} samples: this pass may repeat some and skip others");
+            job.Warn("the data or its order differs from that of the saved pass, so the rest of it may repeat some samples and miss "
+                + "others: keep the data, and shuffle with a DataLoader or with torch's own generator");
         }
 
         Arrive(takesTick: true);

@@ -9,7 +9,7 @@ internal abstract class LoopSource<T> : IDisposable
     /// <summary>Reads that iteration's item, which is valid until the next move. Returns false if this rank skips it.</summary>
     public abstract bool TryRead(LoopLevel level, out T item);
 
-    /// <summary>Called after the last iteration.</summary>
+    /// <summary>Called when the loop has ended, or the program has left it.</summary>
     public virtual void Complete(LoopLevel level) { }
 
     public virtual void Dispose() { }

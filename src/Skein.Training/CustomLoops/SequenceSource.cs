@@ -32,6 +32,7 @@ internal sealed class SequenceSource<TBatch>(LoopBatches batches, IEnumerable<TB
         {
             Job.Position.SeedCommonAt(++current);
             hasCurrent = reading.MoveNext();
+            if (hasCurrent && current == 0 && Job.Fit.KeepsState) level.Fingerprint = BatchParts.ComputeChecksum(reading.Current);
         }
 
         if (source.TryGetNonEnumeratedCount(out int count)) level.Length = count;

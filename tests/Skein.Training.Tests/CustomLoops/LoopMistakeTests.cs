@@ -119,6 +119,24 @@ public sealed class LoopMistakeTests : IDisposable
     }
 
     [Fact]
+    public async Task A_resume_names_a_reader_that_has_another_order()
+    {
+        kit.Checkpoints = kit.SaveEvery(2, resumes: true);
+        await kit.RunAsync(1, options => Train(options, Features.split(5)[..3]));
+        await kit.RunAsync(1, options => Train(options, Features.flip(0).split(5)));
+
+        Assert.Contains("differs from that of the saved pass", Assert.Single(kit.Warnings));
+
+        static int Train(DistributedLoopOptions options, Tensor[] batches)
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), null, options);
+            foreach (Tensor batch in loop.Batches(batches)) loop.Step(model.call(batch).mean());
+            return 0;
+        }
+    }
+
+    [Fact]
     public void A_strategy_whose_ranks_have_different_weights_is_refused_by_name()
     {
         using Sequential model = CreateModel();
