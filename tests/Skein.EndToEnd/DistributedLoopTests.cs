@@ -34,7 +34,7 @@ public sealed class DistributedLoopTests : IDisposable
 
         Assert.Equal((0, 0), (resumed.ExitCode, whole.ExitCode));
         Assert.Equal(ReadValues(whole.Output, "result"), ReadValues(resumed.Output, "result"));
-        Assert.Contains("resumed from", Assert.Single(resumed.Errors));
+        Assert.Contains("resumed from", Assert.Single(resumed.Errors, static line => !line.Contains("note:", StringComparison.Ordinal)));
         Assert.Single(ReadValues(whole.Output, "common"));
         Assert.Equal(2, ReadValues(whole.Output, "noise").Length);
         using var summary = JsonDocument.Parse(await File.ReadAllTextAsync(Path.Combine(run, "summary.json")));

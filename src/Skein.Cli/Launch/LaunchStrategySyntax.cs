@@ -14,6 +14,8 @@ internal static class LaunchStrategySyntax
     private static readonly Option<string?> Strategy = NewOption.Text(
         "--strategy", "S", "Strategy of the program's DistributedLoop: ddp or sharded [default: ddp]");
 
+    private static readonly string[] Served = [DataParallelTraining.Ddp, MeshTraining.Sharded];
+
     private static readonly string[] Settings =
         ["--zero", "--offload-optimizer", "--bucket-mib", "--compression-warmup", "--compression-clip", "--backend"];
 
@@ -36,7 +38,7 @@ internal static class LaunchStrategySyntax
 
         JobSpec spec = SelectOptions(JobFlags.Read(parsed));
         StrategyKind kind = ChooseKind(parsed.GetValue(Strategy) ?? DataParallelTraining.Ddp, ranks);
-        StrategyTable.Check(spec, kind);
+        CheckAccepted(spec, kind);
         StrategyTable.ReportUnused(spec, kind);
         Dictionary<string, string> variables = [];
         if (spec.Backend is { } backend) variables[BackendSettings.Variable] = backend;
@@ -58,7 +60,8 @@ internal static class LaunchStrategySyntax
 
     private static StrategyKind ChooseKind(string name, int ranks)
     {
-        StrategyKind kind = StrategyTable.Find(name);
+        bool isKnown = StrategyTable.IsFederated(name) || StrategyTable.All.Any(strategy => strategy.Name == name);
+        StrategyKind kind = StrategyTable.Find(isKnown ? name : Usage.OneOf(Strategy.Name, name, Served));
         if (kind.Flag == Strategies.Single && ranks > 1)
         {
             throw new UsageException($"--strategy is {name}, but there are {ranks} ranks: use ddp or sharded, or -n 1");
@@ -68,6 +71,20 @@ internal static class LaunchStrategySyntax
         throw new UsageException(
             $"--strategy {name} cannot serve a DistributedLoop, whose ranks run the model themselves and have the same weights after every "
             + "step: use ddp, with --compression on a slow network, or sharded");
+    }
+
+    // The table's own refusals would advise strategies that no loop can use.
+    private static void CheckAccepted(JobSpec spec, StrategyKind kind)
+    {
+        foreach (JobOption option in Settings.Append(Compression).Select(JobOption.Get))
+        {
+            bool isUnused = spec.Has(option) && !kind.Accepts(option.Name) && option.TextIn(spec) != option.Declared.Neutral;
+            if (!isUnused) continue;
+            string suitable = Served.First(name => StrategyTable.Find(name).Accepts(option.Name));
+            throw new UsageException($"{option.Name} needs --strategy {suitable}");
+        }
+
+        StrategyTable.Check(spec, kind);
     }
 
     private static LaunchedStrategy Describe(JobSpec spec, StrategyKind kind)

@@ -1,3 +1,4 @@
+using System.Linq.Expressions;
 using Skein.Training.Checkpointing;
 using static TorchSharp.torch;
 
@@ -21,6 +22,33 @@ public sealed class ExtraState
 
     /// <summary>The state that the trainer has just restored, for entries that are registered before the next step.</summary>
     internal TrainingState? Restored { get; set; }
+
+    /// <summary>Whether nothing is registered.</summary>
+    internal bool IsEmpty => entries.Count == 0;
+
+    /// <summary>Registers variables under their own names, as in <c>Register(() => bestLoss, () => patience)</c>.</summary>
+    /// <param name="variables">
+    /// Each names a local variable, a field or a property: a double, float, int, long or bool, or an array of those with a fixed length.
+    /// </param>
+    /// <exception cref="ArgumentException">A lambda does more than name such a variable, or two variables have the same name.</exception>
+    public void Register(params Expression<Func<object?>>[] variables)
+    {
+        ArgumentNullException.ThrowIfNull(variables);
+        ProgramVariable[] parsed = Array.ConvertAll(variables, ProgramVariable.Parse);
+        if (parsed.CountBy(static variable => variable.Name).FirstOrDefault(static name => name.Value > 1).Key is { } repeated)
+        {
+            throw new ArgumentException($"two variables are called '{repeated}': register one with a name instead", nameof(variables));
+        }
+
+        foreach (ProgramVariable variable in parsed)
+        {
+            Add(variable.Name, () =>
+            {
+                StateTensor state = StateTensor.Whole(Kind, tensor(variable.ReadNumbers()), variable.Name);
+                return [state with { Restored = () => variable.WriteNumbers(state.Value.data<double>().ToArray()) }];
+            });
+        }
+    }
 
     /// <summary>Registers a module's parameters and persistent buffers, which are restored in place.</summary>
     public void Register(string name, nn.Module module)

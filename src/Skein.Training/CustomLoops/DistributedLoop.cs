@@ -24,8 +24,8 @@ namespace Skein.Training;
 /// on, Ctrl-C and SIGTERM save one and throw <see cref="TrainingCanceledException"/>, which ends the process with 130 or 75 unless the
 /// program catches it.
 /// <para>
-/// Each iteration seeds LibTorch's generator from the program's <c>manual_seed</c> and the position. The ranks draw the same numbers in the
-/// body of <see cref="Epochs"/>, and different ones once they have a batch.
+/// Each iteration seeds LibTorch's generator from the program's <c>manual_seed</c> and the position. The ranks draw the same numbers until
+/// they have their parts of a batch, and then different ones.
 /// </para>
 /// <para>
 /// When an elastic job loses a rank, the rest of the iteration has no effect: <see cref="Step"/> changes nothing, metrics are NaN and
@@ -144,7 +144,7 @@ public sealed class DistributedLoop : IDisposable
     /// <param name="draw">Returns a tensor, an array or list of samples, or a tuple, list or dictionary of those.</param>
     /// <param name="dimension">The tensors' batch dimension.</param>
     /// <exception cref="ArgumentException">The batch has another type, or its tensors differ in their number of samples.</exception>
-    /// <exception cref="InvalidOperationException">The ranks have different batches.</exception>
+    /// <exception cref="InvalidDataException">The ranks have different batches.</exception>
     public TBatch Batch<TBatch>(Func<TBatch> draw, int dimension = 0)
     {
         ArgumentNullException.ThrowIfNull(draw);
@@ -204,7 +204,8 @@ public sealed class DistributedLoop : IDisposable
 
     /// <summary>
     /// Saves a whole model, even if it is sharded, in the format of <c>model.save</c>, or as safetensors if the path ends in
-    /// <c>.safetensors</c>. The main rank writes the file, and replaces an earlier one only once the new one is complete.
+    /// <c>.safetensors</c>. One rank writes the file, which replaces an earlier one only once it is complete. Call it on every rank or
+    /// on the main one; when it returns, the file exists on that rank's host.
     /// </summary>
     /// <param name="path">The file.</param>
     /// <param name="model">One of the loop's models; null for the first.</param>

@@ -57,7 +57,15 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
             loader.dataset, indices.Length, loader.collate_fn, indices, ChooseDevice(), loader.num_workers, drop_last: false,
             loader.DisposeBatch, disposeDataset: false);
         reading = part.GetEnumerator();
+        using Tensor? before = batch == 0 && loader.num_workers > 1 && Job.Fit.KeepsState ? random.get_rng_state() : null;
         reading.MoveNext();
+        using Tensor? after = before is null ? null : random.get_rng_state();
+        if (after is not null && !after.bytes.SequenceEqual(before!.bytes))
+        {
+            Job.Warn("the loader's threads draw from torch's generator in a varying order, so no run or resume can be repeated exactly: "
+                + "for that, use num_worker: 1");
+        }
+
         return reading.Current;
     }
 

@@ -24,7 +24,7 @@ internal abstract class LoopBatchSource<TBatch>(LoopBatches batches) : LoopSourc
         return !isSkipped;
     }
 
-    public sealed override void Complete(LoopLevel level)
+    public override void Complete(LoopLevel level)
     {
         bool combinesBatches = batches.Results.Calls > callsBefore;
         bool isEvaluation = !level.HasTrained && level.HasIterated && level.Index != LoopPosition.Left;

@@ -12,8 +12,8 @@ namespace Skein.Training;
 internal sealed class LoopBatches(LoopJob job, LoopMeetings meetings, LoopRecovery recovery, LoopIterations iterations, LoopResults results)
 {
     private readonly ConditionalWeakTable<object, StrongBox<uint>> firstSamples = [];
-    private long draws;
-    private uint firstDraw;
+    private int watchedDraws;
+    private long? restartedWith;
 
     public LoopJob Job => job;
 
@@ -40,8 +40,7 @@ internal sealed class LoopBatches(LoopJob job, LoopMeetings meetings, LoopRecove
         job.Position.SeedLocal(job.Fit.Group.Rank, number);
         // A checksum makes the host wait for a GPU, so the comparisons thin out.
         if (IsCompared(level.Index) && IsCompared(number - 1)) CompareBatch(batch);
-        if (++draws <= 2 && level.Kind == LoopKind.Steps && level.Depth == 1) WatchForRepetition(BatchParts.ComputeChecksum(batch));
-        else if (draws == 1) draws = 2;
+        if (watchedDraws < 2 && level is { Kind: LoopKind.Steps, Depth: 1 }) WatchForRepetition(BatchParts.ComputeChecksum(batch));
 
         (int start, LoopShare share) = Split(BatchParts.Count(batch, dimension));
         Begin(level, share);
@@ -73,9 +72,10 @@ internal sealed class LoopBatches(LoopJob job, LoopMeetings meetings, LoopRecove
     public void CompareBatch(object? batch)
     {
         if (job.Fit.Group.WorldSize == 1 || Compare(BatchParts.ComputeChecksum(batch), 0).HasSameBatches) return;
-        job.Fail(new InvalidOperationException(
+        // After this type of error, the supervisor saves the state.
+        job.Fail(new InvalidDataException(
             "the ranks have different batches, so their parts would repeat some samples and miss others: call manual_seed before creating "
-            + "the data, give any System.Random a seed, pass a DataLoader itself to Batches, and draw inside the function that Batch gets"));
+            + "the data, give any System.Random a seed, pass a DataLoader itself to Batches, and draw inside Batch's function"));
     }
 
     /// <summary>Ends the job if the ranks' loaders differ, and warns if their first samples do. Collective.</summary>
@@ -94,6 +94,18 @@ internal sealed class LoopBatches(LoopJob job, LoopMeetings meetings, LoopRecove
         if (hasSameSample) return;
         job.Warn("the ranks read different values for a loader's first sample, so the result depends on their number and a resume differs: "
             + "call manual_seed before creating or splitting the data, and give any System.Random a seed");
+    }
+
+    /// <summary>Warns if a process that continues a run draws the run's first batch again, and then another one.</summary>
+    /// <remarks>A generator of the program's own starts again with the process, and nothing else would show that.</remarks>
+    /// <param name="checksum">Of a drawn batch, or of the first batch of a pass.</param>
+    public void WatchForRepetition(long checksum)
+    {
+        if (++watchedDraws == 1 && job.Position.FirstDraw == checksum) restartedWith = checksum;
+        if (job.Position.FirstDraw == 0) job.Position.FirstDraw = checksum;
+        if (watchedDraws != 2 || restartedWith is not { } first || first == checksum) return;
+        job.Warn("the resumed program draws the run's first batches again: shuffle and draw with a DataLoader or torch's own generator, "
+            + "compute the batches from the step, or register their Generator or counter in ExtraState");
     }
 
     private static uint ReadFirstSample<TSample>(utils.data.Dataset<TSample> dataset)
@@ -118,16 +130,5 @@ internal sealed class LoopBatches(LoopJob job, LoopMeetings meetings, LoopRecove
             job.Handle(error);
             return (true, true);
         }
-    }
-
-    // A generator of the program's own starts again with the process, and nothing else would show that.
-    private void WatchForRepetition(uint checksum)
-    {
-        if (draws == 2 && job.Position.FirstDraw == 0 && checksum != firstDraw) job.Position.FirstDraw = firstDraw;
-        if (draws > 1) return;
-        firstDraw = checksum;
-        if (job.Fit.Steps == 0 || checksum != job.Position.FirstDraw) return;
-        job.Warn("the resumed program draws the run's first batches again: draw them with torch's own generator, compute them from the "
-            + "step, or register their Generator or counter in ExtraState");
     }
 }

@@ -10,6 +10,7 @@ namespace Skein.Training;
 internal sealed class LoopIterations(LoopJob job, LoopMeetings meetings, LoopRecovery recovery, LoopSteps steps)
 {
     private readonly LoopPosition position = job.Position;
+    private readonly ReplicaWatch replicas = new(job, meetings);
 
     public IEnumerable<T> Run<T>(LoopKind kind, Func<LoopSource<T>> createSource)
     {
@@ -83,8 +84,7 @@ internal sealed class LoopIterations(LoopJob job, LoopMeetings meetings, LoopRec
         StepClock? clock = job.Fit.State?.Clock;
         level.HasIterated = true;
         job.Fit.IsAtMark = false;
-        if (level.Kind == LoopKind.Epochs) position.SeedCommon(0);
-        else position.SeedLocal(job.Fit.Group.Rank, 0);
+        SeedGenerator(isLocal: level.Kind == LoopKind.Batches, key: 0);
         // The next step must not look stalled by the code between two loops.
         if (level.Index == 0 || level.Kind == LoopKind.Epochs) clock?.Take();
         clock?.Enter(StepPhase.Data);
@@ -99,6 +99,7 @@ internal sealed class LoopIterations(LoopJob job, LoopMeetings meetings, LoopRec
         LoopFit fit = job.Fit;
         bool isEdge = level.Index == 0 || !hasNext || level.Kind == LoopKind.Epochs;
         bool mayRest = fit.KeepsState && level.IsResumable && !position.IsSeeking;
+        bool compares = isEdge || replicas.IsDue(level);
         if (level.Kind == LoopKind.Epochs && level.Index != LoopPosition.Left) fit.Records?.BeginEpoch((int)level.Index);
         Announcement own;
         do
@@ -107,12 +108,14 @@ internal sealed class LoopIterations(LoopJob job, LoopMeetings meetings, LoopRec
             bool hasGradients = (hasWork || (mayRest && !steps.HasSteppedAll)) && job.Models.HaveGradients;
             if (mayRest && !hasGradients) fit.SetMark();
             // A rank that has skipped a step always comes here, and the others meet it in that step.
-            if (steps.HasSteppedAll && !isEdge && !hasWork) return;
-            own = new Announcement(hasNext ? Intent.Next : Intent.End, level.Depth) { HasGradients = hasGradients };
+            if (steps.HasSteppedAll && !compares && !hasWork) return;
+            uint checksum = compares ? replicas.ComputeChecksum() : 0;
+            own = new Announcement(hasNext ? Intent.Next : Intent.End, level.Depth, Value: checksum) { HasGradients = hasGradients };
         }
         while (!meetings.TryOnce(own) && meetings.Leaving is null);
 
         if (meetings.Leaving is not null || !meetings.AreAllPresent || position.IsSeeking) return;
+        replicas.Align(level, isEdge);
         if (!hasNext) EndTraining(level);
         if (!fit.KeepsState || AnyRankHasGradients()) return;
         if (mayRest) Rest(level, hasNext, isEdge);
@@ -217,9 +220,13 @@ internal sealed class LoopIterations(LoopJob job, LoopMeetings meetings, LoopRec
         job.Fit.IsAtMark = false;
         position.Close(level);
         if (!level.HasTrained) job.Fit.State?.Clock.Take();
-        long key = -1 - level.Ordinal;
-        bool isCommon = position.Current is { Kind: LoopKind.Program or LoopKind.Epochs, Share: null };
-        if (isCommon) position.SeedCommon(key);
-        else position.SeedLocal(job.Fit.Group.Rank, key);
+        SeedGenerator(isLocal: false, key: -1 - level.Ordinal);
+    }
+
+    // Until they have their parts of a batch, the ranks must act like one process, and so draw the same numbers.
+    private void SeedGenerator(bool isLocal, long key)
+    {
+        if (isLocal || position.Share is not null) position.SeedLocal(job.Fit.Group.Rank, key);
+        else position.SeedCommon(key);
     }
 }

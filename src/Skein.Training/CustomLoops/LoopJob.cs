@@ -17,7 +17,7 @@ namespace Skein.Training;
 internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
 {
     private readonly FitControl control = new();
-    private readonly HashSet<string> warned = [];
+    private readonly HashSet<string> written = [];
     private readonly ProcessGroupOptions place = options.Group ?? LauncherEnvironment.Read();
     private TaskCompletionSource<LoopFit> nextFit = new(TaskCreationOptions.RunContinuationsAsynchronously);
     private Supervisor? supervisor;
@@ -91,10 +91,10 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
     }
 
     /// <summary>Writes a warning on the main rank, once.</summary>
-    public void Warn(string message)
-    {
-        if (Fit.Group.Rank == 0 && warned.Add(message)) HostProcess.WriteLine($"warning: {message}");
-    }
+    public void Warn(string message) => WriteOnce($"warning: {message}");
+
+    /// <summary>Writes a note on the main rank, once.</summary>
+    public void Inform(string message) => WriteOnce($"note: {message}");
 
     /// <summary>Deals with the failure of a collective: an elastic job survives a lost rank, and anything else ends the job.</summary>
     public void Handle(SkeinException error)
@@ -165,6 +165,11 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
         string ranks = Plural.Count(generation.WorldSize, "rank");
         string repeated = generation.StepsLost > 0 ? $", and repeats {Plural.Count(generation.StepsLost, "step")}" : "";
         HostProcess.WriteLine($"elastic: training continues on {ranks} from step {generation.Step}{repeated}");
+    }
+
+    private void WriteOnce(string line)
+    {
+        if (Fit.Group.Rank == 0 && written.Add(line)) HostProcess.WriteLine(line);
     }
 
     private void Interrupt(PeerLostException? cause)

@@ -26,7 +26,7 @@ internal sealed class LoopPosition
     /// <summary>The number of loops over batches that have trained and ended. It is the epoch of a loader's order.</summary>
     public int TrainedPasses { get; private set; }
 
-    /// <summary>The checksum of the run's first drawn batch, once the second has differed from it; otherwise 0.</summary>
+    /// <summary>The checksum of the first batch that the program has drawn or read itself in this run; 0 before that.</summary>
     public long FirstDraw { get; set; }
 
     /// <summary>Whether a state is restored, and the program has yet to reach the place where it was saved.</summary>

@@ -40,6 +40,7 @@ internal sealed class LoopRecords(FitState fit, LoopPosition position)
             OwnLoss = step.LocalLoss,
             OwnLossIsFinite = double.IsFinite(step.LocalLoss ?? 0),
             OwnSamples = share.Local,
+            OwnGradient = step.TakeLocalGradient(),
             Metrics = fit.Metrics,
         };
         state.Membership?.OnStepEnd(fit, info);

@@ -83,6 +83,13 @@ internal sealed class LoopRecovery(LoopJob job, LoopMeetings meetings)
         }
 
         Arrive(takesTick: true);
+        // A counter that decides when to step or to stop would change the model, and nothing else can show that.
+        if (isWithinPass && hasNext && job.Extra.IsEmpty)
+        {
+            job.Inform("the loop continues between two steps, but the program's own variables are not restored: register any counter or "
+                + "best value that training depends on, as in loop.ExtraState.Register(() => count)");
+        }
+
         return true;
     }
 

@@ -1,6 +1,4 @@
 using Skein.Collectives;
-using Skein.Collectives.Files;
-using Skein.Training.Checkpointing;
 using TorchSharp;
 using static TorchSharp.torch;
 
@@ -92,10 +90,8 @@ internal sealed class LoopResults
             if (!meetings.AreOpen) return;
             try
             {
-                // A whole model needs no other rank.
-                if (NeedsOtherRanks && !meetings.Attend(new Announcement(Intent.Save, model))) return;
-                bool writes = job.Fit.Group.Rank == (NeedsOtherRanks ? FindFirstPresentRank() : 0);
-                WriteModel(job.Models.All[model], writes ? path : null);
+                if (NeedsOtherRanks) SaveSharded(path, model);
+                else SaveWhole(path, model);
                 return;
             }
             catch (SkeinException error)
@@ -127,37 +123,25 @@ internal sealed class LoopResults
 
     private bool NeedsOtherRanks => job.Fit.Strategy.Layout.ForwardIsCollective;
 
-    private static void WriteModel(LoopModel model, string? path)
+    // The main rank writes first, so that the file exists when any rank returns, and even if the others have left.
+    private void SaveWhole(string path, int model)
     {
-        using DisposeScope scope = NewDisposeScope();
-        using IEnumerator<(string Name, Tensor Value)> state = model.Strategy!.FullState(model.Module).GetEnumerator();
-        try
-        {
-            if (path?.EndsWith(".safetensors", StringComparison.OrdinalIgnoreCase) == true) SafeTensors.Write(path, Remaining());
-            else if (path is not null) DurableFile.Write(path, WriteTorchSharp);
-        }
-        finally
-        {
-            // The other ranks gather every tensor, even if this one could not write the file.
-            while (state.MoveNext()) { }
-        }
+        int rank = job.Fit.Group.Rank;
+        if (rank == 0) LoopModelFile.Write(job.Models.All[model], path);
+        if (!meetings.Attend(new Announcement(Intent.Save, model))) return;
+        if (rank > 0 && rank == FindFirstPresentRank()) LoopModelFile.Write(job.Models.All[model], path);
+    }
 
-        IEnumerable<(string Name, Tensor Value)> Remaining()
-        {
-            while (state.MoveNext()) yield return state.Current;
-        }
+    private void SaveSharded(string path, int model)
+    {
+        if (!meetings.Attend(new Announcement(Intent.Save, model))) return;
+        GatherModel(model, job.Fit.Group.Rank == FindFirstPresentRank() ? path : null);
+    }
 
-        // Module.save needs all tensors at once.
-        void WriteTorchSharp(FileStream file)
-        {
-            using var writer = new BinaryWriter(file, System.Text.Encoding.UTF8, leaveOpen: true);
-            writer.Write7BitEncodedInt(model.Module.state_dict().Count);
-            foreach ((string name, Tensor value) in Remaining())
-            {
-                writer.Write(name);
-                value.Save(writer);
-            }
-        }
+    private void GatherModel(int model, string? path)
+    {
+        LoopModelFile.Write(job.Models.All[model], path);
+        job.Fit.Group.Barrier();
     }
 
     /// <summary>Meets the other ranks with a value. Returns false if the result is going to be dropped.</summary>
@@ -201,7 +185,7 @@ internal sealed class LoopResults
 
     private void Assist(Announcement served)
     {
-        if (served.Intent == Intent.Save) WriteModel(job.Models.All[served.Subject], null);
+        if (served.Intent == Intent.Save && NeedsOtherRanks) GatherModel(served.Subject, null);
         if (served.Intent == Intent.Gather)
         {
             using Tensor none = empty([0, (long)served.Value], uint8);

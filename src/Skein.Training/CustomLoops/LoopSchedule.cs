@@ -84,9 +84,6 @@ internal sealed class LoopSchedule
             + "resume: pass the scheduler to the loop, register the counter in ExtraState, or compute the rate from Epochs or Steps");
     }
 
-    private static bool IsNumber(Type type) => type == typeof(double) || type == typeof(float) || type == typeof(int)
-        || type == typeof(long) || type == typeof(bool);
-
     private static Setting CreateSetting(Type type, Func<object?> read, Action<object> write) => new(
         () => Convert.ToDouble(read(), CultureInfo.InvariantCulture),
         value => write(Convert.ChangeType(value, type, CultureInfo.InvariantCulture)));
@@ -107,7 +104,7 @@ internal sealed class LoopSchedule
     {
         switch (field.GetValue(scheduler))
         {
-            case not null when IsNumber(field.FieldType):
+            case not null when ProgramVariable.IsNumber(field.FieldType):
                 settings.Add(CreateSetting(field.FieldType, () => field.GetValue(scheduler), value => field.SetValue(scheduler, value)));
                 break;
             case IList<double> and IList { IsReadOnly: false } list:

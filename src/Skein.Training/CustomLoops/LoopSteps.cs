@@ -2,6 +2,7 @@ using System.Diagnostics;
 using Skein.Collectives;
 using Skein.Collectives.Chaos;
 using Skein.Training.LibTorch;
+using Skein.Training.Optimizers;
 using Skein.Training.Telemetry;
 using TorchSharp;
 using TorchSharp.Modules;
@@ -15,14 +16,21 @@ namespace Skein.Training;
 /// </summary>
 internal sealed class LoopSteps
 {
+    // A norm takes a pass over the gradients, so only these first steps and the powers of two are watched for clipping.
+    private const int WatchedSteps = 8;
+
     private readonly LoopJob job;
     private readonly LoopMeetings meetings;
     private readonly LoopRecovery recovery;
 
     // The optimizers of the running iteration. Their steps count as one, until any of them takes a second.
     private readonly HashSet<LoopOptimizer> stepped = [];
+    private readonly LocalGradientNorm localNorm = new();
     private LoopFit? stepGeneration;
     private bool hasAccumulated;
+
+    // The squared norm of the gradients after the last Backward; null if this step is not watched.
+    private double? accumulatedNorm;
     private long lastEnd = Stopwatch.GetTimestamp();
 
     public LoopSteps(LoopJob job, LoopMeetings meetings, LoopRecovery recovery)
@@ -52,6 +60,8 @@ internal sealed class LoopSteps
             StepPhase before = job.Fit.State!.Clock.Enter(StepPhase.Backward);
             RunBackward(() => scaled.backward(), synchronized: null);
             job.Fit.State.Clock.Enter(before);
+            bool isWatched = job.Fit.Group.WorldSize > 1 && (job.Fit.Steps < WatchedSteps || long.IsPow2(job.Fit.Steps));
+            accumulatedNorm = isWatched ? MeasureGradients() : null;
         }
         catch (SkeinException error)
         {
@@ -175,16 +185,19 @@ internal sealed class LoopSteps
         LoopModel? synchronized = meetings.AreAllPresent ? optimizer.Owner : null;
         var step = new LossStep(optimizer.Optimizer, optimizer.Updated, loss, share)
         {
+            Position = fit.State!.Position,
             MaxNorm = served.Value > 0 ? served.Value : null,
+            MeasuresNorm = TrainingStep.IsNormDue(fit.State.Position, strategy),
+            Norm = stepped.Count == 0 && !hasAccumulated && job.Models.Optimizers.Count == 1 ? localNorm : null,
             Surround = backward => RunBackward(backward, synchronized),
             Agreed = _ =>
             {
-                fit.State!.Clock.Enter(StepPhase.Optimizer);
+                fit.State.Clock.Enter(StepPhase.Optimizer);
                 fit.State.Trainer.Membership?.BeforeUpdate();
                 fit.HasWeightsOfMark = false;
             },
         };
-        fit.State!.Clock.Enter(StepPhase.Backward);
+        fit.State.Clock.Enter(StepPhase.Backward);
         strategy.Layout.BeginCustomStep();
         StepOutcome outcome = strategy.Run(step);
         stepped.Add(optimizer);
@@ -231,8 +244,14 @@ internal sealed class LoopSteps
         if (job.Fit.Group.WorldSize == 1) return;
         if (loss is not null && job.Position.Share is null)
         {
-            job.Warn("a step has no batch from Batches or Batch, so each rank trains on a whole batch instead of its part of one: use "
+            job.Warn("a step has no batch from Batches or Batch, so each rank trains on a whole batch, and more ranks save no time: use "
                 + "loop.Batches(loader), or loop.Batch(() => ...) around the code that draws the batch");
+        }
+
+        if (loss is null && hasAccumulated && accumulatedNorm is { } norm && !norm.Equals(MeasureGradients()))
+        {
+            job.Warn("the program changes the gradients between Backward and Step, where each rank has only its own: instead of "
+                + "clip_grad_norm_, pass maxNorm to Step");
         }
 
         // With equal shares, the average of such gradients is right unless the program has clipped them.
@@ -244,8 +263,16 @@ internal sealed class LoopSteps
         }
     }
 
+    private double MeasureGradients()
+    {
+        using DisposeScope scope = NewDisposeScope();
+        IEnumerable<Tensor?> gradients = job.Models.All.SelectMany(static model => model.Parameters, static (_, one) => one.grad);
+        return Gradients.SquaredNorm(gradients.Where(static one => one is { is_sparse: false }).Select(static one => (one, 1.0)));
+    }
+
     private void ClearGradients(LoopOptimizer[] except)
     {
+        accumulatedNorm = null;
         hasAccumulated = false;
         foreach (LoopModel model in job.Models.All)
         {

@@ -14,15 +14,26 @@ namespace Skein.Training;
 internal sealed class LossStep(optim.Optimizer optimizer, IReadOnlyList<Parameter> updated, Tensor? loss, double share)
     : TrainingStep(optimizer, updated, weight: 1, stop: false)
 {
+    private double factor;
+
     /// <summary>Runs a backward pass in the surroundings that it needs.</summary>
     public required Action<Action> Surround { get; init; }
 
     /// <summary>This rank's loss, once the step has run; null if it has no weight.</summary>
     public double? LocalLoss { get; private set; }
 
+    /// <summary>Measures the loss's gradient; null if earlier passes or other optimizers would distort that.</summary>
+    public LocalGradientNorm? Norm { get; init; }
+
+    internal override LocalGradientNorm? LocalNorm => Norm;
+
+    /// <summary>Returns the gradient of this rank's mean loss; null if this step has not measured it.</summary>
+    public LocalGradient? TakeLocalGradient() =>
+        Norm?.Take(modelPart: 0) is { } scaled && LocalLoss is { } local ? scaled with { Norm = scaled.Norm / factor, Loss = local } : null;
+
     internal override StepOutcome Run(double scale, Action<Tensor, bool> backward, int passes)
     {
-        double factor = scale * share;
+        factor = scale * share;
         if (loss is not null)
         {
             using Tensor? scaled = factor == 1 ? null : loss * factor;

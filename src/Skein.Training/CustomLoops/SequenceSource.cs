@@ -14,6 +14,7 @@ internal sealed class SequenceSource<TBatch>(LoopBatches batches, IEnumerable<TB
     private IReadOnlyList<IDisposable> views = [];
     private long current = -1;
     private bool hasCurrent;
+    private bool isFromStart;
 
     public override bool MoveTo(LoopLevel level)
     {
@@ -39,6 +40,12 @@ internal sealed class SequenceSource<TBatch>(LoopBatches batches, IEnumerable<TB
         return hasCurrent;
     }
 
+    public override void Complete(LoopLevel level)
+    {
+        if (level.HasTrained && isFromStart && Job.Fit.KeepsState) Batches.WatchForRepetition(level.Fingerprint);
+        base.Complete(level);
+    }
+
     public override void Dispose()
     {
         DisposeViews();
@@ -48,6 +55,7 @@ internal sealed class SequenceSource<TBatch>(LoopBatches batches, IEnumerable<TB
 
     protected override int BeginBatch(LoopLevel level)
     {
+        isFromStart |= level.Index == 0;
         if (LoopBatches.IsCompared(level.Index)) Batches.CompareBatch(reading!.Current);
         return BatchParts.Count(reading!.Current, dimension);
     }

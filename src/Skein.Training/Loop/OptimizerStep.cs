@@ -14,9 +14,6 @@ namespace Skein.Training;
 [SuppressMessage("Design", "CA1001", Justification = "The given batch and a strategy without master weights hold no resources.")]
 public sealed class OptimizerStep<TBatch>
 {
-    // The norm takes a pass over all gradients, and on a GPU a wait for it.
-    private const int StepsBetweenNorms = 100;
-
     private readonly Strategy strategy;
     private readonly IReadOnlyList<Parameter> optimized;
     private readonly GivenBatch<TBatch> given = new();
@@ -93,8 +90,7 @@ public sealed class OptimizerStep<TBatch>
             Position = position,
             MaxNorm = MaxGradientNorm,
             MaxValue = MaxGradientValue,
-            // The norm of a sharded model would take a collective.
-            MeasuresNorm = (position.TotalSteps + 1) % StepsBetweenNorms == 0 && !strategy.DividesParameters,
+            MeasuresNorm = TrainingStep.IsNormDue(position, strategy),
             Agreed = check ??= Check,
             AdjustGradients = AdjustGradients,
         };

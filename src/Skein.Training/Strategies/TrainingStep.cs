@@ -16,6 +16,9 @@ public class TrainingStep
     // As in clip_grad_norm_, this is added to the norm before dividing by it.
     private const double NormEpsilon = 1e-6;
 
+    // The norm takes a pass over all gradients, and on a GPU a wait for it.
+    private const int StepsBetweenNorms = 100;
+
     private readonly StepBatch? batch;
     private readonly IReadOnlyList<Parameter> updated;
     private readonly float weight;
@@ -97,6 +100,9 @@ public class TrainingStep
     /// <summary>The trainer's share of the global batch; null in a loop of one's own.</summary>
     internal StepBatch? Batch => batch;
 
+    /// <summary>Measures this rank's gradient before it is averaged; null if nothing records that.</summary>
+    internal virtual LocalGradientNorm? LocalNorm => batch?.LocalNorm;
+
     /// <summary>The weight of the gradients that <see cref="Backward(double)"/> has left.</summary>
     internal double Weight => batch?.Weight ?? weight;
 
@@ -108,6 +114,10 @@ public class TrainingStep
 
     /// <summary>True if gradients are those of a sum, and <see cref="StepOutcome.Weight"/> is what to divide them by.</summary>
     internal bool IsSum => batch?.IsSum ?? true;
+
+    /// <summary>Returns whether the next step measures its norm unasked. That of a sharded model would take a collective.</summary>
+    internal static bool IsNormDue(TrainingPosition position, Strategy strategy) =>
+        (position.TotalSteps + 1) % StepsBetweenNorms == 0 && !strategy.DividesParameters;
 
     /// <summary>
     /// Runs the forward and backward passes over this rank's samples. The gradients and the returned loss are <paramref name="scale"/>
@@ -148,7 +158,7 @@ public class TrainingStep
     internal StepOutcome BackwardMeasured(double scale)
     {
         StepOutcome local = Backward(scale);
-        batch?.LocalNorm.Measure(this, local);
+        LocalNorm?.Measure(this, local);
         return local;
     }
 

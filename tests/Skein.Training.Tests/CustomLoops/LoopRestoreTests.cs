@@ -45,7 +45,7 @@ public sealed class LoopRestoreTests : IDisposable
         float[] resumed = await TrainAsync(1, static (_, _) => false);
 
         AssertClose(expected, resumed);
-        Assert.Equal(resumed, await TrainAsync(1, static (_, _) => true));
+        Assert.Equal(resumed, await TrainAsync(1, static (_, at) => at != "save"));
     }
 
     [Theory]
@@ -54,6 +54,7 @@ public sealed class LoopRestoreTests : IDisposable
     [InlineData(0, "step", 1, true)]
     [InlineData(0, "evaluation", 0, true)]
     [InlineData(0, "metric", 1, false)]
+    [InlineData(0, "save", 0, false)]
     [InlineData(2, "step", 0, true)]
     [InlineData(3, "forward", 1, false)]
     [InlineData(3, "evaluation", 1, true)]
@@ -219,8 +220,9 @@ public sealed class LoopRestoreTests : IDisposable
             using var optimizer = optim.SGD(model.parameters(), 0.02, momentum: 0.5);
             LRScheduler scheduler = ReduceLROnPlateau(optimizer, factor: 0.5, patience: 1, threshold: 0.9);
             using var loop = new DistributedLoop(model, optimizer, scheduler, options);
-            double history = 0;
-            loop.ExtraState.Register("history", () => history, saved => history = saved);
+            float[] history = [0];
+            int epochs = 0;
+            loop.ExtraState.Register(() => history, () => epochs);
             IterableDataLoader training = CreateLoader(7, seed: 1), validation = CreateLoader(13);
             foreach (int epoch in loop.Epochs(4))
             {
@@ -247,12 +249,13 @@ public sealed class LoopRestoreTests : IDisposable
 
                 MayDie("metric", epoch == 2);
                 double mean = loop.Mean(sum / count);
-                history += mean;
+                history[0] += (float)mean * ++epochs;
                 scheduler.step(mean);
             }
 
+            MayDie("save", isThere: true);
             float[] values = kit.SaveValues(loop, CreateModel(hasBatchNorm: true));
-            return loop.IsMain ? [.. values, (float)optimizer.ParamGroups.First().LearningRate, (float)history] : values;
+            return loop.IsMain ? [.. values, (float)optimizer.ParamGroups.First().LearningRate, history[0]] : values;
 
             void MayDie(string place, bool isThere)
             {

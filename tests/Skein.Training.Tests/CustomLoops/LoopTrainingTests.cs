@@ -386,6 +386,59 @@ public sealed class LoopTrainingTests : IDisposable
         Assert.Equal(ValuesOf(CreateModel()), ValuesOf(loaded));
     }
 
+    [Theory]
+    [InlineData(0)]
+    [InlineData(3)]
+    public async Task Every_rank_can_load_a_model_with_tied_weights_as_soon_as_it_is_saved(int zero)
+    {
+        kit.Zero = zero;
+        string path = Path.Combine(kit.Folder, "model.bin");
+        float[][] values = await kit.RunAsync(2, options =>
+        {
+            using Sequential model = Initialize(CreateTied());
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0), null, options);
+            foreach (IList<Tensor> batch in loop.Batches(CreateLoader())) loop.Step(model.call(batch[0]).mean());
+            loop.Save(path);
+            return ValuesOf(CreateTied().load(path));
+        });
+
+        Assert.All(values, static own => Assert.Equal(ValuesOf(Initialize(CreateTied())), own));
+
+        static Sequential CreateTied()
+        {
+            Linear first = nn.Linear(4, 4), second = nn.Linear(4, 4);
+            second.weight = first.weight;
+            return nn.Sequential(first, nn.Tanh(), second);
+        }
+    }
+
+    [Theory]
+    [InlineData(0)]
+    [InlineData(2)]
+    public async Task Weights_that_the_main_rank_loads_between_epochs_reach_all_ranks(int zero)
+    {
+        using Sequential plain = Initialize(CreateModel(), phase: 5);
+        using var plainOptimizer = optim.SGD(plain.parameters(), 0.05);
+        foreach (IList<Tensor> batch in CreateLoader()) StepAlone(Loss(plain, batch), plainOptimizer);
+
+        kit.Zero = zero;
+        float[][] values = await kit.RunAsync(2, options =>
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), null, options);
+            foreach (int epoch in loop.Epochs(2))
+            {
+                if (epoch == 1 && loop.IsMain) Initialize(model, phase: 5);
+                foreach (IList<Tensor> batch in loop.Batches(CreateLoader())) loop.Step(Loss(model, batch));
+            }
+
+            return ValuesOf(model);
+        });
+
+        Assert.All(values, own => AssertClose(ValuesOf(plain), own));
+        Assert.Empty(kit.Warnings);
+    }
+
     private sealed class Numbered(ConcurrentBag<long> read) : utils.data.Dataset
     {
         public override long Count => 24;

@@ -119,7 +119,7 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
     {
         ArgumentNullException.ThrowIfNull(step);
         step.Orthogonalizer = orthogonalizer ??= new(Group, waited => CommunicationTime += waited);
-        localNorm = step.Batch?.LocalNorm;
+        localNorm = step.LocalNorm;
         localNorm?.Begin(step);
         StepOutcome local = RunPasses(step);
         localNorm?.End(local);

@@ -126,7 +126,7 @@ public sealed partial class ShardedDataParallel
     private StepOutcome ReduceGradients(TrainingStep step)
     {
         passes!.Begin();
-        passes.LocalNorm = step.Batch?.LocalNorm;
+        passes.LocalNorm = step.LocalNorm;
         passes.LocalNorm?.Begin(step);
         StepOutcome own = Backward(step);
         passes.LocalNorm?.End(own);

@@ -1,0 +1,55 @@
+using System.Text;
+using Skein.Collectives.Files;
+using Skein.Training.Checkpointing;
+using TorchSharp;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>Writes a whole model one tensor at a time, so that no rank has to hold all of a sharded one.</summary>
+internal static class LoopModelFile
+{
+    /// <summary>Writes the file of <see cref="DistributedLoop.Save"/>. Collective if the model's parameters are sharded.</summary>
+    /// <param name="model">The model.</param>
+    /// <param name="path">The file; null on a rank that only supplies its shards.</param>
+    public static void Write(LoopModel model, string? path)
+    {
+        using DisposeScope scope = NewDisposeScope();
+        using IEnumerator<(string Name, Tensor Value)> state = model.Strategy!.FullState(model.Module).GetEnumerator();
+        try
+        {
+            if (path?.EndsWith(".safetensors", StringComparison.OrdinalIgnoreCase) == true) SafeTensors.Write(path, Remaining());
+            else if (path is not null) DurableFile.Write(path, file => WriteTorchSharp(file, model.Module, Remaining()));
+        }
+        finally
+        {
+            // The other ranks gather every tensor, even if this one could not write the file.
+            while (state.MoveNext()) { }
+        }
+
+        IEnumerable<(string Name, Tensor Value)> Remaining()
+        {
+            while (state.MoveNext()) yield return state.Current;
+        }
+    }
+
+    // Module.load expects a tied parameter under each of its names.
+    private static void WriteTorchSharp(FileStream file, nn.Module model, IEnumerable<(string Name, Tensor Value)> state)
+    {
+        Dictionary<string, Tensor> all = model.state_dict();
+        ILookup<Tensor, string> names = all.ToLookup(static entry => entry.Value, static entry => entry.Key, ModelParameters.Identity);
+        HashSet<string> missing = [.. all.Keys];
+        using var writer = new BinaryWriter(file, Encoding.UTF8, leaveOpen: true);
+        writer.Write7BitEncodedInt(all.Count);
+        foreach ((string first, Tensor value) in state.Where(entry => missing.Contains(entry.Name)))
+        {
+            foreach (string name in names[all[first]].Where(missing.Remove))
+            {
+                writer.Write(name);
+                value.Save(writer);
+            }
+        }
+
+        if (missing.Count > 0) throw new NotSupportedException($"'{missing.First()}' of the model's state_dict is no parameter or buffer");
+    }
+}
