@@ -93,7 +93,8 @@ internal sealed class LoopBatches(LoopJob job, LoopMeetings meetings, LoopRecove
 
         if (hasSameSample) return;
         job.Warn("the ranks read different values for a loader's first sample, so the result depends on their number and a resume differs: "
-            + "call manual_seed before creating or splitting the data, and give any System.Random a seed");
+            + "call manual_seed before creating or splitting the data, and draw with torch's own generator, not with a System.Random as "
+            + "TorchVision's RandomRotation does");
     }
 
     /// <summary>Warns if a process that continues a run draws the run's first batch again, and then another one.</summary>

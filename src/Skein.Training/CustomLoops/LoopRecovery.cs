@@ -79,7 +79,7 @@ internal sealed class LoopRecovery(LoopJob job, LoopMeetings meetings)
         if (isWithinPass && position.TargetFingerprint != level.Fingerprint)
         {
             job.Warn("the data or its order differs from that of the saved pass, so the rest of it may repeat some samples and miss "
-                + "others: keep the data, and shuffle with a DataLoader or with torch's own generator");
+                + "others: keep the data, shuffle with a DataLoader or torch's own generator, and let a reader start each pass anew");
         }
 
         Arrive(takesTick: true);

@@ -106,6 +106,12 @@ internal sealed class LoopSteps
         recovery.Prepare();
         if (job.Position.IsSeeking) return false;
         job.Position.MarkTrained();
+        if (job.Position.Current is { Kind: LoopKind.Epochs } epoch && epoch.Draws > job.Checkpoints?.EverySteps)
+        {
+            job.Warn("checkpoints are saved only between epochs, because the steps are in a loop of the program's own: count them with "
+                + "loop.Steps(n)");
+        }
+
         return meetings.AreOpen;
     }
 

@@ -143,6 +143,29 @@ public sealed class LoopMistakeTests : IDisposable
         }
     }
 
+    [Theory]
+    [InlineData(false, 1)]
+    [InlineData(true, 0)]
+    public async Task Steps_between_which_no_checkpoint_can_be_saved_are_named(bool countsWithLoop, int warnings)
+    {
+        kit.Checkpoints = kit.SaveEvery(2, resumes: false);
+        await kit.RunAsync(1, options =>
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), null, options);
+            foreach (int epoch in loop.Epochs(2))
+            {
+                IEnumerable<int> steps = countsWithLoop ? loop.Steps(3) : Enumerable.Range(0, 3);
+                foreach (int step in steps) loop.Step(model.call(loop.Batch(() => Features[step..(step + 4)])).mean());
+            }
+
+            return 0;
+        });
+
+        Assert.Equal(warnings, kit.Warnings.Length);
+        Assert.All(kit.Warnings, line => Assert.Contains("only between epochs", line));
+    }
+
     [Fact]
     public void A_strategy_whose_ranks_have_different_weights_is_refused_by_name()
     {
