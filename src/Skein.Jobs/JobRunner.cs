@@ -1,6 +1,5 @@
 using System.ComponentModel;
 using Microsoft.Extensions.Logging;
-using Microsoft.Extensions.Logging.Abstractions;
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Core;
@@ -20,63 +19,69 @@ namespace Skein.Jobs;
 public sealed record JobRunner
 {
     private static readonly TimeSpan InterruptGrace = TimeSpan.FromSeconds(3);
-    private static readonly string[] Tool = ["skein"];
 
     /// <summary>
     /// The program and leading arguments that start <c>skein</c>, for workers and parameter servers. Default: <c>skein</c> on the PATH. A
     /// local tool is <c>["dotnet", "skein"]</c>; append <c>"--workloads"</c> and an assembly for a custom workload.
     /// Unless it is set, the workers of <see cref="TableTraining"/> are processes of this program.
     /// </summary>
-    public IReadOnlyList<string> Command { get; init; } = Tool;
+    public IReadOnlyList<string> Command { get => Host.Command; init => Host = Host with { Command = value }; }
 
     /// <summary>
     /// Receives the job's messages, those of launched workers included: notes as information, and problems as warnings. The event of a
     /// <see cref="Notice"/> has the fields <c>Code</c> and <c>Text</c>, and an id that is named after the code.
     /// </summary>
-    public ILogger Logger { get; init; } = NullLogger.Instance;
+    public ILogger Logger { get => Host.Logger; init => Host = Host with { Logger = value }; }
 
     /// <summary>
     /// Receives every step of a job in this process. For workers in other processes, it receives the latest recorded step twice a second,
     /// and the last one. It is called on the job's threads, so it must return quickly.
     /// </summary>
-    public IProgress<JobProgress>? Progress { get; init; }
+    public IProgress<JobProgress>? Progress { get => Host.Progress; init => Host = Host with { Progress = value }; }
 
     /// <summary>Whether messages and rank 0's output go to the console, instead of to <see cref="Logger"/>. Default: false.</summary>
-    public bool UseConsole { get; init; }
+    public bool UseConsole { get => Host.UseConsole; init => Host = Host with { UseConsole = value }; }
 
     /// <summary>
     /// Whether SIGINT stops the job, SIGTERM saves and stops it, and SIGUSR1 saves it. The process exits if the job outlasts its grace
     /// period. Default: false, except in a rank that a launcher has started, because launchers stop their ranks with signals.
     /// </summary>
-    public bool HandleSignals { get; init; } = LauncherEnvironment.HasRank();
+    public bool HandleSignals { get => Host.HandleSignals; init => Host = Host with { HandleSignals = value }; }
 
     /// <summary>Whether to log every step, instead of one every two seconds.</summary>
-    public bool Verbose { get; init; }
+    public bool Verbose { get => Host.Verbose; init => Host = Host with { Verbose = value }; }
 
     /// <summary>Whether a rank 0 in another process prints its summary as JSON, instead of as text.</summary>
-    public bool Json { get; init; }
+    public bool Json { get => Host.Json; init => Host = Host with { Json = value }; }
 
     /// <summary>The complete command line of a worker, if it should differ from <see cref="Command"/> followed by <c>train</c>.</summary>
     [EditorBrowsable(EditorBrowsableState.Never)]
-    public IReadOnlyList<string>? WorkerCommand { get; init; }
+    public IReadOnlyList<string>? WorkerCommand { get => Host.WorkerCommand; init => Host = Host with { WorkerCommand = value }; }
 
     /// <summary>Starts a live display of a run directory, or returns null if there is no terminal.</summary>
     [EditorBrowsable(EditorBrowsableState.Never)]
-    public Func<string, IJobView?> StartView { get; init; } = static _ => null;
+    public Func<string, IJobView?> StartView { get => Host.StartView; init => Host = Host with { StartView = value }; }
 
     /// <summary>Installs LibTorch if it is missing. Called once the specification has been validated.</summary>
     [EditorBrowsable(EditorBrowsableState.Never)]
-    public Func<Task> InstallLibTorch { get; init; } = static () => Task.CompletedTask;
+    public Func<Task> InstallLibTorch { get => Host.InstallLibTorch; init => Host = Host with { InstallLibTorch = value }; }
 
     /// <summary>Prints the summary of a job whose rank 0 is this process.</summary>
     [EditorBrowsable(EditorBrowsableState.Never)]
     public Action<TrainSummary> Finished { get; init; } = static _ => { };
 
+    /// <summary>The settings that the layers below read.</summary>
+    internal HostSettings Host { get; private init; } = new() { HandleSignals = LauncherEnvironment.HasRank() };
+
     /// <summary>Whether <see cref="Command"/> has been set.</summary>
-    internal bool HasCommand => !ReferenceEquals(Command, Tool);
+    internal bool HasCommand => !ReferenceEquals(Command, HostSettings.Tool);
 
     /// <summary>Further environment variables of launched workers.</summary>
-    internal IReadOnlyDictionary<string, string> WorkerEnvironment { get; init; } = new Dictionary<string, string>();
+    internal IReadOnlyDictionary<string, string> WorkerEnvironment
+    {
+        get => Host.WorkerEnvironment;
+        init => Host = Host with { WorkerEnvironment = value };
+    }
 
     /// <summary>Ties this process to the other ranks, if each is a program with its own copy of the rows.</summary>
     internal ProgramRanks? Ranks { get; init; }
@@ -85,10 +90,10 @@ public sealed record JobRunner
     internal string? Rows { get; init; }
 
     /// <summary>Rewords a message that names the temporary file of a program's rows.</summary>
-    internal Func<string, string> Explain { get; init; } = static message => message;
+    internal Func<string, string> Explain { get => Host.Explain; init => Host = Host with { Explain = value }; }
 
     /// <summary>Whether bad data that launched workers have already reported is a result instead of an exception.</summary>
-    internal bool ReturnsRefusals { get; init; }
+    internal bool ReturnsRefusals { get => Host.ReturnsRefusals; init => Host = Host with { ReturnsRefusals = value }; }
 
     /// <summary>
     /// Runs a job to its end. If a launcher started this process, it joins as one rank. Otherwise a job of one worker runs in this process,
@@ -111,7 +116,7 @@ public sealed record JobRunner
         {
             NoticeLog.Begin();
             using MemoryKillReporter? reporter = UseConsole ? MemoryKillReporter.Start() : null;
-            JobLog? log = JobHost.Enter(this);
+            JobLog? log = JobHost.Enter(Host);
             JobResult result = await ResolveAndRunAsync(spec, cancellationToken);
             log?.WriteRemaining(result.Summary?.Notices);
             if (NoticeLog.All is [_, ..] notices) result = result with { Notices = notices };
@@ -133,14 +138,14 @@ public sealed record JobRunner
         ArgumentNullException.ThrowIfNull(spec);
         return JobBoundary.OfSpec.RunAsync(async reword =>
         {
-            JobResult result = await JobProcess.RunAsync(this, spec, environment, JobOutput.None, cancellationToken);
+            JobResult result = await JobProcess.RunAsync(Host, spec, environment, JobOutput.None, cancellationToken);
             return result.Reword(reword);
         });
     }
 
-    /// <summary>The arguments of a <c>skein train</c> process that reads its specification from <see cref="JobSpec.Variable"/>.</summary>
-    internal string[] TrainCommand() =>
-        [.. Command, "train", .. Json ? ["--json"] : (string[])[], .. Verbose ? ["--verbose"] : (string[])[]];
+    /// <summary>Returns the context of one job in this process.</summary>
+    internal JobContext CreateContext() =>
+        new() { Host = Host, ProgramRows = Rows, Finished = Finished, ShareResult = Ranks is null ? null : Ranks.ShareResult };
 
     private async Task<JobResult> ResolveAndRunAsync(JobSpec spec, CancellationToken cancellationToken)
     {
@@ -148,10 +153,10 @@ public sealed record JobRunner
         PinnedFiles.BeginJob();
         // A rank must still join its peers, which would otherwise wait for it.
         if (cancellationToken.IsCancellationRequested && !LauncherEnvironment.HasRank()) return new(ExitCodes.Interrupted, null);
-        if (StrategyTable.IsFederated(spec.Strategy)) return await FederatedTraining.RunAsync(spec, this, cancellationToken);
-        TrainOptions options = JobResolver.ValidateToRun(spec) with { Runner = this };
+        if (StrategyTable.IsFederated(spec.Strategy)) return await FederatedTraining.RunAsync(spec, Host, cancellationToken);
+        ValidatedJob options = JobResolver.ValidateToRun(spec) with { Context = CreateContext() };
         RunExtension.Check(options);
-        if (UseConsole) options.Phases.IncludeProcessStart();
+        if (UseConsole) options.Context.Phases.IncludeProcessStart();
         StrategyTable.ReportUnused(spec, options.StrategyKind);
         if (LaunchSettings.SpeaksForJob) PretrainedChoice.NoteUnusedFolder(options.Spec);
         options = await OptionalGroup.DecideAsync(options);
@@ -167,7 +172,7 @@ public sealed record JobRunner
             (result = await StartAsync(options with { RunDirectory = staging }, cancellationToken)).ExitCode;
     }
 
-    private static async Task<JobResult> WorkAsRankAsync(TrainOptions options, CancellationToken cancellationToken)
+    private static async Task<JobResult> WorkAsRankAsync(ValidatedJob options, CancellationToken cancellationToken)
     {
         NewFolders? folders = null;
         // The ranks of an elastic job outlive one that fails.
@@ -189,7 +194,7 @@ public sealed record JobRunner
         }
     }
 
-    private static async Task<JobResult> StartAsync(TrainOptions options, CancellationToken cancellationToken)
+    private static async Task<JobResult> StartAsync(ValidatedJob options, CancellationToken cancellationToken)
     {
         if (LauncherEnvironment.HasRank()) return await WorkAsRankAsync(options, cancellationToken);
         CheckpointSettings.CheckUnused(options);
@@ -226,10 +231,10 @@ public sealed record JobRunner
         _ => null,
     };
 
-    private static Task<JobResult> WorkAndRecordAsync(TrainOptions options, CancellationToken cancellationToken) =>
+    private static Task<JobResult> WorkAndRecordAsync(ValidatedJob options, CancellationToken cancellationToken) =>
         WorkerOutcome.RecordAsync(options, () => WorkAsync(options, cancellationToken));
 
-    private static async Task<JobResult> WorkAsync(TrainOptions options, CancellationToken cancellationToken)
+    private static async Task<JobResult> WorkAsync(ValidatedJob options, CancellationToken cancellationToken)
     {
         // A step that waits for a peer does not see the cancellation, so the process exits after a grace period.
         using var interruption = new Interruption(InterruptGrace, options.Checkpoints.Grace, cancellationToken);
@@ -250,7 +255,7 @@ public sealed record JobRunner
         }
         catch (OperationCanceledException error) when (SavedStep(error, interruption) is { } step)
         {
-            options.Status.Step = step;
+            options.Context.Status.Step = step;
             string when = step > 0 || error is not StateSavedException ? $"after step {step}" : "before the final fit";
             Messages.Report($"training was stopped {when} and a checkpoint was saved: rerun with --resume to continue");
             return new JobResult(ExitCodes.Saved, directory);

@@ -152,8 +152,8 @@ public sealed class CustomWorkloadTests : IDisposable
     [InlineData(false, "bin/Skein.Cli.Tests")]
     public void Workers_are_threads_only_if_the_command_cannot_know_the_workload(bool areThreads, params string[] command)
     {
-        TrainOptions job = JobResolver.Validate(new JobSpec { Workload = "shops", Workers = 2 });
-        Assert.Equal(areThreads, ThreadWorkers.AreNeededBy(job with { Runner = new() { Command = command } }));
+        ValidatedJob job = JobResolver.Validate(new JobSpec { Workload = "shops", Workers = 2 });
+        Assert.Equal(areThreads, ThreadWorkers.AreNeededBy(job with { Context = new() { Host = new() { Command = command } } }));
     }
 
     [Fact]
@@ -161,7 +161,7 @@ public sealed class CustomWorkloadTests : IDisposable
     {
         var spec = new JobSpec { Workload = "shops", Set = ["dropout=0.5"] };
         SearchSpace space = JobSpace.Fit(SearchSpace.Parse("set.width=int(2,8)"));
-        IReadOnlyList<TrainOptions> jobs = JobSpace.Check(space, spec);
+        IReadOnlyList<ValidatedJob> jobs = JobSpace.Check(space, spec);
         Assert.Equal([2, 8], jobs.Select(static job => (int)job.Workload.Settings["width"]));
         Assert.All(jobs, static job => Assert.Equal(0.5, job.Workload.Settings["dropout"]));
     }

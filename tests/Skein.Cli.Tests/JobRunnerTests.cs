@@ -71,7 +71,7 @@ public sealed class JobRunnerTests : IDisposable
     public void A_resize_scales_the_requested_values_and_keeps_the_rest()
     {
         var spec = new JobSpec { Elastic = "1:4", ElasticBatch = "linear", BatchSize = 96, LearningRate = 0.5 };
-        TrainOptions four = Planned.Resolve(spec), one = JobResolver.Resize(four, 1), three = JobResolver.Resize(one, 3);
+        PreparedJob four = Planned.Resolve(spec), one = JobResolver.Resize(four, 1), three = JobResolver.Resize(one, 3);
         Assert.Equal((24, 0.125), (one.Plan.BatchSize, one.Plan.LearningRate));
         Assert.Equal((72, 0.375), (three.Plan.BatchSize, three.Plan.LearningRate));
         Assert.Same(four.Workload, three.Workload);

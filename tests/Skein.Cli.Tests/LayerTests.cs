@@ -98,18 +98,6 @@ public sealed class LayerTests
             "Benchmark Planning Records Replay Tuning");
         string[] allowed =
         [
-            // JobRunner is both the entry point and the host's settings, which the layers below it read.
-            "Commands/JobHost uses ./JobRunner",
-            "Federated/FederatedTraining uses ./JobRunner",
-            "Launching/JobLaunch uses ./JobRunner",
-            "Launching/JobProcess uses ./JobRunner",
-            "Resolving/TrainOptions uses ./JobRunner",
-            "Strategies/MeshTraining uses ./JobRunner",
-            "Workers/ThreadWorkers uses ./JobRunner",
-            "Workers/TrainProgress uses ./JobRunner",
-            "Workers/TrainWorker uses ./JobRunner",
-            "Workers/WorkerJob uses ./JobRunner",
-            "Workers/RunResult uses ./JobRunner",
             // The public JobSpec.Validate runs the first stage.
             "Specification/JobSpec uses Federated/FederatedTraining",
             "Specification/JobSpec uses Resolving/JobResolver",

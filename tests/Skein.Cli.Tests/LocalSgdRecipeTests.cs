@@ -43,7 +43,7 @@ public sealed class LocalSgdRecipeTests
 
     private static (int Steps, double Rate, double Momentum) Resolve(JobSpec spec, int workers = 8)
     {
-        TrainOptions job = Planned.Resolve(spec, workers);
+        PreparedJob job = Planned.Resolve(spec, workers);
         Training.LocalSgdOptions rounds = TrainConfiguration.Of(job).LocalSgd!;
         return (rounds.LocalSteps, Math.Round(job.Plan.LearningRate, 5), rounds.OuterMomentum);
     }

@@ -49,7 +49,7 @@ public sealed class PreferredRecipeTests : IDisposable
     [InlineData("context 32", null, 1000)]
     public void The_rate_reaches_zero_at_the_end_of_the_budget_or_the_epochs(string options, long? maxSteps, long planned)
     {
-        TrainOptions job = Resolve("language-model", options).WithSamples(48_000);
+        PreparedJob job = Resolve("language-model", options).WithSamples(48_000);
         Func<long, double> rate = job.CreateSchedule();
 
         Assert.Equal(maxSteps, job.MaxSteps);
@@ -61,7 +61,7 @@ public sealed class PreferredRecipeTests : IDisposable
     [Fact]
     public void A_long_run_has_half_the_rate_after_four_times_the_untapered_steps()
     {
-        TrainOptions job = Resolve("language-model", "epochs 10").WithSamples(48_000);
+        PreparedJob job = Resolve("language-model", "epochs 10").WithSamples(48_000);
 
         Assert.Equal(0.0125, job.CreateSchedule()(1000), 1e-12);
     }
@@ -74,7 +74,7 @@ public sealed class PreferredRecipeTests : IDisposable
     {
         JobSpec spec = CreateTextJob() with { Epochs = epochs, Optimizer = named };
 
-        TrainOptions job = JobResolver.PrepareData(JobResolver.Validate(spec, worldSize: 1));
+        PreparedJob job = JobResolver.PrepareData(JobResolver.Validate(spec, worldSize: 1));
 
         Assert.Equal((optimizer, rate), (job.Plan.Optimizer, job.Plan.LearningRate));
     }
@@ -90,7 +90,7 @@ public sealed class PreferredRecipeTests : IDisposable
     {
         string data = DetectionTests.WriteSquares(folder, 30);
 
-        TrainOptions job = Resolve(data, $"task detection {options}");
+        PreparedJob job = Resolve(data, $"task detection {options}");
 
         Assert.Equal((optimizer, batch), (job.Plan.Optimizer, job.Plan.BatchSize));
     }
@@ -106,7 +106,7 @@ public sealed class PreferredRecipeTests : IDisposable
     {
         Workload.Register(Workload.Find("fashion-mnist")! with { Name = "copied-clothes", Defaults = new(2, 12, "adam", 0.003) });
 
-        TrainOptions job = Resolve("copied-clothes", "");
+        PreparedJob job = Resolve("copied-clothes", "");
 
         Assert.Equal(("adam", 0.003, 12), (job.Plan.Optimizer, job.Plan.LearningRate, job.Plan.BatchSize));
     }
@@ -120,7 +120,7 @@ public sealed class PreferredRecipeTests : IDisposable
     {
         string stored = Resolve("language-model", first).Resolved.Format();
 
-        TrainOptions job = Resolve("language-model", $"{second} resolved {stored}");
+        PreparedJob job = Resolve("language-model", $"{second} resolved {stored}");
 
         Assert.Equal((optimizer, rate), (job.Plan.Optimizer, job.Plan.LearningRate));
     }
@@ -154,7 +154,7 @@ public sealed class PreferredRecipeTests : IDisposable
         Assert.Contains(tensor.Notices, static notice => notice.Text.Contains("Optimizer = \"adamw\"", StringComparison.Ordinal));
     }
 
-    private static TrainOptions Resolve(string workload, string options) =>
+    private static PreparedJob Resolve(string workload, string options) =>
         Planned.Resolve(new JobSpec { Workload = workload }.WithOptions(options));
 
     private JobSpec CreateTextJob() =>

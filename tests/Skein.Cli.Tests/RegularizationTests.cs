@@ -68,7 +68,7 @@ public sealed class RegularizationTests : IDisposable
     {
         string name = $"recipe-{Guid.NewGuid():N}";
         Workload.Register(Problem with { Name = name, Defaults = new(1, 8, "adamw", 0.002) { MaxGradientNorm = 2 } });
-        TrainOptions job = Planned.Resolve(
+        PreparedJob job = Planned.Resolve(
             new JobSpec { Workload = name, Strategy = "parameter-server", ServerOptimizer = optimizer, WeightDecay = decay });
         var launch = new Hosting.LaunchOptions { Program = "skein", ProcessesPerNode = 1 };
         Assert.Equal(expected, job.Strategy.Launch(["skein"], launch).Servers!.Settings.Optimizer.ToString());

@@ -263,9 +263,9 @@ public sealed class ResolvedJobTests : IDisposable
     public void A_planned_job_keeps_the_rounding_of_an_earlier_release_only_if_it_repeats_one(string? stored, bool keepsRings)
     {
         JobSpec planned = new JobPlanner(CreateTableJob() with { Resolved = stored }).Spec;
-        Assert.Equal(keepsRings, ResolvedJob.ChooseRings(Planned.Resolve(planned)));
-        Assert.Equal(!keepsRings, ResolvedJob.ChooseStackedMuon(Planned.Resolve(planned)));
-        Assert.Equal(!keepsRings, ResolvedJob.ChooseFusion(Planned.Resolve(planned)));
+        Assert.Equal(keepsRings, Planned.Resolve(planned).KeepsRings);
+        Assert.Equal(!keepsRings, Planned.Resolve(planned).StacksMuon);
+        Assert.Equal(!keepsRings, Planned.Resolve(planned).FusesOperators);
     }
 
     // Stored runs would silently lose their values if a digest changed.

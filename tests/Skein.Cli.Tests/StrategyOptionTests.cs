@@ -89,7 +89,7 @@ public sealed partial class StrategyOptionTests
     public void Help_tells_a_default_once(params string[] command) =>
         Assert.All(Help([.. command, "--help"]).Split('\n'), static line => Assert.InRange(Default().Count(line), 0, 1));
 
-    private static TrainOptions Resolve(ParseResult parsed, int worldSize) => JobResolver.Validate(TrainSyntax.Read(parsed), worldSize);
+    private static ValidatedJob Resolve(ParseResult parsed, int worldSize) => JobResolver.Validate(TrainSyntax.Read(parsed), worldSize);
 
     private static IEnumerable<Option> OptionsOfOthers(string strategy) =>
         JobFlags.Named(JobOption.All.Where(option => !option.AppliesTo(strategy)).Select(static option => option.Name));

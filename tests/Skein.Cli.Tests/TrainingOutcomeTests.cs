@@ -130,7 +130,7 @@ public sealed class TrainingOutcomeTests : IDisposable
     [InlineData("ddp", "--compression", "none", null)]
     public void The_likely_cause_follows_from_the_configuration(string strategy, string option, string value, string? expected)
     {
-        TrainOptions job = JobResolver.Validate(new JobSpec { Strategy = strategy }.With(option, value), worldSize: 4);
+        ValidatedJob job = JobResolver.Validate(new JobSpec { Strategy = strategy }.With(option, value), worldSize: 4);
 
         string? blame = TrainingOutcome.BlameOptions(job);
 

@@ -12,12 +12,12 @@ internal static class JobHost
 
     /// <summary>Applies the settings until the calling async method returns.</summary>
     /// <returns>The destination of the job's messages; null for the console.</returns>
-    public static JobLog? Enter(JobRunner runner)
+    public static JobLog? Enter(HostSettings host)
     {
-        JobLog? log = runner.UseConsole ? null : new(runner.Logger, runner.Explain);
-        HostProcess.Enter(log is null ? null : log.Write, runner.HandleSignals);
-        Progress.Value = runner.Progress;
-        DropsMessages.Value = runner is { UseConsole: false, Logger: NullLogger };
+        JobLog? log = host.UseConsole ? null : new(host.Logger, host.Explain);
+        HostProcess.Enter(log is null ? null : log.Write, host.HandleSignals);
+        Progress.Value = host.Progress;
+        DropsMessages.Value = host is { UseConsole: false, Logger: NullLogger };
         return log;
     }
 

@@ -16,7 +16,7 @@ internal static class ReleasedRecipes
     ];
 
     /// <summary>Returns the option that selects the classic recipe for a job, or null.</summary>
-    public static string? FindClassicOption(TrainOptions job, Recipe muon)
+    public static string? FindClassicOption(ValidatedJob job, Recipe muon)
     {
         JobSpec spec = job.Compression is null ? job.Spec with { Compression = null } : job.Spec;
         if (spec.Epochs > muon.MostEpochs) return $"more than {muon.MostEpochs} epochs on so little data";

@@ -19,9 +19,9 @@ internal static class FederatedTraining
         if (!DraftsSchema(job)) job.Validate();
     }
 
-    public static async Task<JobResult> RunAsync(JobSpec spec, JobRunner runner, CancellationToken cancellationToken)
+    public static async Task<JobResult> RunAsync(JobSpec spec, HostSettings host, CancellationToken cancellationToken)
     {
-        SimulationJob job = Read(spec) with { Verbose = runner.Verbose, InstallLibTorch = LoadLibTorchAsync, HasRunner = true };
+        SimulationJob job = Read(spec) with { Verbose = host.Verbose, InstallLibTorch = LoadLibTorchAsync, HasRunner = true };
         if (DraftsSchema(job))
         {
             DataSchema drafted = DraftSchema(job);
@@ -45,7 +45,7 @@ internal static class FederatedTraining
 
         async Task LoadLibTorchAsync()
         {
-            await runner.InstallLibTorch();
+            await host.InstallLibTorch();
             NativeLibTorch.Load();
         }
     }

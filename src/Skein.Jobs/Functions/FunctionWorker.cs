@@ -111,12 +111,12 @@ internal sealed class FunctionWorker : IDisposable
 
         LakeTables.BeginJob();
         PinnedFiles.BeginJob();
-        TrainOptions options = Inspect(spec, listing, request.DataVersion);
+        PreparedJob options = Inspect(spec, listing, request.DataVersion);
         CheckBaseModel(request, spec);
         CheckAdapterBase(spec, options);
         NativeLibTorch.Load();
         options = await WorkerData.LoadAsync(options, cancellationToken);
-        TaskData data = options.Data!;
+        TaskData data = options.Data;
         string found = LocalSgdDriver.Identify(data.Splits!.Train);
         if (found != request.Data)
         {
@@ -148,14 +148,14 @@ internal sealed class FunctionWorker : IDisposable
     }
 
     // Without the base of a continued adapter, a job starts from the merged weights, to which the driver's adapter does not belong.
-    private static void CheckAdapterBase(JobSpec sent, TrainOptions resolved)
+    private static void CheckAdapterBase(JobSpec sent, PreparedJob resolved)
     {
         if (sent.InitFrom is null || !Path.IsPathRooted(sent.Model) || sent.Model == resolved.Spec.Model) return;
         throw new InvalidDataException(
             $"--init-from continues an adapter of {sent.Model}, which the function lacks: put it at that path, or pass the run as --model");
     }
 
-    private static TrainOptions Inspect(JobSpec spec, byte[]? listing, long? version)
+    private static PreparedJob Inspect(JobSpec spec, byte[]? listing, long? version)
     {
         try
         {
@@ -168,5 +168,5 @@ internal sealed class FunctionWorker : IDisposable
     }
 
     private sealed record LoadedJob(
-        (long, string, string, string, string?) Key, TrainOptions Options, TaskData Data, CheckpointStorage Storage);
+        (long, string, string, string, string?) Key, PreparedJob Options, TaskData Data, CheckpointStorage Storage);
 }

@@ -9,11 +9,11 @@ namespace Skein.Jobs;
 /// <summary>Launches a job's workers on this machine, and reports how they ended.</summary>
 internal static class JobLaunch
 {
-    public static async Task<JobResult> RunAsync(TrainOptions options, CancellationToken cancellationToken)
+    public static async Task<JobResult> RunAsync(ValidatedJob options, CancellationToken cancellationToken)
     {
-        JobRunner runner = options.Runner;
+        HostSettings host = options.Context.Host;
         // Downloads happen here because only rank 0's progress would be shown.
-        await runner.InstallLibTorch();
+        await host.InstallLibTorch();
         using (var interruption = new Interruption(cancellationToken: cancellationToken))
         {
             if (options.Network is { } network) await ExternalFiles.FetchAsync(network, interruption.Token);
@@ -21,18 +21,18 @@ internal static class JobLaunch
 
         using StartRollback rollback = StartRollback.For(options, options.RunDirectory, options.WorldSize);
         string directory = rollback.RunDirectory;
-        await using IJobView? view = runner.StartView(directory);
-        IReadOnlyList<string> command = runner.WorkerCommand ?? runner.TrainCommand();
+        await using IJobView? view = host.StartView(directory);
+        IReadOnlyList<string> command = host.WorkerCommand ?? host.TrainCommand();
         using var notices = new LauncherNotices();
-        LaunchOptions launch = options.Strategy.Launch(runner.Command, new LaunchOptions
+        LaunchOptions launch = options.Strategy.Launch(host.Command, new LaunchOptions
         {
             Program = command[0],
             Arguments = [.. command.Skip(1)],
             // Not a file: it could change before a failed worker is restarted.
-            Environment = new Dictionary<string, string>(runner.WorkerEnvironment)
+            Environment = new Dictionary<string, string>(host.WorkerEnvironment)
             {
                 [JobSpec.Variable] = options.Spec.ToJson(),
-                [JobResolver.DataVersionVariable] = $"{options.Data?.Options.DataVersion ?? JobResolver.GivenDataVersion}",
+                [JobResolver.DataVersionVariable] = $"{(options as PreparedJob)?.Data.Options.DataVersion ?? JobResolver.GivenDataVersion}",
                 [RunUrl.Variable] = options.RunUrl ?? "",
                 [LauncherNotices.Variable] = notices.FilePath,
                 [NoticeTag.Variable] = HostProcess.TagsNotices ? "1" : "",
@@ -48,12 +48,12 @@ internal static class JobLaunch
             Hangs = options.Hangs,
             Elastic = options.Elastic,
             Restarts = options.Elastic is null ? 0 : LaunchSettings.DefaultRestarts,
-            Show = view is null && runner.UseConsole ? null : Show,
+            Show = view is null && host.UseConsole ? null : Show,
             LossSurvived = ShowLoss,
             Logger = LauncherEnvironment.CreateLogger(),
         });
         Task<LaunchOutcome> launched = rollback.LaunchAsync(launch, cancellationToken);
-        await ProgressFollower.FollowAsync(runner.Progress, directory, launched);
+        await ProgressFollower.FollowAsync(host.Progress, directory, launched);
         LaunchOutcome outcome = await launched;
         if (view is not null) await view.DisposeAsync();
         string trace = Path.Combine(directory, RunFiles.Trace);
@@ -72,7 +72,7 @@ internal static class JobLaunch
         WorkerEvents.Report(WorkerEventKind.Error, failure);
         WorkerEvents.Report(FailureCauses.Classify(outcome));
         // Callers catch bad data, whichever process has read it.
-        if (isRefused && outcome.ExitCode == ExitCodes.BadUsage && options.Data is null && !runner.ReturnsRefusals)
+        if (isRefused && outcome.ExitCode == ExitCodes.BadUsage && options is not PreparedJob && !host.ReturnsRefusals)
         {
             throw new UsageException(failure) { Cause = FailureCauses.Classify(outcome) };
         }
@@ -80,7 +80,7 @@ internal static class JobLaunch
         return result with
         {
             ExitCode = outcome.ExitCode == ExitCodes.BadUsage ? ExitCodes.BadUsage : ExitCodes.Failed,
-            Failure = ThreadWorkers.Explain(failure, outcome.FailureEvents, runner, options.Spec),
+            Failure = ThreadWorkers.Explain(failure, outcome.FailureEvents, host, options.Spec),
         };
 
         // Every loss is shown, even if its text repeats.

@@ -26,12 +26,12 @@ internal static class JobProcess
     private static readonly TimeSpan ExitTime = TimeSpan.FromSeconds(5);
 
     public static async Task<JobResult> RunAsync(
-        JobRunner runner, JobSpec spec, IReadOnlyDictionary<string, string>? environment, JobOutput output,
+        HostSettings host, JobSpec spec, IReadOnlyDictionary<string, string>? environment, JobOutput output,
         CancellationToken cancellationToken)
     {
         string directory = RunUrl.Of(spec.RunDirectory) ?? Path.GetFullPath(spec.RunDirectory ?? RunWriter.CreateDefaultDirectory("job"));
-        if (!runner.UseConsole) output = JobOutput.None;
-        string[] command = runner.TrainCommand();
+        if (!host.UseConsole) output = JobOutput.None;
+        string[] command = host.TrainCommand();
         var start = new ProcessStartInfo(command[0], command[1..])
         {
             RedirectStandardOutput = output != JobOutput.All,
@@ -49,7 +49,7 @@ internal static class JobProcess
         using var memoryKills = new MemoryKills(SystemCounters.Current.FindMemoryKillCounter());
         using ProcessTree? tree = mark is null ? null : Start(start, SystemProcesses.Current.Start);
         using Process process = tree?.Process ?? Start(start, Process.Start)!;
-        var log = new JobLog(runner.Logger, runner.Explain);
+        var log = new JobLog(host.Logger, host.Explain);
         var printed = new ReportedFailure();
         process.ErrorDataReceived += (_, line) =>
         {
@@ -62,7 +62,7 @@ internal static class JobProcess
         {
             if (start.RedirectStandardOutput) process.BeginOutputReadLine();
             if (start.RedirectStandardError) process.BeginErrorReadLine();
-            await ProgressFollower.FollowAsync(runner.Progress, directory, process.WaitForExitAsync(cancellationToken));
+            await ProgressFollower.FollowAsync(host.Progress, directory, process.WaitForExitAsync(cancellationToken));
         }
         catch (OperationCanceledException) when (mark is not null && !process.HasExited)
         {
@@ -93,7 +93,7 @@ internal static class JobProcess
                 result with { Failure = $"skein train was killed because it {HostMemory.Shortage}", Cause = FailureCause.Limit },
             // The last message of a killed process is an earlier warning, not the cause.
             > SignalExit => result with { Failure = $"skein train was killed by signal {exitCode - SignalExit}" },
-            _ => result with { Failure = ThreadWorkers.Explain(error, events, runner, spec) },
+            _ => result with { Failure = ThreadWorkers.Explain(error, events, host, spec) },
         };
     }
 

@@ -120,7 +120,7 @@ public sealed class StartRollback : IDisposable
         if (Directory.Exists(aside)) SystemFiles.Current.DiscardDirectory(aside);
     }
 
-    internal static StartRollback For(TrainOptions options, string? directory, int ranks) => new(
+    internal static StartRollback For(ValidatedJob options, string? directory, int ranks) => new(
         directory, options.Task.Name, ranks, (options.Checkpoints.Storage as FolderStorage)?.Name, node: null,
         options.Checkpoints.Continues(options.RunDirectory));
 

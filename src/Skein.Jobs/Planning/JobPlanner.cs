@@ -42,7 +42,7 @@ public sealed class JobPlanner
     // Even a small machine runs so many workers, to try a strategy.
     private const int FewestLocalWorkers = 4;
 
-    private readonly TrainOptions options;
+    private readonly PreparedJob options;
 
     /// <summary>Validates a job. It names the workload, model, batch size, optimizer and number of workers, but no strategy.</summary>
     /// <exception cref="UsageException">The specification is invalid.</exception>
@@ -55,7 +55,7 @@ public sealed class JobPlanner
         {
             Workload = spec.Workload ?? WorkloadChoice.Default,
             Model = options.Model,
-            BatchSize = HasStrategies ? options.Plan.BatchSize : null,
+            BatchSize = options.NetworkPlan?.BatchSize,
             Workers = workers,
             RunDirectory = null,
             Resolved = options.Resolved.Format(),
@@ -66,7 +66,7 @@ public sealed class JobPlanner
     public JobSpec Spec { get; }
 
     /// <summary>How the network will train on its workers under the default strategy; null for another kind of model.</summary>
-    public TrainingPlan? TrainingPlan => options.IsPlanned ? ExtendToCorpus(Recipes.DataParallel.Plan) : null;
+    public TrainingPlan? TrainingPlan => options.NetworkPlan is null ? null : ExtendToCorpus(Recipes.DataParallel.Plan);
 
     /// <summary>The network of an office, for a cluster whose own is not given.</summary>
     internal static NetworkEmulation UsualLink { get; } = new(1e9 / 8, TimeSpan.FromMilliseconds(0.2));
@@ -124,7 +124,7 @@ public sealed class JobPlanner
         ArgumentNullException.ThrowIfNull(runner);
         ArgumentNullException.ThrowIfNull(link);
         if (!PredictsMachines) throw new UsageException($"{Spec.Workload} is not a table, so only its step time can be predicted");
-        JobHost.Enter(runner);
+        JobHost.Enter(runner.Host);
         await runner.InstallLibTorch();
         int workers = Spec.Workers!.Value;
         SortedSet<int> machines = [workers];
@@ -149,7 +149,7 @@ public sealed class JobPlanner
             throw new UsageException($"--model {options.Model} has only one way to use several workers: pass --workers to skein train");
         }
 
-        JobHost.Enter(runner);
+        JobHost.Enter(runner.Host);
         int workers = Spec.Workers!.Value;
         await runner.InstallLibTorch();
         if (ExceedsMachine) link ??= UsualLink;
@@ -231,10 +231,10 @@ public sealed class JobPlanner
     {
         if (TrainingPlan is not { Steps: null }) return TrainingPlan;
         NativeLibTorch.Load();
-        TrainOptions asked = JobResolver.Validate(options.Spec, Recipes.DataParallel.WorldSize);
-        TrainOptions prepared = MicroBatchChoice.FitToHost(JobResolver.PrepareData(asked));
-        TrainOptions loaded = await WorkerData.LoadAsync(prepared, CancellationToken.None);
-        using TaskData data = loaded.Data!;
+        ValidatedJob asked = JobResolver.Validate(options.Spec, Recipes.DataParallel.WorldSize);
+        PreparedJob prepared = MicroBatchChoice.FitToHost(JobResolver.PrepareData(asked));
+        PreparedJob loaded = await WorkerData.LoadAsync(prepared, CancellationToken.None);
+        using TaskData data = loaded.Data;
         return loaded.Plan;
     }
 

@@ -8,7 +8,7 @@ namespace Skein.Jobs;
 /// <param name="profile">Its model.</param>
 /// <param name="collectives">The workers' communication.</param>
 /// <param name="memoryBytes">The memory limit per worker.</param>
-internal sealed class LayoutSearch(TrainOptions job, ModelProfile profile, CollectiveCosts collectives, long memoryBytes)
+internal sealed class LayoutSearch(PreparedJob job, ModelProfile profile, CollectiveCosts collectives, long memoryBytes)
 {
     // Leaves room for the estimate's error.
     private const double UsableShare = 0.8;

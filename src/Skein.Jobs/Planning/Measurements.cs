@@ -37,11 +37,11 @@ internal static class Measurements
     ];
 
     /// <summary>Returns the memory of a process that profiles a job's model.</summary>
-    public static double EstimateProfiler(TrainOptions job)
+    public static double EstimateProfiler(PreparedJob job)
     {
         if (job.Workload.Miniature is not null) return ProcessBytes;
         // Each process reads all the data.
-        return job.Data!.EstimateMemory(WorkerMemory.UseOf(job) with { Workers = 1 })?.Peak ?? ProcessBytes;
+        return job.Data.EstimateMemory(WorkerMemory.UseOf(job) with { Workers = 1 })?.Peak ?? ProcessBytes;
     }
 
     /// <summary>Profiles the model in a process for each worker of a host, as far as they fit, so that they compete alike.</summary>
@@ -96,7 +96,7 @@ internal static class Measurements
         if (outcome.ExitCode != 0)
         {
             string cause = outcome.FailureEvents.FindText(Core.WorkerEventKind.Error) ?? $"the measurement run failed: {outcome.Failure}";
-            cause = ThreadWorkers.Explain(cause, outcome.FailureEvents, runner, spec);
+            cause = ThreadWorkers.Explain(cause, outcome.FailureEvents, runner.Host, spec);
             throw outcome.ExitCode == ExitCodes.BadUsage ? new UsageException(cause) : new InvalidOperationException(cause);
         }
 

@@ -24,11 +24,11 @@ internal static class PlanWorker
     // The times of one and two sequences would be too close for a line through them.
     private const int FewestTimedSequences = 4;
 
-    public static async Task RunAsync(TrainOptions training, int workers)
+    public static async Task RunAsync(PreparedJob training, int workers)
     {
         NativeLibTorch.Load();
         training = await WorkerData.LoadAsync(MicroBatchChoice.FitToHost(JobResolver.PrepareData(training)), CancellationToken.None);
-        using TrainingData data = training.Data!.Splits!;
+        using TrainingData data = training.Data.Splits!;
         await using ProcessGroup group = await ProcessGroup.InitializeAsync(LauncherEnvironment.Read());
         ModelProfile profile = await MeasureAsync(training, data, group, workers);
         if (group.Rank == 0)
@@ -41,7 +41,7 @@ internal static class PlanWorker
         }
     }
 
-    private static async Task<ModelProfile> MeasureAsync(TrainOptions training, TrainingData data, ProcessGroup group, int workers)
+    private static async Task<ModelProfile> MeasureAsync(PreparedJob training, TrainingData data, ProcessGroup group, int workers)
     {
         Workload workload = training.Workload;
         TransformerMiniature? miniature = workload.Miniature;

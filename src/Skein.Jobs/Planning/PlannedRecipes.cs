@@ -6,11 +6,11 @@ namespace Skein.Jobs;
 /// <summary>Resolves a prepared job as <c>skein train</c> would under other layouts, without reading its data again.</summary>
 internal sealed class PlannedRecipes
 {
-    private readonly TrainOptions alone;
+    private readonly PreparedJob alone;
 
     /// <param name="alone">The job on one worker.</param>
     /// <param name="workers">The number of workers to plan for.</param>
-    public PlannedRecipes(TrainOptions alone, int workers)
+    public PlannedRecipes(PreparedJob alone, int workers)
     {
         this.alone = alone;
         DataParallel = TryResolve(alone.Spec, workers, out _) is { } job ? MicroBatchChoice.FitToHost(job) : alone;
@@ -19,18 +19,18 @@ internal sealed class PlannedRecipes
     }
 
     /// <summary>The job under the default strategy, or on one worker if that strategy refuses its options.</summary>
-    public TrainOptions DataParallel { get; }
+    public PreparedJob DataParallel { get; }
 
     /// <summary>The job under tensor parallelism; null if that refuses it.</summary>
-    public TrainOptions? Tensor { get; }
+    public PreparedJob? Tensor { get; }
 
     public string? WhyNotTensor { get; }
 
     /// <summary>Returns the job whose recipe a layout trains with.</summary>
-    public TrainOptions Find(ParallelPlan plan) => plan.Tensor > 1 && Tensor is not null ? Tensor : alone;
+    public PreparedJob Find(ParallelPlan plan) => plan.Tensor > 1 && Tensor is not null ? Tensor : alone;
 
     /// <summary>Returns whether a layout cannot run the job's optimizer, and so takes the classic recipe.</summary>
-    public bool CostsRecipe(ParallelPlan plan) => Find(plan).Plan.Optimizer != alone.Plan.Optimizer;
+    public bool CostsRecipe(ParallelPlan plan) => Find(plan).NetworkPlan?.Optimizer != alone.NetworkPlan?.Optimizer;
 
     /// <summary>Returns the value of <c>--resolved</c> for a layout: the job's choices, with that layout's recipe.</summary>
     public string FormatResolved(ParallelPlan plan)
@@ -40,12 +40,13 @@ internal sealed class PlannedRecipes
         return $"{alone.Resolved.Format(name => !replaced.ContainsKey(name))},{StoredRecipe.Format(Find(plan))}";
     }
 
-    private TrainOptions? TryResolve(JobSpec spec, int workers, out string? refusal)
+    private PreparedJob? TryResolve(JobSpec spec, int workers, out string? refusal)
     {
         refusal = null;
         try
         {
-            return JobResolver.Plan(JobResolver.Validate(spec, workers) with { Data = alone.Data, BaseChecksum = alone.BaseChecksum });
+            ValidatedJob job = JobResolver.Validate(spec, workers) with { BaseChecksum = alone.BaseChecksum };
+            return JobResolver.Plan(PreparedJob.Of(job, alone.Data));
         }
         catch (UsageException error)
         {

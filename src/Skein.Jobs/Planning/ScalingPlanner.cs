@@ -47,7 +47,7 @@ internal static class ScalingPlanner
 
     /// <summary>Returns the plans for some numbers of machines, of which the first must be 1.</summary>
     public static async Task<MachinePlan[]> PredictAsync(
-        TrainOptions job, JobRunner runner, int[] machines, NetworkEmulation link, CancellationToken cancellationToken)
+        PreparedJob job, JobRunner runner, int[] machines, NetworkEmulation link, CancellationToken cancellationToken)
     {
         (FitCost cost, long rowBytes) = await MeasureCostAsync(job, cancellationToken);
         // A step of a job with several fits is a whole fit.
@@ -81,12 +81,12 @@ internal static class ScalingPlanner
         return new(machines, teamSize, overhead + repeated + divided + (fitShare * fitSeconds) + phases["save"]);
     }
 
-    private static async Task<(FitCost Cost, long RowBytes)> MeasureCostAsync(TrainOptions job, CancellationToken cancellationToken)
+    private static async Task<(FitCost Cost, long RowBytes)> MeasureCostAsync(PreparedJob job, CancellationToken cancellationToken)
     {
         NativeLibTorch.Load();
         // Prepared data can be loaded only once.
-        job = await WorkerData.LoadAsync(job.Data!.Splits is null ? job : JobResolver.PrepareData(job), cancellationToken);
-        using TaskData data = job.Data!;
+        job = await WorkerData.LoadAsync(job.Data.Splits is null ? job : JobResolver.PrepareData(job), cancellationToken);
+        using TaskData data = job.Data;
         // One measurement is short, and the first also compiles code.
         FitCost[] costs = [.. Enumerable.Range(0, CostMeasurements).Select(_ => Measure()).OrderBy(PredictAlone)];
         return (costs[costs.Length / 2], data.CountRowBytes(ReadingGroup.Alone));

@@ -52,7 +52,7 @@ public sealed class JobReplay
         segments = SegmentsOf(generations);
         // A recorded command line may leave the strategy to its elastic launcher.
         if (segments.Count > 1) spec = spec with { Strategy = spec.Strategy ?? DataParallelTraining.Ddp };
-        TrainOptions options = JobResolver.Validate(spec, segments[0].Workers);
+        ValidatedJob options = JobResolver.Validate(spec, segments[0].Workers);
         CheckReproducible(options, generations);
         CheckChoices(generations);
         CheckFolds(options);
@@ -83,7 +83,7 @@ public sealed class JobReplay
     public async Task<JobResult> RunAsync(JobRunner runner, CancellationToken cancellationToken = default)
     {
         ArgumentNullException.ThrowIfNull(runner);
-        JobHost.Enter(runner);
+        JobHost.Enter(runner.Host);
         string mark = Path.Combine(directory, Mark), checkpoints = Path.Combine(directory, $"checkpoints-{Guid.NewGuid():N}");
         bool existed = Directory.Exists(directory), wasMarked = File.Exists(mark);
         Directory.CreateDirectory(directory);
@@ -103,7 +103,7 @@ public sealed class JobReplay
                 if (dataVersion is not null) environment[JobResolver.DataVersionVariable] = $"{dataVersion}";
                 JobOutput output = segment == segments[^1] ? JobOutput.All : JobOutput.Progress;
                 JobSpec placed = jobs.Length > 1 ? job with { CheckpointDirectory = checkpoints } : job;
-                result = await JobProcess.RunAsync(runner, placed, environment, output, cancellationToken);
+                result = await JobProcess.RunAsync(runner.Host, placed, environment, output, cancellationToken);
                 if (result.ExitCode != ExitCodes.Done) return result;
             }
         }
@@ -145,11 +145,11 @@ public sealed class JobReplay
     }
 
     /// <summary>Returns the job that trains a segment from the previous one's checkpoint, up to step <paramref name="end"/>.</summary>
-    private static JobSpec JobOf(TrainOptions options, Segment segment, long? end)
+    private static JobSpec JobOf(ValidatedJob options, Segment segment, long? end)
     {
-        TrainOptions sized = JobResolver.Resize(options, segment.Workers);
+        ValidatedJob sized = JobResolver.Resize(options, segment.Workers);
         JobSpec spec = options.Spec;
-        if (spec.ElasticBatch is not null) spec = spec with { BatchSize = sized.Plan.BatchSize, LearningRate = sized.Plan.LearningRate };
+        if (sized is PreparedJob { Plan: var plan }) spec = spec with { BatchSize = plan.BatchSize, LearningRate = plan.LearningRate };
         spec = spec.Without(JobOption.Of(HelpGroup.Elastic, HelpGroup.Faults)) with { VerifyReplicas = null };
         bool hasSmallerTeam = options.Elastic is null && FitWorkerSettings.Read(spec) < segment.Workers;
         return spec with
@@ -164,7 +164,7 @@ public sealed class JobReplay
         };
     }
 
-    private static void CheckReproducible(TrainOptions options, TrainingGeneration[] generations)
+    private static void CheckReproducible(ValidatedJob options, TrainingGeneration[] generations)
     {
         TrainStrategy strategy = options.Strategy;
         if (strategy.Traits.WhyNotRepeatable is { } reason)
@@ -191,7 +191,7 @@ public sealed class JobReplay
         throw new UsageException($"{DescribeChange(settings)}: to reproduce it, repeat its commands in another --run-dir");
     }
 
-    private void CheckFolds(TrainOptions options)
+    private void CheckFolds(ValidatedJob options)
     {
         bool hasUnrecordedFits = segments.Count > 1 || options.Strategy.Traits.ChoosesMethod || options.Spec.ElasticBatch is not null;
         if (!hasUnrecordedFits || !File.Exists(Path.Combine(run, RunFiles.Folds))) return;

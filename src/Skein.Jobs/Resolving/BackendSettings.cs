@@ -14,7 +14,7 @@ internal static class BackendSettings
         (spec.Backend ?? Environment.GetEnvironmentVariable(Variable)) == "nccl" ? CollectiveBackend.Nccl : CollectiveBackend.Host;
 
     /// <exception cref="UsageException">The job asks for NCCL, but cannot use it.</exception>
-    public static void Check(TrainOptions job)
+    public static void Check(ValidatedJob job)
     {
         JobSpec spec = job.Spec;
         if (Read(spec) == CollectiveBackend.Host) return;
@@ -42,7 +42,7 @@ internal static class BackendSettings
     }
 
     /// <summary>Names NCCL if the workers of a fit could use it, and the user has not chosen a backend.</summary>
-    public static void SuggestNccl(TrainOptions job, ProcessGroup? group)
+    public static void SuggestNccl(ValidatedJob job, ProcessGroup? group)
     {
         bool isChosen = job.Spec.Backend is not null || Environment.GetEnvironmentVariable(Variable) is { Length: > 0 };
         if (isChosen || group is not { WorldSize: > 1 } || FindConflict(job) is not null) return;
@@ -53,7 +53,7 @@ internal static class BackendSettings
     }
 
     /// <summary>Returns the setting that rules out NCCL, with its remedy; null if there is none.</summary>
-    private static string? FindConflict(TrainOptions job) =>
+    private static string? FindConflict(ValidatedJob job) =>
         LauncherEnvironment.ReadEncryption() ? "does not encrypt its traffic, but the job is encrypted: set SKEIN_ENCRYPTION=off"
         : job.Device != "cuda" ? "needs GPUs: add --device cuda"
         : !job.StrategyKind.Accepts("--backend") ? $"needs another strategy: use --strategy {StrategyTable.TakersOf("--backend")}"

@@ -3,12 +3,12 @@ namespace Skein.Jobs;
 /// <summary>Checks <see cref="JobSpec.Balance"/> for the strategies whose workers share each batch.</summary>
 internal static class BalanceSettings
 {
-    /// <summary>Returns the job, unless it asks for balancing that it cannot have. Parameter servers check the option themselves.</summary>
-    public static TrainOptions Checked(TrainOptions job)
+    /// <summary>Refuses balancing that the job cannot have. Parameter servers check the option themselves.</summary>
+    public static void Check(ValidatedJob job)
     {
-        if (!job.Spec.Balance || job.Strategy.Traits.HasServers) return job;
+        if (!job.Spec.Balance || job.Strategy.Traits.HasServers) return;
         string? obstacle = job.Spec.Deterministic ? "--deterministic, which rules out choices by timing" : FindObstacle(job.Spec);
-        if (obstacle is null) return job;
+        if (obstacle is null) return;
         throw new UsageException($"--balance does not work with {obstacle}: remove one of the two options");
     }
 

@@ -25,7 +25,7 @@ internal static class BaseModel
     }
 
     /// <summary>Adds a job's checksum to its resolved values. A resumed run keeps the one that it began with.</summary>
-    public static void Record(TrainOptions job)
+    public static void Record(ValidatedJob job)
     {
         if (job.BaseChecksum is not { } checksum) return;
         ResolvedGroup group = Open(job.Resolved, job.Spec);

@@ -64,18 +64,18 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
     }
 
     /// <summary>Returns whether a job saves by time without being asked.</summary>
-    public static bool SavesByDefault(TrainOptions job) =>
+    public static bool SavesByDefault(ValidatedJob job) =>
         job.Spec is { CheckpointInterval: null, CheckpointEvery: null, Functions: null }
         && job.StrategyKind.Accepts("--checkpoint-interval");
 
-    private static bool MayLoseHost(TrainOptions job)
+    private static bool MayLoseHost(ValidatedJob job)
     {
         ProcessGroupOptions? place = LauncherEnvironment.HasRank() ? LauncherEnvironment.Read() : null;
         return place?.LocalWorldSize < place?.WorldSize || job.Elastic is not null;
     }
 
     // A budget of tokens is often raised later.
-    private static bool ShouldSaveLastStep(TrainOptions job)
+    private static bool ShouldSaveLastStep(ValidatedJob job)
     {
         if (job.Spec.Tokens is null || !SavesByDefault(job)) return false;
         // Such a job's checkpoints count as requested, so this one would block the next run in its directory.
@@ -83,21 +83,23 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
         return !wouldBlockNextRun;
     }
 
-    private static long? FindDecayStart(TrainOptions job)
+    private static long? FindDecayStart(ValidatedJob job)
     {
-        if (job is not { Plan.LrDecay: "trapezoid" or "tapered-trapezoid", Data.Splits: { } splits }) return null;
-        long samples = Math.Min((long)job.Plan.EpochLimit * splits.Train.Count, job.Plan.SampleBudget ?? long.MaxValue);
+        if (job is not PreparedJob { NetworkPlan: { } plan, Data.Splits: { } splits }) return null;
+        if (plan.LrDecay is not ("trapezoid" or "tapered-trapezoid")) return null;
+        long samples = Math.Min((long)plan.EpochLimit * splits.Train.Count, plan.SampleBudget ?? long.MaxValue);
         return (long)((1 - Recipe.FallingShare) * samples);
     }
 
-    /// <summary>Returns the options unless they resume without a location.</summary>
-    public static TrainOptions Checked(TrainOptions options) =>
-        options.Checkpoints is { Resume: true, Storage: null } && RunOf(options.RunDirectory) is null
-            ? throw new UsageException("--resume needs --run-dir DIR (the run to resume) or --checkpoint-dir DIR (its checkpoints)")
-            : options;
+    /// <summary>Refuses a resume without a location.</summary>
+    public static void Check(ValidatedJob options)
+    {
+        if (options.Checkpoints is not { Resume: true, Storage: null } || RunOf(options.RunDirectory) is not null) return;
+        throw new UsageException("--resume needs --run-dir DIR (the run to resume) or --checkpoint-dir DIR (its checkpoints)");
+    }
 
     /// <summary>Refuses, before any worker starts, a job that would overwrite checkpoints or cannot resume.</summary>
-    public static void CheckUnused(TrainOptions options)
+    public static void CheckUnused(ValidatedJob options)
     {
         CheckpointSettings settings = options.Checkpoints;
         Usage.Refusing(static error => error is InvalidDataException, () =>
@@ -136,14 +138,14 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
         Usage.Refusing(static error => error is InvalidDataException, () => OpenChoice(runDirectory).FindSkippedSteps(resumed).Format());
 
     /// <summary>Returns the version of a Delta Lake table that a resumed run keeps; null if the job reads the latest.</summary>
-    public long? FindResumedDataVersion(TrainOptions job)
+    public long? FindResumedDataVersion(ValidatedJob job)
     {
         if (FindResumed(job.RunDirectory) is not { DataVersion: { } version } index) return null;
         return RepeatsFinishedRun(job, index) ? null : version;
     }
 
     /// <summary>Returns whether a job meets the checkpoint of its own finished run, which new data would replace.</summary>
-    public bool RepeatsFinishedRun(TrainOptions job, CheckpointIndex index)
+    public bool RepeatsFinishedRun(ValidatedJob job, CheckpointIndex index)
     {
         // The data has not chosen the default model yet.
         if (job.Spec.Model is null) job = job with { Model = index.Model ?? job.Model };
@@ -159,7 +161,7 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
     public bool Continues(string? runDirectory) => Resume || (RunOf(runDirectory) is { } run && ResumeFrom?.IsIn(StorageOf(run)) == true);
 
     /// <summary>Converts these settings to <see cref="CheckpointOptions"/>.</summary>
-    public CheckpointOptions ToOptions(string runDirectory, TrainOptions options) =>
+    public CheckpointOptions ToOptions(string runDirectory, ValidatedJob options) =>
         ToResumeOptions(runDirectory) with
         {
             EverySteps = options.Spec.CheckpointEvery,
@@ -179,7 +181,7 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
                 options.Strategy.Name, TrainConfiguration.Of(options).Mesh)
             {
                 DataRules = DataRules.Of(options.Spec),
-                DataVersion = options.Data?.Options.DataVersion,
+                DataVersion = (options as PreparedJob)?.Data.Options.DataVersion,
             },
             Warned = static text => Messages.Warn(NoticeCode.Checkpoint, text),
             // A resume is progress; finding nothing may be a mistake.
@@ -218,7 +220,7 @@ internal sealed record CheckpointSettings(CheckpointStorage? Storage, bool Resum
     }
 
     // A setting can change what a model computes without changing the shapes by which a checkpoint is checked.
-    private static void WarnOfChangedSettings(TrainOptions options)
+    private static void WarnOfChangedSettings(ValidatedJob options)
     {
         if (options.RunDirectory is not { } run || WorkloadSettings.Format(options.Network) is not { } current) return;
         string file = Path.Combine(run, RunFiles.Job);

@@ -45,7 +45,7 @@ internal static class CompressionSettings
     }
 
     /// <summary>Checks that each rule matches some parameter of the model.</summary>
-    public static void CheckRules(TrainOptions asked, nn.Module model)
+    public static void CheckRules(ValidatedJob asked, nn.Module model)
     {
         string[] names = [.. model.named_parameters().Select(static entry => entry.name)];
         if (asked.Compression?.Rules.Unmatched(names).FirstOrDefault() is not { } text) return;

@@ -4,7 +4,7 @@ namespace Skein.Jobs;
 internal static class DataDivision
 {
     /// <summary>Returns the reason why each of a job's workers needs all samples, with the remedy; null if it needs its share.</summary>
-    public static string? FindObstacle(TrainOptions job)
+    public static string? FindObstacle(ValidatedJob job)
     {
         if (job.Strategy.WhyUndivided is { } reason) return reason;
         // The result of a lossy strategy depends on which worker computes a sample.

@@ -24,7 +24,7 @@ internal static class DataListing
     /// <param name="job">The job.</param>
     /// <param name="ranks">The ranks that prepare the data together.</param>
     /// <param name="mayResume">Whether the job may continue from a checkpoint.</param>
-    public static void Pin(TrainOptions job, ReadingGroup ranks, bool mayResume)
+    public static void Pin(ValidatedJob job, ReadingGroup ranks, bool mayResume)
     {
         if (PinnedFiles.Current is not { } pins) return;
         Dictionary<string, string[]>[]? listings = null;
@@ -59,7 +59,7 @@ internal static class DataListing
     }
 
     /// <summary>Replaces the list in the run directory.</summary>
-    public static void WriteToRun(TrainOptions job, string run)
+    public static void WriteToRun(ValidatedJob job, string run)
     {
         string path = Path.Combine(run, FileName);
         // A replay of --local-data reads the files of all hosts from one folder.
@@ -107,10 +107,10 @@ internal static class DataListing
         }
     }
 
-    private static bool HasSummary(TrainOptions job) =>
+    private static bool HasSummary(ValidatedJob job) =>
         CheckpointSettings.RunOf(job.RunDirectory) is { } run && File.Exists(Path.Combine(run, RunFiles.Summary));
 
-    private static Dictionary<string, string[]>[]? Read(TrainOptions job)
+    private static Dictionary<string, string[]>[]? Read(ValidatedJob job)
     {
         string? run = CheckpointSettings.RunOf(job.RunDirectory);
         if (run is null && job.Checkpoints.Storage is null) return null;

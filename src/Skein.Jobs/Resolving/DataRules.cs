@@ -10,11 +10,9 @@ internal static class DataRules
     public static int? Of(JobSpec spec) => DataChoice.NamesData(spec) ? spec.DataRules ?? DataRuleSet.LatestVersion : null;
 
     /// <summary>Returns the version of the checkpoint that a job resumes, if it is an earlier one and the job names none.</summary>
-    public static int? OfResumed(TrainOptions options)
+    public static int? OfResumed(JobSpec spec, CheckpointIndex? latest)
     {
-        if (options.Spec.DataRules is not null || !DataChoice.NamesData(options.Spec)) return null;
-        CheckpointIndex? latest = options.Checkpoints.FindResumed(options.RunDirectory);
-        if (latest is null) return null;
+        if (latest is null || spec.DataRules is not null || !DataChoice.NamesData(spec)) return null;
         DataRuleSet rules = latest.DataRules is { } version ? new(version) : DataRuleSet.OfUnmarkedRun;
         return rules.IsOlderThanLatest ? rules.Version : null;
     }

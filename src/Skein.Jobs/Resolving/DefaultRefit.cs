@@ -13,14 +13,14 @@ internal static class DefaultRefit
         "the split holds out all copies of some frequent inputs, so --refit is applied: the saved model trains on all rows";
 
     /// <summary>Prepares a job's data, and again without held-out rows if they turn out to be needed. Collective.</summary>
-    public static TaskData Prepare(TrainOptions job, TaskOptions options)
+    public static TaskData Prepare(ValidatedJob job, TaskOptions options)
     {
         TaskOptions refitting = options with { Refit = true };
         if (options.Fold is not null) return job.Task.Prepare(refitting);
         if (!IsAllowed(job, options)) return job.Task.Prepare(options);
 
         // The rows that an elastic job has kept are already split for the choice of its first generation.
-        bool isChosen = job.Elastic is not null && options.Group.Concat(job.Data is { Options.Refit: true }).Contains(true);
+        bool isChosen = job.Elastic is not null && options.Group.Concat(job is PreparedJob { Data.Options.Refit: true }).Contains(true);
         if (!isChosen)
         {
             TaskData heldOut = job.Task.Prepare(options);
@@ -34,7 +34,7 @@ internal static class DefaultRefit
     }
 
     // A given split and a study's trials ask for held-out rows. A refit needs synchronous workers.
-    private static bool IsAllowed(TrainOptions job, TaskOptions options) =>
+    private static bool IsAllowed(ValidatedJob job, TaskOptions options) =>
         options is { ScoredFits: null, ValidationSplit: null, ValidationMetrics: false }
         && job.Spec.Functions is null
         && (job.Elastic is null || options.Rules.RefitsInElasticJobs)

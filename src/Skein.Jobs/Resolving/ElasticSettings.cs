@@ -20,16 +20,17 @@ internal static class ElasticSettings
         : Redundancy.Parse(text);
 
     /// <summary>Returns the job's redundancy. By default, divided state survives one worker, or all those of a preemptible host.</summary>
-    public static Redundancy? ChooseRedundancy(TrainOptions job, ProcessGroupOptions place)
+    public static Redundancy? ChooseRedundancy(ValidatedJob job, ProcessGroupOptions place)
     {
         if (job.Redundancy is not null || !job.Strategy.Traits.DividesState) return job.Redundancy;
         bool losesHosts = StopPermit.IsNeeded && place.LocalWorldSize < place.WorldSize;
         return new(losesHosts ? place.LocalWorldSize : 1);
     }
 
-    /// <summary>Returns the options if the strategy supports their elastic settings.</summary>
-    public static TrainOptions Checked(JobSpec spec, TrainOptions options)
+    /// <summary>Refuses elastic settings that the strategy or the launcher does not support.</summary>
+    public static void Check(ValidatedJob options)
     {
+        JobSpec spec = options.Spec;
         if (spec.Preemptible && !StopPermit.IsNeeded)
         {
             throw new UsageException("--preemptible is for jobs on several hosts: pass it to skein launch or skein submit, with --elastic");
@@ -42,9 +43,8 @@ internal static class ElasticSettings
 
         if (options.Elastic is not { } size)
         {
-            return options.Redundancy is null
-                ? options
-                : throw new UsageException("--redundancy needs a launcher with --elastic MIN:MAX, or a failure ends the job");
+            if (options.Redundancy is null) return;
+            throw new UsageException("--redundancy needs a launcher with --elastic MIN:MAX, or a failure ends the job");
         }
 
         if (!options.Strategy.Traits.IsElastic)
@@ -52,7 +52,5 @@ internal static class ElasticSettings
             throw new UsageException(
                 $"--elastic is {size}, but {options.Strategy.SelectingOption} does not support elastic training: remove one of the two");
         }
-
-        return options;
     }
 }

@@ -14,8 +14,8 @@ internal static class FitWorkerSettings
         throw new UsageException($"{Option} is '{spec.FitWorkers}': pass auto, or a number of workers from 1");
     }
 
-    /// <summary>Returns the job, unless it asks for fewer workers than must take part.</summary>
-    public static TrainOptions Checked(TrainOptions job)
+    /// <summary>Refuses a job that asks for fewer workers than must take part.</summary>
+    public static void Check(ValidatedJob job)
     {
         int? asked = Read(job.Spec);
         int most = job.Elastic?.Most ?? job.WorldSize;
@@ -23,25 +23,23 @@ internal static class FitWorkerSettings
         {
             throw new UsageException($"{Option} is {asked}, but all {most} workers must fit, because {reason}: pass {Option} auto");
         }
-
-        return job;
     }
 
     /// <summary>Returns whether a model of this job can be fitted by only some of its workers.</summary>
-    public static bool AllowsFewer(TrainOptions job)
+    public static bool AllowsFewer(ValidatedJob job)
     {
         bool isAccepted = job.Network is not null || job.Task.Traits.Options.Contains(Option);
         return isAccepted && job.Strategy.Traits.AllowsSmallerTeam && FindReasonForAll(job) is null;
     }
 
-    private static string? FindReasonForAll(TrainOptions job)
+    private static string? FindReasonForAll(ValidatedJob job)
     {
         if (job.Spec.LocalData) return "--local-data keeps the rows on their hosts";
         if (job.Compression is not null) return "--compression makes the model depend on their number";
         if (job.Spec.BackupWorkers > 0) return "--backup-workers leaves out the slowest ones in each step";
         if (job is { Redundancy.Losses: > 0, Network: not null }) return "--redundancy backs up the state of each on the others";
         if (job.Spec.ElasticBatch is not null) return "--elastic-batch makes the model depend on their number";
-        if (job.Data is { HasRankShards: true }) return "the workload gives each its own samples";
+        if (job is PreparedJob { Data.HasRankShards: true }) return "the workload gives each its own samples";
         return null;
     }
 }

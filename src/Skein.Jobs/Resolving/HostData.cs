@@ -8,18 +8,22 @@ namespace Skein.Jobs;
 /// <summary>Implements <see cref="JobSpec.LocalData"/>: finds the ranks that see the same files.</summary>
 internal static class HostData
 {
-    /// <summary>Returns the job, unless it asks for the union of data that its ranks cannot prepare together.</summary>
-    public static TrainOptions Checked(TrainOptions job) => job switch
+    /// <summary>Refuses a job that asks for the union of data that its ranks cannot prepare together.</summary>
+    public static void Check(ValidatedJob job)
     {
-        { Spec.LocalData: false } => job,
-        { Elastic: not null } => throw new UsageException(
-            "--local-data cannot be elastic, because a lost host would take its rows with it: remove --elastic, and use checkpoints"),
-        { Spec.DataRules: { } version } when !new DataRuleSet(version).AllowsLocalData => throw new UsageException(
-            $"--local-data is newer than this run's --data-rules {version}: start a new run"),
-        { Spec.Functions: not null } or { WorldSize: > 1, Strategy.Traits.HasGroup: false } => throw new UsageException(
-            $"--local-data needs workers that prepare the data together, unlike these of --strategy {job.Strategy.Name}: use ddp"),
-        _ => job,
-    };
+        string? refusal = job switch
+        {
+            { Spec.LocalData: false } => null,
+            { Elastic: not null } =>
+                "--local-data cannot be elastic, because a lost host would take its rows with it: remove --elastic, and use checkpoints",
+            { Spec.DataRules: { } version } when !new DataRuleSet(version).AllowsLocalData =>
+                $"--local-data is newer than this run's --data-rules {version}: start a new run",
+            { Spec.Functions: not null } or { WorldSize: > 1, Strategy.Traits.HasGroup: false } =>
+                $"--local-data needs workers that prepare the data together, unlike these of --strategy {job.Strategy.Name}: use ddp",
+            _ => null,
+        };
+        if (refusal is not null) throw new UsageException(refusal);
+    }
 
     /// <summary>Returns the ranks that divide the data. Collective.</summary>
     /// <param name="group">Null for a process that reads alone.</param>

@@ -9,8 +9,8 @@ using Skein.Workloads.Tasks;
 namespace Skein.Jobs;
 
 /// <summary>
-/// Turns a <see cref="JobSpec"/> into <see cref="TrainOptions"/> in three stages: <see cref="Validate(JobSpec)"/>,
-/// <see cref="PrepareData"/> and <see cref="Plan"/>. None of them loads LibTorch. All throw a
+/// Turns a <see cref="JobSpec"/> into a <see cref="ValidatedJob"/>, and that into a <see cref="PreparedJob"/>, in three stages:
+/// <see cref="Validate(JobSpec)"/>, <see cref="PrepareData"/> and <see cref="Plan"/>. None of them loads LibTorch. All throw a
 /// <see cref="UsageException"/> for an invalid value, conflicting options or bad data.
 /// </summary>
 internal static class JobResolver
@@ -29,23 +29,24 @@ internal static class JobResolver
     };
 
     /// <summary>Validates the job for the world size of this process's launcher, or else for the requested number of workers.</summary>
-    public static TrainOptions Validate(JobSpec spec) => Validate(spec, Usage.Of(() => WorldSizeOf(spec)));
+    public static ValidatedJob Validate(JobSpec spec) => Validate(spec, Usage.Of(() => WorldSizeOf(spec)));
 
     /// <summary>Validates a job that is about to run, with the data rules and the resolved values of any run that it resumes.</summary>
-    public static TrainOptions ValidateToRun(JobSpec spec, int? workers = null)
+    public static ValidatedJob ValidateToRun(JobSpec spec, int? workers = null)
     {
         int worldSize = workers ?? Usage.Of(() => WorldSizeOf(spec));
-        TrainOptions asked = Parse(spec, worldSize);
-        if (DataRules.OfResumed(asked) is { } rules) asked = Parse(spec with { DataRules = rules }, worldSize);
-        ResumedRun? resumed = ResumedRun.Find(asked);
+        ValidatedJob asked = Parse(spec, worldSize);
+        CheckpointIndex? latest = asked.Checkpoints.FindResumed(asked.RunDirectory);
+        if (DataRules.OfResumed(asked.Spec, latest) is { } rules) asked = Parse(spec with { DataRules = rules }, worldSize);
+        ResumedRun? resumed = ResumedRun.Find(asked, latest);
         if (ResolvedJob.FindBuiltInLanguageModel(asked, resumed) is { } model) asked = Parse(asked.Spec with { Model = model }, worldSize);
         return Complete(asked with { Resumed = resumed });
     }
 
     /// <summary>Stage 1: parses and checks the user's own values, so that a conflict is refused before a large file is read.</summary>
-    public static TrainOptions Validate(JobSpec spec, int worldSize) => Complete(Parse(spec, worldSize));
+    public static ValidatedJob Validate(JobSpec spec, int worldSize) => Complete(Parse(spec, worldSize));
 
-    private static TrainOptions Parse(JobSpec spec, int worldSize) => Usage.Of(() =>
+    private static ValidatedJob Parse(JobSpec spec, int worldSize) => Usage.Of(() =>
     {
         if (LocalPath.SchemeOf(spec.RunDirectory ?? "") is { } scheme && BucketService.Of(spec.RunDirectory) is null)
         {
@@ -61,7 +62,7 @@ internal static class JobResolver
         (LearningTask task, Workload? network, string model) = WorkloadChoice.Of(spec);
         ElasticSize? elastic = ElasticSettings.Read(spec, strategy, worldSize);
         int processes = Math.Max(worldSize, elastic?.Most ?? 1);
-        var asked = new TrainOptions
+        var asked = new ValidatedJob
         {
             Spec = spec,
             Task = task,
@@ -87,15 +88,20 @@ internal static class JobResolver
         return asked;
     });
 
-    private static TrainOptions Complete(TrainOptions asked) => Usage.Of(() =>
+    private static ValidatedJob Complete(ValidatedJob asked) => Usage.Of(() =>
     {
         ResolvedJob.Follow(asked, data: null);
-        TrainOptions job = ReadStrategy(asked.Network is { } network ? WithNetwork(asked, network) : asked);
+        ValidatedJob job = ReadStrategy(asked.Network is { } network ? WithNetwork(asked, network) : asked);
         CheckSparsity(job);
         PrecisionSettings.Check(job);
         if (job.Network is not null) PlanChecks.CheckOptions(job);
-        job = FitWorkerSettings.Checked(HostData.Checked(ElasticSettings.Checked(job.Spec, job)));
-        return CheckpointSettings.Checked(PlannedPause.Checked(BalanceSettings.Checked(job)));
+        ElasticSettings.Check(job);
+        HostData.Check(job);
+        FitWorkerSettings.Check(job);
+        BalanceSettings.Check(job);
+        PlannedPause.Check(job);
+        CheckpointSettings.Check(job);
+        return job;
     });
 
     /// <summary>Stages 2 and 3: reads and checks the user's data, if the job has any, and plans the training.</summary>
@@ -103,11 +109,11 @@ internal static class JobResolver
     /// <param name="group">The ranks that divide the reading; null reads alone.</param>
     /// <param name="fold">The fold to hold out, whose whole model each worker holds; null for the job itself.</param>
     /// <param name="kept">The rows of an elastic worker's earlier generations; null for any other job.</param>
-    public static TrainOptions PrepareData(TrainOptions job, ProcessGroup? group = null, int? fold = null, KeptData? kept = null)
+    public static PreparedJob PrepareData(ValidatedJob job, ProcessGroup? group = null, int? fold = null, KeptData? kept = null)
     {
         return Usage.Refusing(Usage.IsBadDataOrArgument, () =>
         {
-            TaskOptions options = job.Spec.ToTaskOptions(HostData.GroupOf(group, job.Spec.LocalData, job.ProgramRows));
+            TaskOptions options = job.Spec.ToTaskOptions(HostData.GroupOf(group, job.Spec.LocalData, job.Context.ProgramRows));
             options = options with { NeedsAlikeShares = job.Strategy.NeedsAlikeShares, Kept = kept };
             // Every worker that had trained may have failed, leaving only checkpoints.
             DataListing.Pin(job, options.Group, mayResume: job.Checkpoints.Resume || group?.Generation > 0);
@@ -118,51 +124,55 @@ internal static class JobResolver
             bool hasStrategy = fold is null || job.WorldSize > 1;
             options = options with { NeedsAllRows = hasStrategy && DataDivision.FindObstacle(job) is not null };
             options = options with { ReadResumedChecksum = () => job.Checkpoints.FindResumed(job.RunDirectory)?.Order?.Fingerprint };
-            job = Plan(job with { Data = DefaultRefit.Prepare(job, Pinned(options, job)) });
-            // Plans and studies store their values before any worker runs. Without these, they would pass for an earlier release's.
-            ResolvedJob.ChooseRings(job);
-            if (job.Network is null) return job;
-            ResolvedJob.ChooseStackedMuon(job);
-            ResolvedJob.ChooseFusion(job);
-            return job;
+            return Plan(PreparedJob.Of(job, DefaultRefit.Prepare(job, Pinned(options, job))));
         });
     }
 
-    /// <summary>Stage 3: chooses the recipe of the network as fitted to its data, and derives the training plan.</summary>
-    public static TrainOptions Plan(TrainOptions job)
+    /// <summary>Stage 3: makes the choices that follow from the data. A network gets its recipe, and the training plan from that.</summary>
+    public static PreparedJob Plan(PreparedJob job) => Usage.Of(() =>
     {
-        if (job.Data!.Options.Fold is null) ResolvedJob.Follow(job, job.Data);
+        if (job.Data.Options.Fold is null) ResolvedJob.Follow(job, job.Data);
+        ResolvedGroup ofModel = job.Data.Options.Resolved;
+        job = job with { KeepsRings = ofModel.Choose("ring-collectives", false, earlier: true) };
         if (job.Data.Network is not { } network) return job;
-        return Usage.Of(() =>
+        job = WithNetwork(job, network) with
         {
-            job = WithNetwork(job, network);
-            var choice = RecipeChoice.Choose(job, job.Resolved);
-            PlanChecks.CheckRecipe(job, choice.Recipe.Settings);
-            return Apply(choice, job);
-        });
-    }
+            StacksMuon = ofModel.Choose("stacked-muon", true, earlier: false),
+            FusesOperators = ofModel.Choose("fused-operators", true, earlier: false),
+        };
+        var choice = RecipeChoice.Choose(job, job.Resolved);
+        PlanChecks.CheckRecipe(job, choice.Recipe.Settings);
+        // The data has decided whether the job follows the strategy's stored values.
+        return Apply(choice, ReadStrategy(job));
+    });
 
     /// <summary>Completes the plan with the loaded data. It keeps its recipe, unless only those data decide it.</summary>
-    public static TrainOptions CompletePlan(TrainOptions job)
+    public static PreparedJob CompletePlan(PreparedJob job)
     {
-        bool isFittedNow = !ReferenceEquals(job.Network, job.Data!.Network) || job is { Task: NamedTask, Data.Splits.Fitted: not null };
+        bool isFittedNow = !ReferenceEquals(job.Network, job.Data.Network) || job is { Task: NamedTask, Data.Splits.Fitted: not null };
         bool mayBeNewRun = job.Resumed?.RowChecksum is not null;
-        return job.IsPlanned && !isFittedNow && !mayBeNewRun ? Replan(job) : Plan(job);
+        return isFittedNow || mayBeNewRun || job.NetworkPlan is null ? Plan(job) : Replan(job);
     }
 
-    /// <summary>Applies a job's recipe again, after a change of its workers.</summary>
-    public static TrainOptions Replan(TrainOptions job) =>
-        Usage.Of(() => job.Plan.Choice is { } choice ? Apply(choice, job) : ReadStrategy(job));
+    /// <summary>Applies a network's recipe again, after a change of its data or micro-batches.</summary>
+    public static PreparedJob Replan(PreparedJob job) => Usage.Of(() => Apply(job.Plan.Choice!, job));
 
     /// <summary>Returns the job on another number of workers.</summary>
-    public static TrainOptions Resize(TrainOptions job, int worldSize) =>
-        worldSize == job.WorldSize ? job : Replan(job with { WorldSize = worldSize });
+    public static TJob Resize<TJob>(TJob job, int worldSize)
+        where TJob : ValidatedJob => worldSize == job.WorldSize ? job : FollowWorkers(job with { WorldSize = worldSize });
 
     /// <summary>Recomputes the strategy for the workers' decision on a process group.</summary>
-    public static TrainOptions Regroup(TrainOptions job, OptionalGroup group) => Replan(job with { DataGroup = group });
+    public static ValidatedJob Regroup(ValidatedJob job, OptionalGroup group) => FollowWorkers(job with { DataGroup = group });
+
+    private static TJob FollowWorkers<TJob>(TJob job)
+        where TJob : ValidatedJob
+    {
+        ValidatedJob read = Usage.Of(() => ReadStrategy(job));
+        return (TJob)(read is PreparedJob { NetworkPlan: not null } planned ? Replan(planned) : read);
+    }
 
     // The task's stored choices belong to one model, which must therefore be known before the data is read.
-    private static TrainOptions ResolveModel(TrainOptions job)
+    private static ValidatedJob ResolveModel(ValidatedJob job)
     {
         ResolvedJob.Follow(job, data: null);
         job = job with { BaseChecksum = job.BaseChecksum ?? BaseModel.ComputeChecksum(job.Spec) };
@@ -170,7 +180,7 @@ internal static class JobResolver
         return job.Network is null ? job : job with { Model = ResolvedJob.ChooseModel(job) };
     }
 
-    private static TaskOptions Pinned(TaskOptions options, TrainOptions job)
+    private static TaskOptions Pinned(TaskOptions options, ValidatedJob job)
     {
         if (options.Data.Length == 0) return options;
         long? version = LakeTables.Pin(
@@ -181,7 +191,8 @@ internal static class JobResolver
         return options with { DataVersion = version };
     }
 
-    private static TrainOptions WithNetwork(TrainOptions job, Workload network)
+    private static TJob WithNetwork<TJob>(TJob job, Workload network)
+        where TJob : ValidatedJob
     {
         job = job with { Network = network };
         job = job with { Model = ResolvedJob.ChooseModel(job) };
@@ -190,17 +201,22 @@ internal static class JobResolver
         return job with { Lora = LoraSettings.Choose(job.Spec, network, job.Resolved) };
     }
 
-    private static TrainOptions Apply(RecipeChoice choice, TrainOptions job)
+    private static PreparedJob Apply(RecipeChoice choice, PreparedJob job)
     {
-        job = ReadStrategy(job);
-        TrainingPlan plan = PlanBuilder.Build(choice.AddPatience(job.Data?.Splits), job.Size, job.Spec, job.Layout);
-        // The plan's optimizer in turn sets that of the servers, and the rounds of local SGD.
-        return OptimizerChoice.MoveMomentum(ReadStrategy(job with { Plan = plan }));
+        TrainingPlan plan = PlanBuilder.Build(choice.AddPatience(job.Data.Splits), job.Size, job.Spec, job.Layout);
+        return OptimizerChoice.MoveMomentum(job with { NetworkPlan = plan, Strategy = job.Strategy.Follow(job, plan) });
     }
 
-    private static TrainOptions ReadStrategy(TrainOptions job) => job.StrategyKind.Read(job.Spec, job);
+    private static TJob ReadStrategy<TJob>(TJob job)
+        where TJob : ValidatedJob
+    {
+        TrainStrategy strategy = job.StrategyKind.Read(job.Spec, job);
+        if (job is PreparedJob { NetworkPlan: { } plan }) strategy = strategy.Follow(job, plan);
+        // Parameter servers keep the backups themselves.
+        return job with { Strategy = strategy, Redundancy = strategy.Traits.HasServers ? null : job.Redundancy };
+    }
 
-    private static void CheckSparsity(TrainOptions job)
+    private static void CheckSparsity(ValidatedJob job)
     {
         if (job.Spec.Sparsity is not null && !job.Strategy.Traits.StepsInLockstep)
         {

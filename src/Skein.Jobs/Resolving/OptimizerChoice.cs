@@ -33,8 +33,8 @@ public static class OptimizerChoice
     public static IReadOnlyList<string> Names { get; } = JobOption.Get("--optimizer").Declared.Choices!;
 
     /// <summary>Makes the optimizer that was asked for.</summary>
-    internal static optim.Optimizer Create(TrainOptions asked, OptimizedParameters parameters) =>
-        Create(NameLocal(asked), asked.Plan.LearningRate, asked.Plan.WeightDecay, parameters, ResolvedJob.ChooseStackedMuon(asked));
+    internal static optim.Optimizer Create(PreparedJob asked, OptimizedParameters parameters) =>
+        Create(NameLocal(asked), asked.Plan.LearningRate, asked.Plan.WeightDecay, parameters, asked.StacksMuon);
 
     internal static optim.Optimizer Create(string name, double rate, double? decay, OptimizedParameters parameters, bool stacks = true) =>
         name == MuonName
@@ -42,7 +42,7 @@ public static class OptimizerChoice
             : CreateElementwise(name, rate, decay, parameters);
 
     /// <summary>Makes the optimizer for a timing without a strategy, over a model's trainable parameters or copies of them.</summary>
-    internal static optim.Optimizer CreateForTrial(TrainOptions asked, nn.Module model, IReadOnlyList<Parameter> trained)
+    internal static optim.Optimizer CreateForTrial(PreparedJob asked, nn.Module model, IReadOnlyList<Parameter> trained)
     {
         double? decay = asked.Plan.WeightDecay;
         if (asked.Plan.Optimizer != MuonName) return CreateElementwise(NameLocal(asked), asked.Plan.LearningRate, decay, trained);
@@ -82,7 +82,7 @@ public static class OptimizerChoice
     };
 
     /// <summary>Moves momentum into the compressor, where that needs it, if several workers average compressed gradients.</summary>
-    internal static TrainOptions MoveMomentum(TrainOptions job)
+    internal static PreparedJob MoveMomentum(PreparedJob job)
     {
         if (job is not { Compression: not null, Strategy.Traits.StepsInLockstep: true }) return job;
         CompressionOptions given = CompressionSettings.Read(job.Spec)!;
@@ -92,7 +92,7 @@ public static class OptimizerChoice
     }
 
     /// <summary>Returns the name of the optimizer that runs after the compressor.</summary>
-    internal static string NameLocal(TrainOptions job) => job.CompressorHasMomentum ? "sgd" : job.Plan.Optimizer;
+    internal static string NameLocal(PreparedJob job) => job.CompressorHasMomentum ? "sgd" : job.Plan.Optimizer;
 
     private static MuonOptions ConfigureMuon(double? decay) =>
         new() { Momentum = Momentum, Beta2 = MuonBeta2, WeightDecay = decay ?? DecoupledDecay };

@@ -19,7 +19,7 @@ internal sealed record OptionalGroup(string? Obstacle)
         new("these workers read independently: to divide it, start skein train with skein launch, without a Redis store");
 
     /// <summary>Returns the job with the decision of all its workers. It lists their files, but reads none. Collective.</summary>
-    public static async Task<TrainOptions> DecideAsync(TrainOptions job)
+    public static async Task<ValidatedJob> DecideAsync(ValidatedJob job)
     {
         if (job is not { WorldSize: > 1, Strategy.Traits.MayFormGroup: true, Task.Traits.DividesData: true }) return job;
         string? path = DataChoice.NamesData(job.Spec) ? job.Spec.Workload : job.Spec.Text;
@@ -29,7 +29,7 @@ internal sealed record OptionalGroup(string? Obstacle)
         ProcessGroupOptions place = LauncherEnvironment.Read();
         if (place is not { StoreHostedByLauncher: true, RedisStore: null }) return job;
 
-        TrainOptions together = JobResolver.Regroup(job, Formed);
+        ValidatedJob together = JobResolver.Regroup(job, Formed);
         string? objection = DataDivision.FindObstacle(together) ?? FindObjection(job.Spec, path);
         string? obstacle = await ReadingVote.FindObstacleAsync(place, objection);
         return obstacle is null ? together : JobResolver.Regroup(job, new(obstacle));

@@ -9,12 +9,10 @@ namespace Skein.Jobs;
 internal sealed class PlannedPause(double fraction) : ITrainerCallback
 {
     /// <exception cref="UsageException">The workers have no common step to pause at.</exception>
-    public static TrainOptions Checked(TrainOptions options)
+    public static void Check(ValidatedJob options)
     {
-        if (options.Spec.PauseAt is null) return options;
-        return options.Strategy.Traits.CanValidate
-            ? options
-            : throw new UsageException("--pause-at needs workers that synchronize during training, and these do not: remove the option");
+        if (options.Spec.PauseAt is null || options.Strategy.Traits.CanValidate) return;
+        throw new UsageException("--pause-at needs workers that synchronize during training, and these do not: remove the option");
     }
 
     // A run that resumes from the pause's own checkpoint has nothing to save.

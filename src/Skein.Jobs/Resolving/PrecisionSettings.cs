@@ -37,7 +37,7 @@ internal static class PrecisionSettings
     };
 
     /// <summary>Applies <c>--tf32</c> to this process, until the result is disposed.</summary>
-    public static IDisposable? AllowTf32(TrainOptions asked) => asked.Spec.Tf32 && asked.Device != "cpu" ? AllowTf32() : null;
+    public static IDisposable? AllowTf32(ValidatedJob asked) => asked.Spec.Tf32 && asked.Device != "cpu" ? AllowTf32() : null;
 
     /// <summary>Allows TensorFloat-32 in this process's matrix products, until the result is disposed.</summary>
     public static IDisposable? AllowTf32()
@@ -47,8 +47,8 @@ internal static class PrecisionSettings
         return new OnDispose(static () => backends.cuda.matmul.allow_tf32 = false);
     }
 
-    /// <summary>Reports a precision that does not suit the device. Call it after <see cref="AllowTf32(TrainOptions)"/>.</summary>
-    public static void RaiseNotices(TrainOptions asked)
+    /// <summary>Reports a precision that does not suit the device. Call it after <see cref="AllowTf32(ValidatedJob)"/>.</summary>
+    public static void RaiseNotices(ValidatedJob asked)
     {
         if (asked.Device == "cpu")
         {
@@ -84,7 +84,7 @@ internal static class PrecisionSettings
 
     /// <summary>Checks that the job can scale its loss, if it has to.</summary>
     /// <exception cref="UsageException">It cannot.</exception>
-    public static void Check(TrainOptions asked)
+    public static void Check(ValidatedJob asked)
     {
         if (asked.Precision != MixedFloat16) return;
         string? obstacle = FindObstacle(asked);
@@ -93,7 +93,7 @@ internal static class PrecisionSettings
     }
 
     /// <summary>Returns the setting that rules out loss scaling; null if there is none.</summary>
-    private static string? FindObstacle(TrainOptions asked)
+    private static string? FindObstacle(ValidatedJob asked)
     {
         if (!asked.Strategy.Traits.StepsInLockstep) return "workers that do not share one gradient in every step";
         if (asked.Compression is not null) return "--compression";

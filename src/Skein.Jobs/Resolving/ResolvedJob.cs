@@ -36,7 +36,7 @@ internal static class ResolvedJob
     /// <summary>Makes a job's next choices repeat its stored values.</summary>
     /// <param name="job">The job; not a fold.</param>
     /// <param name="data">Its data; null if that is about to be prepared.</param>
-    public static void Follow(TrainOptions job, TaskData? data)
+    public static void Follow(ValidatedJob job, TaskData? data)
     {
         string? ofRules = FindValuesOfRules(DataRules.Of(job.Spec));
         string? ofRun = job.Resumed?.AppliesTo(data) == true ? job.Resumed.Values : null;
@@ -48,7 +48,7 @@ internal static class ResolvedJob
         rules is { } version && !new DataRuleSet(version).StoresDefaults ? ResolvedValues.OfEarlierRelease : null;
 
     /// <summary>Returns the name of a job's network: the given one, the one that its run chose, or the workload's first.</summary>
-    public static string ChooseModel(TrainOptions job)
+    public static string ChooseModel(ValidatedJob job)
     {
         string? stored = job.Resolved.FindStored(ModelName);
         if (job.Spec.Model is { } given && given != stored) return job.Model;
@@ -59,7 +59,7 @@ internal static class ResolvedJob
     }
 
     /// <summary>Returns the built-in GPT that a stored run took by default, if its command now means a new model; or null.</summary>
-    public static string? FindBuiltInLanguageModel(TrainOptions job, ResumedRun? resumed)
+    public static string? FindBuiltInLanguageModel(ValidatedJob job, ResumedRun? resumed)
     {
         if (job is not { Spec.Model: null, HasOwnData: true, Network.Language: not null }) return null;
         string? stored = ResolvedValues.Parse(resumed?.Values ?? job.Spec.Resolved).GetValueOrDefault(ModelName);
@@ -67,24 +67,14 @@ internal static class ResolvedJob
     }
 
     /// <summary>Opens the values that a task chooses for the job's model.</summary>
-    public static ResolvedGroup OpenModel(TrainOptions job) => job.Resolved.Open(ModelName, job.Task.Name, IdentifyModel(job));
+    public static ResolvedGroup OpenModel(ValidatedJob job) => job.Resolved.Open(ModelName, job.Task.Name, IdentifyModel(job));
 
     /// <summary>Opens a strategy's values, given the options on which its defaults depend.</summary>
-    public static ResolvedGroup OpenStrategy(TrainOptions job, params string?[] conditions) =>
+    public static ResolvedGroup OpenStrategy(ValidatedJob job, params string?[] conditions) =>
         job.Resolved.Open("strategy", [job.StrategyKind.Name, .. conditions]);
 
-    /// <summary>Records the algorithms of <c>--algorithm auto</c>, and returns whether a prepared job has an earlier release's.</summary>
-    public static bool ChooseRings(TrainOptions job) => job.Data!.Options.Resolved.Choose("ring-collectives", false, earlier: true);
-
-    /// <summary>Records and returns whether Muon stacks its matrices on GPUs and follows the precision, unlike earlier releases.</summary>
-    public static bool ChooseStackedMuon(TrainOptions job) =>
-        job.Data?.Options.Resolved.Choose("stacked-muon", true, earlier: false) ?? true;
-
-    /// <summary>Records and returns whether a prepared job's network trains with fused operators.</summary>
-    public static bool ChooseFusion(TrainOptions job) => job.Data!.Options.Resolved.Choose("fused-operators", true, earlier: false);
-
     /// <summary>Returns the model's name, or the checksum of a pretrained model, whose path may differ between hosts.</summary>
-    public static string? IdentifyModel(TrainOptions job) => Path.IsPathRooted(job.Model) ? job.BaseChecksum : job.Model;
+    public static string? IdentifyModel(ValidatedJob job) => Path.IsPathRooted(job.Model) ? job.BaseChecksum : job.Model;
 
     /// <summary>Names the specification's values for which the job, now fully resolved, has had no use.</summary>
     public static void ReportUnused(JobSpec spec, ResolvedValues chosen)

@@ -7,7 +7,7 @@ namespace Skein.Jobs;
 /// Compares a job's options with those of the checkpoint that it resumes. A network takes new settings from its next step on. A learner's
 /// state belongs to its settings, and a finished run has no next step, so both refuse them.
 /// </summary>
-internal sealed class ResumeRules(TrainOptions job) : ICheckpointedJob
+internal sealed class ResumeRules(ValidatedJob job) : ICheckpointedJob
 {
     private const string Seed = "--seed", Resume = "--resume", TreeOption = "--tree-option", InitFrom = "--init-from";
     private const string ChangedName = "changed", ServerOptimizer = "--server-optimizer";
@@ -114,14 +114,10 @@ internal sealed class ResumeRules(TrainOptions job) : ICheckpointedJob
         return all.Length == 0 ? null : string.Join(',', all);
     }
 
-    /// <summary>Returns the <see cref="ResumedRun.ChangedOptions"/> of a job, unless its data starts a new run.</summary>
-    public static string? FindChangedOptions(TrainOptions job) =>
-        job.Resumed is { ChangedOptions: { } changed } run && run.AppliesTo(job.Data) ? changed : null;
-
-    private static SortedDictionary<string, string> DescribeWithHistory(TrainOptions job)
+    private static SortedDictionary<string, string> DescribeWithHistory(ValidatedJob job)
     {
         SortedDictionary<string, string> values = Describe(job.Spec);
-        if (FindChangedOptions(job) is { } changed) values[ChangedName] = changed;
+        if (job.Continued?.ChangedOptions is { } changed) values[ChangedName] = changed;
         return values;
     }
 
@@ -149,7 +145,7 @@ internal sealed class ResumeRules(TrainOptions job) : ICheckpointedJob
     {
         "--max-steps" => index.Step > job.Spec.MaxSteps,
         "--epochs" => index.Position.Epoch + (index.Position.Step > 0 ? 1 : 0) > job.Spec.Epochs,
-        "--tokens" => index.Position.TotalSamples >= job.Plan.SampleBudget + job.Plan.BatchSize,
+        "--tokens" => job is PreparedJob { NetworkPlan: { } plan } && index.Position.TotalSamples >= plan.SampleBudget + plan.BatchSize,
         "--trees" => index.Step > job.Spec.Trees,
         _ => index.Step > job.Spec.Iterations,
     };

@@ -22,11 +22,11 @@ internal sealed record ResumedRun(string Values, long Step, uint? RowChecksum)
     /// <summary>The flags that this resume or an earlier one has changed, between commas; null for none.</summary>
     public string? ChangedOptions { get; init; }
 
-    /// <summary>Reads them from this host's checkpoints; returns null if the job resumes nothing.</summary>
-    public static ResumedRun? Find(TrainOptions job)
+    /// <summary>Reads them from this host's checkpoint or folds; returns null if the job resumes nothing.</summary>
+    public static ResumedRun? Find(ValidatedJob job, CheckpointIndex? index)
     {
         CheckpointSettings checkpoints = job.Checkpoints;
-        if (checkpoints.FindResumed(job.RunDirectory) is not { } index) return checkpoints.Resume ? FindBesideFolds(job) : null;
+        if (index is null) return checkpoints.Resume ? FindBesideFolds(job) : null;
         bool comparesRows = index is { Order.Preprocessing: not null } or { IsAutomatic: true, Order: not null };
         bool yieldsToNewRows = job.HasOwnData && comparesRows && checkpoints.RepeatsFinishedRun(job, index);
         return new(index.Resolved ?? ResolvedValues.OfEarlierRelease, index.Step, yieldsToNewRows ? index.Order!.Fingerprint : null)
@@ -37,10 +37,10 @@ internal sealed record ResumedRun(string Values, long Step, uint? RowChecksum)
     }
 
     /// <summary>Stores a job's values beside the work of its folds, which precedes its first checkpoint.</summary>
-    public static void WriteBesideFolds(TrainOptions job, CheckpointStorage storage, string name)
+    public static void WriteBesideFolds(PreparedJob job, CheckpointStorage storage, string name)
     {
         if (storage.Files("").ContainsKey(name + FoldSuffix)) return;
-        var run = new ResumedRun(job.Resolved.Format(), Step: 0, job.Data!.Splits!.Train.Fingerprint());
+        var run = new ResumedRun(job.Resolved.Format(), Step: 0, job.Data.Splits!.Train.Fingerprint());
         storage.Write("", name + FoldSuffix, new MemoryStream(JsonSerializer.SerializeToUtf8Bytes(run, RunWriter.Json)));
     }
 
@@ -53,7 +53,7 @@ internal sealed record ResumedRun(string Values, long Step, uint? RowChecksum)
 
     public bool AppliesTo(TaskData? data) => RowChecksum is null || data?.Splits?.Train.Fingerprint() == RowChecksum;
 
-    private static ResumedRun? FindBesideFolds(TrainOptions job)
+    private static ResumedRun? FindBesideFolds(ValidatedJob job)
     {
         try
         {

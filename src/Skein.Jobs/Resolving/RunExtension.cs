@@ -41,7 +41,7 @@ internal static class RunExtension
     }
 
     /// <exception cref="UsageException">The job should extend or change a finished run, but cannot.</exception>
-    public static void Check(TrainOptions job)
+    public static void Check(ValidatedJob job)
     {
         if (job.Checkpoints is not { Resume: true, ResumeFrom: null } || CheckpointSettings.RunOf(job.RunDirectory) is not { } run) return;
         if (FinishedJob.Read(job.Spec, run) is not { } finished) return;
@@ -65,7 +65,7 @@ internal static class RunExtension
     private static bool HasSavedWork(CheckpointStorage storage) =>
         new CheckpointFolder(storage).HasWork() || Checkpoint.DescribeOtherFiles(storage) is not null;
 
-    private static void CheckUnchanged(TrainOptions job, JobSpec finished, string run)
+    private static void CheckUnchanged(ValidatedJob job, JobSpec finished, string run)
     {
         JobOption[] changed = FinishedJob.FindChanges(job.Spec, finished);
         // A scheduled command may name each day's data, and inherit options from the previous model.
@@ -88,7 +88,7 @@ internal static class RunExtension
         option.IsPath || option.Name is "--workload" || Path.IsPathRooted(option.ValueIn(finished) as string);
 
     // ResumeRules judges a job that does find a checkpoint. A run too short to keep one starts over, as released scripts expect.
-    private static bool WouldDiscardCheckpoints(TrainOptions job, string run)
+    private static bool WouldDiscardCheckpoints(ValidatedJob job, string run)
     {
         CheckpointStorage storage = job.Checkpoints.StorageOf(run);
         if (!HasSavedWork(storage)) return false;
@@ -96,7 +96,7 @@ internal static class RunExtension
     }
 
     // A step beyond the run's end reads like an extension, but raises no limit, so a new run would replace the finished one.
-    private static void CheckAddedMaxSteps(TrainOptions job, string run)
+    private static void CheckAddedMaxSteps(ValidatedJob job, string run)
     {
         if (job.Spec.MaxSteps is not { } steps) return;
         var folder = new CheckpointFolder(job.Checkpoints.StorageOf(run));

@@ -18,10 +18,10 @@ internal static class SkipSettings
     }
 
     /// <summary>Returns all steps that a job's run skips, in the past and in the future.</summary>
-    public static StepRanges Resolve(TrainOptions job)
+    public static StepRanges Resolve(ValidatedJob job)
     {
         StepRanges given = Read(job.Spec);
-        if (job.Resumed is not { SkipSteps: { } recorded } run || !run.AppliesTo(job.Data)) return given;
+        if (job.Continued is not { SkipSteps: { } recorded } run) return given;
         var inherited = StepRanges.Parse(recorded);
         return job.Spec.SkipSteps == None ? inherited.UpTo(run.Step) : inherited.Union(given);
     }
@@ -40,7 +40,7 @@ internal static class SkipSettings
     public static bool AddsSteps(JobSpec spec, JobSpec earlier) => !Read(earlier).Contains(Read(spec));
 
     /// <summary>Says which steps a run of so many steps has skipped, and which ranges it has not reached.</summary>
-    public static void Report(TrainOptions job, long steps)
+    public static void Report(ValidatedJob job, long steps)
     {
         StepRanges skipped = Resolve(job);
         if (skipped.UpTo(steps).Format() is { } past) NoticeLog.Raise(NoticeCode.OptionEffect, $"the run has skipped the steps {past}");

@@ -15,7 +15,7 @@ namespace Skein.Jobs;
 internal sealed record DeviceUsage(double? FlopsPerSample, double? Peak, (long Used, long Total)? Gpu)
 {
     /// <summary>Returns the <see cref="FlopsPerSample"/> of a model that has not yet been cast, adapted or divided.</summary>
-    public static double? CountFlops(TrainOptions job, nn.Module<Tensor, Tensor> model)
+    public static double? CountFlops(PreparedJob job, nn.Module<Tensor, Tensor> model)
     {
         if (job.Workload.IsConvolutional) return job.Lora is null ? LayerFlops.Count(model, job.Workload.SampleShape) : null;
         if (job.Workload.Language is null) return null;
@@ -23,7 +23,7 @@ internal sealed record DeviceUsage(double? FlopsPerSample, double? Peak, (long U
     }
 
     /// <summary>Measures the devices after training. Collective.</summary>
-    public static DeviceUsage Measure(TrainOptions job, Strategy strategy, Device device, double? flopsPerSample)
+    public static DeviceUsage Measure(PreparedJob job, Strategy strategy, Device device, double? flopsPerSample)
     {
         bool isOnGpu = device.type == DeviceType.CUDA;
         if (flopsPerSample is null && !isOnGpu) return new(null, null, null);
@@ -46,7 +46,7 @@ internal sealed record DeviceUsage(double? FlopsPerSample, double? Peak, (long U
         GpuCapacityBytes = Gpu?.Total,
     };
 
-    private static double MeasurePeak(TrainOptions job, Device device)
+    private static double MeasurePeak(PreparedJob job, Device device)
     {
         // cuDNN's convolutions use TensorFloat-32 even without --tf32.
         bool convolvesInTf32 = device.type == DeviceType.CUDA && job.Workload.IsConvolutional && backends.cudnn.allow_tf32;

@@ -8,9 +8,13 @@ namespace Skein.Jobs;
 /// <summary>The options of a run as they are kept in <c>config.json</c>, in this order. What does not apply is null.</summary>
 internal sealed record TrainConfiguration
 {
-    private readonly TrainOptions asked;
+    private readonly ValidatedJob asked;
 
-    private TrainConfiguration(TrainOptions asked) => this.asked = asked;
+    private TrainConfiguration(ValidatedJob asked) => this.asked = asked;
+
+    // A launcher describes its strategy before any data is read. A learner has no plan, and released programs read the fallbacks below.
+    private PreparedJob? Prepared => asked as PreparedJob;
+    private TrainingPlan? Plan => Prepared?.NetworkPlan;
 
     public string Workload => asked.Task.Name;
     public string Model => asked.Model;
@@ -19,24 +23,24 @@ internal sealed record TrainConfiguration
     public int WorldSize => asked.WorldSize;
     public string? Elastic => asked.Elastic?.ToString();
     public string? Redundancy => asked.Redundancy?.ToString();
-    public int Epochs => asked.Plan.EpochLimit;
-    public long? MaxSteps => asked.MaxSteps;
-    public int BatchSize => asked.Plan.BatchSize;
+    public int Epochs => Plan?.EpochLimit ?? 1;
+    public long? MaxSteps => Prepared?.MaxSteps;
+    public int BatchSize => Plan?.BatchSize ?? 0;
     public int? TrainSamples { get; init; }
     public StepPlan? Progress { get; init; }
     public double? TokensPerSample => LanguageUsage.CountTokensPerSample(asked.Network);
-    public string? LossUnit => asked.Data is { } data ? asked.Task.GetTrainingLossUnit(data) : null;
-    public string Optimizer => OptimizerChoice.NameLocal(asked);
-    public double LearningRate => asked.Plan.LearningRate;
-    public int WarmupSteps => asked.Plan.WarmupSteps;
+    public string? LossUnit => Prepared?.Data is { } data ? asked.Task.GetTrainingLossUnit(data) : null;
+    public string Optimizer => Plan is null ? "none" : OptimizerChoice.NameLocal(Prepared!);
+    public double LearningRate => Plan?.LearningRate ?? 0;
+    public int WarmupSteps => Plan?.WarmupSteps ?? 0;
     public string? LrSchedule => asked.Spec.LrSchedule;
     public LoraOptions? Lora => asked.Lora;
-    public double? WeightDecay => asked.Plan.WeightDecay;
-    public double? MaxGradientNorm => asked.Plan.MaxGradientNorm;
+    public double? WeightDecay => Plan?.WeightDecay;
+    public double? MaxGradientNorm => Plan?.MaxGradientNorm;
     public string Precision => asked.Precision;
     public bool? Tf32 => asked.Spec.Tf32 ? true : null;
     public bool? Deterministic => asked.Spec.Deterministic ? true : null;
-    public int GradientAccumulation => asked.Plan.GradientAccumulation;
+    public int GradientAccumulation => Plan?.GradientAccumulation ?? 1;
     public string? Mesh { get; init; }
     public ZeroStage? Zero { get; init; }
     public string? Schedule { get; init; }
@@ -63,8 +67,8 @@ internal sealed record TrainConfiguration
     public long? ChaosSeed => asked.Faults?.Seed;
     public long? VerifyReplicas => asked.Spec.VerifyReplicas;
     public bool? OnFunctions => asked.Spec.Functions is null ? null : true;
-    public string? ChangedOptions => ResumeRules.FindChangedOptions(asked);
+    public string? ChangedOptions => asked.Continued?.ChangedOptions;
 
-    public static TrainConfiguration Of(TrainOptions asked) =>
+    public static TrainConfiguration Of(ValidatedJob asked) =>
         asked.Strategy.Describe(new(asked) { ActivationCheckpointing = asked.Spec.ActivationCheckpointing ? true : null });
 }

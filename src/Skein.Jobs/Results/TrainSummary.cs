@@ -511,7 +511,7 @@ public sealed record TrainSummary
 
     /// <summary>Returns the fields that any training has; its fit, strategy and score add the rest.</summary>
     internal static TrainSummary Of(
-        TrainOptions asked, ProcessGroup? group, TrainingReport report, IReadOnlyList<RankUsage> usage, string checksum, string directory)
+        PreparedJob asked, ProcessGroup? group, TrainingReport report, IReadOnlyList<RankUsage> usage, string checksum, string directory)
     {
         return new TrainSummary
         {
@@ -525,7 +525,7 @@ public sealed record TrainSummary
             Seed = asked.Seed,
             Epochs = report.Epochs,
             Steps = report.Steps,
-            GlobalBatchSize = asked.Plan.BatchSize,
+            GlobalBatchSize = asked.NetworkPlan?.BatchSize ?? 0,
             ParameterCount = 0,
             TrainLoss = report.TrainLoss,
             TestLoss = double.NaN,

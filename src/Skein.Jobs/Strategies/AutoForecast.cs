@@ -16,7 +16,7 @@ internal sealed record AutoForecast(string Options, double StepSeconds, double G
     /// <param name="costs">Its model, link and computation.</param>
     /// <param name="steps">The length of the fit.</param>
     /// <param name="defaultSeconds">The time of a step without the automatic strategy.</param>
-    public static AutoForecast? Predict(TrainOptions job, SyncCosts costs, long steps, double defaultSeconds)
+    public static AutoForecast? Predict(PreparedJob job, SyncCosts costs, long steps, double defaultSeconds)
     {
         var fit = new FitTraits(job.Spec.LocalData ? "--local-data" : null, HasPlainSgd: job.Plan.Optimizer is "sgd" or "momentum");
         costs = costs with { CanCompress = job.Precision != "bf16" };

@@ -65,7 +65,7 @@ internal sealed class AutoTraining() : TrainStrategy(Auto)
         }
     }
 
-    private static TrainOptions Read(JobSpec spec, TrainOptions asked)
+    private static AutoTraining Read(JobSpec spec, ValidatedJob asked)
     {
         if (spec.Deterministic)
         {
@@ -80,6 +80,6 @@ internal sealed class AutoTraining() : TrainStrategy(Auto)
         bool adaptsAdam = ResolvedJob.OpenStrategy(asked).Choose("adapts-adam", true, earlier: false);
         // --elastic-batch has its own rule for the rate, whose result a replay passes as an option.
         bool hasDefaultRate = spec is { LearningRate: null, ElasticBatch: null };
-        return asked with { Strategy = new AutoTraining { RaisesAdamRate = adaptsAdam && hasDefaultRate } };
+        return new() { RaisesAdamRate = adaptsAdam && hasDefaultRate };
     }
 }

@@ -4,12 +4,12 @@ using Skein.Training.Compression;
 namespace Skein.Jobs;
 
 /// <summary>The strategy <c>ddp</c>: each worker has the whole model, and all average their gradients.</summary>
-internal sealed class DataParallelTraining(TrainOptions asked, int backups) : TrainStrategy(Ddp)
+internal sealed class DataParallelTraining(ValidatedJob asked, int backups) : TrainStrategy(Ddp)
 {
     public const string Ddp = "ddp";
 
     public static StrategyKind Kind { get; } = new(
-        Ddp, Strategies.Ddp, static (spec, asked) => asked with { Strategy = new DataParallelTraining(asked, ReadBackups(spec, asked)) });
+        Ddp, Strategies.Ddp, static (spec, asked) => new DataParallelTraining(asked, ReadBackups(spec, asked)));
 
     public override StrategyTraits Traits { get; } =
         backups > 0 ? DeclaredTraits.BackupWorkers : DeclaredTraits.ForDataParallel(Compresses(asked));
@@ -18,13 +18,13 @@ internal sealed class DataParallelTraining(TrainOptions asked, int backups) : Tr
 
     /// <summary>Tells whether gradients are compressed.</summary>
     /// <exception cref="UsageException">They are to be, and cannot.</exception>
-    public static bool Compresses(TrainOptions asked) => asked is { Compression.Rules: var rules, Precision: "bf16" }
+    public static bool Compresses(ValidatedJob asked) => asked is { Compression.Rules: var rules, Precision: "bf16" }
         ? throw new UsageException(
             $"--compression is {rules}, which requires fp32 gradients, but --precision is {asked.Precision}: remove one of the two options")
         : asked.Compression is not null;
 
     /// <summary>Returns the library's options.</summary>
-    public static DataParallelOptions Options(TrainOptions asked) =>
+    public static DataParallelOptions Options(ValidatedJob asked) =>
         new() { BucketBytes = asked.BucketBytes, RefinesBuckets = asked.Spec.BucketMib is null, Compression = asked.Compression };
 
     public override async Task<JoinedStrategy> JoinAsync(Worker worker, CancellationToken cancellationToken)
@@ -38,7 +38,7 @@ internal sealed class DataParallelTraining(TrainOptions asked, int backups) : Tr
         };
     }
 
-    private static int ReadBackups(JobSpec spec, TrainOptions asked)
+    private static int ReadBackups(JobSpec spec, ValidatedJob asked)
     {
         if (spec.BackupWorkers is not { } backups) return 0;
         if (backups < 0 || backups >= asked.WorldSize)
@@ -54,7 +54,7 @@ internal sealed class DataParallelTraining(TrainOptions asked, int backups) : Tr
     }
 
     /// <summary>Returns the compression in use where that was left to the strategy.</summary>
-    public static string? Choice(TrainOptions asked, DataParallel strategy) =>
+    public static string? Choice(ValidatedJob asked, DataParallel strategy) =>
         asked.Compression?.Rules.Common == CompressionSpec.Auto ? $"compression {strategy.Compression}" : null;
 
     /// <summary>Adds what compression did.</summary>

@@ -48,14 +48,9 @@ internal class GossipTraining(string mode, GossipOptions options, DataPartition?
         });
     }
 
-    private static TrainOptions Read(JobSpec spec, TrainOptions asked)
+    private static GossipTraining Read(JobSpec spec, ValidatedJob asked)
     {
         ResolvedGroup resolved = ResolvedJob.OpenStrategy(asked, spec.Gossip == Push ? Push : Average);
-        return asked with { Strategy = Create(spec, asked, resolved) };
-    }
-
-    private static GossipTraining Create(JobSpec spec, TrainOptions asked, ResolvedGroup resolved)
-    {
         bool pushes = spec.Gossip == Push;
         if (pushes && spec.ConsensusStep is not null)
         {

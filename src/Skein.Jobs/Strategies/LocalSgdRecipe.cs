@@ -14,21 +14,23 @@ internal sealed record LocalSgdRecipe(LocalSgdOptions Options, bool RaisesAdamRa
     // DiLoCo's 0.9 is meant for hundreds of local steps, and overshoots after a few. With this, its rate of 0.7 adds up to 1.
     private const double ShortRoundMomentum = 0.3;
 
+    /// <summary>Chooses the recipe for the optimizer of a job's plan, which is null until its data is read.</summary>
     /// <exception cref="UsageException">Two options conflict.</exception>
     /// <exception cref="ArgumentException">An option is out of range.</exception>
-    public static LocalSgdRecipe Choose(JobSpec spec, TrainOptions asked)
+    public static LocalSgdRecipe Choose(ValidatedJob asked, string? optimizer)
     {
+        JobSpec spec = asked.Spec;
         ResolvedGroup resolved = ResolvedJob.OpenStrategy(asked, spec.Outer);
         var usual = new LocalSgdOptions();
         // The run stores the rule instead of its results, because the number of workers may change.
         bool adaptsAdam = resolved.Choose("adapts-adam", true, earlier: false);
-        bool shortensRounds = adaptsAdam && OptimizerChoice.NormalizesGradients(asked.Plan.Optimizer);
+        bool shortensRounds = adaptsAdam && optimizer is not null && OptimizerChoice.NormalizesGradients(optimizer);
         int steps = resolved.Choose("local-steps", usual.LocalSteps);
         int fragments = resolved.Choose("fragments", usual.Fragments);
         long synchronousSteps = resolved.Choose("synchronous-steps", usual.SynchronousSteps);
         fragments = spec.Fragments ?? fragments;
         // Muon's few, long steps part even two workers quickly.
-        int adaptedSteps = asked.Plan.Optimizer == OptimizerChoice.MuonName ? FewestAdamSteps : AdamStepsOfAllWorkers / asked.WorldSize;
+        int adaptedSteps = optimizer == OptimizerChoice.MuonName ? FewestAdamSteps : AdamStepsOfAllWorkers / asked.WorldSize;
         if (shortensRounds) steps = Math.Min(steps, Math.Max(adaptedSteps, Math.Max(FewestAdamSteps, fragments)));
         steps = spec.LocalSteps ?? steps;
 

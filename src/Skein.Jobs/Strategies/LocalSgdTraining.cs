@@ -14,6 +14,9 @@ internal sealed class LocalSgdTraining(LocalSgdRecipe recipe) : TrainStrategy(Lo
 
     public override PlanLayout DescribeLayout(int worldSize) => new(worldSize) { RaisesAdamRate = recipe.RaisesAdamRate };
 
+    public override TrainStrategy Follow(ValidatedJob job, TrainingPlan plan) =>
+        new LocalSgdTraining(LocalSgdRecipe.Choose(job, plan.Optimizer));
+
     public override TrainConfiguration Describe(TrainConfiguration configuration) => configuration with { LocalSgd = recipe.Options };
 
     public override Task<JoinedStrategy> JoinAsync(Worker worker, CancellationToken cancellationToken)
@@ -27,11 +30,9 @@ internal sealed class LocalSgdTraining(LocalSgdRecipe recipe) : TrainStrategy(Lo
         });
     }
 
-    private static TrainOptions Read(JobSpec spec, TrainOptions asked)
+    private static TrainStrategy Read(JobSpec spec, ValidatedJob asked)
     {
-        var recipe = LocalSgdRecipe.Choose(spec, asked);
-        TrainStrategy strategy =
-            FunctionSettings.Read(spec) is { } functions ? new FunctionTraining(functions, recipe) : new LocalSgdTraining(recipe);
-        return asked with { Strategy = strategy };
+        var recipe = LocalSgdRecipe.Choose(asked, optimizer: null);
+        return FunctionSettings.Read(spec) is { } functions ? new FunctionTraining(functions, recipe) : new LocalSgdTraining(recipe);
     }
 }

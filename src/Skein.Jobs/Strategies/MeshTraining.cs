@@ -42,7 +42,7 @@ internal sealed class MeshTraining : TrainStrategy
     private readonly IReadOnlyList<int>? split;
     private readonly JobSpec spec;
 
-    private MeshTraining(string name, MeshShape shape, JobSpec spec, TrainOptions asked)
+    private MeshTraining(string name, MeshShape shape, JobSpec spec, ValidatedJob asked)
         : base(name)
     {
         this.shape = shape;
@@ -94,7 +94,7 @@ internal sealed class MeshTraining : TrainStrategy
             Strategy strategy = MeshStrategy.Create(mesh, worker.Model, Options(worker));
             return new JoinedStrategy(worker, strategy)
             {
-                Notice = worker.Options.Runner.Verbose ? mesh.Describe(MostRanksListed) : null,
+                Notice = worker.Options.Context.Host.Verbose ? mesh.Describe(MostRanksListed) : null,
                 BytesSent = () => mesh.BytesSent,
                 Choice = () => worker.Options.Compression is null ? null : DataParallelTraining.Choice(worker.Options, Copies(strategy)),
                 Report = summary => Report(summary, strategy, worker.Options),
@@ -111,10 +111,10 @@ internal sealed class MeshTraining : TrainStrategy
     private static StrategyKind KindOf(string name, Strategies flag, Func<JobSpec, int, MeshShape> shapeOf) =>
         new(name, flag, (spec, asked) => Read(new MeshTraining(name, shapeOf(spec, asked.WorldSize), spec, asked), asked));
 
-    private static TrainOptions Read(MeshTraining training, TrainOptions asked)
+    private static MeshTraining Read(MeshTraining training, ValidatedJob asked)
     {
         training.CheckModel(asked);
-        return asked with { Strategy = training };
+        return training;
     }
 
     // In the order in which MeshStrategy nests them.
@@ -126,7 +126,7 @@ internal sealed class MeshTraining : TrainStrategy
         return schedule is null ? traits : DeclaredTraits.ForModelParallel(traits, shape[MeshShape.Pipeline]);
     }
 
-    private void CheckModel(TrainOptions asked)
+    private void CheckModel(ValidatedJob asked)
     {
         // An elastic job that has shrunk to one replica may grow again.
         bool mayHaveReplicas = shape[MeshShape.Data] > 1 || asked.Elastic?.Most >= 2 * asked.WorldSize;
@@ -210,7 +210,7 @@ internal sealed class MeshTraining : TrainStrategy
 
     private MeshOptions Options(Worker worker)
     {
-        TrainOptions asked = worker.Options;
+        PreparedJob asked = worker.Options;
         PipelineBalance balance = spec.Split == Profiled ? PipelineBalance.Profiled : PipelineBalance.Estimated;
         return new MeshOptions
         {
@@ -228,7 +228,7 @@ internal sealed class MeshTraining : TrainStrategy
 
     private Tensor MicroBatch(Worker worker)
     {
-        TrainOptions asked = worker.Options;
+        PreparedJob asked = worker.Options;
         int count = Math.Max(1, asked.Plan.BatchSize / shape[MeshShape.Data] / asked.Plan.GradientAccumulation);
         Parameter first = worker.Model.parameters().First();
         // From one owner, because each would pad its sequences to another length.
@@ -238,7 +238,7 @@ internal sealed class MeshTraining : TrainStrategy
         return features.is_floating_point() && worker.Model is not IFullPrecisionInput ? features.to(first.dtype) : features;
     }
 
-    private TrainSummary Report(TrainSummary summary, Strategy strategy, TrainOptions asked)
+    private TrainSummary Report(TrainSummary summary, Strategy strategy, PreparedJob asked)
     {
         var pipeline = strategy as PipelineParallel;
         if (asked.Compression is not null) summary = DataParallelTraining.Report(summary, Copies(strategy));

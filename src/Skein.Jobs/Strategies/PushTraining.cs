@@ -17,7 +17,7 @@ internal sealed class PushTraining : GossipTraining
     private readonly OptionalGroup dataGroup;
 
     /// <exception cref="UsageException">Something does not go with it.</exception>
-    public PushTraining(GossipOptions options, DataPartition? partition, int restarts, bool validates, TrainOptions asked)
+    public PushTraining(GossipOptions options, DataPartition? partition, int restarts, bool validates, ValidatedJob asked)
         : base(Push, options, partition)
     {
         if (asked.Compression is { Rules: var rules })

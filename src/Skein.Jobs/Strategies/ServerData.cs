@@ -12,7 +12,7 @@ internal sealed class ServerData
 {
     /// <param name="job">The worker's job.</param>
     /// <param name="asked">The settings from its options. Those of a launcher that has started the servers take precedence.</param>
-    public ServerData(TrainOptions job, JobSettings asked)
+    public ServerData(ValidatedJob job, JobSettings asked)
     {
         // The launcher within skein train has already read all data for its one host.
         bool isOwnLauncher = Environment.GetEnvironmentVariable(JobSpec.Variable) is not null;

@@ -12,13 +12,13 @@ namespace Skein.Jobs;
 /// <summary>
 /// The strategy <c>parameter-server</c>: the parameters live on servers, to which workers push gradients and from which they pull.
 /// </summary>
-internal sealed class ServerTraining(ShardServerOptions server, JobSettings settings, TrainOptions asked) : TrainStrategy(ParameterServer)
+internal sealed class ServerTraining(ShardServerOptions server, JobSettings settings, ValidatedJob asked) : TrainStrategy(ParameterServer)
 {
     private const string ParameterServer = "parameter-server";
 
     private readonly ServerData data = new(asked, settings);
 
-    public static StrategyKind Kind { get; } = new(ParameterServer, Strategies.ParameterServer, Read);
+    public static StrategyKind Kind { get; } = new(ParameterServer, Strategies.ParameterServer, static (_, job) => Read(job, null));
 
     public override StrategyTraits Traits => DeclaredTraits.ParameterServers with
     {
@@ -41,6 +41,8 @@ internal sealed class ServerTraining(ShardServerOptions server, JobSettings sett
         ServerWeightDecay = SetsWeightDecay(asked.Spec) ? settings.Optimizer.WeightDecay : null,
         HasReleasedServers = !KeepsBest,
     };
+
+    public override TrainStrategy Follow(ValidatedJob job, TrainingPlan plan) => Read(job, plan);
 
     /// <exception cref="UsageException">Several workers are to join a job at once.</exception>
     public override bool IsLaunched(int worldSize)
@@ -88,8 +90,9 @@ internal sealed class ServerTraining(ShardServerOptions server, JobSettings sett
         return Joined(worker, hosts, hosts.Leader, hosts.Settings);
     }
 
-    private static TrainOptions Read(JobSpec spec, TrainOptions asked)
+    private static ServerTraining Read(ValidatedJob asked, TrainingPlan? plan)
     {
+        JobSpec spec = asked.Spec;
         ResolvedGroup resolved = ResolvedJob.OpenStrategy(asked, spec.Consistency);
         ShardServerOptions server = ReadServers(spec, resolved);
         if (ElasticSettings.ReadRedundancy(spec) is { } redundancy)
@@ -118,11 +121,11 @@ internal sealed class ServerTraining(ShardServerOptions server, JobSettings sett
         }
 
         // Before there is a plan, the settings only serve to check the options.
-        string optimizer = asked.IsPlanned ? asked.Plan.Optimizer : NameOptimizer(spec) ?? "sgd";
-        double decay = asked.Plan.WeightDecay ?? ServerOptimizerOptions.Parse(optimizer).WeightDecay;
+        string optimizer = plan?.Optimizer ?? NameOptimizer(spec) ?? "sgd";
+        double decay = plan?.WeightDecay ?? ServerOptimizerOptions.Parse(optimizer).WeightDecay;
         JobSettings settings = server.ToSettings(asked.WorldSize, optimizer, decay, asked.Seed, ShardServerOptions.ReadTimeout());
         settings = settings with { StepsEveryPush = resolved.Choose("step-every-push", false, earlier: true) };
-        return asked with { Redundancy = null, Strategy = new ServerTraining(server, settings, asked) { KeepsBest = hasWholeRecipe } };
+        return new(server, settings, asked) { KeepsBest = hasWholeRecipe };
     }
 
     private static string? NameOptimizer(JobSpec spec) => spec.ServerOptimizer?.Split(',')[0];

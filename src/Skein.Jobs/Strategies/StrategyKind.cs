@@ -3,8 +3,8 @@ namespace Skein.Jobs;
 /// <summary>One value of <c>--strategy</c>.</summary>
 /// <param name="Name">The value.</param>
 /// <param name="Flag">The flag by which options declare that it accepts them.</param>
-/// <param name="Read">Validates its options, and sets <see cref="TrainOptions.Strategy"/>.</param>
-internal sealed record StrategyKind(string Name, Strategies Flag, Func<JobSpec, TrainOptions, TrainOptions> Read)
+/// <param name="Read">Parses and validates its options.</param>
+internal sealed record StrategyKind(string Name, Strategies Flag, Func<JobSpec, ValidatedJob, TrainStrategy> Read)
 {
     public bool Accepts(string option) => JobOption.Get(option).IsFor(Flag);
 }

@@ -4,7 +4,7 @@ namespace Skein.Jobs;
 internal static class StrategyTable
 {
     // It has no workers to configure.
-    public static StrategyKind FederatedKind { get; } = new("federated", Strategies.Simulation, static (_, asked) => asked);
+    public static StrategyKind FederatedKind { get; } = new("federated", Strategies.Simulation, static (_, asked) => asked.Strategy);
 
     public static IReadOnlyList<StrategyKind> All { get; } =
     [

@@ -27,6 +27,9 @@ internal abstract class TrainStrategy(string name)
     /// <summary>Returns what the training plan must know about the workers.</summary>
     public virtual PlanLayout DescribeLayout(int worldSize) => new(DataWorkers(worldSize));
 
+    /// <summary>Returns the strategy with the settings that follow from a network's optimizer.</summary>
+    public virtual TrainStrategy Follow(ValidatedJob job, TrainingPlan plan) => this;
+
     /// <summary>Returns whether this command starts processes as the workers, rather than being the only one.</summary>
     public virtual bool IsLaunched(int worldSize) => worldSize > 1;
 

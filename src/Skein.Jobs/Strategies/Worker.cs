@@ -13,13 +13,13 @@ namespace Skein.Jobs;
 /// <param name="Place">Its rank and rendezvous, as the launcher has given them.</param>
 /// <param name="Group">The ranks that fit together; null if the strategy has no process group.</param>
 /// <param name="Device">The device that trains.</param>
-internal sealed record Worker(TrainOptions Options, ProcessGroupOptions Place, ProcessGroup? Group, Device Device)
+internal sealed record Worker(PreparedJob Options, ProcessGroupOptions Place, ProcessGroup? Group, Device Device)
 {
     /// <summary>The whole model, which is set before the worker joins a strategy.</summary>
     public nn.Module<Tensor, Tensor> Model { get; init; } = null!;
 
     /// <summary>The rows of a network, as the <see cref="Group"/> holds them.</summary>
-    public TrainingData Splits => Team?.Splits ?? Options.Data!.Splits!;
+    public TrainingData Splits => Team?.Splits ?? Options.Data.Splits!;
 
     /// <summary>The samples that a network is trained on.</summary>
     public Dataset<(Tensor Features, Tensor Labels)> Data => Splits.Train;

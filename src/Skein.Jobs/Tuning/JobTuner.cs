@@ -86,7 +86,7 @@ public sealed record JobTuner
     {
         ArgumentNullException.ThrowIfNull(study);
         ArgumentNullException.ThrowIfNull(spec);
-        JobHost.Enter(Runner);
+        JobHost.Enter(Runner.Host);
         study = study with
         {
             Space = JobSpace.Fit(study.Space),
@@ -96,7 +96,7 @@ public sealed record JobTuner
         study.Validate();
         TuningMetric? asked = (ChosenMetric ?? spec.Metric) is { } name ? TuningMetric.Parse(name) : null;
         spec = Shared(spec);
-        IReadOnlyList<TrainOptions> jobs = JobSpace.Check(study.Space, spec);
+        IReadOnlyList<ValidatedJob> jobs = JobSpace.Check(study.Space, spec);
         if (study.Scheduler is not null && !jobs.All(static job => job.Strategy.Traits.CanValidate))
         {
             throw new UsageException("--scheduler asha needs workers that synchronize during training: use --scheduler none");
@@ -117,7 +117,7 @@ public sealed record JobTuner
         RefuseNewStudy(problem, stored);
 
         // A cluster's nodes may see data that this machine does not.
-        TrainOptions first = jobs[0];
+        ValidatedJob first = jobs[0];
         if (Cluster is null || Path.Exists(spec.Workload)) first = JobResolver.PrepareData(first);
         var defaults = DefaultOptions.Resolve(spec, jobs[0], stored);
         var metric = TuningMetric.Choose(asked, first, jobs.Append(defaults.Job ?? first), stored);
@@ -145,7 +145,7 @@ public sealed record JobTuner
     }
 
     // A network's other values follow from its data as the first trial reads them, and would override another trial's options.
-    private static string? FormatSharedDefaults(JobSpec shared, TrainOptions first, IEnumerable<TrainOptions> jobs)
+    private static string? FormatSharedDefaults(JobSpec shared, ValidatedJob first, IEnumerable<ValidatedJob> jobs)
     {
         if (jobs.Any(static job => job.Network is null)) return jobs.All(job => job.Task == first.Task) ? first.Resolved.Format() : null;
         // A searched option must not select the recipe of the other trials, or of the run with the defaults.
@@ -170,9 +170,9 @@ public sealed record JobTuner
     }
 
     // The trials' output is not shown, and a search is pointless if a column gives away the target.
-    private static void WarnAboutData(TrainOptions job)
+    private static void WarnAboutData(ValidatedJob job)
     {
-        IEnumerable<Notice> notices = DataReport.NoticesIn(job.Data?.Report ?? []);
+        IEnumerable<Notice> notices = DataReport.NoticesIn((job as PreparedJob)?.Data.Report ?? []);
         foreach (Notice warning in notices.Where(static notice => notice.Level == NoticeLevel.Warning)) NoticeLog.Raise(warning);
     }
 

@@ -14,7 +14,7 @@ internal static class CommunicationAdvice
     private const double NotableShare = 0.25;
 
     /// <summary>Explains a measured choice that leaves machines out of the fit.</summary>
-    public static void NoteChoice(TrainOptions job, int teamSize, FitCost cost, Cluster cluster)
+    public static void NoteChoice(PreparedJob job, int teamSize, FitCost cost, Cluster cluster)
     {
         int machines = CountMachines(teamSize * cost.MostTeams, cluster.WorkersPerHost);
         if (machines >= CountMachines(cluster.Workers, cluster.WorkersPerHost)) return;
@@ -58,7 +58,7 @@ internal static class CommunicationAdvice
         return new(NoticeCode.CommunicationBound, text);
     }
 
-    private static AutoForecast? PredictAuto(TrainOptions job, int teamSize, FitCost cost, Cluster cluster)
+    private static AutoForecast? PredictAuto(PreparedJob job, int teamSize, FitCost cost, Cluster cluster)
     {
         var link = new LinkSpeed(cluster.Latency, cluster.BytesPerSecond);
         double compute = cost.RepeatedSeconds + (cost.DividedSeconds / cluster.Workers);

@@ -30,7 +30,7 @@ internal sealed class CrossValidation(FitControl control, CancellationToken canc
     /// <returns>The worker with the folds' results; null if the ranks have paused, so that new ones can join.</returns>
     public Worker? Run(Worker worker)
     {
-        if (worker.Options.Data?.Options.ScoredFits is not { } fits) return worker;
+        if (worker.Options.Data.Options.ScoredFits is not { } fits) return worker;
         count = fits;
         CheckStrategy(worker);
         using FitTeams? alone = worker.Group is null ? FitTeams.CreateAlone() : null;
@@ -43,7 +43,7 @@ internal sealed class CrossValidation(FitControl control, CancellationToken canc
         if (TrainFolds(worker, group, finished, run) is not { } results) return null;
         var folds = new OutOfFold(store!.Key, results) { Interval = OutOfFold.IntervalOf(worker.Options.Data) };
         bool hasResumed = group.GatherObjects(finished.Count > 0 || store.HasResumedCheckpoint).Contains(true);
-        TrainOptions options = worker.Options with { Checkpoints = worker.Options.Checkpoints with { HasResumedFolds = hasResumed } };
+        PreparedJob options = worker.Options with { Checkpoints = worker.Options.Checkpoints with { HasResumedFolds = hasResumed } };
         return worker with { Options = options, Folds = folds, MaxSteps = FindLastStep(options, folds) };
     }
 
@@ -90,7 +90,7 @@ internal sealed class CrossValidation(FitControl control, CancellationToken canc
     }
 
     /// <summary>Returns the step at which training on all rows ends: where the folds' best models were, on average; or null.</summary>
-    private static long? FindLastStep(TrainOptions options, OutOfFold result)
+    private static long? FindLastStep(PreparedJob options, OutOfFold result)
     {
         if (result.Folds.Any(static fold => fold.Length is null)) return options.Spec.MaxSteps;
         long steps = (long)Math.Round(result.Folds.Average(static fold => fold.Length!.Value) * FoldFit.UnitOfLength(options));
@@ -99,7 +99,7 @@ internal sealed class CrossValidation(FitControl control, CancellationToken canc
 
     private static void CheckStrategy(Worker worker)
     {
-        TrainOptions job = worker.Options;
+        PreparedJob job = worker.Options;
         string option = job.Spec.Folds is null ? "--refit" : "--folds";
         if ((worker.Group?.WorldSize ?? 1) != job.WorldSize)
         {
@@ -141,7 +141,7 @@ internal sealed class CrossValidation(FitControl control, CancellationToken canc
     // Folds side by side need no communication, so ranks share a fold only if they are too many, or lack the memory or the files.
     private int ChooseTeamSize(Worker worker)
     {
-        TaskOptions task = worker.Options.Data!.Options;
+        TaskOptions task = worker.Options.Data.Options;
         int workers = worker.Options.WorldSize;
         if (task.Group.HasLocalData || FoldFit.NeedsAllWorkers(worker.Options)) return workers;
         if (worker.Data.Division is null) return 1;
@@ -157,7 +157,7 @@ internal sealed class CrossValidation(FitControl control, CancellationToken canc
         using FitTeams teams = FitTeams.Split(group, trains ? ChooseTeamSize(worker) : group.WorldSize);
         string work = worker.Options.Spec.Folds is null ? "training the model to score" : $"cross-validating {count} folds";
         if (speaks) Messages.Inform($"{work} on {Plural.Count(Math.Min(count, teams.Count) * teams.Size, "worker")}");
-        int interval = OutOfFold.IntervalOf(worker.Options.Data!);
+        int interval = OutOfFold.IntervalOf(worker.Options.Data);
         var queue = new FitQueue(teams, [.. Enumerable.Range(0, count).Select(Schedule)]);
         using FoldStatus? status = speaks ? new(worker, run) : null;
         try
@@ -187,7 +187,7 @@ internal sealed class CrossValidation(FitControl control, CancellationToken canc
             scheduler.Leave(static () => { });
         }
 
-        if (speaks) Messages.Inform($"training on all {worker.Options.Data!.Rows:N0} rows");
+        if (speaks) Messages.Inform($"training on all {worker.Options.Data.Rows:N0} rows");
         return [.. Enumerable.Range(0, count).Select(fold => FindResult(fold)!)];
 
         ScheduledFit Schedule(int fold) => new($"{fold}", slot => Train(worker, fold, slot, interval, hasAllRanks: teams.IsWhole));

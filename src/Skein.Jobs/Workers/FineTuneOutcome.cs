@@ -48,15 +48,15 @@ internal sealed record FineTuneOutcome(long Samples, TestLosses Before, TestLoss
     private (double Before, double After) Judged => JudgesUnseen ? (Before.Unseen!.Value, After.Unseen!.Value) : (Before.All, After.All);
 
     /// <summary>Returns the warning of a run that saves its starting weights.</summary>
-    public static Notice WarnOfUnchanged(TrainOptions job) => new(
+    public static Notice WarnOfUnchanged(PreparedJob job) => new(
         ChooseCode(job),
         $"{(StartsUntrained(job) ? "training" : "fine-tuning")} did not improve on {NameBaseline(job)}: no validation had a lower loss, so "
         + $"its weights are saved unchanged; {Advise(job)}. To learn the examples by heart instead, pass the training data as "
         + "--test-data too");
 
-    public TaskScore ToScore(TrainOptions job) => new(Samples, LanguageUsage.ListMetrics(After.All, Text?.Test))
+    public TaskScore ToScore(PreparedJob job) => new(Samples, LanguageUsage.ListMetrics(After.All, Text?.Test))
     {
-        Unit = job.Data!.Options.Packing ? "packed rows" : "sequences",
+        Unit = job.Data.Options.Packing ? "packed rows" : "sequences",
         UnseenMetrics = After.Unseen is { } unseen ? LanguageUsage.ListMetrics(unseen, Text?.UnseenTest) : null,
         Baseline = NameBaseline(job),
         BaselineMetrics = LanguageUsage.ListMetrics(Before.All, Text?.Test),
@@ -64,20 +64,20 @@ internal sealed record FineTuneOutcome(long Samples, TestLosses Before, TestLoss
         Charts = new() { ["fine_tuning"] = ToChart(job) },
     };
 
-    private static bool StartsUntrained(TrainOptions job) => job.Data!.Splits?.BaseComparison is { IsUntrained: true };
+    private static bool StartsUntrained(PreparedJob job) => job.Data.Splits?.BaseComparison is { IsUntrained: true };
 
-    private static NoticeCode ChooseCode(TrainOptions job) =>
-        job.Data!.Options.Initial is null ? NoticeCode.WorseThanBaseline : NoticeCode.WorseThanInitial;
+    private static NoticeCode ChooseCode(PreparedJob job) =>
+        job.Data.Options.Initial is null ? NoticeCode.WorseThanBaseline : NoticeCode.WorseThanInitial;
 
-    private static string NameBaseline(TrainOptions job)
+    private static string NameBaseline(PreparedJob job)
     {
-        if (job.Data!.Options.Initial is not null) return "the initial model";
+        if (job.Data.Options.Initial is not null) return "the initial model";
         return StartsUntrained(job) ? "the untrained model" : "the base model";
     }
 
-    private static string Advise(TrainOptions job) => $"add data, or use a --learning-rate below {job.Plan.LearningRate:G2}";
+    private static string Advise(PreparedJob job) => $"add data, or use a --learning-rate below {job.Plan.LearningRate:G2}";
 
-    private Notice WarnOfLoss(TrainOptions job)
+    private Notice WarnOfLoss(PreparedJob job)
     {
         (double before, double after) = Judged;
         string examples = JudgesUnseen ? "the test examples that were not trained on" : "the test data";
@@ -88,7 +88,7 @@ internal sealed record FineTuneOutcome(long Samples, TestLosses Before, TestLoss
             + $"(loss {after:0.0000}, before {before:0.0000}): {(StartsUntrained(job) ? "" : "keep that model, or ")}{remedy}");
     }
 
-    private JsonObject ToChart(TrainOptions job)
+    private JsonObject ToChart(PreparedJob job)
     {
         IEnumerable<JsonNode> points = Validations.Where(static one => double.IsFinite(one.Value))
             .Select(static one => new JsonArray(one.Step, (float)one.Value));

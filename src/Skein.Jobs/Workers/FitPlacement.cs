@@ -19,7 +19,8 @@ internal static class FitPlacement
     public static Worker Place(Worker worker)
     {
         // Only the loaded data shows whether each rank has samples of its own.
-        TrainOptions options = FitWorkerSettings.Checked(worker.Options);
+        PreparedJob options = worker.Options;
+        FitWorkerSettings.Check(options);
         int? asked = FitWorkerSettings.Read(options.Spec);
         if (asked > options.WorldSize && options.Elastic is null && worker.Group is not { Rank: > 0 })
         {
@@ -36,7 +37,7 @@ internal static class FitPlacement
             return worker with { Options = options with { Spec = recorded }, FitWorkers = timed };
         }
 
-        return worker with { FitWorkers = WidenToHoldRows(worker, options.Task.ChooseFitWorkers(options.Data!, group.WorldSize)) };
+        return worker with { FitWorkers = WidenToHoldRows(worker, options.Task.ChooseFitWorkers(options.Data, group.WorldSize)) };
     }
 
     /// <summary>Returns a size of teams for independent fits, raised until a team's memory holds a copy of the rows.</summary>
@@ -60,22 +61,22 @@ internal static class FitPlacement
     }
 
     /// <summary>Times a few trial steps on this rank's rows; returns null if the job's fit cannot be timed.</summary>
-    public static FitCost? MeasureCost(TrainOptions options)
+    public static FitCost? MeasureCost(PreparedJob options)
     {
         if (options.Network is not null) return options.Device == "cpu" ? NetworkCost.Measure(options) : null;
-        FitCost? cost = options.Task.MeasureFit(options.Data!);
+        FitCost? cost = options.Task.MeasureFit(options.Data);
         // The steps of a job with several fits are whole fits.
         return cost is { Fits: 1 } && options.Spec.MaxSteps < cost.Steps ? cost with { Steps = options.Spec.MaxSteps.Value } : cost;
     }
 
     // Rows that every rank has need not move.
     private static long CountDividedBytes(Worker worker) =>
-        worker.Options.Data!.Splits is { Train.Division: null } ? 0 : worker.Options.Data.CountRowBytes(SharedReading.Of(worker.Group));
+        worker.Options.Data.Splits is { Train.Division: null } ? 0 : worker.Options.Data.CountRowBytes(SharedReading.Of(worker.Group));
 
     private static int CountFewestWorkers(Worker worker, long rowBytes)
     {
         if (rowBytes == 0) return 1;
-        long ownBudget = RowMemory.MeasureBudget(worker.Options.Data!.Options.Workers.Local);
+        long ownBudget = RowMemory.MeasureBudget(worker.Options.Data.Options.Workers.Local);
         long budget = SharedReading.Of(worker.Group).Concat(ownBudget).Min();
         return RowMemory.CountWorkers(rowBytes, budget, worker.Options.WorldSize);
     }
@@ -96,8 +97,8 @@ internal static class FitPlacement
     // Timing can change a network's last bits, so it needs a job that has left its distribution to Skein, and a network to gain from.
     private static int? ChooseByTiming(Worker worker, ProcessGroup group)
     {
-        TrainOptions options = worker.Options;
-        if (options.Spec.Strategy is not null || !options.Data!.Options.Rules.TimesFitWorkers) return null;
+        PreparedJob options = worker.Options;
+        if (options.Spec.Strategy is not null || !options.Data.Options.Rules.TimesFitWorkers) return null;
         ReadingGroup peers = SharedReading.Of(group);
         // Some of the options that rule trial steps out may differ between hosts.
         if (options.Network is not null && peers.Concat(NetworkCost.MayChoose(options)).Contains(false)) return null;
@@ -127,7 +128,7 @@ internal static class FitPlacement
         return chosen;
     }
 
-    private static int? ReadResumedChoice(TrainOptions options)
+    private static int? ReadResumedChoice(PreparedJob options)
     {
         if ((options.RunDirectory ?? RunFiles.LauncherDirectory) is not { } run || !options.Checkpoints.Continues(run)) return null;
         try

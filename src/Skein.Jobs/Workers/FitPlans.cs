@@ -11,7 +11,7 @@ internal static class FitPlans
     {
         long? steps = fit.Position.TotalSteps - fit.Steps + fit.PlannedSteps;
         int epochs = fit.Epochs;
-        if (worker.MaxSteps is { } limit && worker.Options.Data!.Rows is > 0 and var rows)
+        if (worker.MaxSteps is { } limit && worker.Options.Data.Rows is > 0 and var rows)
         {
             epochs = (int)Math.Min(epochs, Math.Ceiling((double)limit / worker.Options.Plan.CountBatches(rows)));
         }

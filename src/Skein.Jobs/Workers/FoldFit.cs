@@ -19,10 +19,10 @@ internal sealed record FoldFit(int Index, CheckpointOptions Saving, bool IsShown
     /// Returns whether a job's folds need all its workers and its strategy, because these shape the model. Any other fold learns the same
     /// on any team.
     /// </summary>
-    public static bool NeedsAllWorkers(TrainOptions job) => !job.Strategy.Traits.IsExact || job.Spec.ElasticBatch is not null;
+    public static bool NeedsAllWorkers(PreparedJob job) => !job.Strategy.Traits.IsExact || job.Spec.ElasticBatch is not null;
 
     /// <summary>Returns the number of steps in a <see cref="FoldResult.Length"/> of 1: for a network, those of all epochs.</summary>
-    public static double UnitOfLength(TrainOptions options) =>
+    public static double UnitOfLength(PreparedJob options) =>
         options.Network is null ? 1 : options.Plan.ScheduledSteps!.Value;
 
     /// <summary>Fits the fold's preprocessing and model, and predicts its rows. All ranks of the team call it.</summary>
@@ -37,8 +37,8 @@ internal sealed record FoldFit(int Index, CheckpointOptions Saving, bool IsShown
         Worker job, ProcessGroup team, FitControl control, int interval, CancellationToken cancellationToken)
     {
         ProcessGroup? group = team.WorldSize > 1 || NeedsAllWorkers(job.Options) ? team : null;
-        TrainOptions options = await LoadAsync(job.Options, group, cancellationToken);
-        using TaskData data = options.Data!;
+        PreparedJob options = await LoadAsync(job.Options, group, cancellationToken);
+        using TaskData data = options.Data;
         await using var supervisor = new Supervisor(null, control) { Group = group, IsQuiet = job.Generations is not null };
         FoldResult? result = null;
         try
@@ -72,18 +72,18 @@ internal sealed record FoldFit(int Index, CheckpointOptions Saving, bool IsShown
         }
     }
 
-    private async Task<TrainOptions> LoadAsync(TrainOptions job, ProcessGroup? group, CancellationToken cancellationToken)
+    private async Task<PreparedJob> LoadAsync(PreparedJob job, ProcessGroup? group, CancellationToken cancellationToken)
     {
         bool keepsStrategy = NeedsAllWorkers(job);
-        TrainOptions options = keepsStrategy ? job : WithoutStrategy(job);
-        options = await WorkerData.LoadAsync(JobResolver.PrepareData(options with { Phases = new() }, group, Index), cancellationToken);
+        PreparedJob options = (keepsStrategy ? job : WithoutStrategy(job)) with { Context = job.Context with { Phases = new() } };
+        options = await WorkerData.LoadAsync(JobResolver.PrepareData(options, group, Index), cancellationToken);
         if (!keepsStrategy && group is not null) options = options with { Strategy = new DataParallelTraining(options, backups: 0) };
         // To the job, all of a fold's time is part of the fit. Pauses, faults and timings concern the final fit.
         JobSpec spec = options.Spec with { PauseAt = null, Where = false };
-        return options with { Spec = spec, Phases = new(), Status = new(), Straggler = null };
+        return options with { Spec = spec, Context = job.Context with { Phases = new(), Status = new() }, Straggler = null };
     }
 
-    private static TrainOptions WithoutStrategy(TrainOptions job) => job with
+    private static PreparedJob WithoutStrategy(PreparedJob job) => job with
     {
         Strategy = new SingleTraining(),
         StrategyKind = SingleTraining.Kind,
@@ -100,11 +100,11 @@ internal sealed record FoldFit(int Index, CheckpointOptions Saving, bool IsShown
         if (!double.IsFinite(loss ?? 0)) throw Diverged(worker.Options);
         if (worker.Options.Precision == "bf16") worker.Model.to(ScalarType.Float32);
         worker.Model.eval();
-        TaskData data = worker.Options.Data!;
+        TaskData data = worker.Options.Data;
         var context = new ScoreContext(data, data.Describe(worker.Options.Model), worker.Model, SharedReading.Of(worker.Group));
         return FoldResult.Of(context with { MicroBatch = WorkerMemory.FindScoringLimit(worker.Options) }, loss, length, interval);
     }
 
-    private UsageException Diverged(TrainOptions options) =>
-        new($"the loss of fold {Index + 1} is NaN or infinite: lower --learning-rate, which is {options.Plan.LearningRate}");
+    private UsageException Diverged(PreparedJob options) =>
+        new($"the loss of fold {Index + 1} is NaN or infinite: lower --learning-rate, which is {options.NetworkPlan?.LearningRate}");
 }

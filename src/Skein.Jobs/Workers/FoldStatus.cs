@@ -23,7 +23,7 @@ internal sealed class FoldStatus : IDisposable
     }
 
     /// <summary>Lets this job's end replace the previous run's status, because the job was not refused.</summary>
-    public void TakeOver() => worker.Options.Status.Enter(file, worker.Place, WorkerRole.Owner);
+    public void TakeOver() => worker.Options.Context.Status.Enter(file, worker.Place, WorkerRole.Owner);
 
     public void Dispose()
     {

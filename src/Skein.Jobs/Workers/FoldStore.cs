@@ -19,7 +19,7 @@ namespace Skein.Jobs;
 /// <param name="job">The job.</param>
 /// <param name="run">Its run directory.</param>
 /// <param name="key">The result of <see cref="ComputeKey"/>.</param>
-internal sealed class FoldStore(TrainOptions job, string run, string key)
+internal sealed class FoldStore(PreparedJob job, string run, string key)
 {
     private const string Prefix = CheckpointFolder.FoldPrefix;
     private const int KeyLength = 16;
@@ -46,9 +46,9 @@ internal sealed class FoldStore(TrainOptions job, string run, string key)
     public bool HasResumedCheckpoint { get; private set; }
 
     /// <summary>Returns the hash of the options and the data that decide what the folds learn. Collective.</summary>
-    public static string ComputeKey(TrainOptions job)
+    public static string ComputeKey(PreparedJob job)
     {
-        TrainingData data = job.Data!.Splits!;
+        TrainingData data = job.Data.Splits!;
         JobSpec spec = job.Spec.ToRepeatable().Without(JobOption.Of(HelpGroup.Checkpoints).Concat(Unrelated.Select(JobOption.Get)));
         string rows = data.Train.Checksum is { } checksum ? $"{checksum}" : DataVersion.Of(job.Spec.Workload!);
         // Releases up to d7e8ddf9 trained the folds without these options, so their results must not match.

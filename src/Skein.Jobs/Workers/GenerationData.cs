@@ -9,30 +9,34 @@ namespace Skein.Jobs;
 /// A worker's data. A rank's share depends on the number of ranks, so each generation of an elastic job divides the rows again: from the
 /// survivors' memory if the task has <see cref="KeptData"/>, and otherwise by reading them.
 /// </summary>
-internal sealed class GenerationData(TrainOptions options, bool isElastic) : IDisposable
+internal sealed class GenerationData(ValidatedJob options, bool isElastic) : IDisposable
 {
     private readonly KeptData? kept = isElastic ? options.Task.CreateKeptData() : null;
     private (int Rows, (uint?, string?) Identity)? trained;
 
-    /// <summary>The job with the latest generation's size and data.</summary>
-    public TrainOptions Options { get; private set; } = options;
+    /// <summary>The job with the latest generation's size, and its data once that is read.</summary>
+    public ValidatedJob Options { get; private set; } = options;
+
+    private PreparedJob Prepared => (PreparedJob)Options;
 
     /// <summary>Moves to a new generation, once nothing uses the previous one's data. Collective.</summary>
     /// <exception cref="UsageException">The data is bad or has changed, or this worker joins with other data or options.</exception>
     /// <exception cref="PeerLostException">A worker was lost, or has been turned away.</exception>
-    public async Task EnterAsync(ProcessGroup? group, CancellationToken cancellationToken)
+    public async Task<PreparedJob> EnterAsync(ProcessGroup? group, CancellationToken cancellationToken)
     {
+        Options.Resolved.IsRecorded = false;
         bool mayResume = isElastic || Options.Checkpoints.Resume || Options.Checkpoints.ResumeFrom is not null;
         if (mayResume && group is { WorldSize: > 1 }) AgreeOnResumedRun(group);
         if (isElastic) await DivideAgainAsync(group!, cancellationToken);
-        else if (Options.Data is null) await LoadAsync(group!, cancellationToken);
+        else if (Options is not PreparedJob) await LoadAsync(group!, cancellationToken);
+        return Prepared;
     }
 
     /// <summary>Throws unless all ranks have the same data and training options. Collective.</summary>
     public static void CompareRanks(Worker worker)
     {
-        TrainOptions job = worker.Options;
-        job.Phases.Enter(JobPhase.Prepare);
+        PreparedJob job = worker.Options;
+        job.Context.Phases.Enter(JobPhase.Prepare);
         ReadingGroup ranks = SharedReading.Of(worker.Group);
         if (ranks.Size > 1 && job.Data is { Options.Data.Length: > 0 } data) Usage.Refusing(Usage.IsBadData, () => data.CheckSame(ranks));
         if (job.Spec.LocalData) DataListing.GatherLocalFiles(ranks);
@@ -44,16 +48,18 @@ internal sealed class GenerationData(TrainOptions options, bool isElastic) : IDi
     public void Dispose()
     {
         // Workers that are threads share their data.
-        if (!Options.UsesThreads) Options.Data?.Dispose();
+        if (!Options.UsesThreads) DisposeData();
         kept?.Dispose();
     }
+
+    private void DisposeData() => (Options as PreparedJob)?.Data.Dispose();
 
     private void AgreeOnResumedRun(ProcessGroup group)
     {
         ResumedRun? agreed = ResumedRun.Agree(Options.Resumed, hasTrained: trained is not null, group);
         if (agreed == Options.Resumed) return;
         Options = Options with { Resumed = agreed };
-        if (!WorkerData.IsReadTogether(Options)) Options = JobResolver.Plan(Options);
+        if (!WorkerData.IsReadTogether(Options)) Options = JobResolver.Plan(Prepared);
     }
 
     private async Task DivideAgainAsync(ProcessGroup group, CancellationToken cancellationToken)
@@ -66,7 +72,7 @@ internal sealed class GenerationData(TrainOptions options, bool isElastic) : IDi
             if (hasJoiners) SharedOptions.Check(Options.Spec, SharedReading.Of(group), hasJoiners);
             if (WorkerData.IsReadTogether(Options)) await LoadAsync(group, cancellationToken);
             Usage.Refusing(Usage.IsBadData, () => CheckSame(SharedReading.Of(group), hasJoiners));
-            trained = (Options.Data!.Rows, Options.Data.Identity);
+            trained = (Prepared.Data.Rows, Prepared.Data.Identity);
         }
         catch (UsageException error) when (hasJoiners && trained is null)
         {
@@ -84,12 +90,12 @@ internal sealed class GenerationData(TrainOptions options, bool isElastic) : IDi
 
     private async Task LoadAsync(ProcessGroup group, CancellationToken cancellationToken)
     {
-        Options.Data?.Dispose();
+        DisposeData();
         try
         {
             Options = WorkerData.Prepare(Options, group, kept);
             // A rank that has trained must still save its state after a SIGTERM.
-            Options = await WorkerData.LoadAsync(Options, trained is null ? cancellationToken : CancellationToken.None);
+            Options = await WorkerData.LoadAsync(Prepared, trained is null ? cancellationToken : CancellationToken.None);
         }
         catch (UsageException) when (kept is { HasFailed: true })
         {
@@ -101,7 +107,7 @@ internal sealed class GenerationData(TrainOptions options, bool isElastic) : IDi
 
     private void CheckSame(ReadingGroup ranks, bool hasJoiners)
     {
-        TaskData data = Options.Data!;
+        TaskData data = Prepared.Data;
         bool hasChanged = trained is not null && trained != (data.Rows, data.Identity);
         if (ranks.Concat(hasChanged).Contains(true))
         {

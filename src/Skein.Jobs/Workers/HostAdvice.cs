@@ -7,7 +7,7 @@ namespace Skein.Jobs;
 /// <summary>Finds the options and the number of workers with which a job on the CPU fits into a host's memory.</summary>
 /// <param name="job">The job, whose data has an estimate.</param>
 /// <param name="localWorkers">The number of its workers on this host.</param>
-internal sealed class HostAdvice(TrainOptions job, int localWorkers)
+internal sealed class HostAdvice(PreparedJob job, int localWorkers)
 {
     private const int MostWorkers = 1024;
 
@@ -20,7 +20,7 @@ internal sealed class HostAdvice(TrainOptions job, int localWorkers)
         return string.Join("; ", remedies.OfType<string>());
     }
 
-    private MemoryNeed Estimate(MemoryUse use) => job.Data!.EstimateMemory(use)!.Value;
+    private MemoryNeed Estimate(MemoryUse use) => job.Data.EstimateMemory(use)!.Value;
 
     private string? AdviseOptions(double memory)
     {
@@ -76,11 +76,12 @@ internal sealed class HostAdvice(TrainOptions job, int localWorkers)
     }
 
     // A network's worker needs a sample in every step.
-    private int CountMostReplicas() => job.Network is null ? MostWorkers : Math.Min(MostWorkers, job.Plan.BatchSize);
+    private int CountMostReplicas() => Math.Min(MostWorkers, job.NetworkPlan?.BatchSize ?? MostWorkers);
 
     private MemoryUse WithReplicas(int replicas)
     {
         var mesh = new MeshShape(replicas, asked.Mesh[MeshShape.Pipeline], asked.Mesh[MeshShape.Tensor]);
-        return asked with { Mesh = mesh, Workers = mesh.WorldSize, Samples = (job.Plan.BatchSize + replicas - 1) / replicas };
+        int batch = job.NetworkPlan?.BatchSize ?? 0;
+        return asked with { Mesh = mesh, Workers = mesh.WorldSize, Samples = (batch + replicas - 1) / replicas };
     }
 }

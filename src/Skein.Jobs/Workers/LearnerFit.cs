@@ -74,7 +74,7 @@ internal sealed class LearnerFit(Worker worker, JoinedStrategy job, string? run)
 
         // The last pass of some learners is as long as a scoring, and may outlast the grace period of a SIGTERM.
         supervision.HoldFinishedFit();
-        Options.Phases.Enter(JobPhase.Score);
+        Options.Context.Phases.Enter(JobPhase.Score);
         learner.Finish();
         keptSteps = learner.IsFinished ? learner.KeptSteps : null;
         TeamBytes = formed.BytesSent;

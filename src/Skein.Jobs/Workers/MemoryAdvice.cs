@@ -7,7 +7,7 @@ namespace Skein.Jobs;
 /// <summary>Finds the options with which a job fits into memory, from its workload's estimate.</summary>
 /// <param name="job">The job.</param>
 /// <param name="estimate">Returns the bytes that a variant of it needs of that memory.</param>
-internal sealed class MemoryAdvice(TrainOptions job, Func<MemoryUse, double> estimate)
+internal sealed class MemoryAdvice(ValidatedJob job, Func<MemoryUse, double> estimate)
 {
     // An option is suggested only if it leaves less than this share of the estimate.
     private const double WorthwhileShare = 0.97;
@@ -18,7 +18,7 @@ internal sealed class MemoryAdvice(TrainOptions job, Func<MemoryUse, double> est
     private readonly MemoryUse asked = WorkerMemory.UseOf(job);
 
     /// <summary>Returns the error with advice for this job if a GPU has run out of memory; otherwise null.</summary>
-    public static DeviceOutOfMemoryException? ExplainFullGpu(Exception error, TrainOptions job, TorchSharp.torch.Device device)
+    public static DeviceOutOfMemoryException? ExplainFullGpu(Exception error, ValidatedJob job, TorchSharp.torch.Device device)
     {
         // An estimate gives better advice than that for weights which do not fit.
         Exception cause = error is DeviceOutOfMemoryException && job.Network?.EstimateMemory is not null ? error.InnerException! : error;
@@ -28,7 +28,7 @@ internal sealed class MemoryAdvice(TrainOptions job, Func<MemoryUse, double> est
     /// <summary>Returns the advice for a GPU that has run out of memory.</summary>
     /// <param name="job">The job.</param>
     /// <param name="capacity">The GPU's memory in bytes; null if it is unknown.</param>
-    public static string ForFullGpu(TrainOptions job, long? capacity)
+    public static string ForFullGpu(ValidatedJob job, long? capacity)
     {
         if (job.Network?.EstimateMemory is not { } estimate)
         {
@@ -65,7 +65,7 @@ internal sealed class MemoryAdvice(TrainOptions job, Func<MemoryUse, double> est
     private string LastResort =>
         "use a smaller model or --context" + (asked.IsOnGpu ? ", or divide it among more GPUs (see skein plan)" : "");
 
-    private static string AccumulationOption(TrainOptions job) =>
+    private static string AccumulationOption(ValidatedJob job) =>
         job.Spec.MicroBatches is null ? "--gradient-accumulation" : "--micro-batches";
 
     private static string Join(List<Saving> savings) => string.Join(' ', savings.Select(static one => one.Option));

@@ -29,7 +29,7 @@ internal static class MicroBatchChoice
     private const double SmallActivations = 256 << 20, SmallShare = 0.25;
 
     /// <summary>Returns the job with micro-batches that fit this host. A job on GPUs waits for <see cref="Agree"/>.</summary>
-    public static TrainOptions FitToHost(TrainOptions job)
+    public static PreparedJob FitToHost(PreparedJob job)
     {
         // Serverless functions run elsewhere.
         if (job is not { Device: "cpu", Spec.Functions: null, LargestMicroBatch: null }) return job;
@@ -37,9 +37,9 @@ internal static class MicroBatchChoice
     }
 
     /// <summary>Returns the job with micro-batches that fit every rank, as sharded ranks must make the same passes. Collective.</summary>
-    public static TrainOptions Agree(Worker worker)
+    public static PreparedJob Agree(Worker worker)
     {
-        TrainOptions job = worker.Options;
+        PreparedJob job = worker.Options;
         if (!CanSplit(job)) return job;
         bool isOnGpu = job.Device != "cpu";
         int? largest = job.LargestMicroBatch;
@@ -56,7 +56,7 @@ internal static class MicroBatchChoice
     }
 
     /// <summary>Returns the largest micro-batch for a worker with so many bytes; null if its batch is not to be split.</summary>
-    public static int? Choose(TrainOptions job, double memory)
+    public static int? Choose(PreparedJob job, double memory)
     {
         if (!CanSplit(job) || job.Spec is not { GradientAccumulation: null, MicroBatches: null }) return null;
         MemoryUse use = WorkerMemory.UseOf(job);
@@ -82,18 +82,19 @@ internal static class MicroBatchChoice
         {
             int count = ((share - 1) / microBatch) + 1;
             MemoryUse split = use with { Samples = count * microBatch, MicroBatches = count };
-            return use.IsOnGpu && job.Workload.EstimateMemory is { } onGpu ? onGpu(split) : job.Data!.EstimateMemory(split)?.Peak;
+            return use.IsOnGpu && job.Workload.EstimateMemory is { } onGpu ? onGpu(split) : job.Data.EstimateMemory(split)?.Peak;
         }
     }
 
     /// <summary>Returns whether micro-batches change a job's result only by rounding.</summary>
-    public static bool CanSplit(TrainOptions job) => job is { Plan.Choice.Offered.SplitsExactly: true, Spec.QuantizationAware: false }
+    public static bool CanSplit(PreparedJob job) =>
+        job is { NetworkPlan.Choice.Offered.SplitsExactly: true, Spec.QuantizationAware: false }
         && job.Lora is not { Dropout: > 0 };
 
     private static int Halve(int samples) => ((samples - 1) / 2) + 1;
 
     /// <summary>Returns the smallest micro-batch that trains a language model at full speed; null if any split may cost time.</summary>
-    private static int? CountEfficientSamples(TrainOptions job)
+    private static int? CountEfficientSamples(PreparedJob job)
     {
         // A sharded model communicates for each micro-batch.
         if (job.Device != "cpu" || job.Strategy.Traits.DividesModel || job.Size.TokensPerSample is not { } length) return null;
@@ -101,10 +102,10 @@ internal static class MicroBatchChoice
         return (int)Math.Ceiling(Math.Max(EfficientTokens, (double)EfficientTokensPerThread * threads) / length);
     }
 
-    private static int? ReadRecorded(TrainOptions job) =>
+    private static int? ReadRecorded(PreparedJob job) =>
         int.TryParse(job.Resolved.FindStored(Name), CultureInfo.InvariantCulture, out int samples) && samples > 0 ? samples : null;
 
-    private static TrainOptions Apply(TrainOptions job, int? largest)
+    private static PreparedJob Apply(PreparedJob job, int? largest)
     {
         if (largest is null) return job;
         job.Resolved.Record(Name, $"{largest}");

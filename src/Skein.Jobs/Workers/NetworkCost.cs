@@ -28,7 +28,7 @@ internal static class NetworkCost
     private const int FurtherGradientCopies = 3;
 
     /// <summary>Returns whether trial steps may choose the number of workers for a job's network.</summary>
-    public static bool MayChoose(TrainOptions options)
+    public static bool MayChoose(PreparedJob options)
     {
         // Their gradients are tiny beside the frozen model's computation, so all workers pay.
         bool trainsAdapters = options.Lora is not null && options.Task.Traits.HasLargeModels;
@@ -37,11 +37,11 @@ internal static class NetworkCost
     }
 
     /// <summary>Calls no other rank. This one must own training rows.</summary>
-    public static FitCost Measure(TrainOptions options)
+    public static FitCost Measure(PreparedJob options)
     {
         using var trial = new NetworkTrial(options);
         double spareBytes = WorkerMemory.MeasureBudget(options) - Environment.WorkingSet - (FurtherGradientCopies * trial.GradientBytes);
-        int batch = Math.Min(options.Plan.BatchSize, options.Data!.Rows);
+        int batch = Math.Min(options.Plan.BatchSize, options.Data.Rows);
         int microBatch = (batch + options.Plan.GradientAccumulation - 1) / options.Plan.GradientAccumulation;
         (TrialStep small, TrialStep large) = TimeGrowingBatches(trial.Time, microBatch, spareBytes);
 

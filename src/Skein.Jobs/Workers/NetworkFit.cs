@@ -39,7 +39,7 @@ internal sealed class NetworkFit : WorkerFit
         : base(worker, job, run)
     {
         this.flopsPerSample = flopsPerSample;
-        (TrainOptions options, JobSpec spec, int rank) = (Options, Options.Spec, worker.RankIn(job));
+        (PreparedJob options, JobSpec spec, int rank) = (Options, Options.Spec, worker.RankIn(job));
         (parameterCount, trainableCount) = (options.Task.CountValues(worker.Model), LoraSettings.CountTrainable(worker.Model));
         if (Recording.OwnedDirectory is not null && !worker.IsSuccessor) ReportSize();
 
@@ -93,7 +93,7 @@ internal sealed class NetworkFit : WorkerFit
             Callbacks = [.. callbacks.OfType<ITrainerCallback>()],
         };
         Trainer.Core.Budget = budget;
-        Trainer.Core.FusesOperators = ResolvedJob.ChooseFusion(options);
+        Trainer.Core.FusesOperators = options.FusesOperators;
         Recording.StopsEarly = Trainer.Validation?.Patience is not null;
         // Reading each loss at once would make the host wait for the GPU.
         if (watching is not null && isOnGpu) Trainer.Core.LossRead = watching.Watch;
@@ -151,10 +151,10 @@ internal sealed class NetworkFit : WorkerFit
     }
 
     /// <summary>Returns how a trainer validates during the fit; null if it does not.</summary>
-    private static Validation<(Tensor Features, Tensor Labels)>? ValidationOf(TrainOptions options, TrainingData data, nn.Module model)
+    private static Validation<(Tensor Features, Tensor Labels)>? ValidationOf(PreparedJob options, TrainingData data, nn.Module model)
     {
         // After cross-validation no rows are held out.
-        if (options.Data?.Options.ScoredFits is not null && data.Validation is null) return null;
+        if (options.Data.Options.ScoredFits is not null && data.Validation is null) return null;
         Validation<(Tensor Features, Tensor Labels)>? validation = options.Strategy.Traits.CanValidate ? data.Validation : null;
         if (validation is not null) validation = validation with { Patience = options.Plan.Choice!.Recipe.Patience };
         if (validation is { IncludesEnds: true }) validation = ValidationPace.Apply(validation, options, data.Train.Count);
@@ -170,7 +170,7 @@ internal sealed class NetworkFit : WorkerFit
 
         // An earlier model has not reached the final sparsity.
         if (validation is not null && options.Spec.Sparsity is not null) validation = validation with { Patience = null, KeepBest = false };
-        if (validation is { KeepBest: true }) validation = validation with { Judge = EpochChoice.For(options.Data!) };
+        if (validation is { KeepBest: true }) validation = validation with { Judge = EpochChoice.For(options.Data) };
         else if (data.Target?.Metric is { } metric && (!LauncherEnvironment.HasRank() || LauncherEnvironment.Read().Rank == 0))
         {
             NoticeLog.Raise(NoticeCode.OptionEffect, $"--metric {metric} does not choose the epoch, because this job keeps its last one");

@@ -16,9 +16,9 @@ internal sealed class NetworkSaving(Worker worker, Trainer trainer, string? fold
 {
     private const int RowsPerPull = 1 << 16;
 
-    private TrainOptions Options => worker.Options;
+    private PreparedJob Options => worker.Options;
 
-    private TaskData Data => Options.Data!;
+    private TaskData Data => Options.Data;
 
     // Waiting ranks are sent a copy on the CPU. A model in bfloat16 is scored as its float32 file, unless that copy would be large.
     private bool ScoresInPlace => Options.Strategy.Traits is { ScoresTogether: true } or { ScoresAlone: true }
@@ -26,7 +26,7 @@ internal sealed class NetworkSaving(Worker worker, Trainer trainer, string? fold
         && (Options.Precision != "bf16" || Data.Task.Traits.HasLargeModels);
 
     /// <summary>Returns whether the task's score includes the loss, which must be finite. That saves the trainer's pass.</summary>
-    public static bool MeasuresLoss(TrainOptions options) => options.Task.Traits.HasCostlySamples && !options.Spec.AllowNonFinite;
+    public static bool MeasuresLoss(PreparedJob options) => options.Task.Traits.HasCostlySamples && !options.Spec.AllowNonFinite;
 
     /// <summary>Saves a model that its task scores.</summary>
     public SavedModel ScoreAndSave(ModelDescription description)
@@ -36,7 +36,7 @@ internal sealed class NetworkSaving(Worker worker, Trainer trainer, string? fold
         if (scoresInParts) return ScoreAndSaveInParts(description);
         if (peers is null)
         {
-            Options.Phases.Enter(JobPhase.Save);
+            Options.Context.Phases.Enter(JobPhase.Save);
             foreach (var _ in trainer.Strategy.StateOfRanks(worker.Model)) { }
             return new(folder, description);
         }
@@ -48,7 +48,7 @@ internal sealed class NetworkSaving(Worker worker, Trainer trainer, string? fold
     /// <summary>Saves a model that only its trainer measures.</summary>
     public SavedModel Save(ModelDescription description)
     {
-        Options.Phases.Enter(JobPhase.Save);
+        Options.Context.Phases.Enter(JobPhase.Save);
         ModelFolder.Write(folder, description, worker.Model, trainer.Strategy);
         return new(folder, description);
     }

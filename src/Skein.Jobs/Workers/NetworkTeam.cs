@@ -41,7 +41,7 @@ internal sealed class NetworkTeam(FitTeams teams, bool isTable) : IAsyncDisposab
         if (IsHelpedToScore || worker.Data.Division is null) return worker;
 
         // The waiting ranks have decoded some of the divided images, so the team divides the files again.
-        TaskData reread = JobResolver.PrepareData(worker.Options with { Resolved = new() }, worker.Group).Data!;
+        TaskData reread = JobResolver.PrepareData(worker.Options with { Resolved = new() }, worker.Group).Data;
         copies.Add(reread);
         await reread.LoadAsync(watch.Token);
         return worker with { Options = worker.Options with { Data = reread } };

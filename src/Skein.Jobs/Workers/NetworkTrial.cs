@@ -29,9 +29,9 @@ internal sealed class NetworkTrial : IDisposable
     private readonly long embeddingBytes;
     private readonly long bytesBefore;
 
-    public NetworkTrial(TrainOptions options)
+    public NetworkTrial(PreparedJob options)
     {
-        TrainingData splits = options.Data!.Splits!;
+        TrainingData splits = options.Data.Splits!;
         // A user's training set may augment with a generator of its own, which must not advance.
         rows = options.Data.Options.Data.Length > 0 ? splits.Train : splits.Test;
         var excerpt = options.Workload.CreateExcerpt?.Invoke();

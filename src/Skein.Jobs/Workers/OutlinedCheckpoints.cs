@@ -11,12 +11,12 @@ internal static class OutlinedCheckpoints
     public static CheckpointOptions? AddOutline(CheckpointOptions? saving, Worker worker, string? run)
     {
         if (saving is null || run is null) return saving;
-        TrainOptions job = worker.Options;
+        PreparedJob job = worker.Options;
         Workload workload = job.Workload;
         var outline = ModelOutline.Of(worker.Model, job.Lora, isBFloat16: job.Precision == "bf16");
         // Reading a sample from any other dataset could draw random numbers, or call other ranks.
         bool readsSample = workload.DescribeModel is null && worker.Splits.Train is InMemoryDataset;
-        ModelDescription? ofSample = readsSample ? job.Data!.Describe(job.Model) : null;
+        ModelDescription? ofSample = readsSample ? job.Data.Describe(job.Model) : null;
         return saving with { Note = saving.Note with { ModelOutline = new(Pack) } };
 
         string Pack()

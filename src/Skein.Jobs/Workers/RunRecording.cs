@@ -33,7 +33,7 @@ internal sealed class RunRecording(Worker worker, JoinedStrategy job, string? di
     /// <summary>Whether a network's validation may end its fit.</summary>
     public bool StopsEarly { get; set; }
 
-    private WorkerStatus Status => worker.Options.Status;
+    private WorkerStatus Status => worker.Options.Context.Status;
 
     public void OnFitStart(FitContext fit)
     {
@@ -67,14 +67,14 @@ internal sealed class RunRecording(Worker worker, JoinedStrategy job, string? di
         hasBegun = true;
         worker.Group?.PublishFlightRecorder();
         worker.Team?.Watch.Begin();
-        TrainOptions options = worker.Options;
+        PreparedJob options = worker.Options;
         bool appends = worker.IsSuccessor || options.Checkpoints.Continues(options.RunDirectory);
         if (OwnedDirectory is { } run)
         {
             if (options.RunUrl is not null) ResultsClaim.Take(run);
             if (worker.IsSuccessor && options.RunUrl is { } url) new StagedRun(url, options.Spec.S3Endpoint).Inherit(run);
             writer!.Begin(appends, worker.Everyone?.Processes ?? (options.WorldSize > 1 ? Enumerable.Range(0, options.WorldSize) : []));
-            TrainConfiguration settings = TrainConfiguration.Of(options) with { TrainSamples = options.Data!.Rows, Progress = Plan };
+            TrainConfiguration settings = TrainConfiguration.Of(options) with { TrainSamples = options.Data.Rows, Progress = Plan };
             JsonObject configuration = RunJson.ConfigurationOf(settings);
             if (!worker.IsSuccessor || !File.Exists(writer.PathOf(RunFiles.Job)))
             {
@@ -84,14 +84,15 @@ internal sealed class RunRecording(Worker worker, JoinedStrategy job, string? di
                 RunResults.WriteConfiguration(writer, configuration);
                 DataListing.WriteToRun(options, run);
                 ResolvedJob.ReportUnused(options.Spec, options.Resolved);
-                if (options.IsPlanned) ShowPlan();
+                if (options.NetworkPlan is not null) ShowPlan();
             }
-            else if (options is { IsPlanned: true, Spec.ElasticBatch: not null })
+            else if (options is { NetworkPlan: not null, Spec.ElasticBatch: not null })
             {
                 // The batch, the rate and the steps have changed with the workers.
                 ShowPlan();
             }
 
+            options.Resolved.IsRecorded = true;
             WriteFolds(writer);
             events = new RunEvents(configuration, run);
         }
@@ -153,7 +154,7 @@ internal sealed class RunRecording(Worker worker, JoinedStrategy job, string? di
 
     private void ShowPlan()
     {
-        TrainOptions job = worker.Options with { Plan = FitPlans.CorrectSteps(worker, Plan) };
+        PreparedJob job = worker.Options with { NetworkPlan = FitPlans.CorrectSteps(worker, Plan) };
         foreach (string line in PlanText.Describe(job.Plan)) Messages.Inform(line);
         foreach (Notice notice in PlanNotices.List(job)) NoticeLog.Raise(notice);
     }

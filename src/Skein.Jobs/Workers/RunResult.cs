@@ -20,7 +20,7 @@ internal sealed class RunResult(WorkerFit fit, string checksum, RankUsage[] usag
 
     public string ModelDirectory => Path.Combine(directory, ModelFolder.Name);
 
-    private TrainOptions Options => fit.Worker.Options;
+    private PreparedJob Options => fit.Worker.Options;
 
     /// <summary>Writes the summary beside the saved model. When it returns, both are in the run's final place.</summary>
     public async Task<TrainSummary> CommitAsync(ScoredModel model, CancellationToken cancellationToken)
@@ -39,7 +39,7 @@ internal sealed class RunResult(WorkerFit fit, string checksum, RankUsage[] usag
     {
         if (fit.Report!.End != FitEnd.Paused) CloseCheckpoints();
         fit.PrintDetails();
-        Options.Runner.Finished(summary);
+        Options.Context.Finished?.Invoke(summary);
     }
 
     private async Task<TrainSummary> SummarizeAsync(SavedModel saved, CancellationToken cancellationToken)
@@ -49,11 +49,12 @@ internal sealed class RunResult(WorkerFit fit, string checksum, RankUsage[] usag
         var summary = TrainSummary.Of(Options, worker.Everyone, fit.Report!, usage, checksum, directory);
         if (worker.Generations is { } log) summary = summary.WithGenerations(log.Report) with { Restarts = worker.Restarts };
         summary = await fit.Job.ReportAsync(summary, usage, cancellationToken);
-        summary = saved.AddTo(addFigures(summary), Options.Data!);
+        summary = saved.AddTo(addFigures(summary), Options.Data);
         summary = summary.WithEarlier(Core.Runs.EarlierAttempts.Read(directory));
         summary = TrainingOutcome.Judge(Options, summary, saved.Test);
         if (Options.RunUrl is { } url) summary = summary with { RunDirectory = url, ModelDirectory = $"{url}/{ModelFolder.Name}" };
-        return summary.WithJobNotices() with { FitWorkers = fit.FitWorkers ?? summary.Workers, PhaseSeconds = Options.Phases.Read() };
+        summary = summary.WithJobNotices() with { FitWorkers = fit.FitWorkers ?? summary.Workers };
+        return summary with { PhaseSeconds = Options.Context.Phases.Read() };
     }
 
     // A long run may yet be extended or rolled back, while a short one is quickly repeated.

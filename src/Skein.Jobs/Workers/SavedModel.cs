@@ -58,7 +58,7 @@ internal sealed record SavedModel(string? Folder, ModelDescription Description)
         finally
         {
             // Last, so that no rank waits for a slow disk, and even if the initial model is gone.
-            worker.Options.Phases.Enter(JobPhase.Save);
+            worker.Options.Context.Phases.Enter(JobPhase.Save);
             using var noGradient = no_grad();
             if (folder is not null) ModelFolder.Write(folder, scored.Description, context.Model);
         }
@@ -103,7 +103,7 @@ internal sealed record SavedModel(string? Folder, ModelDescription Description)
     }
 
     /// <summary>Returns this result with the score of a fine-tuned language model.</summary>
-    public SavedModel With(FineTuneOutcome outcome, TrainOptions job) => this with { Test = outcome.ToScore(job), FineTune = outcome };
+    public SavedModel With(FineTuneOutcome outcome, PreparedJob job) => this with { Test = outcome.ToScore(job), FineTune = outcome };
 
     /// <summary>Returns the summary with this model's fields.</summary>
     public TrainSummary AddTo(TrainSummary summary, TaskData data)

@@ -11,13 +11,13 @@ namespace Skein.Jobs;
 internal static class ThreadWorkers
 {
     /// <summary>Returns whether a job needs threads and can use them: its forward pass, in which they take turns, is local.</summary>
-    public static bool AreNeededBy(TrainOptions job) =>
-        IsOnlyHere(job.Runner, job.Spec)
+    public static bool AreNeededBy(ValidatedJob job) =>
+        IsOnlyHere(job.Context.Host, job.Spec)
         && job is { Device: "cpu", Strategy.Traits: { HasGroup: true, DividesState: false, HasServers: false } };
 
     /// <summary>Returns the failure of a started process, with the real cause if it did not know the workload.</summary>
-    public static string Explain(string failure, WorkerEvents events, JobRunner runner, JobSpec spec) =>
-        IsOnlyHere(runner, spec) && events.Has(WorkerEventKind.UnknownWorkload)
+    public static string Explain(string failure, WorkerEvents events, HostSettings host, JobSpec spec) =>
+        IsOnlyHere(host, spec) && events.Has(WorkerEventKind.UnknownWorkload)
             ? $"the workload {spec.Workload} is registered only in this process, but this job needs other processes: call "
                 + $"{nameof(JobRunner.RunAsync)} on the CPU with the strategy ddp, auto, local-sgd or gossip and without --gossip push, "
                 + "--elastic, --chaos, --trace or --hang-after, or add --workloads and its assembly to "
@@ -47,8 +47,8 @@ internal static class ThreadWorkers
         return cause is null ? (await ranks)[0] : await Task.FromException<T>(cause);
     }
 
-    private static bool IsOnlyHere(JobRunner runner, JobSpec spec) => runner.WorkerCommand is null
-        && !runner.Command.Any(BringsWorkloads) && Workload.Registered.Any(known => known.Name == spec.Workload);
+    private static bool IsOnlyHere(HostSettings host, JobSpec spec) => host.WorkerCommand is null
+        && !host.Command.Any(BringsWorkloads) && Workload.Registered.Any(known => known.Name == spec.Workload);
 
     // A program that starts itself as its workers registers its workloads again in each.
     private static bool BringsWorkloads(string word) => word.StartsWith("--workloads", StringComparison.Ordinal)

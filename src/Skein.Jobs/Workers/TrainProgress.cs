@@ -6,11 +6,11 @@ using Skein.Training.Data;
 namespace Skein.Jobs;
 
 /// <summary>Shows rank 0's progress: in a live view on a terminal, and otherwise as messages.</summary>
-/// <param name="runner">Starts the view, and says whether every step gets a line.</param>
+/// <param name="host">Starts the view, and says whether every step gets a line.</param>
 /// <param name="directory">The run directory; null for a fold, which has no live view and reports no progress to the host.</param>
 /// <param name="recording">Has the plan of the fit.</param>
 /// <param name="choice">See <see cref="JoinedStrategy.Choice"/>.</param>
-internal sealed class TrainProgress(JobRunner runner, string? directory, RunRecording recording, Func<string?> choice)
+internal sealed class TrainProgress(HostSettings host, string? directory, RunRecording recording, Func<string?> choice)
     : ITrainerCallback, IAsyncDisposable
 {
     private const int MostSharesListed = 16;
@@ -28,7 +28,7 @@ internal sealed class TrainProgress(JobRunner runner, string? directory, RunReco
 
     public void Start()
     {
-        if (directory is not null) view ??= runner.StartView(directory);
+        if (directory is not null) view ??= host.StartView(directory);
         start = Stopwatch.GetTimestamp();
     }
 
@@ -91,7 +91,7 @@ internal sealed class TrainProgress(JobRunner runner, string? directory, RunReco
 
     private bool IsDue(TimeSpan elapsed)
     {
-        if (!runner.Verbose && elapsed < due) return false;
+        if (!host.Verbose && elapsed < due) return false;
         due = elapsed + Interval;
         return true;
     }

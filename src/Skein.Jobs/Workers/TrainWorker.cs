@@ -18,9 +18,9 @@ internal static class TrainWorker
     /// <summary>Trains, and returns the summary on rank 0.</summary>
     /// <param name="options">The job.</param>
     /// <param name="interruption">Stops it; after a SIGTERM, it saves first.</param>
-    public static async Task<TrainSummary?> RunAsync(TrainOptions options, Interruption interruption)
+    public static async Task<TrainSummary?> RunAsync(ValidatedJob options, Interruption interruption)
     {
-        options.Phases.Enter(JobPhase.Start);
+        options.Context.Phases.Enter(JobPhase.Start);
         ProcessGroupOptions place = LauncherEnvironment.Read();
         if (options.RunDirectory is { } run) place = place with { FlightRecorderDirectory = run };
         // Skein's launcher restores the files of a refused job itself; srun, mpirun and torchrun do not.
@@ -29,7 +29,7 @@ internal static class TrainWorker
         place = place with { StagesFlightRecorder = isOnItsOwn, Backend = BackendSettings.Read(options.Spec) };
         place = place with { Transport = options.Transport ?? place.Transport, Algorithm = options.Algorithm ?? place.Algorithm };
         using TelemetryExport? export = options.Telemetry.Start(place);
-        await options.Runner.InstallLibTorch();
+        await options.Context.Host.InstallLibTorch();
         WorkerMemory.Prepare(options);
         NativeLibTorch.Load();
         Device device = DeviceChoice.Find(options.Device);
@@ -37,22 +37,22 @@ internal static class TrainWorker
         using IDisposable? determinism = options.Spec.Deterministic ? DeterministicKernels.Enable() : null;
 
         // Before the rendezvous, so that every rank reports missing data at once.
-        if (options.Data is not null) options = await LoadAsync(options, interruption.Token);
-        if (!options.UsesThreads) return await WorkerJob.RunAsync(new(options, place, null, device), interruption);
+        if (options is PreparedJob prepared) options = await LoadAsync(prepared, interruption.Token);
+        if (!options.UsesThreads) return await WorkerJob.RunAsync(options, place, device, interruption);
 
-        using TaskData shared = options.Data!;
+        using TaskData shared = ((PreparedJob)options).Data;
         return await ThreadWorkers.RunAsync(
-            options.WorldSize, place, rank => WorkerJob.RunAsync(new(options, rank, null, device), interruption));
+            options.WorldSize, place, rank => WorkerJob.RunAsync(options, rank, device, interruption));
     }
 
-    private static async Task<TrainOptions> LoadAsync(TrainOptions options, CancellationToken cancellationToken)
+    private static async Task<PreparedJob> LoadAsync(PreparedJob options, CancellationToken cancellationToken)
     {
-        TaskData data = options.Data!;
+        TaskData data = options.Data;
         try
         {
             options = await WorkerData.LoadAsync(options, cancellationToken);
             if (Workload.Registered.Any(known => known.Name == options.Spec.Workload)) await CheckCustomWorkloadAsync(options);
-            options.Phases.Enter(JobPhase.Start);
+            options.Context.Phases.Enter(JobPhase.Start);
             return options;
         }
         catch
@@ -63,9 +63,9 @@ internal static class TrainWorker
     }
 
     /// <summary>Evaluates a few samples, so that a model that does not fit its data or loss is refused before any file changes.</summary>
-    private static async Task CheckCustomWorkloadAsync(TrainOptions options)
+    private static async Task CheckCustomWorkloadAsync(PreparedJob options)
     {
-        TrainingData data = options.Data!.Splits!;
+        TrainingData data = options.Data.Splits!;
         // Embedding tables that belong on parameter servers may not fit into this process.
         if (options.Strategy.Embedding is not null) return;
         if (options.Workload.Evaluate is not null && (data.Train, data.Test) is not (InMemoryDataset, InMemoryDataset))

@@ -14,14 +14,14 @@ internal static class ValidationPace
     private const int LongInterval = 250, MostPerLongEpoch = 1000;
 
     /// <summary>Returns settings that validate after whole epochs, about <paramref name="count"/> times within the recipe's.</summary>
-    public static Validation<TBatch> Spread<TBatch>(Validation<TBatch> validation, TrainOptions job, int count)
+    public static Validation<TBatch> Spread<TBatch>(Validation<TBatch> validation, PreparedJob job, int count)
     {
         int epochs = Math.Max(1, job.Plan.Choice!.Recipe.Settings.Epochs / count);
-        return validation with { EverySteps = (int)Math.Min(epochs * job.Plan.CountBatches(job.Data!.Rows), int.MaxValue) };
+        return validation with { EverySteps = (int)Math.Min(epochs * job.Plan.CountBatches(job.Data.Rows), int.MaxValue) };
     }
 
     /// <summary>Returns the settings with an interval, and with a patience that lasts the same epochs whatever that interval.</summary>
-    public static Validation<TBatch> Apply<TBatch>(Validation<TBatch> validation, TrainOptions job, int trainingSamples)
+    public static Validation<TBatch> Apply<TBatch>(Validation<TBatch> validation, PreparedJob job, int trainingSamples)
     {
         // A budget may end the run within its first epoch, and still needs a curve.
         long? budget = job.Plan.SampleBudget;
@@ -30,7 +30,7 @@ internal static class ValidationPace
         int epochSteps = ((trainingSamples - 1) / job.Plan.BatchSize) + 1;
         int most = Math.Clamp(epochSteps / LongInterval, MostPerEpoch, MostPerLongEpoch);
         // The validations choose the saved step, so an earlier run keeps its own.
-        if (!job.Data!.Options.Rules.ValidatesLongEpochs) most = MostPerEpoch;
+        if (!job.Data.Options.Rules.ValidatesLongEpochs) most = MostPerEpoch;
         int perEpoch = Math.Clamp(trainingSamples / TrainedPerValidated / validation.Data.Count, fewest, most);
         int? interval = job.Spec.EvaluateEvery ?? (perEpoch > 1 ? ((epochSteps - 1) / perEpoch) + 1 : null);
         long patientEpochs = (job.Plan.Choice!.Recipe.Settings with { Epochs = job.Plan.EpochLimit }).Patience();

@@ -33,8 +33,8 @@ internal sealed class WaitingFit(Worker worker) : IWorkerFit
 
     public Task<SavedModel> SaveAsync(string? folder, ReadingGroup? peers)
     {
-        TrainOptions options = worker.Options;
-        TaskData data = options.Data!;
+        PreparedJob options = worker.Options;
+        TaskData data = options.Data;
         using nn.Module<Tensor, Tensor> model = data.CreateModel(options.Model);
         LoraSettings.Apply(options.Lora, model);
         var context = new ScoreContext(data, data.Describe(options.Model), model, peers!)

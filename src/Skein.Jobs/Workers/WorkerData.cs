@@ -11,22 +11,22 @@ namespace Skein.Jobs;
 internal static class WorkerData
 {
     /// <summary>Returns whether the ranks prepare the data after their rendezvous, and in an elastic job after each one.</summary>
-    public static bool IsReadTogether(TrainOptions job) => IsLeftToRanks(job)
+    public static bool IsReadTogether(ValidatedJob job) => IsLeftToRanks(job)
         || job.DataGroup == OptionalGroup.Formed
         || (LauncherEnvironment.HasRank() && job is { WorldSize: > 1, Elastic: null, Strategy.Traits.HasGroup: true, HasOwnData: true }
             && DataChoice.NamesData(job.Spec));
 
     /// <summary>Prepares the data, fills in the defaults that suit it, and describes it to the user.</summary>
-    public static TrainOptions Prepare(TrainOptions job, ProcessGroup? group = null, KeptData? kept = null)
+    public static PreparedJob Prepare(ValidatedJob asked, ProcessGroup? group = null, KeptData? kept = null)
     {
-        job.Phases.Enter(JobPhase.Prepare);
-        bool speaks = IsLeftToRanks(job) ? group is { Rank: 0 } && job.Data is null : LaunchSettings.SpeaksForJob;
+        asked.Context.Phases.Enter(JobPhase.Prepare);
         // An elastic worker that has trained must continue with the memory that it has.
-        bool isFirst = job.Data is null;
-        job = JobResolver.PrepareData(job, group, kept: kept);
+        bool isFirst = asked is not PreparedJob;
+        bool speaks = IsLeftToRanks(asked) ? group is { Rank: 0 } && isFirst : LaunchSettings.SpeaksForJob;
+        PreparedJob job = JobResolver.PrepareData(asked, group, kept: kept);
         job = MicroBatchChoice.FitToHost(job);
-        if (speaks) Print(job.Data!.Report);
-        if (group is not { Rank: > 0 }) NoticeLog.Record(DataReport.NoticesIn(job.Data!.Report));
+        if (speaks) Print(job.Data.Report);
+        if (group is not { Rank: > 0 }) NoticeLog.Record(DataReport.NoticesIn(job.Data.Report));
         if (speaks && BaseModel.DescribeChange(job.Spec, job.BaseChecksum) is { } change)
         {
             NoticeLog.Raise(NoticeCode.ChangedSettings, $"{change}, so this job trains another model");
@@ -37,9 +37,9 @@ internal static class WorkerData
     }
 
     /// <summary>Loads the tensors, which needs LibTorch. A custom workload may be fitted only now, which changes the defaults.</summary>
-    public static async Task<TrainOptions> LoadAsync(TrainOptions job, CancellationToken cancellationToken)
+    public static async Task<PreparedJob> LoadAsync(PreparedJob job, CancellationToken cancellationToken)
     {
-        job.Phases.Enter(JobPhase.Prepare);
+        job.Context.Phases.Enter(JobPhase.Prepare);
         if (job.Network is { } network)
         {
             IntraOpThreads.ReleaseTeamsOfPool();
@@ -48,7 +48,7 @@ internal static class WorkerData
 
         return await Usage.OfDataAsync(async () =>
         {
-            await job.Data!.LoadAsync(cancellationToken);
+            await job.Data.LoadAsync(cancellationToken);
             return JobResolver.CompletePlan(job);
         });
     }
@@ -59,7 +59,7 @@ internal static class WorkerData
         foreach (Notice notice in DataReport.NoticesIn(report)) HostProcess.WriteNotice(notice);
     }
 
-    private static bool IsLeftToRanks(TrainOptions job) => job.Task.Traits.DividesData
+    private static bool IsLeftToRanks(ValidatedJob job) => job.Task.Traits.DividesData
         && job.Strategy.Traits.PreparesDataOnWorkers
         && (job.WorldSize > 1 || job.Elastic is not null);
 }

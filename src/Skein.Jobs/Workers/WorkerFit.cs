@@ -36,7 +36,7 @@ internal abstract class WorkerFit : IWorkerFit
         Recording = new RunRecording(worker, job, run);
         bool showsProgress = Recording.OwnedDirectory is not null || worker.Fold is { IsShown: true };
         double? tokensPerSample = LanguageUsage.CountTokensPerSample(Options.Network);
-        Progress = showsProgress ? new(Options.Runner, run, Recording, job.Choice) { TokensPerSample = tokensPerSample } : null;
+        Progress = showsProgress ? new(Options.Context.Host, run, Recording, job.Choice) { TokensPerSample = tokensPerSample } : null;
         Saving = worker.Fold?.Saving
             ?? (Options.Strategy.Traits.HasRunDirectory ? Options.Checkpoints.ToOptions(run ?? "", Options) : null);
         bytesBefore = job.BytesSent();
@@ -68,9 +68,9 @@ internal abstract class WorkerFit : IWorkerFit
     /// <summary>The number of ranks that fit one model.</summary>
     public int? FitWorkers { get => field ?? Worker.FitWorkers; protected set; }
 
-    protected TrainOptions Options => Worker.Options;
+    protected PreparedJob Options => Worker.Options;
 
-    protected TaskData Data => Options.Data!;
+    protected TaskData Data => Options.Data;
 
     /// <summary>The bytes that this rank has sent in subgroups, which its strategy does not count.</summary>
     protected long TeamBytes { get; set; }
@@ -87,7 +87,7 @@ internal abstract class WorkerFit : IWorkerFit
     /// <summary>Returns the run directory, after rank 0 has checked that the job may write there. Collective.</summary>
     public static string? FindRunDirectory(Worker worker, bool isMain)
     {
-        TrainOptions options = worker.Options;
+        PreparedJob options = worker.Options;
         bool ownsRun = options.Strategy.Traits.HasRunDirectory && isMain;
         string? run = options.Strategy.Traits.HasRunDirectory ? CheckpointSettings.RunOf(options.RunDirectory) : null;
         if (ownsRun) run = Path.GetFullPath(run ?? RunWriter.CreateDefaultDirectory(options.Task.Name));
@@ -105,7 +105,7 @@ internal abstract class WorkerFit : IWorkerFit
 
     public async Task<RunResult?> MeasureAsync(CancellationToken cancellationToken)
     {
-        Options.Phases.Enter(JobPhase.Score);
+        Options.Context.Phases.Enter(JobPhase.Score);
         long bytesSent = Job.BytesSent() - bytesBefore + TeamBytes;
         // A fit that its checkpoint had already completed never starts.
         Recording.Begin();
@@ -147,11 +147,11 @@ internal abstract class WorkerFit : IWorkerFit
         Worker worker, Action<nn.Module<Tensor, Tensor>>? adapt, Func<Worker, JoinedStrategy, string?, T> create,
         CancellationToken cancellationToken)
     {
-        TrainOptions options = worker.Options;
+        PreparedJob options = worker.Options;
         TrainStrategy strategy = worker is { Team: not null, FitWorkers: 1 } ? new SingleTraining() : options.Strategy;
-        nn.Module<Tensor, Tensor> model = options.Plan.Choice?.Recipe.CreateModel is { } initialize
-            ? Workloads.Workload.Seeded(options.Seed, () => initialize(options.Data!.Options.DefersWeights))
-            : options.Data!.CreateModel(options.Model, options.Strategy.Embedding);
+        nn.Module<Tensor, Tensor> model = options.NetworkPlan?.Choice!.Recipe.CreateModel is { } initialize
+            ? Workloads.Workload.Seeded(options.Seed, () => initialize(options.Data.Options.DefersWeights))
+            : options.Data.CreateModel(options.Model, options.Strategy.Embedding);
         JoinedStrategy? job = null;
         try
         {

@@ -4,17 +4,23 @@ using Skein.Core.Platform;
 using Skein.Core.Runs;
 using Skein.Data;
 using Skein.Training;
+using Skein.Training.Checkpointing;
 using Skein.Training.Elastic;
 using Skein.Training.LibTorch;
 using Skein.Workloads.Scheduling;
 using Skein.Workloads.Tasks;
+using static TorchSharp.torch;
 
 namespace Skein.Jobs;
 
 /// <summary>One worker's way from the data to the committed model. Every rank runs the same steps, once in each generation.</summary>
 internal sealed class WorkerJob : IAsyncDisposable
 {
-    private readonly Worker started;
+    private readonly ProcessGroupOptions place;
+    private readonly Device device;
+    private readonly FitScheduler? scheduler;
+    private readonly LearnerCache? cache;
+    private readonly TimedPlacement timed = new();
     private readonly Interruption interruption;
     private readonly Supervisor supervisor;
     private readonly GenerationData data;
@@ -23,17 +29,20 @@ internal sealed class WorkerJob : IAsyncDisposable
     private FitWatch watch = null!;
     private TrainSummary? summary;
 
-    private WorkerJob(Worker worker, Interruption interruption)
+    private WorkerJob(ValidatedJob options, ProcessGroupOptions place, Device device, Interruption interruption)
     {
-        bool isElastic = worker.Place.Elastic is not null;
-        started = isElastic ? worker with { Scheduler = new() { OutlivesGroup = true }, Cache = new() } : worker;
+        this.place = place;
+        this.device = device;
+        bool isElastic = place.Elastic is not null;
+        scheduler = isElastic ? new() { OutlivesGroup = true } : null;
+        cache = isElastic ? new() : null;
         this.interruption = interruption;
-        var control = new FitControl { IsTerminated = () => interruption.IsTerminated, Grace = worker.Options.Checkpoints.Grace };
-        supervisor = CreateSupervisor(worker, control);
-        data = new(worker.Options, isElastic);
+        var control = new FitControl { IsTerminated = () => interruption.IsTerminated, Grace = options.Checkpoints.Grace };
+        supervisor = CreateSupervisor(options, control);
+        data = new(options, isElastic);
         folds = new(supervisor.Control, interruption.Token);
         supervisor.EndEarlierFits = folds.End;
-        supervisor.SavedAlone = worker.Options.Status.MarkSavedAlone;
+        supervisor.SavedAlone = options.Context.Status.MarkSavedAlone;
         interruption.Abandoning = ReportUnsavedSteps;
         // A worker that joins a running job holds its state before it has read any data.
         if (isElastic) HandleSignals();
@@ -42,11 +51,14 @@ internal sealed class WorkerJob : IAsyncDisposable
     private CancellationToken Token => interruption.Token;
 
     /// <summary>Trains, and returns the summary if this worker ends as rank 0.</summary>
-    /// <param name="worker">The worker, before its rendezvous. The job disposes its data, unless the workers are threads.</param>
+    /// <param name="options">The job. Its data is disposed at the end, unless the workers are threads.</param>
+    /// <param name="place">The worker's rank and rendezvous.</param>
+    /// <param name="device">The device that trains.</param>
     /// <param name="interruption">Stops the job; after a SIGTERM, it saves first.</param>
-    public static async Task<TrainSummary?> RunAsync(Worker worker, Interruption interruption)
+    public static async Task<TrainSummary?> RunAsync(
+        ValidatedJob options, ProcessGroupOptions place, Device device, Interruption interruption)
     {
-        var job = new WorkerJob(worker, interruption);
+        var job = new WorkerJob(options, place, device, interruption);
         Task running = Task.Run(job.SuperviseAsync, CancellationToken.None);
         await job.supervisor.SaveIfBlockedAsync(running, interruption.Token);
         await running;
@@ -57,9 +69,9 @@ internal sealed class WorkerJob : IAsyncDisposable
     {
         saveSignal?.Dispose();
         folds.Dispose();
-        started.Scheduler?.CancelAll();
+        scheduler?.CancelAll();
         await supervisor.DisposeAsync();
-        started.Cache?.Dispose();
+        cache?.Dispose();
         data.Dispose();
     }
 
@@ -80,15 +92,15 @@ internal sealed class WorkerJob : IAsyncDisposable
         return true;
     }
 
-    private static Supervisor CreateSupervisor(Worker worker, FitControl control)
+    private Supervisor CreateSupervisor(ValidatedJob options, FitControl control)
     {
-        TrainOptions options = worker.Options;
-        if (worker.Place.Elastic is not { } size) return new(options.Strategy.Traits.HasGroup ? worker.Place : null, control);
+        if (place.Elastic is not { } size) return new(options.Strategy.Traits.HasGroup ? place : null, control);
         int replicaSize = options.WorldSize / options.Strategy.DataWorkers(options.WorldSize);
-        ProcessGroupOptions place = worker.Place with { Elastic = size with { Multiple = replicaSize } };
-        Redundancy? redundancy = options.Network is null ? Redundancy.None : ElasticSettings.ChooseRedundancy(options, worker.Place);
+        ProcessGroupOptions inReplicas = place with { Elastic = size with { Multiple = replicaSize } };
+        Redundancy? redundancy = options.Network is null ? Redundancy.None : ElasticSettings.ChooseRedundancy(options, place);
         string? run = CheckpointSettings.RunOf(options.RunDirectory);
-        return new(place, control, new(null), redundancy) { Saving = run is null ? null : options.Checkpoints.ToOptions(run, options) };
+        CheckpointOptions? saving = run is null ? null : options.Checkpoints.ToOptions(run, options);
+        return new(inReplicas, control, new(null), redundancy) { Saving = saving };
     }
 
     private async Task SuperviseAsync()
@@ -125,7 +137,7 @@ internal sealed class WorkerJob : IAsyncDisposable
         catch (Exception error)
         {
             bool isLocal = error is not (SkeinException or OperationCanceledException);
-            Exception? explained = isLocal ? MemoryAdvice.ExplainFullGpu(error, data.Options, started.Device) : null;
+            Exception? explained = isLocal ? MemoryAdvice.ExplainFullGpu(error, data.Options, device) : null;
             if (isLocal) supervisor.Group?.ExplainLeaving(explained ?? error);
             watch.Fail(error);
             if (explained is not null) throw explained;
@@ -136,15 +148,21 @@ internal sealed class WorkerJob : IAsyncDisposable
     private async Task<Worker> PrepareAsync()
     {
         ProcessGroup? group = supervisor.Group;
-        await data.EnterAsync(group, Token);
-        if (ResolvedJob.ChooseRings(data.Options)) supervisor.KeepRings();
+        PreparedJob job = await data.EnterAsync(group, Token);
+        if (job.KeepsRings) supervisor.KeepRings();
         HandleSignals();
         supervisor.Control.ReadPause = () => watch.HasLostRank || group?.HasNewcomers == true ? ControlRequests.Resize : default;
-        Worker worker = started with { Options = data.Options, Group = group, Generations = supervisor.Log };
+        var worker = new Worker(job, place, group, device)
+        {
+            Generations = supervisor.Log,
+            Scheduler = scheduler,
+            Cache = cache,
+            Timed = timed,
+        };
         GenerationData.CompareRanks(worker);
         worker = worker with { Options = MicroBatchChoice.Agree(worker) };
         if (supervisor.Log is not null) worker = worker with { Restarts = group!.GatherObjects(worker.Place.Restarts).Sum() };
-        worker.Options.Phases.Enter(JobPhase.Fit);
+        worker.Options.Context.Phases.Enter(JobPhase.Fit);
         return worker;
     }
 
@@ -205,7 +223,7 @@ internal sealed class WorkerJob : IAsyncDisposable
     {
         ProcessGroup? group = worker.Team is { IsHelpedToScore: true } ? worker.Everyone : worker.Group;
         if (worker.Team is { IsMember: false, IsHelpedToScore: false }) return null;
-        TaskData data = worker.Options.Data!;
+        TaskData data = worker.Options.Data;
         bool isDivided = (data.Splits?.Train.Division ?? data.Splits?.Test.Division) is not null;
         bool scoresTogether = data is { IsScored: true, HasRankShards: false }
             && (worker.Options.Strategy.Traits.ScoresTogether || isDivided);
@@ -231,7 +249,7 @@ internal sealed class WorkerJob : IAsyncDisposable
         watch.Finish(isDelivered: result is not null && supervisor.Log is null);
         supervisor.MarkDelivered();
         folds.DeleteCheckpoints();
-        if (supervisor.Log is null && worker.Everyone is { } everyone) worker.Options.Runner.Ranks?.ShareResult(everyone, summary);
+        if (supervisor.Log is null && worker.Everyone is { } everyone) worker.Options.Context.ShareResult?.Invoke(everyone, summary);
     }
 
     private void ReportUnsavedSteps()

@@ -24,14 +24,14 @@ internal static class WorkerMemory
     private const long MostTrialSteps = 20;
 
     /// <summary>Makes large blocks cheap to map, for a job that will return them at once. Call it before LibTorch is loaded.</summary>
-    public static void Prepare(TrainOptions options)
+    public static void Prepare(ValidatedJob options)
     {
         if (ProcessTuning.IsOn && IsShortOfMemory(options)) NativePlatform.Current.UseHugePages();
     }
 
     /// <summary>Applies <c>--activation-checkpointing</c>, and widens the pretrained weights that train beside LoRA adapters.</summary>
     /// <exception cref="UsageException">The model is not a list of layers.</exception>
-    public static void Apply(TrainOptions options, nn.Module model)
+    public static void Apply(ValidatedJob options, nn.Module model)
     {
         if (ProcessTuning.IsOn && IsShortOfMemory(options)) NativePages.ReturnLargeBlocks();
         if (model is Gpt && options.Precision != "bf16")
@@ -53,7 +53,7 @@ internal static class WorkerMemory
     /// <param name="job">The job, with its prepared data.</param>
     /// <param name="speaks">Whether this process describes the job to the user.</param>
     /// <exception cref="UsageException">What this host's workers are certain to need exceeds its memory, or its container's.</exception>
-    public static void Check(TrainOptions job, bool speaks)
+    public static void Check(PreparedJob job, bool speaks)
     {
         MemoryUse use = UseOf(job);
         if (use.IsOnGpu)
@@ -66,7 +66,7 @@ internal static class WorkerMemory
             return;
         }
 
-        if (job.Data!.EstimateMemory(use) is not { } own) return;
+        if (job.Data.EstimateMemory(use) is not { } own) return;
         int workers = LocalWorkers(job);
         string need = $"about {Quantity.FormatBytes(workers * own.Peak)}{(workers > 1 ? $" for {workers} workers" : "")}";
         // Serverless functions run elsewhere.
@@ -88,11 +88,11 @@ internal static class WorkerMemory
     }
 
     /// <summary>Returns the settings of a job that its estimate depends on.</summary>
-    public static MemoryUse UseOf(TrainOptions job) =>
+    public static MemoryUse UseOf(ValidatedJob job) =>
         UseOf(job, Math.Min(FitWorkerSettings.Read(job.Spec) ?? job.WorldSize, job.WorldSize));
 
     /// <summary>Returns the most rows in a forward pass while the job's model is scored; null unless it is a network.</summary>
-    public static int? FindScoringLimit(TrainOptions job)
+    public static int? FindScoringLimit(ValidatedJob job)
     {
         if (job.Network is null) return null;
         MemoryUse use = UseOf(job);
@@ -100,28 +100,29 @@ internal static class WorkerMemory
     }
 
     /// <summary>Returns the bytes that one worker on this host may use.</summary>
-    public static double MeasureBudget(TrainOptions job) => Available().Free / LocalWorkers(job);
+    public static double MeasureBudget(ValidatedJob job) => Available().Free / LocalWorkers(job);
 
     /// <summary>Returns one worker's share of this host's memory, whatever other programs use.</summary>
-    public static double MeasureLimit(TrainOptions job) => Available().Limit / LocalWorkers(job);
+    public static double MeasureLimit(ValidatedJob job) => Available().Limit / LocalWorkers(job);
 
     /// <summary>Returns the fewest workers whose shares of a fit this one's memory would hold, by the estimate; 1 without any.</summary>
-    public static int CountFewestWorkers(TrainOptions job)
+    public static int CountFewestWorkers(PreparedJob job)
     {
         double budget = MeasureBudget(job);
         int workers = 1;
         while (workers < job.WorldSize && EstimatePeak(UseOf(job, workers)) > budget) workers++;
         return workers;
 
-        double? EstimatePeak(MemoryUse use) => use.IsOnGpu ? job.Network?.EstimateMemory?.Invoke(use) : job.Data!.EstimateMemory(use)?.Peak;
+        double? EstimatePeak(MemoryUse use) => use.IsOnGpu ? job.Network?.EstimateMemory?.Invoke(use) : job.Data.EstimateMemory(use)?.Peak;
     }
 
-    private static MemoryUse UseOf(TrainOptions job, int fitWorkers)
+    private static MemoryUse UseOf(ValidatedJob job, int fitWorkers)
     {
         TrainConfiguration described = TrainConfiguration.Of(job);
         MeshShape mesh = described.Mesh is { } text ? MeshShape.Parse(text) : new(data: fitWorkers);
-        int samples = (job.Plan.BatchSize + mesh[MeshShape.Data] - 1) / mesh[MeshShape.Data];
-        return new(samples, job.Plan.GradientAccumulation, job.Plan.Optimizer switch { "sgd" => 0, "momentum" => 1, _ => 2 })
+        int samples = (described.BatchSize + mesh[MeshShape.Data] - 1) / mesh[MeshShape.Data];
+        string? optimizer = (job as PreparedJob)?.NetworkPlan?.Optimizer;
+        return new(samples, described.GradientAccumulation, optimizer switch { "sgd" => 0, "momentum" => 1, _ => 2 })
         {
             Model = job.Model,
             Workers = job.WorldSize,
@@ -133,14 +134,14 @@ internal static class WorkerMemory
             OffloadsOptimizer = job.Spec.OffloadOptimizer,
             SavesCheckpoints = SavesCheckpoints(job),
             RecomputesActivations = job.Spec.ActivationCheckpointing,
-            UsesMuon = job.Plan.Optimizer == OptimizerChoice.MuonName,
+            UsesMuon = optimizer == OptimizerChoice.MuonName,
             Schedule = described.Schedule is { } schedule ? PipelineSchedule.Parse(schedule) : null,
             Mesh = mesh,
             Zero = (int?)described.Zero ?? 0,
         };
     }
 
-    private static bool SavesCheckpoints(TrainOptions job)
+    private static bool SavesCheckpoints(ValidatedJob job)
     {
         if (job.Spec is { CheckpointEvery: not null } or { CheckpointInterval: not (null or "off") }) return true;
         // A job with a budget of tokens also saves its last step.
@@ -156,10 +157,10 @@ internal static class WorkerMemory
     }
 
     /// <summary>Returns the number of the job's workers on this host.</summary>
-    public static int LocalWorkers(TrainOptions job) =>
+    public static int LocalWorkers(ValidatedJob job) =>
         LauncherEnvironment.HasRank() ? LauncherEnvironment.Read().LocalWorldSize : job.WorldSize;
 
-    private static bool IsShortOfMemory(TrainOptions job) =>
+    private static bool IsShortOfMemory(ValidatedJob job) =>
         job.Task.Traits.HasLargeModels && (job.Spec.ActivationCheckpointing || job.Strategy.Traits.DividesModel
         || job.Workload.EstimateMemory?.Invoke(UseOf(job)) > MeasureBudget(job) / Fragmentation);
 

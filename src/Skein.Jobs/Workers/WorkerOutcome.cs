@@ -7,9 +7,9 @@ namespace Skein.Jobs;
 internal static class WorkerOutcome
 {
     /// <summary>Runs a worker's job, and records how it ends.</summary>
-    public static async Task<JobResult> RecordAsync(TrainOptions options, Func<Task<JobResult>> work)
+    public static async Task<JobResult> RecordAsync(ValidatedJob options, Func<Task<JobResult>> work)
     {
-        WorkerStatus status = options.Status;
+        WorkerStatus status = options.Context.Status;
         // Now, so that the launcher can record a worker that is killed while it reads the data.
         if (options.Strategy.Traits.HasRunDirectory && CheckpointSettings.RunOf(options.RunDirectory) is { } run)
         {
@@ -41,10 +41,10 @@ internal static class WorkerOutcome
     }
 
     /// <summary>Returns where a job keeps its status, given this node's run directory.</summary>
-    public static StatusPlace Locate(TrainOptions options, ProcessGroupOptions place, string directory)
+    public static StatusPlace Locate(ValidatedJob options, ProcessGroupOptions place, string directory)
     {
         // The launcher reads this too, and it may have set the variable for its workers only.
         string? endpoint = options.Spec.S3Endpoint ?? Environment.GetEnvironmentVariable("AWS_ENDPOINT_URL_S3");
-        return new(Path.GetFullPath(directory), options.Status.NameJob(place), options.RunUrl, endpoint is "" ? null : endpoint);
+        return new(Path.GetFullPath(directory), options.Context.Status.NameJob(place), options.RunUrl, endpoint is "" ? null : endpoint);
     }
 }

@@ -53,7 +53,7 @@ internal sealed class WorkerShare : IDisposable
     {
         if (worker.Options.WorldSize == 1 || worker.Data is not { IsLarge: true, Division: null }) return;
         string? reason = DataDivision.FindObstacle(worker.Options);
-        if (worker.Data is TokenDataset && worker.Options.Data!.Options.Group.Size > 1)
+        if (worker.Data is TokenDataset && worker.Options.Data.Options.Group.Size > 1)
         {
             reason ??= "a sharded or cross-validated classifier cannot divide its texts: use --strategy ddp without --folds";
         }

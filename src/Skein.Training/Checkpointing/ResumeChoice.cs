@@ -52,7 +52,9 @@ internal sealed class ResumeChoice(CheckpointOptions options)
     {
         var ofCheckpoint = StepRanges.Parse(resumed.SkipSteps);
         bool continuesRun = options.Resume || NamesOwnRun;
-        if (!continuesRun || FindLatest(static _ => { }) is not { } latest) return ofCheckpoint;
+        if (!continuesRun) return ofCheckpoint;
+        CheckpointIndex? latest = options.ResumeFrom is null ? resumed : FindLatest(static _ => { });
+        if (latest is null) return ofCheckpoint;
         var ofRun = StepRanges.Parse(new RollbackLog(options.Storage).FindSkippedSteps(latest));
         return ofCheckpoint.UpTo(resumed.Step).Union(ofRun.After(resumed.Step));
     }

@@ -25,6 +25,9 @@ internal sealed class ResolvedValues
     /// <summary>Whether the stored values are those of a whole run or plan, rather than a few that the user has set.</summary>
     public bool FollowsRun => IsOfEarlierRelease || stored.Keys.Any(static name => name.EndsWith(GroupSuffix, StringComparison.Ordinal));
 
+    /// <summary>Whether a fit has begun, and its run has stored the values. They cannot change until an elastic job's workers do.</summary>
+    public bool IsRecorded { get; set; }
+
     /// <summary>Splits the text form. A later value replaces an earlier one of the same name.</summary>
     /// <exception cref="ArgumentException">A part is not a pair.</exception>
     public static Dictionary<string, string> Parse(string? text)
@@ -83,7 +86,16 @@ internal sealed class ResolvedValues
            select value.Key,
     ];
 
-    public void Record(string name, string text, bool bindsFolds = true) => own[name] = (text, bindsFolds);
+    /// <exception cref="InvalidOperationException">The value is new, but the fit has begun.</exception>
+    public void Record(string name, string text, bool bindsFolds = true)
+    {
+        if (IsRecorded && own.GetValueOrDefault(name).Text != text)
+        {
+            throw new InvalidOperationException($"{name}={text} was resolved after the fit had begun, so job.json lacks it");
+        }
+
+        own[name] = (text, bindsFolds);
+    }
 
     /// <summary>Returns the values for a fold. It has the job's model, but where the job took a default, that of its own rows.</summary>
     public ResolvedValues CreateForFold()

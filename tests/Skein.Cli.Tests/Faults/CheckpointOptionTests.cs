@@ -29,7 +29,7 @@ public sealed class CheckpointOptionTests : IDisposable
     {
         Set("RANK=0", "WORLD_SIZE=2", "LOCAL_RANK=0", $"LOCAL_WORLD_SIZE={workersPerHost}", "MASTER_ADDR=127.0.0.1", "MASTER_PORT=1");
         JobSpec spec = option.Split('=') is [var name, var value] ? new JobSpec().With(name, value) : new();
-        TrainOptions job = JobResolver.Validate(spec);
+        ValidatedJob job = JobResolver.Validate(spec);
 
         CheckpointOptions saving = job.Checkpoints.ToOptions(Run, job);
 

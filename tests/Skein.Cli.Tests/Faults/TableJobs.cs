@@ -79,7 +79,7 @@ internal sealed class TableJobs : IDisposable
         string run = spec.RunDirectory!;
         try
         {
-            TrainOptions options = JobResolver.Validate(spec);
+            ValidatedJob options = JobResolver.Validate(spec);
             if (options is { WorldSize: 1, Elastic: null })
             {
                 JobResult result = await new JobRunner { Logger = new LineWatch(lines.Enqueue) }.RunAsync(spec);

@@ -157,7 +157,7 @@ internal sealed class ThreadCluster : IAsyncDisposable
     private Hosting.LaunchOptions DescribeLaunch()
     {
         var launch = new Hosting.LaunchOptions { Program = "skein", ProcessesPerNode = place.WorldSize, Elastic = place.Elastic };
-        TrainOptions options = JobResolver.Validate(job, place.WorldSize);
+        ValidatedJob options = JobResolver.Validate(job, place.WorldSize);
         if (options.Strategy.Traits.HasServers) options = JobResolver.PrepareData(options);
         return options.Strategy.Launch([launch.Program], launch);
     }
@@ -184,14 +184,14 @@ internal sealed class ThreadCluster : IAsyncDisposable
         var runner = new JobRunner { Progress = new StepWatch(this, process), HandleSignals = false };
         if (Logged is { } logged) runner = runner with { Logger = new LineWatch(line => logged(process, line)), Verbose = true };
         NoticeLog.Begin();
-        JobHost.Enter(runner);
+        JobHost.Enter(runner.Host);
         PinnedFiles.BeginJob();
-        TrainOptions options = JobResolver.ValidateToRun(spec, place.WorldSize) with { Runner = runner };
+        ValidatedJob options = JobResolver.ValidateToRun(spec, place.WorldSize) with { Context = runner.CreateContext() };
         if (process == 0) StrategyTable.ReportUnused(spec, options.StrategyKind);
         bool isWorkload = Workloads.Workload.Find(spec.Workload!) is not null;
         if (isWorkload) options = await WorkerData.LoadAsync(WorkerData.Prepare(options), CancellationToken.None);
         options = options with { Checkpoints = ChangeCheckpoints(options.Checkpoints) };
-        options.Phases.Entering = phase => Entering?.Invoke(process, phase);
+        options.Context.Phases.Entering = phase => Entering?.Invoke(process, phase);
         Interruption interruption = members[process].Interruption = new(cancellationToken: members[process].Stop.Token);
         if (isTerminated) interruption.Terminate();
         int workers = Math.Max(place.WorldSize, process + 1);
@@ -199,7 +199,7 @@ internal sealed class ThreadCluster : IAsyncDisposable
         if (HasSeparateHosts) own = own with { LocalRank = 0, LocalWorldSize = 1, HostId = $"host{process}" };
         try
         {
-            await WorkerJob.RunAsync(new(options, own with { Ports = ports }, null, CPU), interruption);
+            await WorkerJob.RunAsync(options, own with { Ports = ports }, CPU, interruption);
         }
         catch (RendezvousException) when (members[process].IsKilled)
         {

@@ -75,7 +75,7 @@ public sealed class ClusterPlanTests : IDisposable
         foreach (ParallelPlan plan in Rank(planner, 350 << 20).Select(static one => one.Plan).DistinctBy(static plan => plan.Mesh))
         {
             JobSpec command = planner.Apply(plan);
-            TrainOptions trained = Prepare(command);
+            PreparedJob trained = Prepare(command);
 
             Assert.Null(command.BatchSize);
             Assert.Empty(trained.Resolved.FindUnused(command.Resolved));
@@ -119,8 +119,8 @@ public sealed class ClusterPlanTests : IDisposable
 
         static MemoryNeed Estimate(JobSpec spec)
         {
-            TrainOptions prepared = Prepare(spec);
-            return prepared.Data!.EstimateMemory(WorkerMemory.UseOf(prepared))!.Value;
+            PreparedJob prepared = Prepare(spec);
+            return prepared.Data.EstimateMemory(WorkerMemory.UseOf(prepared))!.Value;
         }
     }
 
@@ -128,7 +128,7 @@ public sealed class ClusterPlanTests : IDisposable
     public Task A_cluster_is_not_checked_on_this_machine() =>
         InProcess.RefusesAsync("--check…4,096 workers…", "plan", "digits", "--workers", "4096", "--check");
 
-    private static TrainOptions Prepare(JobSpec job) => MicroBatchChoice.FitToHost(JobResolver.PrepareData(JobResolver.Validate(job)));
+    private static PreparedJob Prepare(JobSpec job) => MicroBatchChoice.FitToHost(JobResolver.PrepareData(JobResolver.Validate(job)));
 
     private static IReadOnlyList<PlanPrediction> Rank(JobPlanner planner, long memoryBytes) =>
         planner.Rank(CreateProfile(planner), CollectiveCosts.OfLink(1e12, 0), memoryBytes).Ranked;

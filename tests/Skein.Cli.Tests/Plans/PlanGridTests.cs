@@ -35,7 +35,7 @@ public sealed class PlanGridTests : IDisposable
             foreach (int workers in Workers)
             {
                 _ = JobResolver.Validate(alone.Spec, workers);
-                TrainOptions job = JobResolver.Resize(alone, workers);
+                PreparedJob job = JobResolver.Resize(alone, workers);
                 Assert.Equal(ListValues(alone.Plan), ListValues(job.Plan));
 
                 string[] advice = [.. PlanNotices.List(job).Select(static note => note.Text.Split("--batch-size ")[1].Split(',')[0])];
@@ -53,7 +53,7 @@ public sealed class PlanGridTests : IDisposable
             foreach ((string option, object? value) in ListValues(usual.Plan).Where(static pair => pair.Value is not null))
             {
                 JobSpec given = usual.Spec.With(option, Convert.ToString(value, CultureInfo.InvariantCulture)!);
-                TrainOptions job = (usual with { Spec = JobResolver.Validate(given, worldSize: 5).Spec }).WithSize(usual.Workload.Size);
+                PreparedJob job = (usual with { Spec = JobResolver.Validate(given, worldSize: 5).Spec }).WithSize(usual.Workload.Size);
                 if (usual.Plan.Optimizer == "muon" && option is "--learning-rate" or "--warmup-steps")
                 {
                     MessageAssert.Names($"{job.Plan.Optimizer}…{option}…--optimizer muon", Assert.Single(PlanNotices.List(job)).Text);
@@ -77,7 +77,7 @@ public sealed class PlanGridTests : IDisposable
         ["--max-gradient-norm"] = plan.MaxGradientNorm,
     };
 
-    private static IEnumerable<TrainOptions> ListSizes(TrainOptions job)
+    private static IEnumerable<PreparedJob> ListSizes(PreparedJob job)
     {
         if (job.Task is NamedTask) return [job];
         return
@@ -86,7 +86,7 @@ public sealed class PlanGridTests : IDisposable
             select job.WithSize(job.Size with { Samples = samples, Parameters = parameters, TokensPerSample = 1024 });
     }
 
-    private static string FormatRow(TrainOptions job)
+    private static string FormatRow(PreparedJob job)
     {
         TrainingPlan plan = job.Plan;
         string model = Path.IsPathRooted(job.Model) ? $"a tiny {Path.GetFileName(job.Model)}" : $"`{job.Model}`";
@@ -104,7 +104,7 @@ public sealed class PlanGridTests : IDisposable
         }
     }
 
-    private IEnumerable<TrainOptions> ListNetworks()
+    private IEnumerable<PreparedJob> ListNetworks()
     {
         yield return Planned.Resolve(new() { Workload = "fashion-mnist", Strategy = "ddp" });
         yield return Planned.Resolve(new() { Workload = "fashion-mnist", Model = "mlp", Strategy = "ddp" });

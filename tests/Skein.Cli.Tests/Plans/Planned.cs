@@ -3,15 +3,15 @@ namespace Skein.Cli.Tests;
 /// <summary>Resolves jobs up to their training plan, without training.</summary>
 internal static class Planned
 {
-    public static TrainOptions Resolve(JobSpec spec, int? workers = null) =>
+    public static PreparedJob Resolve(JobSpec spec, int? workers = null) =>
         JobResolver.PrepareData(JobResolver.ValidateToRun(spec, workers));
 
     /// <summary>Returns the job as if it had so many training samples.</summary>
-    public static TrainOptions WithSamples(this TrainOptions job, long samples) =>
+    public static PreparedJob WithSamples(this PreparedJob job, long samples) =>
         job.WithSize(job.Workload.Size with { Samples = samples });
 
     /// <summary>Returns the learning rate by step of a run that is never interrupted.</summary>
-    public static Func<long, double> CreateSchedule(this TrainOptions job)
+    public static Func<long, double> CreateSchedule(this PreparedJob job)
     {
         var budget = new Training.FitBudget(job.Plan.SampleBudget);
         budget.Locate(default, job.Plan.EpochLimit, (int)job.Size.Samples, job.Plan.BatchSize);
@@ -19,10 +19,10 @@ internal static class Planned
     }
 
     /// <summary>Returns the job with the recipe that its network would get at another size.</summary>
-    public static TrainOptions WithSize(this TrainOptions job, Workloads.Tasks.JobSize size)
+    public static PreparedJob WithSize(this PreparedJob job, Workloads.Tasks.JobSize size)
     {
         job = job with { Network = job.Workload with { Size = size } };
-        return JobResolver.Replan(job with { Plan = job.Plan with { Choice = RecipeChoice.Choose(job, new()) } });
+        return JobResolver.Replan(job with { NetworkPlan = job.Plan with { Choice = RecipeChoice.Choose(job, new()) } });
     }
 
     /// <summary>Adds pairs of an option and its value, between spaces.</summary>

@@ -211,12 +211,12 @@ public sealed class PlannedRunTests : IDisposable
     {
         // A sharded model is split only to fit.
         JobSpec sharded = CreateJob("LanguageFineTuningTask") with { BatchSize = 1 << 20, Strategy = "sharded" };
-        TrainOptions job = Planned.Resolve(sharded).WithSamples(1 << 20);
+        PreparedJob job = Planned.Resolve(sharded).WithSamples(1 << 20);
 
         int small = MicroBatchChoice.Choose(job, memory: 2e9)!.Value;
 
-        TrainOptions split = JobResolver.Replan(job with { LargestMicroBatch = small });
-        Assert.InRange(job.Data!.EstimateMemory(WorkerMemory.UseOf(split))!.Value.Peak, 0.5e9, 2e9);
+        PreparedJob split = JobResolver.Replan(job with { LargestMicroBatch = small });
+        Assert.InRange(job.Data.EstimateMemory(WorkerMemory.UseOf(split))!.Value.Peak, 0.5e9, 2e9);
         Assert.True(MicroBatchChoice.Choose(job, memory: 8e9) > small);
         Assert.Null(MicroBatchChoice.Choose(job, memory: 1e13));
     }
@@ -227,11 +227,11 @@ public sealed class PlannedRunTests : IDisposable
     public void A_language_model_on_cpus_takes_little_memory_even_if_there_is_plenty(string? resolved)
     {
         JobSpec spec = CreateJob("LanguageFineTuningTask") with { BatchSize = 1 << 20, Resolved = resolved };
-        TrainOptions job = Planned.Resolve(spec).WithSamples(1 << 20);
+        PreparedJob job = Planned.Resolve(spec).WithSamples(1 << 20);
 
-        TrainOptions split = JobResolver.Replan(job with { LargestMicroBatch = MicroBatchChoice.Choose(job, memory: 1e13) });
+        PreparedJob split = JobResolver.Replan(job with { LargestMicroBatch = MicroBatchChoice.Choose(job, memory: 1e13) });
 
-        Assert.InRange(job.Data!.EstimateMemory(WorkerMemory.UseOf(split))!.Value.Peak, 0.3e9, 2e9);
+        Assert.InRange(job.Data.EstimateMemory(WorkerMemory.UseOf(split))!.Value.Peak, 0.3e9, 2e9);
     }
 
     private JobSpec CreateJob(string task) =>

@@ -32,8 +32,8 @@ public sealed partial class MemoryEstimateTests : IDisposable
         // This example of a user's task builds a network of its own.
         if (task == "SquaresTask") return;
         TaskSample sample = TaskSamples.All[task];
-        TrainOptions job = Prepare(sample.Job with { Workload = sample.Write(folder) });
-        using TaskData data = job.Data!;
+        PreparedJob job = Prepare(sample.Job with { Workload = sample.Write(folder) });
+        using TaskData data = job.Data;
 
         MemoryNeed need = data.EstimateMemory(WorkerMemory.UseOf(job))!.Value;
 
@@ -51,9 +51,9 @@ public sealed partial class MemoryEstimateTests : IDisposable
     {
         Skein.Training.LibTorch.NativeLibTorch.Load();
         TaskSample sample = TaskSamples.All[task];
-        TrainOptions job = Prepare(sample.Job with { Workload = sample.Write(folder), BatchSize = 6, GradientAccumulation = 3 });
+        PreparedJob job = Prepare(sample.Job with { Workload = sample.Write(folder), BatchSize = 6, GradientAccumulation = 3 });
         job = await WorkerData.LoadAsync(job, TestContext.Current.CancellationToken);
-        using TaskData data = job.Data!;
+        using TaskData data = job.Data;
         using nn.Module<Tensor, Tensor> model = data.CreateModel(job.Model);
         long largest = 0;
         model.register_forward_pre_hook((_, input) =>
@@ -117,8 +117,8 @@ public sealed partial class MemoryEstimateTests : IDisposable
     [Fact]
     public void A_batch_counts_only_the_rows_that_exist()
     {
-        TrainOptions job = Prepare(new() { Workload = TaskSamples.Table(folder), Target = "label", BatchSize = 1 << 30 });
-        using TaskData data = job.Data!;
+        PreparedJob job = Prepare(new() { Workload = TaskSamples.Table(folder), Target = "label", BatchSize = 1 << 30 });
+        using TaskData data = job.Data;
 
         Assert.InRange(data.EstimateMemory(WorkerMemory.UseOf(job))!.Value.Required, 0, 10 << 20);
     }
@@ -128,8 +128,8 @@ public sealed partial class MemoryEstimateTests : IDisposable
     {
         string texts = Directory.CreateDirectory(Path.Combine(folder, "texts")).FullName;
         TaskSamples.Lines(texts, "text.txt", Enumerable.Repeat("the quick brown fox", 100));
-        TrainOptions job = Prepare(new() { Workload = texts, Task = "language-model", Model = "gpt-tiny", BatchSize = 1 << 20 });
-        using TaskData data = job.Data!;
+        PreparedJob job = Prepare(new() { Workload = texts, Task = "language-model", Model = "gpt-tiny", BatchSize = 1 << 20 });
+        using TaskData data = job.Data;
 
         Assert.InRange(data.EstimateMemory(WorkerMemory.UseOf(job))!.Value.Required, 0, 100 << 20);
     }
@@ -170,8 +170,8 @@ public sealed partial class MemoryEstimateTests : IDisposable
 
         double Estimate()
         {
-            TrainOptions next = Prepare(job with { InitFrom = Run });
-            using TaskData data = next.Data!;
+            PreparedJob next = Prepare(job with { InitFrom = Run });
+            using TaskData data = next.Data;
             return data.EstimateMemory(WorkerMemory.UseOf(next))!.Value.Required;
         }
     }
@@ -231,7 +231,7 @@ public sealed partial class MemoryEstimateTests : IDisposable
         Assert.InRange(saved.PeakRssBytes, peak, long.MaxValue);
     }
 
-    private static TrainOptions Prepare(JobSpec job) => JobResolver.PrepareData(JobResolver.Validate(job));
+    private static PreparedJob Prepare(JobSpec job) => JobResolver.PrepareData(JobResolver.Validate(job));
 
     private static void SetLimit(string limit)
     {
@@ -244,8 +244,8 @@ public sealed partial class MemoryEstimateTests : IDisposable
     private static void Check(string limit, JobSpec job)
     {
         SetLimit(limit);
-        TrainOptions prepared = Prepare(job);
-        using TaskData data = prepared.Data!;
+        PreparedJob prepared = Prepare(job);
+        using TaskData data = prepared.Data;
         WorkerMemory.Check(prepared, speaks: false);
     }
 
@@ -263,8 +263,8 @@ public sealed partial class MemoryEstimateTests : IDisposable
         IEnumerable<string> rows = Enumerable.Range(0, 1000).Select(row => $"{next()}.5,{next()}.5,{row % 2}");
         string table = TaskSamples.Lines(folder, "table.csv", rows.Prepend("a,b,y"));
         string[] all = ["num_leaves=1000", .. options];
-        TrainOptions job = Prepare(new() { Workload = table, Target = "y", Model = "trees", TreeOptions = all });
-        using TaskData data = job.Data!;
+        PreparedJob job = Prepare(new() { Workload = table, Target = "y", Model = "trees", TreeOptions = all });
+        using TaskData data = job.Data;
         return data.EstimateMemory(WorkerMemory.UseOf(job))!.Value.Required;
     }
 

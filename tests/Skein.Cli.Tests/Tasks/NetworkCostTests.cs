@@ -39,9 +39,9 @@ public sealed class NetworkCostTests
     public async Task An_excerpt_stands_for_the_gradients_and_the_work_of_the_whole_model()
     {
         NativeLibTorch.Load();
-        TrainOptions job = JobResolver.PrepareData(JobResolver.Validate(new JobSpec { Workload = "digits" }));
+        PreparedJob job = JobResolver.PrepareData(JobResolver.Validate(new JobSpec { Workload = "digits" }));
         job = await WorkerData.LoadAsync(job, TestContext.Current.CancellationToken);
-        using TaskData data = job.Data!;
+        using TaskData data = job.Data;
         var network = job.Workload with { CreateExcerpt = static () => (CreateExcerpt(), OmittedBlocks: 3) };
 
         using var trial = new NetworkTrial(job with { Network = network });

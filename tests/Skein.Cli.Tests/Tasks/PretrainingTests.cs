@@ -113,7 +113,7 @@ public sealed class PretrainingTests : IDisposable
     [InlineData("--elastic 1:1 --keep 2", false)]
     public void A_budget_saves_its_last_step_unless_that_would_block_the_next_run(string options, bool expected)
     {
-        TrainOptions job = JobResolver.Validate(CreateJob($"--model-size 40K --tokens 1280 {options}"));
+        ValidatedJob job = JobResolver.Validate(CreateJob($"--model-size 40K --tokens 1280 {options}"));
 
         Assert.Equal(expected, job.Checkpoints.ToOptions(Run, job).SavesLastStep);
     }
@@ -263,8 +263,8 @@ public sealed class PretrainingTests : IDisposable
     [Fact]
     public void A_model_that_will_be_divided_holds_no_matrix()
     {
-        TrainOptions job = JobResolver.PrepareData(JobResolver.Validate(CreateJob("--model-size 40K --strategy sharded --workers 2")));
-        using var data = job.Data!;
+        PreparedJob job = JobResolver.PrepareData(JobResolver.Validate(CreateJob("--model-size 40K --strategy sharded --workers 2")));
+        using var data = job.Data;
 
         using var model = data.CreateModel(job.Model);
 

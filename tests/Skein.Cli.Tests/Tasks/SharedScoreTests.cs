@@ -28,8 +28,8 @@ public sealed class SharedScoreTests : IDisposable
             .Select(x => $"{x},{(10 * x) + random.NextDouble()},{x + random.NextDouble() > 1.6},{"abc"[random.Next(3)]}")
             .Prepend("x,amount,rare,kind"));
         var job = new JobSpec { Workload = table, Target = target, Task = target is null ? "anomaly" : null, ValidationSplit = 0.5 };
-        TrainOptions options = JobResolver.PrepareData(JobResolver.Validate(job));
-        using TaskData data = options.Data!;
+        PreparedJob options = JobResolver.PrepareData(JobResolver.Validate(job));
+        using TaskData data = options.Data;
         await data.LoadAsync(TestContext.Current.CancellationToken);
         (ModelDescription description, TaskScore whole) = Score(ReadingGroup.Alone);
 

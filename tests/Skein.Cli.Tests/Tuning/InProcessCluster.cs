@@ -46,7 +46,7 @@ internal sealed class InProcessCluster : IClusterBackend
         else
         {
             // The node shares this process, but its messages belong in its log and not in the tuner's.
-            JobHost.Enter(new JobRunner { UseConsole = true });
+            JobHost.Enter(new() { UseConsole = true });
             Environment.SetEnvironmentVariable(OutputLine.Variable, job.Environment[OutputLine.Variable]);
             using var reset = new OnDispose(static () => Environment.SetEnvironmentVariable(OutputLine.Variable, null));
             string[] resume = job.Resume ? ["--resume"] : [];

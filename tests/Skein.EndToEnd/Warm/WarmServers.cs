@@ -28,7 +28,7 @@ internal sealed class WarmServers : IAsyncDisposable
     public static async Task<WarmServers?> StartAsync(string[] command, JobSecret secret)
     {
         if (!command.Contains("parameter-server")) return null;
-        TrainOptions asked = JobResolver.PrepareData(JobResolver.Validate(TrainSyntax.Read(SkeinCommand.Create().Parse(command))));
+        PreparedJob asked = JobResolver.PrepareData(JobResolver.Validate(TrainSyntax.Read(SkeinCommand.Create().Parse(command))));
         ServerLaunch launch =
             asked.Strategy.Launch(["skein"], new LaunchOptions { Program = "", ProcessesPerNode = asked.WorldSize }).Servers!;
         JobSettings settings = launch.Settings;

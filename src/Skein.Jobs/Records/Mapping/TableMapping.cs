@@ -88,7 +88,7 @@ public static class TableMapping
 
                 ProcessGroupOptions? place = options.Place ?? (LauncherEnvironment.HasRank() ? LauncherEnvironment.Read() : null);
                 // A launcher would take a rank's unhandled cancellation for a crash, so a rank exits instead.
-                JobHost.Enter(runner with { HandleSignals = runner.HandleSignals && place is null });
+                JobHost.Enter(runner.Host with { HandleSignals = runner.HandleSignals && place is null });
                 using var interruption = new Interruption(cancellationToken: cancellationToken);
                 using var termination = new MapTermination(runner.HandleSignals && place is not null, interruption.Token);
                 var records = new RecordFunction<TRow, TResult>(function, callAsync, options);

@@ -8,7 +8,7 @@ internal static class PlanChecks
 {
     /// <summary>Checks the options against each other and the strategy. It reads no data.</summary>
     /// <exception cref="UsageException">They conflict; the message shows the arithmetic.</exception>
-    public static void CheckOptions(TrainOptions job)
+    public static void CheckOptions(ValidatedJob job)
     {
         CheckMuon(job, job.Spec.Optimizer ?? StoredRecipe.FindResumedOptimizer(job));
         CheckSchedule(job.Spec);
@@ -19,14 +19,14 @@ internal static class PlanChecks
 
     /// <summary>Checks a recipe, which may come from a registered workload or from <c>--resolved</c>.</summary>
     /// <exception cref="UsageException">A value that no option replaces is invalid.</exception>
-    public static void CheckRecipe(TrainOptions job, Hyperparameters recipe)
+    public static void CheckRecipe(ValidatedJob job, Hyperparameters recipe)
     {
         CheckMuon(job, Usage.OneOf("optimizer", job.Spec.Optimizer ?? recipe.Optimizer, OptimizerChoice.Names));
         Usage.AtLeast("--epochs", job.Spec.Epochs ?? recipe.Epochs, 1);
         Usage.AtLeast("--batch-size", job.Spec.BatchSize ?? recipe.BatchSize, 1);
     }
 
-    private static void CheckMuon(TrainOptions job, string? optimizer)
+    private static void CheckMuon(ValidatedJob job, string? optimizer)
     {
         if (optimizer != OptimizerChoice.MuonName || job.Strategy.Traits.ObstacleToMuon is not { } obstacle) return;
         if (job is { Resumed: not null, Spec.Optimizer: null })
@@ -57,7 +57,7 @@ internal static class PlanChecks
     }
 
     // Named workloads serve to compare strategies and machines, where a given batch with unequal shares is most likely a mistake.
-    private static void CheckShares(TrainOptions job, int sharing)
+    private static void CheckShares(ValidatedJob job, int sharing)
     {
         if (job.AllowsUnevenShares || job.Spec.BatchSize is not { } batch) return;
         if (job.Elastic is { } size)
@@ -77,7 +77,7 @@ internal static class PlanChecks
     }
 
     /// <summary>Returns whether a named workload's job has no <c>--batch-size</c>, or that of one of its recipes.</summary>
-    public static bool HasDefaultBatch(TrainOptions job)
+    public static bool HasDefaultBatch(ValidatedJob job)
     {
         if (job.Spec.BatchSize is not { } batch) return true;
         ModelRecipes recipes = RecipeChoice.ListRecipes(job);

@@ -7,7 +7,7 @@ internal static class PlanNotices
     private const int UsefulShare = 4;
 
     /// <summary>Returns the notices about a job that has a plan.</summary>
-    public static IEnumerable<Notice> List(TrainOptions job)
+    public static IEnumerable<Notice> List(PreparedJob job)
     {
         Notice?[] notices =
         [
@@ -18,13 +18,13 @@ internal static class PlanNotices
     }
 
     /// <summary>Advises a lower learning rate. It names a default Muon, because a rate alone would select the classic recipe.</summary>
-    public static string AdviseLowerRate(TrainOptions job)
+    public static string AdviseLowerRate(PreparedJob job)
     {
         bool hasDefaultMuon = job is { Plan.Optimizer: OptimizerChoice.MuonName, Spec.Optimizer: null };
         return $"use {(hasDefaultMuon ? "--optimizer muon with " : "")}a --learning-rate below {job.Plan.LearningRate:G6}";
     }
 
-    private static Notice? NoteClassic(TrainOptions job)
+    private static Notice? NoteClassic(PreparedJob job)
     {
         if (job.Plan.Choice is not { WhyClassic: { } reason, Recipe.Settings.Optimizer: { } classic }) return null;
         string cause = job.Strategy.Traits.ObstacleToMuon is null
@@ -33,13 +33,13 @@ internal static class PlanNotices
         return new(NoticeCode.OptionEffect, $"this job uses the classic recipe of --optimizer {classic}, because {cause}");
     }
 
-    private static Notice? NoteServerOptimizer(TrainOptions job)
+    private static Notice? NoteServerOptimizer(PreparedJob job)
     {
         if (job is not { Spec.Optimizer: { } given, Layout.ServerOptimizer: { } served } || given == served) return null;
         return new(NoticeCode.UnusedOption, $"--server-optimizer {served} replaces --optimizer {given}: remove one of the two options");
     }
 
-    private static Notice? NoteEarlyEnd(TrainOptions job)
+    private static Notice? NoteEarlyEnd(PreparedJob job)
     {
         if (job is not { HasOwnData: false, Spec.Epochs: null, Plan: { Choice.IsMuon: true, ScheduledSteps: { } steps } }) return null;
         if (job.Spec.MaxSteps is not { } limit || limit <= steps) return null;
@@ -47,7 +47,7 @@ internal static class PlanNotices
             $"--max-steps is {limit}, but the default recipe ends after {Plural.Count(steps, "step")}: pass --epochs to train longer");
     }
 
-    private static Notice? NoteSmallShares(TrainOptions job)
+    private static Notice? NoteSmallShares(PreparedJob job)
     {
         int batch = job.Plan.BatchSize;
         int workers = job.Layout.DataWorkers;
@@ -63,7 +63,7 @@ internal static class PlanNotices
             + "epoch");
     }
 
-    private static Notice? NoteMicroBatches(TrainOptions job)
+    private static Notice? NoteMicroBatches(PreparedJob job)
     {
         int? given = job.Spec.MicroBatches ?? job.Spec.GradientAccumulation;
         if (!(given > job.Plan.GradientAccumulation)) return null;
@@ -73,7 +73,7 @@ internal static class PlanNotices
             + $"{Plural.Count(job.Plan.GradientAccumulation, "micro-batch", "micro-batches")}: for larger steps, raise --batch-size");
     }
 
-    private static Notice? WarnOfZeroRate(TrainOptions job)
+    private static Notice? WarnOfZeroRate(PreparedJob job)
     {
         long idle = (job.Plan.Steps - job.Spec.DecaySteps) ?? 0;
         if (idle <= 0) return null;
@@ -83,7 +83,7 @@ internal static class PlanNotices
     }
 
     // A repeated recipe may take far more or fewer steps than the one that the job's data would get.
-    private static Notice? WarnOfMisfit(TrainOptions job)
+    private static Notice? WarnOfMisfit(PreparedJob job)
     {
         const double MostRatio = 2;
         if (job is not { HasOwnData: true, Spec: { Resolved: not null, Epochs: null }, Plan.Choice: { } choice }) return null;

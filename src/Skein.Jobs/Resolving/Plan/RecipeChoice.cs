@@ -19,11 +19,11 @@ internal sealed record RecipeChoice(ModelRecipes Offered, Recipe Usual, Recipe R
     /// <summary>The batch size of the run's first attempt, if Muon's length or the start of a decay follows from it; or null.</summary>
     public int? FirstBatch { get; private init; }
 
-    /// <inheritdoc cref="TrainOptions.HasOwnData"/>
+    /// <inheritdoc cref="ValidatedJob.HasOwnData"/>
     public bool FollowsData { get; private init; }
 
     /// <summary>Chooses a job's recipe, and records it in <paramref name="values"/>.</summary>
-    public static RecipeChoice Choose(TrainOptions job, ResolvedValues values)
+    public static RecipeChoice Choose(ValidatedJob job, ResolvedValues values)
     {
         ModelRecipes offered = ListRecipes(job);
         bool takesMuon = TakesMuon(job, offered, out string? whyClassic);
@@ -55,14 +55,14 @@ internal sealed record RecipeChoice(ModelRecipes Offered, Recipe Usual, Recipe R
         return this with { Recipe = Recipe with { Patience = patience } };
     }
 
-    public static ModelRecipes ListRecipes(TrainOptions job)
+    public static ModelRecipes ListRecipes(ValidatedJob job)
     {
         Workload workload = job.Workload;
         if (workload.Recipes is { } list && !job.HasCustomWorkload) return list(job.Model, workload.Size);
         return new(new Recipe(workload.DefaultsOf(job.Model), workload.LearningRateSchedule));
     }
 
-    private static bool TakesMuon(TrainOptions job, ModelRecipes offered, out string? whyNot)
+    private static bool TakesMuon(ValidatedJob job, ModelRecipes offered, out string? whyNot)
     {
         whyNot = null;
         if (offered.Muon is not { } muon || job.Spec.InitFrom is not null || job.Resolved.IsOfEarlierRelease) return false;

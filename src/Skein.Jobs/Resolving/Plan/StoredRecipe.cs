@@ -27,7 +27,7 @@ internal sealed class StoredRecipe
     private readonly bool hasFinalRate;
     private readonly bool isOfEarlierRelease;
 
-    public StoredRecipe(TrainOptions job, ResolvedValues values, bool isMuon)
+    public StoredRecipe(ValidatedJob job, ResolvedValues values, bool isMuon)
     {
         string?[] conditions = [.. ListConditions(job), isMuon ? OptimizerChoice.MuonName : null];
         // A run keeps its batch and its rate when it is resumed with another budget.
@@ -40,14 +40,14 @@ internal sealed class StoredRecipe
     }
 
     /// <summary>Returns the optimizer of the run that a job resumes, unless the job names one; or null.</summary>
-    public static string? FindResumedOptimizer(TrainOptions job) =>
+    public static string? FindResumedOptimizer(ValidatedJob job) =>
         job is { Resumed: not null, Spec.Optimizer: null } ? job.Resolved.FindStored(Optimizer) : null;
 
-    public static bool RepeatsClassic(TrainOptions job) =>
+    public static bool RepeatsClassic(ValidatedJob job) =>
         job.Resolved.Peek(Group, ListConditions(job), Optimizer) is not (null or OptimizerChoice.MuonName);
 
     /// <summary>Returns the resolved values of a job's recipe alone, which bind no job with another model.</summary>
-    public static string Format(TrainOptions job)
+    public static string Format(ValidatedJob job)
     {
         var values = new ResolvedValues();
         values.Follow(job.Resolved.Format());
@@ -75,10 +75,10 @@ internal sealed class StoredRecipe
     }
 
     /// <summary>Returns the batch size with which the job's run began, given its current one, and records it.</summary>
-    public int ResolveFirstBatch(TrainOptions job, int current)
+    public int ResolveFirstBatch(ValidatedJob job, int current)
     {
         const string Name = "length-for";
-        string? text = job.Resumed?.AppliesTo(job.Data) == true ? stored.Find(Name) : null;
+        string? text = job.Continued is null ? null : stored.Find(Name);
         int first = int.TryParse(text, CultureInfo.InvariantCulture, out int earlier) && earlier > 0 ? earlier : current;
         stored.Record(Name, $"{first}");
         return first;
@@ -110,12 +110,12 @@ internal sealed class StoredRecipe
         return name == CustomDecay ? usual : Recipe.Decays[Usage.OneOf("lr-decay of --resolved", name, Recipe.Decays.Keys)];
     }
 
-    private static string?[] ListConditions(TrainOptions job)
+    private static string?[] ListConditions(ValidatedJob job)
     {
         // Defaults that have not seen the data yet must not replace those that have.
         string? stage = null;
-        if (job is { Data: null, HasOwnData: true }) stage = "unread";
-        if (job is { Task: NamedTask, Data.Splits.Fitted: not null }) stage = "loaded";
+        if (job is not PreparedJob && job.HasOwnData) stage = "unread";
+        if (job is PreparedJob { Task: NamedTask, Data.Splits.Fitted: not null }) stage = "loaded";
         return
         [
             job.Task.Name, ResolvedJob.IdentifyModel(job), stage, $"{DataRules.Of(job.Spec)}",

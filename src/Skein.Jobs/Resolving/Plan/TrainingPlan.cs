@@ -59,10 +59,7 @@ public sealed record TrainingPlan
     /// </summary>
     public IReadOnlyDictionary<string, string> Sources { get; init; } = FrozenDictionary<string, string>.Empty;
 
-    /// <summary>Stands in for a learner's job, and for one whose data has not been read.</summary>
-    internal static TrainingPlan None { get; } = new() { Optimizer = "none", LrDecay = "none", GradientAccumulation = 1 };
-
-    /// <summary>The recipe that the plan was made from; null for <see cref="None"/>, and in a plan that was read from JSON.</summary>
+    /// <summary>The recipe that the plan was made from; null in a plan that was read from JSON.</summary>
     internal RecipeChoice? Choice { get; init; }
 
     /// <summary>The number of epochs that the trainer is asked for. A budget may end the last one early.</summary>

@@ -11,7 +11,7 @@ namespace Skein.Jobs;
 /// <param name="job">The job.</param>
 /// <param name="run">Its summary, with the test scores.</param>
 /// <param name="guessing">The scores of guessing; null if the labels are not classes or tokens.</param>
-internal sealed class TrainingOutcome(TrainOptions job, TrainSummary run, Guessing? guessing)
+internal sealed class TrainingOutcome(PreparedJob job, TrainSummary run, Guessing? guessing)
 {
     // With usual options, a boosted loss never exceeds that of guessing by this much, even with class weights.
     private const double Overshoot = 2;
@@ -26,7 +26,7 @@ internal sealed class TrainingOutcome(TrainOptions job, TrainSummary run, Guessi
     /// <param name="job">The job.</param>
     /// <param name="run">The summary, which names the local run directory.</param>
     /// <param name="score">The task's score of the model; null if only its trainer has measured it.</param>
-    public static TrainSummary Judge(TrainOptions job, TrainSummary run, TaskScore? score)
+    public static TrainSummary Judge(PreparedJob job, TrainSummary run, TaskScore? score)
     {
         if (job.Network is null && score?.Evaluation is null) return run;
         Guessing? guessing = ScoreGuessing(job, run, score);
@@ -38,14 +38,14 @@ internal sealed class TrainingOutcome(TrainOptions job, TrainSummary run, Guessi
     }
 
     /// <summary>Names a job's lossy options with their remedies, on any rank; null if it has none.</summary>
-    public static string? BlameOptions(TrainOptions job) =>
+    public static string? BlameOptions(ValidatedJob job) =>
         new RunMethods(JsonSerializer.SerializeToElement(TrainConfiguration.Of(job), TrainSummary.Json)).BlameLossyMethods();
 
-    private static Guessing? ScoreGuessing(TrainOptions job, TrainSummary run, TaskScore? score)
+    private static Guessing? ScoreGuessing(PreparedJob job, TrainSummary run, TaskScore? score)
     {
-        if (job.Network?.Language is not null) return Guessing.Estimate(job.Data!.Splits!.Test);
+        if (job.Network?.Language is not null) return Guessing.Estimate(job.Data.Splits!.Test);
         if (score is not null) return score.Evaluation is { } evaluation ? Guessing.Score(evaluation) : null;
-        TrainingData splits = job.Data!.Splits!;
+        TrainingData splits = job.Data.Splits!;
         bool hasClasses = run is { TestAccuracy: not null, Perplexity: null } && splits.Test is InMemoryDataset;
         return hasClasses ? Guessing.Estimate(splits.Test) : null;
     }

@@ -14,7 +14,7 @@ internal sealed record BaseModelFiles(string DriverPath, bool IsFolder, IReadOnl
     private static readonly string[] Subfolders = ["adapter", "additional_chat_templates"];
 
     /// <summary>Stores the files that the storage lacks; returns null for a job that trains from scratch.</summary>
-    public static BaseModelFiles? Upload(TrainOptions job, RoundFiles storage, CancellationToken cancellationToken)
+    public static BaseModelFiles? Upload(PreparedJob job, RoundFiles storage, CancellationToken cancellationToken)
     {
         if (BaseModel.FindPath(job.Spec) is not { } path) return null;
         bool isFolder = Directory.Exists(path);

@@ -79,14 +79,14 @@ internal sealed class FunctionRounds : ITrainerCallback, IAsyncDisposable
         {
             Job = worker.Options.ToRecord(worker.Options.RunDirectory!).ToJson(),
             Data = LocalSgdDriver.Identify(worker.Data),
-            DataVersion = worker.Options.Data!.Options.DataVersion,
+            DataVersion = worker.Options.Data.Options.DataVersion,
             BaseChecksum = worker.Options.BaseChecksum,
             Storage = settings.Storage.Name,
             S3Endpoint = worker.Options.Spec.S3Endpoint,
             JobId = jobId,
             Seconds = settings.TimeLimit.TotalSeconds,
         };
-        if (isNew) TentativeStatus.Run(worker.Options.Status.File, () => RunFirstRound(fit));
+        if (isNew) TentativeStatus.Run(worker.Options.Context.Status.File, () => RunFirstRound(fit));
     }
 
     public void OnStepStart(FitContext fit)

@@ -13,6 +13,9 @@ internal sealed class FunctionTraining(FunctionSettings settings, LocalSgdRecipe
 
     public override PlanLayout DescribeLayout(int worldSize) => new(worldSize) { RaisesAdamRate = recipe.RaisesAdamRate };
 
+    public override TrainStrategy Follow(ValidatedJob job, TrainingPlan plan) =>
+        new FunctionTraining(settings, LocalSgdRecipe.Choose(job, plan.Optimizer));
+
     public override TrainConfiguration Describe(TrainConfiguration configuration) => configuration with { LocalSgd = recipe.Options };
 
     public override Task<JoinedStrategy> JoinAsync(Worker worker, CancellationToken cancellationToken)

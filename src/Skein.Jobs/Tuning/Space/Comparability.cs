@@ -24,18 +24,18 @@ internal static class Comparability
     private static readonly string[] OfInputs = ["--ignore", "--column", "--window", "--init-from"];
 
     /// <summary>Returns a message about the first such option in which the jobs differ; null if their values can be compared.</summary>
-    public static string? FindProblem(IReadOnlyList<TrainOptions> jobs) => FindDifference(jobs) is { } difference
+    public static string? FindProblem(IReadOnlyList<ValidatedJob> jobs) => FindDifference(jobs) is { } difference
         ? $"--space gives the trials different values of {difference}, so their results are not comparable: use one value for all trials"
         : null;
 
     /// <summary>Names that option and its effect, as in <c>--seed, which decides which rows are held out</c>; or null.</summary>
-    public static string? FindDifference(IReadOnlyList<TrainOptions> jobs) => jobs.SelectMany(Conditions)
+    public static string? FindDifference(IReadOnlyList<ValidatedJob> jobs) => jobs.SelectMany(Conditions)
         .GroupBy(static condition => (condition.Option, condition.Effect), static condition => condition.Value)
         .Where(static values => values.Distinct().Count() > 1)
         .Select(static values => $"{values.Key.Option}, which {values.Key.Effect}")
         .FirstOrDefault();
 
-    private static IEnumerable<(string Option, string Effect, object? Value)> Conditions(TrainOptions job)
+    private static IEnumerable<(string Option, string Effect, object? Value)> Conditions(ValidatedJob job)
     {
         JobSpec spec = job.Spec;
         foreach ((string effect, string[] options) in Questions)

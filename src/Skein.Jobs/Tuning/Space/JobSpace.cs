@@ -41,10 +41,10 @@ internal static class JobSpace
     /// </summary>
     /// <returns>A valid job for each of them.</returns>
     /// <exception cref="UsageException">One is not, or the job is invalid.</exception>
-    public static IReadOnlyList<TrainOptions> Check(SearchSpace space, JobSpec spec)
+    public static IReadOnlyList<ValidatedJob> Check(SearchSpace space, JobSpec spec)
     {
         object[][] extremes = [.. space.Dimensions.Select(static dimension => dimension.Extremes.ToArray())];
-        List<TrainOptions> jobs = [];
+        List<ValidatedJob> jobs = [];
         UsageException? refusal = null;
         var random = new SplitMix64(0, 0);
         foreach ((int varied, object value) in extremes.SelectMany(static (values, index) => values.Select(value => (index, value))))
@@ -69,7 +69,7 @@ internal static class JobSpace
         throw jobs.Count == 0 ? refusal : new UsageException($"--space has an invalid value: {refusal.Message}");
     }
 
-    private static UsageException? TryResolve(Trial trial, JobSpec spec, List<TrainOptions> jobs)
+    private static UsageException? TryResolve(Trial trial, JobSpec spec, List<ValidatedJob> jobs)
     {
         try
         {

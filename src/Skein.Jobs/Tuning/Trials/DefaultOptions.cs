@@ -5,10 +5,10 @@ namespace Skein.Jobs.Tuning;
 /// <summary>A study's job without the searched options, which shows whether the search has gained anything.</summary>
 /// <param name="Job">The job; null if it cannot be compared with the trials.</param>
 /// <param name="Obstacle">Why it cannot.</param>
-internal sealed record DefaultOptions(TrainOptions? Job, string? Obstacle = null)
+internal sealed record DefaultOptions(ValidatedJob? Job, string? Obstacle = null)
 {
     /// <summary>Resolves the shared options by themselves, and compares their question with that of a <paramref name="trial"/>.</summary>
-    public static DefaultOptions Resolve(JobSpec shared, TrainOptions trial, StoredStudy? stored)
+    public static DefaultOptions Resolve(JobSpec shared, ValidatedJob trial, StoredStudy? stored)
     {
         // Release a0b70537 recorded neither an identity nor its data rules.
         if (stored is not null && stored.Header.Text(StudyFiles.IdKey) is null && DataChoice.NamesData(shared))
@@ -18,7 +18,7 @@ internal sealed record DefaultOptions(TrainOptions? Job, string? Obstacle = null
 
         try
         {
-            TrainOptions job = JobResolver.Validate(shared);
+            ValidatedJob job = JobResolver.Validate(shared);
             string? difference = Comparability.FindDifference([trial, job]);
             return difference is null ? new(job) : new(null, $"they differ from the trials in {difference}");
         }

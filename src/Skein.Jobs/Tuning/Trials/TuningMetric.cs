@@ -37,7 +37,7 @@ internal sealed record TuningMetric(string Name, bool Maximizes)
     /// <param name="prepared">One of the jobs, with its data if this machine can read it.</param>
     /// <param name="jobs">Jobs that span the search.</param>
     /// <param name="stored">The study that is resumed, or null.</param>
-    public static TuningMetric Choose(TuningMetric? asked, TrainOptions prepared, IEnumerable<TrainOptions> jobs, StoredStudy? stored)
+    public static TuningMetric Choose(TuningMetric? asked, ValidatedJob prepared, IEnumerable<ValidatedJob> jobs, StoredStudy? stored)
     {
         if (stored is { IsRescored: true } && (asked ?? Loss) == Loss) return Rmse;
         if (asked is not null) return asked;
@@ -48,7 +48,7 @@ internal sealed record TuningMetric(string Name, bool Maximizes)
     }
 
     /// <summary>Returns a message if the jobs are known to report this metric in different units; otherwise null.</summary>
-    public string? FindProblem(TrainOptions prepared, IEnumerable<TrainOptions> jobs)
+    public string? FindProblem(ValidatedJob prepared, IEnumerable<ValidatedJob> jobs)
     {
         if (Name != Loss.Name || !PredictsNumber(prepared)) return null;
         string[] models = [.. jobs.DistinctBy(static job => (job.Task.Name, job.Spec.InitFrom)).Select(NameModel)];
@@ -56,14 +56,14 @@ internal sealed record TuningMetric(string Name, bool Maximizes)
         return $"{string.Join(" and ", models)} scale the target differently, so their losses are not comparable: start a study with "
             + "--metric rmse, mae or r2";
 
-        static string NameModel(TrainOptions job) => job.Spec.InitFrom ?? job.Model;
+        static string NameModel(ValidatedJob job) => job.Spec.InitFrom ?? job.Model;
     }
 
     /// <summary>Refuses a metric that the job is known not to report. That of a custom workload is checked after its first trial.</summary>
-    public void CheckAvailable(TrainOptions job)
+    public void CheckAvailable(ValidatedJob job)
     {
         if (Name == "loss" || Workload.Registered.Any(known => known.Name == job.Task.Name)) return;
-        IEnumerable<TaskMetric> own = job.Task.Traits.Metrics.Concat(TaskMetric.Of(job.Data?.Describe(job.Model).Task));
+        IEnumerable<TaskMetric> own = job.Task.Traits.Metrics.Concat(TaskMetric.Of((job as PreparedJob)?.Data.Describe(job.Model).Task));
         // Without a target, a run has only the trainer's metrics.
         string[] available = job.Network?.Evaluate is not null ? ["rmse", "recall_at_10"]
             : job.Network?.Language is not null ? ["perplexity", "bits_per_byte"]
@@ -82,10 +82,10 @@ internal sealed record TuningMetric(string Name, bool Maximizes)
     }
 
     // Each kind of model scales a numeric target in its own way, whereas the RMSE is in the target's unit.
-    private static bool PredictsNumber(TrainOptions job)
+    private static bool PredictsNumber(ValidatedJob job)
     {
         if (job.Spec.Target is null) return false;
-        string? goal = job.Data?.Describe(job.Model).Task ?? job.Spec.Task;
+        string? goal = (job as PreparedJob)?.Data.Describe(job.Model).Task ?? job.Spec.Task;
         return TaskMetric.Of(goal).Any(static metric => metric.Name == Rmse.Name);
     }
 

@@ -10,28 +10,22 @@ using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 
-/// <summary>A validated <see cref="JobSpec"/>, with its values parsed and, once its data is read, its training plan.</summary>
-internal sealed record TrainOptions
+/// <summary>A job whose options are parsed and checked. It has read no data; see <see cref="PreparedJob"/>.</summary>
+internal record ValidatedJob
 {
     /// <summary>The job as specified. Options that need no parsing or default are read from here.</summary>
     public required JobSpec Spec { get; init; }
 
-    public JobRunner Runner { get; init; } = new();
+    public JobContext Context { get; init; } = new();
 
-    /// <inheritdoc cref="JobRunner.Rows"/>
-    public string? ProgramRows => Runner.Rows;
-
-    /// <summary>Times the job in this process. All copies of these options share it.</summary>
-    public PhaseClock Phases { get; init; } = new();
-
-    /// <summary>This process's part in <c>status.json</c>. All copies of these options share it.</summary>
-    public WorkerStatus Status { get; init; } = new();
-
-    /// <summary>The values that Skein has chosen so far. All copies of these options share them, except those of a fold.</summary>
+    /// <summary>The values that Skein has chosen so far. All copies of the job share them, except those of a fold.</summary>
     public ResolvedValues Resolved { get; init; } = new();
 
     /// <summary>The stored values of the run that the job resumes; null for a new run.</summary>
     public ResumedRun? Resumed { get; init; }
+
+    /// <summary>The <see cref="Resumed"/> run, unless other rows may start a new one.</summary>
+    public virtual ResumedRun? Continued => Resumed?.AppliesTo(null) == true ? Resumed : null;
 
     /// <summary>The checksum of the <see cref="BaseModel"/>; null without one, and until the data are prepared.</summary>
     public string? BaseChecksum { get; init; }
@@ -41,9 +35,6 @@ internal sealed record TrainOptions
 
     public required LearningTask Task { get; init; }
 
-    /// <summary>The job's data in this process; null until they are prepared.</summary>
-    public TaskData? Data { get; init; }
-
     /// <summary>What the trainer fits. Null for a task with a learner, whose job has none of the trainer's options.</summary>
     public required Workload? Network { get; init; }
 
@@ -52,28 +43,6 @@ internal sealed record TrainOptions
 
     /// <summary>The name of one of the workload's models.</summary>
     public required string Model { get; init; }
-
-    /// <summary>How the network trains; <see cref="TrainingPlan.None"/> for a learner, and until the data are prepared.</summary>
-    public TrainingPlan Plan { get; init; } = TrainingPlan.None;
-
-    public bool IsPlanned => Plan.Choice is not null;
-
-    /// <summary>The sizes of the network's data and model, as far as they are known.</summary>
-    public JobSize Size => Workload.Size with
-    {
-        Samples = Data?.Splits?.Train.Count ?? (HasCustomWorkload ? 0 : Workload.Size.Samples),
-        TokensPerSample = LanguageUsage.CountTokensPerSample(Workload),
-    };
-
-    /// <summary>The workers that fit one model, as the plan sees them.</summary>
-    public PlanLayout Layout => Strategy.DescribeLayout(Math.Min(FitWorkerSettings.Read(Spec) ?? WorldSize, WorldSize)) with
-    {
-        ElasticShare = Spec.ElasticBatch is null ? 1 : (double)WorldSize / Elastic!.Most,
-        LargestMicroBatch = LargestMicroBatch,
-    };
-
-    /// <inheritdoc cref="PlanLayout.LargestMicroBatch"/>
-    public int? LargestMicroBatch { get; init; }
 
     public required StrategyKind StrategyKind { get; init; }
 
@@ -88,9 +57,6 @@ internal sealed record TrainOptions
 
     /// <summary>The copies that workers keep of each other's state. Null: the strategy's default.</summary>
     public required Redundancy? Redundancy { get; init; }
-
-    /// <summary>The step at which training ends before its epochs do: that of the option or of the plan's budget; or null.</summary>
-    public long? MaxSteps => Plan.SampleBudget is null ? Spec.MaxSteps : Plan.Steps;
 
     /// <summary>The precision: <c>fp32</c>, <c>bf16</c>, <c>bf16-mixed</c> or <c>fp16-mixed</c>.</summary>
     public string Precision => PrecisionSettings.Read(Spec);
@@ -112,9 +78,6 @@ internal sealed record TrainOptions
 
     /// <summary>The compression of gradients. Null: none.</summary>
     public required CompressionOptions? Compression { get; init; }
-
-    /// <summary>Whether the compressor applies the plan's momentum, so that the optimizer must not.</summary>
-    public bool CompressorHasMomentum { get; init; }
 
     /// <summary>The settings for saving and resuming.</summary>
     public required CheckpointSettings Checkpoints { get; init; }

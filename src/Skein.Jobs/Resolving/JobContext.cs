@@ -1,0 +1,24 @@
+using Skein.Collectives;
+
+namespace Skein.Jobs;
+
+/// <summary>The process in which a job runs. All stages and copies of the job share it.</summary>
+internal sealed record JobContext
+{
+    public HostSettings Host { get; init; } = new();
+
+    /// <summary>Times the job in this process.</summary>
+    public PhaseClock Phases { get; init; } = new();
+
+    /// <summary>This process's part in <c>status.json</c>.</summary>
+    public WorkerStatus Status { get; init; } = new();
+
+    /// <inheritdoc cref="JobRunner.Rows"/>
+    public string? ProgramRows { get; init; }
+
+    /// <inheritdoc cref="JobRunner.Finished"/>
+    public Action<TrainSummary>? Finished { get; init; }
+
+    /// <inheritdoc cref="ProgramRanks.ShareResult"/>
+    public Action<ProcessGroup, TrainSummary?>? ShareResult { get; init; }
+}

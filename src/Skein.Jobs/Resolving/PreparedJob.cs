@@ -1,0 +1,57 @@
+using System.Diagnostics.CodeAnalysis;
+using Skein.Workloads.Tasks;
+
+namespace Skein.Jobs;
+
+/// <summary>A job whose data is read, with the choices and, for a network, the training plan that follow from it.</summary>
+internal sealed record PreparedJob : ValidatedJob
+{
+    [SetsRequiredMembers]
+    private PreparedJob(ValidatedJob job, TaskData data) : base(job) => Data = data;
+
+    /// <summary>The job's data in this process.</summary>
+    public TaskData Data { get; init; }
+
+    public override ResumedRun? Continued => Resumed?.AppliesTo(Data) == true ? Resumed : null;
+
+    /// <summary>How the network trains. Null for a task with a learner.</summary>
+    public TrainingPlan? NetworkPlan { get; init; }
+
+    /// <summary>The <see cref="NetworkPlan"/>, for code that only a trainer runs.</summary>
+    public TrainingPlan Plan => NetworkPlan!;
+
+    /// <summary>The sizes of the network's data and model, as far as they are known.</summary>
+    public JobSize Size => Workload.Size with
+    {
+        Samples = Data.Splits?.Train.Count ?? (HasCustomWorkload ? 0 : Workload.Size.Samples),
+        TokensPerSample = LanguageUsage.CountTokensPerSample(Workload),
+    };
+
+    /// <summary>The workers that fit one model, as the plan sees them.</summary>
+    public PlanLayout Layout => Strategy.DescribeLayout(Math.Min(FitWorkerSettings.Read(Spec) ?? WorldSize, WorldSize)) with
+    {
+        ElasticShare = Spec.ElasticBatch is null ? 1 : (double)WorldSize / Elastic!.Most,
+        LargestMicroBatch = LargestMicroBatch,
+    };
+
+    /// <inheritdoc cref="PlanLayout.LargestMicroBatch"/>
+    public int? LargestMicroBatch { get; init; }
+
+    /// <summary>The step at which training ends before its epochs do: that of the option or of the plan's budget; or null.</summary>
+    public long? MaxSteps => NetworkPlan?.SampleBudget is null ? Spec.MaxSteps : Plan.Steps;
+
+    /// <summary>Whether the compressor applies the plan's momentum, so that the optimizer must not.</summary>
+    public bool CompressorHasMomentum { get; init; }
+
+    /// <summary>Whether <c>--algorithm auto</c> has the algorithms of an earlier release.</summary>
+    public bool KeepsRings { get; init; }
+
+    /// <summary>Whether Muon stacks its matrices on GPUs and follows the precision, unlike in earlier releases.</summary>
+    public bool StacksMuon { get; init; }
+
+    /// <summary>Whether the network trains with fused operators.</summary>
+    public bool FusesOperators { get; init; }
+
+    /// <summary>Returns a job with this data. One that was prepared before keeps its micro-batches.</summary>
+    public static PreparedJob Of(ValidatedJob job, TaskData data) => job is PreparedJob again ? again with { Data = data } : new(job, data);
+}
