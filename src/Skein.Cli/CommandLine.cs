@@ -39,6 +39,7 @@ internal static class CommandLine
     {
         try
         {
+            RefuseOptionAsArgument(parsed);
             PathOptions.Check(parsed);
             WorkloadOption.Load(parsed);
             return await parsed.InvokeAsync(
@@ -88,19 +89,42 @@ internal static class CommandLine
     private static Exception Restate(Exception error) =>
         Training.DeviceOutOfMemoryException.From(error, "the GPU", "free its memory, or use a smaller model or --device cpu") ?? error;
 
+    /// <summary>Names a word that the parsed command does not know, and the subcommand or option that it resembles.</summary>
+    public static string DescribeUnknown(ParseResult parsed, string word)
+    {
+        Command command = parsed.CommandResult.Command;
+        IEnumerable<Option> inherited = parsed.RootCommandResult.Command.Options.Where(static option => option.Recursive);
+        IEnumerable<Symbol> known = word.StartsWith('-') ? command.Options.Concat(inherited) : command.Subcommands;
+        string? meant = Spelling.Suggest(word.Split('=')[0], from symbol in known where !symbol.Hidden select symbol.Name);
+        return $"unknown command or option '{word}'" + (meant is null ? "" : $" (did you mean {meant}?)");
+    }
+
+    /// <summary>Refuses an unknown option that the parser has taken for an argument, as it does while one is missing.</summary>
+    private static void RefuseOptionAsArgument(ParseResult parsed)
+    {
+        // After --, the words belong to another program, or name files.
+        int escaped = parsed.Tokens.SkipWhile(static token => token.Type != TokenType.DoubleDash).Count();
+        IEnumerable<Token> own = parsed.Tokens.SkipLast(escaped);
+        Token? first = ListArguments(parsed).FirstOrDefault();
+        if (first is not { Value: ['-', _, ..] } || !own.Contains(first)) return;
+        throw new UsageException($"{DescribeUnknown(parsed, first.Value)}; see {SuggestHelp(parsed)}");
+    }
+
     /// <summary>Returns the first error of a command line that did not parse.</summary>
     public static string Describe(ParseResult parsed)
     {
         if (parsed.UnmatchedTokens is [var unmatched, ..])
         {
             // A misspelt option is taken for an argument, and only its value is left over.
-            string unknown = parsed.CommandResult.Children.OfType<ArgumentResult>().SelectMany(static argument => argument.Tokens)
-                .FirstOrDefault(static token => token.Value.StartsWith('-'))?.Value ?? unmatched;
-            return $"unknown command or option '{unknown}'";
+            string unknown = ListArguments(parsed).FirstOrDefault(static token => token.Value.StartsWith('-'))?.Value ?? unmatched;
+            return DescribeUnknown(parsed, unknown);
         }
 
         var message = parsed.Errors[0].Message.TrimEnd('.');
         var type = message.IndexOf(" as expected type", StringComparison.Ordinal);
         return type < 0 ? message : message[..type];
     }
+
+    private static IEnumerable<Token> ListArguments(ParseResult parsed) =>
+        parsed.CommandResult.Children.OfType<ArgumentResult>().SelectMany(static argument => argument.Tokens);
 }

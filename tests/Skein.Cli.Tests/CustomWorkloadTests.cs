@@ -76,7 +76,7 @@ public sealed class CustomWorkloadTests : IDisposable
         Assert.Equal((1, 3, 8), (loads, three.WorldSize, three.LossHistory.Count));
         Assert.All(one.LossHistory.Zip(three.LossHistory), static pair => Assert.Equal(pair.First, pair.Second, 1e-5));
         Assert.Equal(12, TrainSummary.Read(three.RunDirectory)!.WorkloadMetrics!["orders"]);
-        Assert.Contains("orders 12", three.ForPeople(), StringComparison.Ordinal);
+        Assert.Matches(@"\norders +12\.00\n", three.ForPeople());
     }
 
     [Fact]

@@ -15,6 +15,40 @@ public sealed class HelpTests
         select $"{page.Name} {entry.Syntax}");
 
     [Fact]
+    public void Every_command_has_an_example_of_itself_that_parses() => Assert.All(ListPages([InProcess.Root]), static page =>
+    {
+        Assert.NotEmpty(page.Examples);
+        Assert.All(page.Examples, example => Assert.StartsWith(page.Name, example.Command, StringComparison.Ordinal));
+        Assert.All(page.Examples, static example => Assert.Empty(InProcess.Root.Parse(example.Command["skein ".Length..]).Errors));
+    });
+
+    [Theory]
+    [InlineData("classification", "--target")]
+    [InlineData("regression", "--target")]
+    [InlineData("anomaly", "--false-alarm-rate")]
+    [InlineData("forecast", "--horizon")]
+    [InlineData("recommend", "--user-column")]
+    [InlineData("detection", "--test-data")]
+    [InlineData("segmentation", "--test-data")]
+    [InlineData("language-model", "--model-size")]
+    public void A_tasks_help_has_its_own_example_and_main_options_and_none_that_the_default_strategy_refuses(string task, string main)
+    {
+        ParseResult parsed = InProcess.Root.Parse($"train --task {task} --help");
+        HelpPage page = TrainHelp.Narrow(HelpPage.Of([InProcess.Root, parsed.CommandResult.Command]), parsed);
+
+        ParseResult example = InProcess.Root.Parse(Assert.Single(page.Examples).Command["skein ".Length..]);
+        Assert.Empty(example.Errors);
+        Assert.Equal(task, example.GetValue(JobFlags.Get<string?>("--task")));
+        Assert.Contains(page.Sections[1].Entries, entry => entry.Name == main);
+        Assert.InRange(page.Sections.Sum(static section => section.Entries.Count), 1, 75);
+        string[] words = string.Join(' ', page.Sections.SelectMany(static section => section.Entries).Select(ListNames)).Split(' ');
+        Assert.Contains("--checkpoint-dir", words);
+        Assert.Empty(words.Intersect(["--zero", "--servers", "--clients", "--local-steps", "--topology"]));
+
+        static string ListNames(HelpEntry entry) => entry.Name.StartsWith('-') ? entry.Name : entry.Description;
+    }
+
+    [Fact]
     public void Train_help_fits_one_screen_and_starts_with_a_file_and_its_target()
     {
         ParseResult parsed = InProcess.Root.Parse("train --help");

@@ -98,7 +98,7 @@ public sealed class JobHostTests : IDisposable
     {
         JobRunner runner = Runner with { UseConsole = true, HandleSignals = true };
         await runner.RunAsync(Job(workers: 1), TestContext.Current.CancellationToken);
-        Assert.Contains("validation rows", console.ToString(), StringComparison.Ordinal);
+        Assert.Contains("held-out rows", console.ToString(), StringComparison.Ordinal);
         Assert.Empty(listener.Lines);
         Assert.True(listener.SawSignalHandler);
     }
@@ -123,7 +123,7 @@ public sealed class JobHostTests : IDisposable
         JobSpec job = new() { Target = "Y", Model = "trees", Trees = 1, RunDirectory = Path.Combine(folder, "run") };
         using TableModel model = await Runner.TrainAsync(rows, job, TestContext.Current.CancellationToken);
 
-        Assert.Contains((LogLevel.Information, "the data: 48 training and 12 validation rows"), listener.Lines);
+        Assert.Contains((LogLevel.Information, "the data: 48 training and 12 held-out rows"), listener.Lines);
     }
 
     private static (string?, string?, string?) Describe(Notice notice) => (notice.Code, notice.Code, notice.Text);
@@ -146,7 +146,7 @@ public sealed class JobHostTests : IDisposable
 
         Assert.Equal("", console.ToString());
         Assert.False(listener.SawSignalHandler);
-        Assert.Single(listener.Lines, static line => line.Text.Contains("validation rows", StringComparison.Ordinal));
+        Assert.Single(listener.Lines, static line => line.Text.EndsWith("held-out rows", StringComparison.Ordinal));
         Assert.Contains(listener.Lines, static line => line.Level == LogLevel.Information && ProgressLine.Matches(line.Text));
         // There was no checkpoint to resume from.
         Assert.Contains(listener.Lines, static line => line.Level == LogLevel.Warning);

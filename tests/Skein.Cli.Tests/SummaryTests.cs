@@ -1,3 +1,4 @@
+using System.Text.Json;
 using Skein.TestKit;
 using static Skein.Cli.Tests.InProcess;
 
@@ -29,8 +30,8 @@ public sealed class SummaryTests : IDisposable
         Assert.NotEmpty(notices);
         Assert.All(notices, notice => Assert.Single(lines, line => line.Contains(notice.Text, StringComparison.Ordinal)));
         Assert.DoesNotMatch(@"single on|cross-fitted|\(s\)|train loss", string.Join('\n', lines));
-        Assert.Equal($"The model is in {Run}/model", lines[^2]);
-        await SucceedsAsync(await PastedText.SplitAsync(lines[^1]["Next: skein ".Length..]));
+        Assert.Contains($"The model is in {Run}/model", lines);
+        await SucceedsAsync((await ReadNextAsync(lines))[1..]);
         Assert.Equal(42, File.ReadLines(Path.Combine(Run, "predictions.csv")).Count());
     }
 
@@ -43,7 +44,7 @@ public sealed class SummaryTests : IDisposable
 
         string[] lines = await SucceedsAsync("train", data, "--target", "y", "--skip-bad-rows", "--max-steps", "1", "--run-dir", Run);
 
-        Assert.Equal(["Next:", "skein", "report", Run], await PastedText.SplitAsync(lines[^1]));
+        Assert.Equal(["skein", "report", Run], await ReadNextAsync(lines));
     }
 
     [Theory]
@@ -66,7 +67,8 @@ public sealed class SummaryTests : IDisposable
         MessageAssert.Names(
             $"beats the baseline…precision is {AverageRightShare(predicted):0.0000}…recall is {AverageRightShare(actual):0.0000}",
             string.Join('\n', lines));
-        IEnumerable<string> summary = lines.SkipWhile(static line => !line.StartsWith("Trained", StringComparison.Ordinal)).SkipLast(2);
+        IEnumerable<string> summary = lines.SkipWhile(static line => !line.StartsWith("Trained", StringComparison.Ordinal))
+            .TakeWhile(static line => !line.StartsWith("The model is in", StringComparison.Ordinal));
         Assert.InRange(summary.Max(static line => line.Length), 1, 80);
 
         double AverageRightShare(int column) =>
@@ -137,8 +139,8 @@ public sealed class SummaryTests : IDisposable
 
         string[] lines = SummaryText.WriteForCommand(run, new JobSpec { Workload = data }).Split('\n');
 
-        Assert.Equal($"The model is in {Path.Join("runs", "table-1", "model")}", lines[^2]);
-        Assert.StartsWith($"Next: skein predict {Path.Join("runs", "table-1")} ", lines[^1], StringComparison.Ordinal);
+        Assert.Contains($"The model is in {Path.Join("runs", "table-1", "model")}", lines);
+        Assert.Contains($"\nNext: skein predict {Path.Join("runs", "table-1")} ", string.Join('\n', lines), StringComparison.Ordinal);
     }
 
     [Fact]
@@ -186,6 +188,67 @@ public sealed class SummaryTests : IDisposable
 
         Assert.Equal(first, File.ReadAllText(Assert.Single(Directory.GetFiles(folder, "report-*"))));
         Assert.NotEqual(first, File.ReadAllText(report));
+    }
+
+    [Theory]
+    [InlineData("")]
+    [InlineData("--strategy federated --clients 2 --rounds 1 --local-epochs 1 --noise-multiplier 1 --delta 0.001")]
+    [Trait("Platform", "Unix")]
+    [Trait("Tier", "Full")]
+    public async Task A_named_workload_ends_with_the_same_table_and_a_next_step(string options)
+    {
+        string[] arguments = options is "" ? ["--max-steps", "2"] : options.Split(' ');
+
+        string[] lines = await SucceedsAsync(["train", "digits", "--run-dir", Run, .. arguments]);
+
+        using var stored = JsonDocument.Parse(File.ReadAllText(Path.Combine(Run, "summary.json")));
+        double accuracy = stored.RootElement.GetProperty("test_accuracy").GetDouble();
+        string text = string.Join('\n', lines);
+        Assert.Matches($@"\nTrained a model \(mlp\)(.|\n)*\nheld-out data +model.*\naccuracy +{accuracy:0.0000}\n", text);
+        await SucceedsAsync([.. (await ReadNextAsync(lines))[1..], "--output", Path.Combine(folder, "report.html")]);
+    }
+
+    [Theory]
+    [InlineData(false, "32 training and 8 held-out rows", "8 held-out rows")]
+    [InlineData(true, "36 training and 4 validation rows; …b.csv: 30 test rows", "30 test rows")]
+    public async Task The_scored_rows_have_one_name_from_the_first_line_to_the_table(bool hasTestData, string sides, string title)
+    {
+        string[] test = hasTestData ? ["--test-data", WriteTable("b.csv", 2, rows: 30)] : [];
+
+        string[] lines = await SucceedsAsync(
+            ["train", WriteTable("a.csv", 2, rows: 40), "--target", "y", "--max-steps", "1", "--run-dir", Run, .. test]);
+
+        MessageAssert.Names(sides, lines[0]);
+        Assert.Contains(lines, line => line.StartsWith($"{title}  ", StringComparison.Ordinal));
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task Trees_that_run_out_of_splits_do_not_blame_validation()
+    {
+        string[] lines = await SucceedsAsync(
+            "train", Repository.PathOf("data/penguins.csv"), "--target", "species", "--model", "trees", "--run-dir", Run);
+
+        MessageAssert.Names("of 100 rounds…no split", TrainSummary.Read(Run)!.EarlyStop!);
+        Assert.DoesNotContain(lines, static line => line.Contains("validation", StringComparison.Ordinal));
+    }
+
+    [Fact]
+    [Trait("Platform", "Unix")]
+    public async Task A_long_command_is_broken_into_lines_that_a_shell_joins_again()
+    {
+        string[] words = ["skein", "it's a file.csv", .. Enumerable.Range(0, 12).SelectMany(static i => (string[])["--option", $"a b{i}"])];
+
+        string[] lines = [.. TerminalText.WrapCommand("Next: ", words)];
+
+        Assert.All(lines, static line => Assert.InRange(line.Length, 1, 100));
+        Assert.Equal(words, await ReadNextAsync(lines));
+    }
+
+    private static async Task<string[]> ReadNextAsync(string[] lines)
+    {
+        string pasted = string.Join('\n', lines.SkipWhile(static line => !line.StartsWith("Next: ", StringComparison.Ordinal)));
+        return await PastedText.SplitAsync(pasted["Next: ".Length..]);
     }
 
     // Neighboring classes overlap, so that the model makes errors.

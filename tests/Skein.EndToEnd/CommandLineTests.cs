@@ -83,5 +83,7 @@ public sealed class CommandLineTests
         Assert.All(["mpi", "gpu", "redis"], name => Assert.Contains(checks[name], (string[])["ok", "absent"]));
         var patches = json.RootElement.GetProperty("patches").EnumerateArray().Select(patch => patch.GetProperty("name").GetString());
         Assert.Equal(Cli.Doctor.Patch.All.Select(patch => patch.Name), patches);
+        Assert.StartsWith("This machine is ready", errors[^1], StringComparison.Ordinal);
+        Assert.DoesNotContain(errors, static line => line.Contains("handle-lifetimes", StringComparison.Ordinal));
     }
 }

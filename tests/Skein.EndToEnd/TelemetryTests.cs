@@ -157,7 +157,7 @@ public sealed class TelemetryTests(TrainingRuns runs) : IDisposable
             "tmux", [("LANG", "C.UTF-8"), ("CI", null)], "-S", socket, "-f", "/dev/null", "new", "-d", "-x", "160", "-y", "50", command,
             ";", "wait-for", "done", ";", "capture-pane", "-p", ";", "kill-server");
         await terminal.ExitAsync();
-        Assert.Contains($"results in {run}", terminal.Output);
+        Assert.Contains($"The model is in {run}/model", terminal.Output);
         Assert.DoesNotContain(terminal.Output, static line => line.Contains("to go", StringComparison.Ordinal));
     }
 

@@ -105,7 +105,6 @@ internal static class SubmitCommand
     private static ClusterJob ReadJob(ParseResult parsed)
     {
         string[] program = parsed.GetRequiredValue(Program);
-        if (program[0].StartsWith('-')) throw new UsageException($"unknown option '{program[0]}'; see skein submit --help");
         var job = new ClusterJob
         {
             Program = program[0],

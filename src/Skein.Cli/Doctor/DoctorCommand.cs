@@ -1,6 +1,7 @@
 using System.CommandLine;
 using System.Text.Encodings.Web;
 using System.Text.Json;
+using Skein.Cli.Help;
 using Skein.Cli.LibTorch;
 using Skein.Training.LibTorch;
 
@@ -44,8 +45,11 @@ internal static class DoctorCommand
         }
 
         Finding[] patches = NativeLibTorch.Status.Problem is null ? [.. Patch.All.Select(static patch => patch.Check())] : [];
-        if (patches.Length > 0) output.WriteLine("\nPatches of dependencies (docs/reference/security.md):");
-        foreach (var patch in patches) Print(output, patch);
+        bool isVerbose = parsed.GetValue(CommonOptions.Verbose);
+        Finding[] shown = Array.FindAll(patches, patch => isVerbose || patch.Status != FindingStatus.Ok);
+        if (shown.Length > 0) output.WriteLine("\nPatches of dependencies (docs/reference/security.md):");
+        foreach (var patch in shown) Print(output, patch);
+        output.WriteLine($"\n{Judge([.. findings, .. patches])}");
 
         var ok = findings.TrueForAll(finding => finding.Status != FindingStatus.Failed);
         if (json)
@@ -57,11 +61,25 @@ internal static class DoctorCommand
         return ok ? 0 : ExitCodes.Failed;
     }
 
+    /// <summary>Returns the verdict, which names every check that has not passed.</summary>
+    internal static string Judge(IEnumerable<Finding> findings)
+    {
+        ILookup<FindingStatus, string> names = findings.ToLookup(static finding => finding.Status, static finding => finding.Name);
+        string failed = string.Join(", ", names[FindingStatus.Failed]);
+        string absent = string.Join(", ", names[FindingStatus.Absent]);
+        if (failed.Length > 0) return $"This machine is not ready. Follow the advice above for: {failed}.";
+        return "This machine is ready to train." + (absent.Length > 0 ? $" Only some jobs need the absent parts: {absent}." : "");
+    }
+
     private static void Print(TextWriter output, Finding finding)
     {
-        string detail = finding.Detail.Replace("\n", $"\n{"",-35} ", StringComparison.Ordinal);
-        output.WriteLine($"{Label(finding.Status),-18} {finding.Name,-16} {detail}");
-        if (finding.Remedy is not null) output.WriteLine($"{"",-35} -> {finding.Remedy}");
+        string head = $"{Label(finding.Status),-18} {finding.Name,-16} ";
+        string text = finding.Remedy is null ? finding.Detail : $"{finding.Detail}\n-> {finding.Remedy}";
+        foreach (string paragraph in text.Split('\n'))
+        {
+            foreach (string line in TerminalText.Wrap(head, paragraph, ShowHelp.ScreenWidth)) output.WriteLine(line);
+            head = new string(' ', head.Length);
+        }
     }
 
     private static object ToJson(Finding finding) =>

@@ -4,9 +4,6 @@ using Skein.Cli.Tune;
 
 namespace Skein.Cli.Help;
 
-/// <summary>A command line and its purpose.</summary>
-internal sealed record HelpExample(string Purpose, string Command);
-
 /// <summary>An argument, option or subcommand. <paramref name="Default"/> is null if it has no default to show.</summary>
 internal sealed record HelpEntry(string Syntax, string Description, string? Default)
 {
@@ -48,7 +45,7 @@ internal sealed record HelpPage(
             name,
             command.Description ?? "",
             $"{string.Join(' ', arguments.Select(UsageOf).Prepend(name))}{(commands.Length > 0 ? commandUsage : "")} [options]",
-            isTrain ? TrainHelp.Examples : [],
+            HelpExample.Find(name),
             [.. sections.Where(static section => section.Entries.Count > 0)]);
     }
 

@@ -7,7 +7,8 @@ namespace Skein.Cli.Help;
 /// <summary>The action of <c>--help</c>. It replaces that of System.CommandLine, which cannot group options or show examples.</summary>
 internal sealed class ShowHelp : SynchronousCommandLineAction
 {
-    private const int NarrowestText = 30;
+    /// <summary>The columns that text may fill. A pipe gets whole lines, which suit a search.</summary>
+    public static int ScreenWidth => Console.IsOutputRedirected || Console.WindowWidth <= 0 ? int.MaxValue : Console.WindowWidth - 1;
 
     // Help must work when the rest of the command line is incomplete.
     public override bool ClearsParseErrors => true;
@@ -19,15 +20,14 @@ internal sealed class ShowHelp : SynchronousCommandLineAction
         HelpPage page = HelpPage.Of(path);
         if (path is [RootCommand]) page = CommandGroups.Arrange(page);
         if (TrainHelp.IsFor(path[^1])) page = TrainHelp.Narrow(page, parseResult);
-        int width = Console.IsOutputRedirected || Console.WindowWidth <= 0 ? int.MaxValue : Console.WindowWidth - 1;
-        foreach (string line in Lines(page, width)) parseResult.InvocationConfiguration.Output.WriteLine(line);
+        foreach (string line in Lines(page, ScreenWidth)) parseResult.InvocationConfiguration.Output.WriteLine(line);
         return 0;
     }
 
     /// <summary>Lays a page out in two columns, and wraps descriptions at <paramref name="width"/> characters.</summary>
     internal static IEnumerable<string> Lines(HelpPage page, int width)
     {
-        List<string> lines = [.. Wrap("", page.Description, width), "", "Usage:", $"  {page.Usage}"];
+        List<string> lines = [.. TerminalText.Wrap("", page.Description, width), "", "Usage:", $"  {page.Usage}"];
         if (page.Examples.Count > 0) lines.AddRange("", "Examples:");
         foreach (HelpExample example in page.Examples) lines.AddRange($"  # {example.Purpose}", $"  {example.Command}");
         foreach (HelpSection section in page.Sections)
@@ -37,22 +37,10 @@ internal sealed class ShowHelp : SynchronousCommandLineAction
             foreach (HelpEntry entry in section.Entries)
             {
                 string text = entry.Default is null ? entry.Description : $"{entry.Description} [default: {entry.Default}]";
-                lines.AddRange(Wrap($"  {entry.Syntax.PadRight(column)}  ", text, width));
+                lines.AddRange(TerminalText.Wrap($"  {entry.Syntax.PadRight(column)}  ", text, width));
             }
         }
 
         return lines;
-    }
-
-    private static IEnumerable<string> Wrap(string head, string text, int width)
-    {
-        int room = Math.Max(NarrowestText, width - head.Length);
-        while (text.Length > room && text.LastIndexOf(' ', room) is > 0 and var space)
-        {
-            yield return head + text[..space];
-            (head, text) = (new string(' ', head.Length), text[(space + 1)..]);
-        }
-
-        yield return head + text;
     }
 }

@@ -1,5 +1,6 @@
 using System.CommandLine;
 using Skein.Cli.Train;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Cli.Help;
 
@@ -13,6 +14,12 @@ internal static class TrainHelp
     private static readonly string[] FirstOptions =
         ["--target", "--task", "--model", "--ignore", "--test-data", "--group-column", "--time-column", "--workers", "--run-dir", "--json"];
 
+    private static readonly HelpGroup[] Operations =
+    [
+        HelpGroup.TableFormat, HelpGroup.Tuning, HelpGroup.JobFiles, HelpGroup.Checkpoints, HelpGroup.Communication, HelpGroup.Elastic,
+        HelpGroup.Monitoring, HelpGroup.Faults, HelpGroup.Output,
+    ];
+
     private static readonly HelpSection MoreHelp = new("More options",
     [
         new("--task <TASK> --help", "Those of a task, such as forecast", null),
@@ -23,12 +30,6 @@ internal static class TrainHelp
     public static Option<bool> All { get; } =
         new("--help-all") { Description = "Show every option", Arity = ArgumentArity.Zero, Action = new ShowHelp() };
 
-    public static IReadOnlyList<HelpExample> Examples { get; } =
-    [
-        new("Learn to predict a column of a file", "skein train customers.csv --target churned"),
-        new("Train boosted trees on two processes", "skein train flats.parquet --target rent --model trees --workers 2"),
-    ];
-
     public static bool IsFor(Command command) => command.Name == "train" && command.Options.Contains(TrainSyntax.Strategy);
 
     /// <summary>Narrows the page of all options to those that a command line asks for.</summary>
@@ -38,21 +39,25 @@ internal static class TrainHelp
         if (parsed.IsWritten(All)) return whole;
         string? task = ReadValue(parsed, "--task");
         string? strategy = ReadValue(parsed, "--strategy");
-        if (task is null && strategy is null) return Shorten(whole);
+        if (task is null && strategy is null)
+        {
+            return whole with { Sections = [whole.Sections[0], SelectMain(whole, FirstOptions), MoreHelp] };
+        }
 
-        IEnumerable<HelpSection> sections =
-            whole.Sections.Select(section => section with { Entries = [.. section.Entries.Where(Applies)] });
-        return whole with
+        // A job without --strategy is refused the options of all but the default ones.
+        string[] strategies = strategy is null ? [SingleTraining.Kind.Name, DataParallelTraining.Ddp] : [strategy];
+        HelpPage page = Filter(whole, Applies) with
         {
             Description = "Options for" + (task is null ? "" : $" --task {task}") + (strategy is null ? "" : $" --strategy {strategy}"),
-            Examples = [],
-            Sections = [.. sections.Where(static section => section.Entries.Count > 0)],
         };
+        if (task is null) return page;
+        page = PutMainFirst(page, task) with { Examples = HelpExample.Find($"--task {task}") };
+        return strategy is null ? AbridgeOperations(page) : page;
 
         bool Applies(HelpEntry entry)
         {
             if (JobOption.Find(entry.Name) is not { } option) return true;
-            return (strategy is null || option.AppliesTo(strategy)) && (task is null || DataChoice.Accepts(task, option));
+            return strategies.Any(option.AppliesTo) && (task is null || DataChoice.Accepts(task, option));
         }
     }
 
@@ -64,12 +69,39 @@ internal static class TrainHelp
         orderby section.Key is null, section.Key
         select (section.Key is { } known ? SectionAttribute.Of(known).Title : Ungrouped, section.ToArray());
 
-    private static HelpPage Shorten(HelpPage whole)
+    private static HelpPage Filter(HelpPage page, Func<HelpEntry, bool> keeps)
     {
-        HelpSection arguments = whole.Sections[0];
-        HelpEntry[] entries = [.. whole.Sections.SelectMany(static section => section.Entries)];
-        HelpEntry[] first = [.. FirstOptions.Select(name => entries.Single(entry => entry.Name == name))];
-        return whole with { Sections = [arguments, new("Main options", first), MoreHelp] };
+        IEnumerable<HelpSection> sections = page.Sections.Select(section => section with { Entries = [.. section.Entries.Where(keeps)] });
+        return page with { Sections = [.. sections.Where(static section => section.Entries.Count > 0)] };
+    }
+
+    private static HelpSection SelectMain(HelpPage page, IEnumerable<string> names)
+    {
+        ILookup<string, HelpEntry> entries = page.Sections.SelectMany(static section => section.Entries).ToLookup(static one => one.Name);
+        return new("Main options", [.. names.SelectMany(name => entries[name])]);
+    }
+
+    /// <summary>Starts a task's page with the options of the first screen, and with those that no other task has.</summary>
+    private static HelpPage PutMainFirst(HelpPage page, string task)
+    {
+        IEnumerable<string> exclusive =
+            from option in JobOption.All
+            where TaskRegistry.Goals.All(other => other == task || !DataChoice.Accepts(other, option))
+            select option.Name;
+        HelpSection main = SelectMain(page, FirstOptions.Union(exclusive));
+        IReadOnlyList<HelpSection> others = Filter(page, entry => !main.Entries.Contains(entry)).Sections;
+        return page with { Sections = [others[0], main, .. others.Skip(1)] };
+    }
+
+    /// <summary>Lists only the names of the options that say how a job runs, rather than what it learns.</summary>
+    private static HelpPage AbridgeOperations(HelpPage page)
+    {
+        string[] titles = [.. Operations.Select(static group => SectionAttribute.Of(group).Title)];
+        ILookup<bool, HelpSection> isAbridged = page.Sections.ToLookup(section => titles.Contains(section.Title));
+        IEnumerable<HelpEntry> lists =
+            from section in isAbridged[true]
+            select new HelpEntry(section.Title, string.Join(' ', section.Entries.Select(static entry => entry.Name)), null);
+        return page with { Sections = [.. isAbridged[false], new("Also accepted, and described by --help-all", [.. lists]), MoreHelp] };
     }
 
     // GetValue would throw for an option that lacks its value.

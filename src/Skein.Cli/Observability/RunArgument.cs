@@ -32,7 +32,7 @@ internal static class RunArgument
         if (Directory.Exists(directory)) return directory;
         // Where a command takes several folders, an option that there is not passes for one.
         throw new UsageException(directory.StartsWith('-')
-            ? $"unknown command or option '{directory}'; see {CommandLine.SuggestHelp(parsed)}"
+            ? $"{CommandLine.DescribeUnknown(parsed, directory)}; see {CommandLine.SuggestHelp(parsed)}"
             : $"the directory {directory} does not exist: pass a run directory, for example runs/digits-1");
     }
 

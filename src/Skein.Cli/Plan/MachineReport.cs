@@ -14,7 +14,7 @@ internal sealed record MachineReport(double BytesPerSecond, double LatencySecond
     public void WriteForPeople(TextWriter writer)
     {
         writer.WriteLine(
-            $"the whole command on machines like this one, at {8 * BytesPerSecond / 1e6:N0} Mbit/s and {1000 * LatencySeconds:0.###} ms "
+            $"the whole job on machines like this one, at {8 * BytesPerSecond / 1e6:N0} Mbit/s and {1000 * LatencySeconds:0.###} ms "
             + "(--bandwidth, --latency):");
         writer.WriteLine("machines  fit workers   seconds  speed-up");
         foreach (MachinePlan plan in Plans)

@@ -25,7 +25,7 @@ internal static class PlanCommand
         if (!planner.HasStrategies)
         {
             PlanReport only = new(spec.Workload!, spec.Model!, spec.Workers!.Value, options.MemoryBytes, null, [], null, null, machines);
-            Write(only with { Command = PlanReport.FormatCommand(planner.Planned, options) }, runner);
+            Write(only with { Command = PlanReport.FormatCommand(planner.Planned, options) }, planner.Planned, options);
             return 0;
         }
 
@@ -44,7 +44,8 @@ internal static class PlanCommand
                 : null,
             check, machines);
         report = report with { TrainingPlan = await planner.CompleteTrainingPlanAsync(), Hosts = options.Hosts };
-        Write(report with { Auto = plans.Auto, Steps = planner.Steps, Command = fits ? report.Plans[0].Command : null }, runner);
+        report = report with { Auto = plans.Auto, Steps = planner.Steps, Command = fits ? report.Plans[0].Command : null };
+        Write(report, fits ? PlanReport.ApplyPlan(best, options) : null, options);
         if (fits) return 0;
 
         string shortage = $"nothing fits into {Quantity.FormatBytes(options.MemoryBytes)} per worker: the smallest plan, {best.Plan}, "
@@ -74,16 +75,17 @@ internal static class PlanCommand
         }
     }
 
-    private static void Write(PlanReport report, JobRunner runner)
+    private static void Write(PlanReport report, JobSpec? best, PlanOptions options)
     {
-        if (runner.Json)
+        if (options.Runner.Json)
         {
             Console.WriteLine(JsonSerializer.Serialize(report, TrainSummary.Json));
             return;
         }
 
-        if (report.Plans.Count > 0) report.WriteForPeople(Console.Out, runner.Verbose);
-        else Console.WriteLine($"--model {report.Model} has only one way to use several workers\nbest: {report.Command}");
+        IEnumerable<string> command = best is null ? [] : PlanReport.DescribeBest(best, options);
+        if (report.Plans.Count > 0) report.WriteForPeople(Console.Out, command, options.Runner.Verbose);
+        else Console.WriteLine(string.Join('\n', command.Prepend($"--model {report.Model} has only one way to use several workers")));
         report.Machines?.WriteForPeople(Console.Out);
     }
 }

@@ -12,6 +12,9 @@ namespace Skein.Cli.Plan;
 internal sealed record PlanOptions(
     JobPlanner Planner, long MemoryBytes, NetworkEmulation? Link, int? CheckSteps, JobRunner Runner, string[] WorkloadArguments)
 {
+    /// <summary>The job as the user wrote it.</summary>
+    public JobSpec Given { get; init; } = new();
+
     /// <summary>Whether the user has set the memory limit.</summary>
     public bool HasGivenMemory { get; init; }
 

@@ -1,6 +1,5 @@
 using Skein.Core.Units;
 using Skein.Training.Planning;
-using Spectre.Console;
 
 namespace Skein.Cli.Plan;
 
@@ -20,6 +19,12 @@ internal sealed record PlanReport(
     // A person reads the first few.
     private const int ShownPlans = 12;
 
+    private static readonly string[][] Headers =
+    [
+        ["", "", "", "micro-", "", "", "", "MB sent", "seconds"],
+        ["mesh", "zero", "schedule", "batches", "optimizer", "memory", "bubble", "a step", "a step"],
+    ];
+
     public TrainingPlan? TrainingPlan { get; init; }
 
     /// <inheritdoc cref="PlanOptions.Hosts"/>
@@ -38,55 +43,53 @@ internal sealed record PlanReport(
         prediction.Plan.Schedule is null ? null : prediction.Plan.MicroBatches,
         (long)prediction.MemoryBytes, prediction.MemoryBytes <= options.MemoryBytes,
         prediction.BubbleFraction, (long)prediction.BytesPerStep,
-        prediction.StepSeconds, prediction.SamplesPerSecond, CommandOf(prediction, options), options.Planner.PredictSeconds(prediction),
-        prediction.Plan.MicroBatches, options.Planner.Recipes.Find(prediction.Plan).Plan.Optimizer);
+        prediction.StepSeconds, prediction.SamplesPerSecond, FormatCommand(ApplyPlan(prediction, options), options),
+        options.Planner.PredictSeconds(prediction), prediction.Plan.MicroBatches,
+        options.Planner.Recipes.Find(prediction.Plan).Plan.Optimizer);
 
-    public void WriteForPeople(TextWriter writer, bool all)
+    /// <summary>Writes the ranking, with the lines of the best plan's command.</summary>
+    public void WriteForPeople(TextWriter writer, IEnumerable<string> best, bool all)
     {
-        IAnsiConsole console = AnsiConsole.Create(new AnsiConsoleSettings { Out = new AnsiConsoleOutput(writer) });
-        // Lines of a table that are cut in pipes would help nobody.
-        console.Profile.Width = Math.Max(console.Profile.Width, 160);
-        var table = new Table { Border = TableBorder.Simple };
-        string[] headers =
-            ["mesh", "zero", "schedule", "micro-batches", "optimizer", "memory", "fits", "bubble", "MB sent", "step, s", "samples/s"];
-        foreach (string header in headers) table.AddColumn(header);
-        foreach (PlanRow row in all ? Plans : Plans.Take(ShownPlans))
-        {
-            table.AddRow(
-                row.Mesh,
-                row.Zero is { } zero ? $"{zero}" : "",
-                row.Schedule ?? "",
-                $"{row.GradientAccumulation}",
-                row.Optimizer,
-                Quantity.FormatBytes(row.MemoryBytes),
-                row.Fits ? "yes" : "no",
-                row.Schedule is null ? "" : $"{row.BubbleFraction:P0}",
-                $"{row.BytesPerStep / 1e6:0.0}",
-                $"{row.StepSeconds:0.0000}",
-                $"{row.SamplesPerSecond:0.00}");
-        }
-
         string memory = Quantity.FormatBytes(MemoryBytes);
         string place = Hosts > 1 ? "separate hosts" : "this machine";
-        writer.WriteLine($"{Workload} {Model}, {Workers} workers on {place} with {memory} each; MB sent is per worker and step");
+        WriteWrapped($"{Workload} {Model}, {Workers} workers on {place} with {memory} each");
         foreach (string line in PlanText.Describe(TrainingPlan!)) writer.WriteLine(line);
-        console.Write(table);
+        writer.WriteLine();
+        PlanRow[] shown = [.. all ? Plans : Plans.Take(ShownPlans)];
+        foreach (string line in Printing.Columns([.. Headers, .. shown.Select(ListCells)])) writer.WriteLine(line);
+        writer.WriteLine($"memory and MB sent are per worker{(shown.All(static row => row.Fits) ? "" : "; * does not fit")}");
         if (!all && Plans.Count > ShownPlans) writer.WriteLine($"and {Plans.Count - ShownPlans} more; use --verbose to see all");
         foreach (ImpossibleRow row in Impossible ?? [])
         {
-            writer.WriteLine($"not {row.Mesh}{(row.Zero is { } zero ? $" zero {zero}" : "")}: {row.Reason}");
+            WriteWrapped($"not {row.Mesh}{(row.Zero is { } zero ? $" zero {zero}" : "")}: {row.Reason}");
         }
 
-        if (Plans[0].Fits) writer.WriteLine($"best: {Plans[0].Command}");
+        writer.WriteLine();
+        foreach (string line in best) writer.WriteLine(line);
         if (Plans[0] is { Fits: true, Seconds: { } seconds }) writer.WriteLine($"time: about {FormatTime(seconds)} for {Steps:N0} steps");
-        if (Auto is not null) writer.WriteLine($"ddp is bound by this network: {Auto}");
+        if (Auto is not null) WriteWrapped($"ddp is bound by this network: {Auto}");
         if (Check is not { } check) return;
         double steps = check.PredictedStepSeconds / check.StepSeconds, bytes = (double)check.PredictedMemoryBytes / check.MemoryBytes;
         (string predicted, string measured) = (Quantity.FormatBytes(check.PredictedMemoryBytes), Quantity.FormatBytes(check.MemoryBytes));
         writer.WriteLine(
             $"step: predicted {check.PredictedStepSeconds:0.0000} s, measured {check.StepSeconds:0.0000} s ({steps:0.00} times)");
         writer.WriteLine($"memory: predicted {predicted}, measured {measured} ({bytes:0.00} times)");
+
+        void WriteWrapped(string text) => writer.WriteLine(string.Join(writer.NewLine, TerminalText.Wrap("", text)));
     }
+
+    private static string[] ListCells(PlanRow row) =>
+    [
+        row.Mesh,
+        $"{row.Zero}",
+        row.Schedule ?? "",
+        $"{row.GradientAccumulation}",
+        row.Optimizer,
+        Quantity.FormatBytes(row.MemoryBytes) + (row.Fits ? "" : "*"),
+        row.Schedule is null ? "" : $"{row.BubbleFraction:P0}",
+        $"{row.BytesPerStep / 1e6:0.0}",
+        $"{row.StepSeconds:0.0000}",
+    ];
 
     private static string FormatTime(double seconds) => seconds switch
     {
@@ -96,23 +99,36 @@ internal sealed record PlanReport(
         _ => $"{seconds:N0} s",
     };
 
-    /// <summary>Returns the shell command that trains with a plan.</summary>
-    private static string CommandOf(PlanPrediction prediction, PlanOptions options)
+    /// <summary>Returns the job that trains with a plan.</summary>
+    public static JobSpec ApplyPlan(PlanPrediction prediction, PlanOptions options)
     {
         JobSpec spec = options.Planner.Apply(prediction.Plan);
-        string command = FormatCommand(spec, options);
-        return PlanSyntax.FindUntimedOption(spec) is null ? $"{command} --planned-step {prediction.StepSeconds:0.######}" : command;
+        return PlanSyntax.FindUntimedOption(spec) is null ? spec with { PlannedStep = Math.Round(prediction.StepSeconds, 6) } : spec;
     }
 
-    /// <summary>Returns the shell command that trains a job.</summary>
-    public static string FormatCommand(JobSpec spec, PlanOptions options)
+    /// <summary>Returns the shell command that trains a job, with every default that the plan has resolved.</summary>
+    public static string FormatCommand(JobSpec spec, PlanOptions options) =>
+        string.Join(' ', ListWords(spec, options).Select(ShellWord.Quote));
+
+    /// <summary>Returns the lines of that command for people, without the defaults that <c>skein train</c> resolves alike.</summary>
+    public static IEnumerable<string> DescribeBest(JobSpec spec, PlanOptions options)
+    {
+        // The defaults for a corpus follow from a sample here, and from all of it in training.
+        bool isOfSample = options.Planner.Steps is not null;
+        if (!isOfSample) spec = spec with { Model = options.Given.Model, Resolved = options.Given.Resolved };
+        return TerminalText.WrapCommand("best: ", ListWords(spec, options));
+    }
+
+    private static string[] ListWords(JobSpec spec, PlanOptions options)
     {
         // The job first, then the plan.
         string[] last =
-            ["--workers", "--strategy", "--mesh", "--zero", "--schedule", "--micro-batches", "--gradient-accumulation", "--resolved"];
+        [
+            "--workers", "--strategy", "--mesh", "--zero", "--schedule", "--micro-batches", "--gradient-accumulation", "--resolved",
+            "--planned-step",
+        ];
         IEnumerable<string> flags = JobOption.All.OrderBy(option => Array.IndexOf(last, option.Name))
             .SelectMany(option => option.ToArguments(spec with { Workload = null }));
-        string[] words = ["skein", "train", spec.Workload!, .. options.WorkloadArguments, .. flags];
-        return string.Join(' ', words.Select(ShellWord.Quote));
+        return ["skein", "train", spec.Workload!, .. options.WorkloadArguments, .. flags];
     }
 }

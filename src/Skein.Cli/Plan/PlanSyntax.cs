@@ -79,6 +79,7 @@ internal static class PlanSyntax
         int? steps = parsed.GetResult(Check) is null ? null : ReadSteps(parsed.GetValue(Check) ?? DefaultCheckSteps);
         return new PlanOptions(planner, memoryBytes, link, steps, TrainCommand.CreateRunner(parsed), [.. WorkloadOption.Arguments(parsed)])
         {
+            Given = spec,
             HasGivenMemory = parsed.GetResult(Memory) is not null,
             Hosts = hosts,
         };

@@ -14,15 +14,16 @@ internal static class NextSteps
     // Without them, skein predict may fail to read the training data.
     private static readonly string[] ReadingOptions = ["--s3-endpoint", .. TableOptions.Flags];
 
-    /// <param name="run">A run that has saved a model.</param>
+    /// <param name="run">A finished run.</param>
     /// <param name="job">The job as the user wrote it; null if this process has none of its data.</param>
     public static string[] Describe(TrainSummary run, JobSpec? job)
     {
         string directory = NameDirectory(run.RunDirectory, job);
         string model = IsLocal(directory) ? Path.Combine(directory, ModelFolder.Name) : run.ModelDirectory!;
+        string location = run.ModelDirectory is null ? $"The results are in {directory}" : $"The model is in {model}";
         string program = Environment.GetEnvironmentVariable(ProgramVariable) ?? "skein";
         IEnumerable<string> words = SuggestArguments(run, job, directory).Prepend(program).Select(LocalPath.HidePasswords);
-        return [$"The model is in {model}", $"Next: {string.Join(' ', words.Select(ShellWord.Quote))}"];
+        return [location, .. TerminalText.WrapCommand("Next: ", words)];
     }
 
     /// <summary>Returns the run directory as the user typed it, or a default one relative to the working directory.</summary>
@@ -35,6 +36,7 @@ internal static class NextSteps
 
     private static string[] SuggestArguments(TrainSummary run, JobSpec? job, string directory)
     {
+        if (run.ModelDirectory is null) return ["report", directory];
         if (run.Perplexity is not null) return ["generate", directory, "--prompt", "Hello"];
         // skein predict cannot skip rows, so it may refuse such data.
         if (job is null || job.SkipBadRows || !DataChoice.NamesData(job)) return ["report", directory];

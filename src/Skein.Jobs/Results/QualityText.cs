@@ -3,7 +3,7 @@ using Skein.Data.Prediction;
 
 namespace Skein.Jobs;
 
-/// <summary>Writes the part of a summary that says how good a model of the user's own data is.</summary>
+/// <summary>Writes the part of a summary that says how good a model is.</summary>
 internal static class QualityText
 {
     /// <summary>Returns whether a run has metrics in the terms of its data, rather than only a loss.</summary>
@@ -15,7 +15,7 @@ internal static class QualityText
         CandidateSummary.Format(run.Candidates),
         "",
         MetricTable.Format(
-            $"{run.TestRows:N0} held-out {run.TestUnit ?? "rows"}", OmitLoss(run.TestMetrics!), run.BaselineMetrics, run.TestIntervals,
+            NameScoredRows(run), OmitLoss(run.TestMetrics!), run.BaselineMetrics, run.TestIntervals,
             run.BaselineLoss is null ? run.InitialMetrics : null, run.Baseline),
         run.Validation?.ForPeople(),
         DescribeSavedStep(run),
@@ -28,11 +28,48 @@ internal static class QualityText
         DescribeThreshold(run),
     ];
 
+    /// <summary>Returns the same table for a run that is not <see cref="IsMeasured"/>, such as a named workload's.</summary>
+    public static string[] DescribeBriefly(TrainSummary run)
+    {
+        OrderedDictionary<string, double> metrics = ListScores(run);
+        foreach ((string name, double value) in run.WorkloadMetrics?.ToArray() ?? []) metrics[name] = value;
+        if (run.RecallAt10 is { } recall) metrics["recall_at_10"] = recall;
+        (string metric, double? naive, string baselineName) = run.BaselineRmseGlobalMean is null
+            ? ("loss", run.GuessingLoss, "guessing by frequency")
+            : ("rmse", run.BaselineRmseGlobalMean, $"the mean rating; biases alone reach {run.BaselineRmseBiases:0.0000}");
+        Dictionary<string, double>? baseline = naive is null ? null : new() { [metric] = naive.Value };
+        string title = run.TestData == "devices" ? "the devices' test data" : "held-out data";
+        return Frame(metrics, MetricTable.Format(title, metrics, baseline, run.TestIntervals, run.InitialMetrics, baselineName));
+    }
+
+    /// <summary>Returns the table with only the scores that a private federation's epsilon covers.</summary>
+    public static string[] DescribePrivately(TrainSummary run)
+    {
+        OrderedDictionary<string, double> metrics = ListScores(run);
+        return Frame(metrics, MetricTable.Format("held-out data", metrics, baseline: null, run.TestIntervals));
+    }
+
     /// <summary>Leaves out the loss, which is in the model's internal units, unless it is the only metric or a language model's.</summary>
     public static IReadOnlyDictionary<string, double> OmitLoss(IReadOnlyDictionary<string, double> metrics) =>
         metrics.Count == 1 || metrics.ContainsKey("perplexity")
             ? metrics
             : new OrderedDictionary<string, double>(metrics.Where(static metric => metric.Key != "loss"));
+
+    // A private run prints all of these.
+    private static OrderedDictionary<string, double> ListScores(TrainSummary run)
+    {
+        OrderedDictionary<string, double> metrics = new(run.TestMetrics?.ToArray() ?? []);
+        if (run.TestAccuracy is { } accuracy) metrics.TryAdd("accuracy", accuracy);
+        if (run.TestRmse is { } rmse) metrics.TryAdd("rmse", rmse);
+        if (!double.IsNaN(run.TestLoss)) metrics.TryAdd("loss", run.TestLoss);
+        return metrics;
+    }
+
+    private static string[] Frame(OrderedDictionary<string, double> metrics, string table) =>
+        metrics.Count == 0 ? ["The model was not scored."] : ["", table, ""];
+
+    private static string NameScoredRows(TrainSummary run) =>
+        $"{run.TestRows:N0} {(run.Validation?.Kind == "file" ? "test" : "held-out")} {run.TestUnit ?? "rows"}";
 
     private static string? DescribeSavedStep(TrainSummary run) => run.BestStep switch
     {

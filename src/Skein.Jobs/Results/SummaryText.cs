@@ -1,4 +1,3 @@
-using System.Text;
 using Skein.Data.Prediction;
 using Skein.Workloads;
 
@@ -12,7 +11,7 @@ internal static class SummaryText
     /// <summary>Returns the summary with its columns and notices, for a reader who has not seen the job's output.</summary>
     public static string WriteWhole(TrainSummary run) => Join(
     [
-        .. DescribeResults(run, QualityText.IsMeasured(run)),
+        .. DescribeResults(run),
         ListColumns("used", run.UsedColumns),
         ListColumns("left out", run.LeftOutColumns),
         .. ListNotes(run),
@@ -25,36 +24,31 @@ internal static class SummaryText
     /// <param name="job">The job as the user wrote it; null if this process has none of its data.</param>
     public static string WriteForCommand(TrainSummary run, JobSpec? job)
     {
-        bool hasOwnData = QualityText.IsMeasured(run) || (job is not null && DataChoice.NamesData(job));
-        bool hasNextSteps = hasOwnData && run is { ModelDirectory: not null, PausedAt: null };
         int warnings = run.Warnings?.Count ?? 0;
         return Join(
         [
-            .. DescribeResults(run, hasOwnData).Select(text => QualityText.IsMeasured(run) ? Wrap(text) : text),
+            .. DescribeResults(run).Select(Wrap),
             warnings > 0 ? $"Before you rely on this model, read the {Plural.Inflect(warnings, "warning")} above." : null,
-            .. hasNextSteps ? NextSteps.Describe(run, job) : [$"results in {run.RunDirectory}"],
+            .. run.PausedAt is null ? NextSteps.Describe(run, job) : [$"results in {run.RunDirectory}"],
         ]);
     }
+
+    /// <summary>Returns the end of a private federation's output, which has only the figures that its epsilon covers.</summary>
+    public static string WritePrivate(TrainSummary run, JobSpec? job, string privacy) => Join(
+    [
+        Wrap(DescribeModel(run)),
+        .. QualityText.DescribePrivately(run),
+        run.DecisionThreshold is { } threshold ? $"threshold {threshold:G4}" : null,
+        Wrap($"{Plural.Count(run.Rounds ?? 0, "round")} of {run.Strategy}; {privacy}"),
+        .. NextSteps.Describe(run, job),
+    ]);
 
     // A line that does not apply is null.
     private static string Join(string?[] lines) => string.Join('\n', lines.OfType<string>());
 
     /// <summary>Breaks a long sentence between words. A table, which already has lines, stays as it is.</summary>
-    private static string? Wrap(string? text)
-    {
-        if (text is null || text.Contains('\n')) return text;
-        var wrapped = new StringBuilder();
-        int lineStart = 0;
-        foreach (string word in text.Split(' '))
-        {
-            int column = wrapped.Length - lineStart;
-            if (column > 0 && column + 1 + word.Length > MetricTable.LineWidth) lineStart = wrapped.Append('\n').Length;
-            else if (column > 0) wrapped.Append(' ');
-            wrapped.Append(word);
-        }
-
-        return wrapped.ToString();
-    }
+    private static string? Wrap(string? text) =>
+        text is null || text.Contains('\n') ? text : string.Join('\n', TerminalText.Wrap("", text, MetricTable.LineWidth));
 
     private static string? ListColumns(string heading, IReadOnlyDictionary<string, string>? columns)
     {
@@ -79,16 +73,10 @@ internal static class SummaryText
         return ofJob.Texts(NoticeLevel.Warning).Union(run.Warnings ?? []).Select(static warning => Notice.WarningPrefix + warning);
     }
 
-    private static string?[] DescribeResults(TrainSummary run, bool hasOwnData) =>
+    private static string?[] DescribeResults(TrainSummary run) =>
     [
-        hasOwnData ? DescribeModel(run) : DescribeThroughput(run),
-        // A learner's training loss, and the loss of a scaled target, are in units that mean nothing to the user.
-        run.StepUnit is not null || (QualityText.IsMeasured(run) && run.Perplexity is null) ? null
-            : $"train loss {run.TrainLoss:0.0000}, {TestLoss(run)}",
-        run.WorkloadMetrics is { } own ? $"test {string.Join(", ", own.Select(static m => $"{m.Key} {m.Value:G6}"))}"
-            : run.TestRmse is null ? null
-            : $"test RMSE {run.TestRmse:0.0000} (global-mean baseline {run.BaselineRmseGlobalMean:0.0000}, biases only "
-                + $"{run.BaselineRmseBiases:0.0000}), recall at 10 {run.RecallAt10:0.0000}",
+        DescribeModel(run),
+        QualityText.IsMeasured(run) ? null : DescribeThroughput(run),
         run.Perplexity is null ? null
             : $"perplexity {run.Perplexity:0.00} ({run.TestLoss / Math.Log(2):0.000} bits per token); {run.TokensPerSecond:0} tokens/s"
                 + (run.ModelFlopsUtilization is { } used ? $", {used:P0} model FLOPs utilization" : ""),
@@ -97,11 +85,8 @@ internal static class SummaryText
         run.Invocations is null ? null
             : $"{run.Invocations} invocations ({run.Retries} retries): {run.FunctionSeconds:0.0} function-seconds{Cost(run.FunctionCost)}; "
                 + $"on processes about {run.ProcessSeconds:0.0} process-seconds{Cost(run.ProcessCost)}",
-        .. QualityText.IsMeasured(run) ? QualityText.Describe(run) : [QualityText.DescribeUnseen(run)],
+        .. QualityText.IsMeasured(run) ? QualityText.Describe(run) : [.. QualityText.DescribeBriefly(run), QualityText.DescribeUnseen(run)],
         ComparedClients(run) ?? ScoredClients(run),
-        run.TestMetrics is null && run.InitialMetrics?.TryGetValue("loss", out double loss) == true
-            ? $"initial model: test loss {loss:0.0000}, perplexity {Math.Exp(loss):0.00}"
-            : null,
         DescribeValidation(run),
         run.PausedAt is null ? run.EarlyStop : $"paused after step {run.Steps}: continue with --resume",
     ];
@@ -116,10 +101,10 @@ internal static class SummaryText
 
     private static string DescribeThroughput(TrainSummary run)
     {
-        string name = run.Workload == run.Model ? run.Model : $"{run.Workload} {run.Model}";
-        string strategy = run.Strategy == "single" ? "" : $", {run.Strategy} on {Plural.Count(run.Workers, "worker")}";
-        string speed = run.StepUnit is null ? $", {run.SamplesPerSecond:0} samples/s" : "";
-        return $"{name}{strategy}{DescribeGpu(run)}: {run.Steps} {run.StepUnit ?? "steps"} in {run.WallSeconds:0.00} s{speed}";
+        string strategy = run.Strategy == "single" ? "" : $", {run.Strategy}";
+        // A learner's training loss is in units that mean nothing to the user.
+        string ofNetwork = run.StepUnit is null ? $", {run.SamplesPerSecond:N0} samples/s, training loss {run.TrainLoss:0.0000}" : "";
+        return $"{run.Workload}{strategy}: {run.Steps:N0} {run.StepUnit ?? "steps"}{ofNetwork}";
     }
 
     private static string DescribeGpu(TrainSummary run) => run switch
@@ -138,15 +123,11 @@ internal static class SummaryText
         return $"validation {string.Join(", ", metrics.Select(static metric => $"{metric.Key} {metric.Value:0.0000}"))}";
     }
 
-    private static string TestLoss(TrainSummary run) => run is { Rounds: not null, TestLoss: double.NaN }
-        ? "not tested"
-        : $"test loss {run.TestLoss:0.0000}{(run.TestAccuracy is { } right ? $", test accuracy {right:0.0000}" : "")}"
-            + (run.TestData == "devices" ? " on the devices' test data" : "");
-
     private static string?[] Federation(TrainSummary run) =>
     [
-        $"{run.Rounds} rounds with {run.ClientsPerRound} of {run.Clients} clients, {run.BytesUp / 1e6:0.0} MB up, "
-            + $"{run.BytesDown / 1e6:0.0} MB down" + (run.WorstDecileAccuracy is not { } worst ? ""
+        $"{Plural.Count(run.Rounds ?? 0, "round")} with {run.ClientsPerRound} of {run.Clients} clients, "
+            + $"{run.BytesUp / 1e6:0.0} MB up, {run.BytesDown / 1e6:0.0} MB down"
+            + (run.WorstDecileAccuracy is not { } worst ? ""
                 : $"; client accuracy {run.ClientAccuracies!.Average():0.0000} on average, {worst:0.0000} for the worst 10%"),
         run.BytesSavedByLora is not { } saved ? null
             : $"LoRA exchanged {run.TrainableParameters:N0} of {run.ParameterCount:N0} parameters, which saved {saved / 1e6:N1} MB",

@@ -132,18 +132,8 @@ public sealed class JobOption
 
     internal static string KeyOf(string name) => name.TrimStart('-').Replace('-', '_');
 
-    /// <summary>Returns the option whose key is most like a misspelt one; a key that contains it wins, as for "batch".</summary>
-    internal static JobOption Nearest(string name)
-    {
-        string key = KeyOf(name[..Math.Min(name.Length, 64)]).ToLowerInvariant();
-        return All.MinBy(option =>
-            key == string.Concat(option.Key.Split('_').Select(static word => word[0])) && key.Length > 1 ? 1
-            : Math.Min(
-                Distance(key, option.Key),
-                key.Length > 3 && (option.Key.Contains(key, StringComparison.Ordinal) || key.Contains(option.Key, StringComparison.Ordinal))
-                    ? 2.5
-                    : double.MaxValue))!;
-    }
+    /// <summary>Returns the option whose key is most like a misspelt one.</summary>
+    internal static JobOption Nearest(string name) => All.MinBy(option => Spelling.Compare(name, option.Key))!;
 
     /// <summary>Changes a specification in place, so it must be a fresh copy.</summary>
     internal void SetValue(JobSpec spec, object? value)
@@ -213,21 +203,5 @@ public sealed class JobOption
         json.WriteStartObject(Key);
         foreach (string[] pair in pairs) json.WriteString(pair[0], pair[1]);
         json.WriteEndObject();
-    }
-
-    // Levenshtein distance, one row at a time.
-    private static int Distance(string first, string second)
-    {
-        int[] row = [.. Enumerable.Range(0, second.Length + 1)];
-        foreach (char letter in first)
-        {
-            int diagonal = row[0]++;
-            for (int i = 1; i < row.Length; i++)
-            {
-                (diagonal, row[i]) = (row[i], Math.Min(Math.Min(row[i], row[i - 1]) + 1, diagonal + (letter == second[i - 1] ? 0 : 1)));
-            }
-        }
-
-        return row[^1];
     }
 }

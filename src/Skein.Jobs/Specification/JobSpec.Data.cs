@@ -18,7 +18,7 @@ public sealed partial record JobSpec
 
     /// <summary>Separate data for the final metrics.</summary>
     [JobOption(
-        HelpGroup.Data, "--test-data", "DATA", "Separate data for the final metrics [default: the validation rows]", For = Strategies.Train,
+        HelpGroup.Data, "--test-data", "DATA", "Separate data for the final metrics [default: held-out rows]", For = Strategies.Train,
         IsPath = true, FederatedHelp = "Separate data for the test metrics; required with differential privacy [default: held-out rows]")]
     public string? TestData { get; init; }
 

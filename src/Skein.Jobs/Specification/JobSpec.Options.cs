@@ -124,7 +124,7 @@ public sealed partial record JobSpec
     public long? Seed { get; init; }
 
     /// <summary>Evaluate test loss and accuracy every K steps.</summary>
-    [JobOption(HelpGroup.Training, "--evaluate-every", "K", "Evaluate test loss and accuracy every K steps", AtLeast = 1)]
+    [JobOption(HelpGroup.Training, "--evaluate-every", "K", "Score the held-out data every K steps", AtLeast = 1)]
     public int? EvaluateEvery { get; init; }
 
     /// <summary>Keep training when the loss is NaN or infinite, and let parameter servers apply such gradients.</summary>

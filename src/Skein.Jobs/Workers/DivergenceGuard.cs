@@ -59,7 +59,7 @@ internal sealed class DivergenceGuard(ProcessGroup? group, int rank, string rate
     public void Check(EvaluationReport evaluation, long steps)
     {
         if (double.IsFinite(evaluation.Loss)) return;
-        throw new DivergenceException($"the loss on the test data is {evaluation.Loss} after step {steps}; {Remedy}");
+        throw new DivergenceException($"the loss on the held-out data is {evaluation.Loss} after step {steps}; {Remedy}");
     }
 
     private string Remedy => RemedyFor(rateAdvice, allowsNonFinite: false)

@@ -34,12 +34,12 @@ internal static class FitPlans
     }
 
     /// <summary>Says why a fit has ended before its planned steps without being asked to; null if it has not.</summary>
-    public static string? ExplainEarlyStop(TrainingReport report, StepPlan? plan)
+    public static string? ExplainEarlyStop(TrainingReport report, StepPlan? plan, string cause)
     {
         if (plan is not { StopsEarly: true, HasKnownDuration: true } || report.End == FitEnd.Paused) return null;
         if (report.Steps >= plan.Steps) return null;
         string planned = Plural.Count(plan.Steps!.Value, plan.StepName);
-        return $"stopped after {report.Steps:N0} of {planned}, because validation no longer improved";
+        return $"stopped after {report.Steps:N0} of {planned}, because {cause}";
     }
 
     public static StepPlan Describe(ILearner learner, Worker worker)

@@ -76,6 +76,7 @@ internal sealed class LearnerFit(Worker worker, JoinedStrategy job, string? run)
         supervision.HoldFinishedFit();
         Options.Context.Phases.Enter(JobPhase.Score);
         learner.Finish();
+        StopCause = learner.StopCause;
         keptSteps = learner.IsFinished ? learner.KeptSteps : null;
         TeamBytes = formed.BytesSent;
         report = ended;

@@ -76,7 +76,7 @@ internal sealed record SavedModel(string? Folder, ModelDescription Description)
         if (!double.IsFinite(test.Loss ?? 0))
         {
             string remedy = data.Network is null ? "" : "; lower --learning-rate";
-            throw new DivergenceException($"test loss {test.Loss}{remedy}");
+            throw new DivergenceException($"held-out loss {test.Loss}{remedy}");
         }
 
         if (context.Description.PreprocessingKind == TablePreprocessor.Kind

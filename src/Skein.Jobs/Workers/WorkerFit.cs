@@ -55,6 +55,9 @@ internal abstract class WorkerFit : IWorkerFit
 
     public abstract EmergencyCheckpoint? Emergency { get; }
 
+    /// <inheritdoc cref="ILearner.StopCause"/>
+    protected string? StopCause { get; set; }
+
     public Worker Worker { get; }
 
     public JoinedStrategy Job { get; }
@@ -117,7 +120,7 @@ internal abstract class WorkerFit : IWorkerFit
         RankUsage[] usage = RankUsage.Gather(Job.Strategy, Report!, bytesSent);
         AdviseOnCommunication(usage);
         await ThrowIfCanceledAsync(cancellationToken);
-        string? earlyStop = FitPlans.ExplainEarlyStop(Report!, Recording.Plan);
+        string? earlyStop = FitPlans.ExplainEarlyStop(Report!, Recording.Plan, StopCause ?? "validation no longer improved");
         return directory is null ? null : new(this, checksum, usage, summary => addFigures(summary) with { EarlyStop = earlyStop });
     }
 

@@ -219,14 +219,15 @@ internal sealed class DetectionTask : LearningTask
 
     private static DataReport Report(PreparedDetection images)
     {
-        string test = images.Test.Length == 0 ? "" : $"; {images.Test.Length:N0} test images";
+        bool hasTest = images.Test.Length > 0;
+        string test = hasTest ? $"; {images.Test.Length:N0} test images" : "";
         var counts = images.Training.SelectMany(static image => image.Boxes).CountBy(static box => box.Label).ToDictionary();
         string[] classes = [.. images.Spec.Labels.Select(label => $"{label} {counts.GetValueOrDefault(label):N0}")];
         return new(
         [
-            $"{images.Name}: {images.Training.Length:N0} training and {images.Validation.Length:N0} validation images{test}",
+            $"{images.Name}: {DataReport.CountSides(images.Training.Length, images.Validation.Length, hasTest)} images{test}",
             $"  {"boxes",-11} {DataReport.Some(classes, DataReport.MostLabels)}",
-            $"  {"no boxes",-11} {CountEmpty(images.Training):N0} training and {CountEmpty(images.Validation):N0} validation images",
+            $"  {"no boxes",-11} {DataReport.CountSides(CountEmpty(images.Training), CountEmpty(images.Validation), hasTest)} images",
             $"  {"input",-11} {images.Spec.Input.Shape}",
         ], DataReport.NotesFirst(images.Notices));
 

@@ -286,7 +286,7 @@ internal sealed record PreparedSequences(
         private DataReport Describe(string format, Side training, Side? validation, Side test)
         {
             string validated = validation is null ? "" : $", {validation.Sequences:N0} validation";
-            string split = TestsOnTraining ? "" : $"training{validated} and {test.Sequences:N0} test ";
+            string split = TestsOnTraining ? "" : $"training{validated} and {test.Sequences:N0} held-out ";
             string learned = training.Learned == training.Tokens ? "all" : $"{training.Learned:N0} in the answers";
             return new(
             [

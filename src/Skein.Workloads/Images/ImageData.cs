@@ -107,7 +107,7 @@ internal sealed record ImageData(string Name, Target Target, ImagePreprocessing 
     public DataReport Describe()
     {
         string test = Test is null ? "" : $"; {Test.Count:N0} test images";
-        string splits = $"{Name}: {Training.Count:N0} training and {Validation.Count:N0} validation images{test}";
+        string splits = $"{Name}: {DataReport.CountSides(Training.Count, Validation.Count, hasTest: Test is not null)} images{test}";
         DataReport report = DataReport.OfImages(splits, Target, Preprocessing.Shape, Findings);
         return report.With(Mirroring.Check(Training.Augmentation, Target.Labels));
     }

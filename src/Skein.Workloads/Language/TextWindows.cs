@@ -155,7 +155,7 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
         CorpusSplit? validated = sides.Validation is null ? null : Cut(sides.Validation).PlaceAll(isLarge, options);
         CorpusSplit? unseenTest = unseen is null || sources.Test is null ? null : Cut(unseen).PlaceAll(isLarge, options);
         string[] lines = isLarge || !files.IsText || files.Files.Length > 1
-            ? [$"{files.Name}: {training.Count:N0} training and {test.Count:N0} test windows of {Context:N0} tokens"]
+            ? [$"{files.Name}: {training.Count:N0} training and {test.Count:N0} held-out windows of {Context:N0} tokens"]
             : [];
         return new(trained, tested, new(lines, notices))
         {

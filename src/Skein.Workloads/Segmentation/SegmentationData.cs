@@ -48,7 +48,7 @@ internal sealed class SegmentationData(PreparedSegmentation images, TaskOptions 
         string[] channels = Spec.Modalities.Count > 1 ? [$"  {"channels",-11} {Spec.Modalities}"] : [];
         string[] lines =
         [
-            $"{options.Data}: {training.Length:N0} training and {validation.Length:N0} validation {unit}{tested}",
+            $"{options.Data}: {DataReport.CountSides(training.Length, validation.Length, hasTest: test is not [])} {unit}{tested}",
             $"  {"classes",-11} {DataReport.Some(classes, DataReport.MostLabels)}",
             $"  {"input",-11} {slices}{Spec.Input.Shape}{spacing}{patches}",
             .. channels,

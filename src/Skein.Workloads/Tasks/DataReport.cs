@@ -52,9 +52,10 @@ internal sealed class DataReport(IEnumerable<string> lines, IEnumerable<Notice> 
     {
         Target target = table.Preprocessor.Target;
         string test = table.TestData is null ? "" : $"; {table.TestData.Name}: {table.TestRows:N0} test rows";
+        string sides = CountSides(table.Split.TrainingRows, table.Split.ValidationRows, hasTest: table.TestData is not null);
         string[] lines =
         [
-            $"{table.Table.Name}: {RowsOf(table.Split.TrainingRows, table.Split.ValidationRows)}{test}",
+            $"{table.Table.Name}: {sides} rows{test}",
             $"  {"target",-11} {target.Name} ({TaskOf(target)})",
             .. table.Profile.Columns.Where(column => column.Name != table.Columns[^1].Name).GroupBy(static column => column.Type)
                 .OrderBy(static type => type.Key)
@@ -73,7 +74,7 @@ internal sealed class DataReport(IEnumerable<string> lines, IEnumerable<Notice> 
             + $"--context allows up to {longest:N0}";
         string[] lines =
         [
-            $"{texts.Name}: {RowsOf(rows[0], rows[1])}{test}",
+            $"{texts.Name}: {CountSides(rows[0], rows[1], texts.HasTest)} rows{test}",
             $"  {"model",-11} {model}",
             $"  {"target",-11} {texts.Target.Name} ({TaskOf(texts.Target)})",
             $"  {"text",-11} {texts.Column} ({meanTokens:N0} tokens on average)",
@@ -81,6 +82,10 @@ internal sealed class DataReport(IEnumerable<string> lines, IEnumerable<Notice> 
         IEnumerable<Notice> notices = truncated > 0 ? [.. texts.Findings, new(NoticeCode.Truncated, cut)] : texts.Findings;
         return new(lines, NotesFirst(notices)) { Columns = texts.Usage };
     }
+
+    /// <summary>Counts the two sides of a split. Without test data the second gives the score, and is named as in the summary.</summary>
+    public static string CountSides(long training, long heldOut, bool hasTest) =>
+        heldOut == 0 ? $"{training:N0} training" : $"{training:N0} training and {heldOut:N0} {(hasTest ? "validation" : "held-out")}";
 
     private static Notice[] NoteImages(PreparedTable table)
     {
@@ -98,9 +103,6 @@ internal sealed class DataReport(IEnumerable<string> lines, IEnumerable<Notice> 
         while (count > 1 && Some(names, count).Length > NamesWidth) count--;
         return Some(names, count);
     }
-
-    private static string RowsOf(long training, long validation) =>
-        validation == 0 ? $"{training:N0} training rows" : $"{training:N0} training and {validation:N0} validation rows";
 
     private static string TaskOf(Target target) => target.IsClassification
         ? $"classification, {target.Labels.Count} classes: {Some([.. target.Labels.Zip(target.Shares, ShareOf)], MostLabels)}"

@@ -19,6 +19,9 @@ internal interface ILearner : IDisposable
     /// <summary>Whether the fit may end before its <see cref="PlannedSteps"/>.</summary>
     bool StopsEarly => false;
 
+    /// <summary>Why the fit has ended before them, as a clause; null unless something other than validation has ended it.</summary>
+    string? StopCause => null;
+
     /// <summary>Whether it usually ends long before them.</summary>
     bool IsOpenEnded => false;
 

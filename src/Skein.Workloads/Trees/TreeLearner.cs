@@ -77,6 +77,8 @@ internal sealed class TreeLearner : ILearner
     // A round may find no split.
     public bool StopsEarly => true;
 
+    public string? StopCause => progress.IsExhausted ? "the last round could add no split" : null;
+
     public bool IsOpenEnded { get; }
 
     public long? PlannedSteps => mostRounds;

@@ -47,6 +47,21 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
     }
 
     [Theory]
+    [MemberData(nameof(Registered))]
+    public async Task The_summary_has_a_table_and_a_next_step_within_100_columns(string task)
+    {
+        (JobSpec job, TrainSummary run) = await runs.OfAsync(task);
+        run = run with { RunDirectory = Path.Combine("runs", "language-model-20300101-120000") };
+
+        string text = SummaryText.WriteForCommand(run, job with { Workload = "data.csv", RunDirectory = null });
+
+        Assert.Matches(@"^Trained a model(.|\n)*\n\n.*(held-out|test) .* model(.|\n)*\nThe model is in .*\nNext: skein ", text);
+        // A command for Windows stays on one line.
+        IEnumerable<string> lines = text.Split('\n').SkipLast(OperatingSystem.IsWindows() ? 1 : 0);
+        Assert.All(lines, static line => Assert.InRange(line.Length, 0, 100));
+    }
+
+    [Theory]
     [MemberData(nameof(Subject), nameof(TaskCheck.WorkersAgree))]
     public async Task One_and_three_workers_agree(string task)
     {
@@ -197,6 +212,20 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
         (JobSpec job, TrainSummary run) = await runs.OfAsync(task);
         JsonElement planned = await NewTaskTests.JsonAsync([.. ResolvedJobTests.Plan(job), "--run-dir", runs.PathOf(task, "planned")]);
         Assert.Equal(run.ParameterChecksum, planned.GetProperty("parameter_checksum").GetString());
+    }
+
+    [Theory]
+    [MemberData(nameof(Registered))]
+    public async Task The_options_of_a_networks_plan_repeat_the_run(string task)
+    {
+        (JobSpec job, TrainSummary run) = await runs.OfAsync(task);
+        if (run.TrainingPlan is null) return;
+        job = PlanArgumentTests.Add(job, new JobPlanner(job).TrainingPlan!.Arguments);
+
+        TrainSummary again = await NewTaskTests.TrainAsync(job with { RunDirectory = runs.PathOf(task, "options") });
+
+        Assert.Equal(run.ParameterChecksum, again.ParameterChecksum);
+        Assert.Equal("option", again.TrainingPlan!.Sources["learning_rate"]);
     }
 
     [Theory]

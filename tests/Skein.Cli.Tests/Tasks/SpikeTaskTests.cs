@@ -101,7 +101,7 @@ public sealed class SpikeTaskTests(Detector files) : IClassFixture<Detector>
         (_, _, string[] report) = await InProcess.RunAsync("train", data, "--model", "spikes", "--run-dir", run);
         (_, _, string[] notes) = await InProcess.RunAsync("predict", run, later, "--output", files.PathOf("higher.out.csv"));
 
-        Assert.Contains(report, static line => line.Contains("700 training and 300 validation rows", StringComparison.Ordinal));
+        Assert.Contains(report, static line => line.Contains("700 training and 300 held-out rows", StringComparison.Ordinal));
         Assert.Empty(notes);
     }
 

@@ -26,7 +26,7 @@ public sealed class NcclCommandTests : IDisposable
         Assert.Equal(host.GetProperty("test_loss").GetDouble(), nccl.GetProperty("test_loss").GetDouble(), 1e-4);
         Assert.Equal("cuda", host.GetProperty("device").GetString());
         string name = Assert.IsType<string>(host.GetProperty("device_name").GetString());
-        Assert.Contains($"on 2 workers, using cuda ({name}): 20 steps", Jobs.TrainSummary.Read(Path.Combine(folder, "host"))!.ForPeople());
+        Assert.Contains($"on 2 workers, using cuda ({name}).", Jobs.TrainSummary.Read(Path.Combine(folder, "host"))!.ForPeople());
         Assert.InRange(nccl.GetProperty("bytes_sent_per_worker").GetDouble(), 1, host.GetProperty("bytes_sent_per_worker").GetDouble() / 5);
 
         Task<JsonElement> TrainAsync(string backend) => JsonAsync(

@@ -121,7 +121,7 @@ public sealed class FineTuningWorkloadTests : IDisposable
         string file = Write("a.csv", ["prompt,completion", "the, fox", "a, dog", $"the,{many}", $"{many},jumps"]);
         IReadOnlyList<string> report =
             FineTuningWorkload.ForLanguageModel(Expected.Model("qwen3"), new(file), new() { Context = 12 }).InspectData!().Report;
-        Assert.Contains("2 training and 1 test", report[0]);
+        Assert.Contains("2 training and 1 held-out", report[0]);
         Assert.Matches("^warning: 2 of 4 examples .* 12 tokens .* 1 are left out", report[^1]);
     }
 

@@ -20,7 +20,9 @@ internal static class FederatedPlan
             ["strategy"] = PlanBuilder.NameSource(job.GivenStrategy is not null, job.Strategy == usual.Strategy),
         };
         if (job.Sized is { } sized) sources["optimizer"] = $"{sized.Reason}, with the model {task.Model}";
-        return local with { Rounds = job.Rounds, Strategy = job.StrategyWithParameter, Sources = sources };
+        // Any of these options would replace a sized recipe by the classic one.
+        string[] arguments = job.Sized is null ? PlanArguments.ListForClients(local, job.Spec) : [];
+        return local with { Rounds = job.Rounds, Strategy = job.StrategyWithParameter, Sources = sources, Arguments = arguments };
     }
 
     /// <summary>Returns the plan with the algorithm's changes: <c>fedsgd</c> takes a single step.</summary>
@@ -29,7 +31,8 @@ internal static class FederatedPlan
         TrainingPlan plan = Build(job, task);
         LocalTraining asked = ToLocalTraining(plan);
         LocalTraining local = job.CreateAlgorithm(clients: 1).Configure(asked);
-        return local == asked ? plan : plan.WithSteps(1, job.Strategy) with { Epochs = 1, EpochLimit = 1, BatchSize = local.BatchSize };
+        if (local == asked) return plan;
+        return plan.WithSteps(1, job.Strategy) with { Epochs = 1, EpochLimit = 1, BatchSize = local.BatchSize, Arguments = [] };
     }
 
     /// <exception cref="ArgumentException">Clients do not have the optimizer.</exception>

@@ -100,8 +100,8 @@ internal static class FederatedSummary
 
     /// <summary>Returns the test results for a round's progress line.</summary>
     public static string Describe(EvaluationReport? evaluation) =>
-        (evaluation is null ? "" : $"  test loss {evaluation.Loss:0.0000}")
-        + (evaluation?.Accuracy is { } accuracy ? $"  test accuracy {accuracy:0.0000}" : "");
+        (evaluation is null ? "" : $"  held-out loss {evaluation.Loss:0.0000}")
+        + (evaluation?.Accuracy is { } accuracy ? $"  accuracy {accuracy:0.0000}" : "");
 
     private static long? SavedByLora(nn.Module model, long bytes)
     {

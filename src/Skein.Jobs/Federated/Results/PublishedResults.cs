@@ -115,7 +115,7 @@ internal sealed class PublishedResults(RunDirectory directory, JsonObject? confi
         else directory.Finish();
         return new FederatedResult(
             summary, JsonSerializer.Serialize(result, TrainSummary.Json),
-            privacy is null ? SummaryText.WriteForCommand(summary, Job) : Describe(summary, privacy));
+            privacy is null ? SummaryText.WriteForCommand(summary, Job) : SummaryText.WritePrivate(summary, Job, Describe(privacy)));
     }
 
     public void Dispose() => events.Dispose();
@@ -139,22 +139,8 @@ internal sealed class PublishedResults(RunDirectory directory, JsonObject? confi
         return fields;
     }
 
-    private static string DescribeScore(TrainSummary summary)
-    {
-        IEnumerable<string> metrics =
-            from metric in summary.TestMetrics?.ToArray() ?? []
-            let interval = summary.TestIntervals?.GetValueOrDefault(metric.Key)
-            select $"\n  {metric.Key} {metric.Value:G4}" + (interval is [var low, var high] ? $" ({low:G4} to {high:G4})" : "");
-        return string.Concat(metrics) + (summary.DecisionThreshold is { } threshold ? $"\n  threshold {threshold:G4}" : "");
-    }
-
-    private static string Describe(TrainSummary summary, RoundPrivacy privacy) =>
-        $"{summary.Workload} {summary.Model}, {summary.Strategy}: {summary.Rounds} rounds in {summary.WallSeconds:0.00} s"
-        + (double.IsFinite(summary.TestLoss) ? $", test loss {summary.TestLoss:0.0000}" : "")
-        + (summary.TestAccuracy is { } accuracy ? $", test accuracy {accuracy:0.0000}" : "")
-        + DescribeScore(summary)
-        + $"\nepsilon {privacy.Epsilon:0.####} per {privacy.Unit} at delta {privacy.Delta}, "
-        + $"noise multiplier {privacy.NoiseMultiplier:0.#####}"
+    private static string Describe(RoundPrivacy privacy) =>
+        $"epsilon {privacy.Epsilon:0.####} per {privacy.Unit} at delta {privacy.Delta}, noise multiplier {privacy.NoiseMultiplier:0.#####}"
         + (privacy.NoiseIsSeeded ? " (not a guarantee: the noise follows from --seed)" : "")
-        + $"\nresults in {summary.RunDirectory}; figures that epsilon does not cover are in {RunFiles.OutsideGuarantee}";
+        + $"; figures that epsilon does not cover are in {RunFiles.OutsideGuarantee}";
 }

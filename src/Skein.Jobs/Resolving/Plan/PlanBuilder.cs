@@ -35,7 +35,10 @@ internal sealed class PlanBuilder
     public static TrainingPlan Build(RecipeChoice choice, JobSize size, JobSpec spec, PlanLayout layout)
     {
         RecipeChoice applied = layout.HasReleasedServers ? ReleasedRecipes.ReduceForServers(choice, spec) : choice;
-        return new PlanBuilder(applied, size, spec, layout).Derive() with { Choice = choice };
+        TrainingPlan plan = new PlanBuilder(applied, size, spec, layout).Derive();
+        // The options of an elastic job are those for its most workers.
+        TrainingPlan full = new PlanBuilder(applied, size, spec, layout with { ElasticShare = 1 }).Derive();
+        return plan with { Choice = choice, Arguments = PlanArguments.List(full, spec, layout) };
     }
 
     private TrainingPlan Derive()

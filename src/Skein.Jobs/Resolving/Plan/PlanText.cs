@@ -3,19 +3,24 @@ namespace Skein.Jobs;
 /// <summary>Describes a <see cref="TrainingPlan"/> for people.</summary>
 internal static class PlanText
 {
-    /// <summary>Returns a line with the values, and a second one with the reasons if Skein has adjusted any.</summary>
+    /// <summary>Returns the values, the reasons if Skein has adjusted any, and the options that repeat the defaults.</summary>
     public static IEnumerable<string> Describe(TrainingPlan plan)
     {
         string rounds = plan.Rounds is { } count ? $" per round; {Plural.Count(count, "round")} of {plan.Strategy}" : "";
-        yield return $"  {"plan",-11} {plan.Optimizer} at {DescribeRate(plan)}; {DescribeBatch(plan)}; {DescribeLength(plan)}{rounds}";
+        string values = $"{plan.Optimizer} at {DescribeRate(plan)}; {DescribeBatch(plan)}; {DescribeLength(plan)}{rounds}";
         string[] reasons =
         [
             .. from source in plan.Sources
                where source.Value is not (PlanBuilder.Option or PlanBuilder.Default)
                select $"{source.Key.Replace('_', ' ')}: {source.Value}",
         ];
-        if (reasons.Length > 0) yield return $"  {"",-11} {string.Join("; ", reasons)}";
+        List<string> lines = [.. TerminalText.Wrap(Label("plan"), values)];
+        if (reasons.Length > 0) lines.AddRange(TerminalText.Wrap(Label(""), string.Join("; ", reasons)));
+        if (plan.Arguments.Count > 0) lines.AddRange(TerminalText.WrapCommand(Label("as options"), plan.Arguments));
+        return lines.Select(LibraryBoundary.ForCaller);
     }
+
+    private static string Label(string name) => $"  {name,-11} ";
 
     private static string DescribeRate(TrainingPlan plan)
     {

@@ -62,6 +62,9 @@ public sealed record TrainingPlan
     /// <summary>The recipe that the plan was made from; null in a plan that was read from JSON.</summary>
     internal RecipeChoice? Choice { get; init; }
 
+    /// <summary>The arguments that fix the job's defaults at the plan's values when they are added to its command.</summary>
+    internal IReadOnlyList<string> Arguments { get; init; } = [];
+
     /// <summary>The number of epochs that the trainer is asked for. A budget may end the last one early.</summary>
     internal int EpochLimit { get; init; } = 1;
 

@@ -69,12 +69,13 @@ internal sealed class OutcomeEvidence(TrainSummary run, Guessing? guessing)
         if (Array.Find(names, name => metrics.GetValueOrDefault(name, double.NaN) < LeastFound) is not { } metric) return null;
         bool hasThreshold = run.TestCharts is not { Labels.Count: > 2 };
         if (auc >= LeastAuc && hasThreshold) cause = $"the decision threshold, since the auc is {auc:0.000}: pass a lower --threshold";
-        return Warn(NoticeCode.FindsNothing, $"the model finds next to nothing in the test data ({metric} {metrics[metric]:0.000})", cause);
+        string figure = $"{metric} {metrics[metric]:0.000}";
+        return Warn(NoticeCode.FindsNothing, $"the model finds next to nothing in the held-out data ({figure})", cause);
     }
 
     /// <summary>Describes a test loss far above that of guessing; otherwise null.</summary>
     public string? DescribeOverconfidence() => HasEnoughLabels && Verdict.HasLossFarAboveGuessing(run)
-        ? $"the model's probabilities are worse than guessing (test loss {run.TestLoss:G3} against {run.GuessingLoss:G3})"
+        ? $"the model's probabilities are worse than guessing (held-out loss {run.TestLoss:G3} against {run.GuessingLoss:G3})"
         : null;
 
     /// <summary>Returns the figures that show a model at chance; null for a better one, and for a task without such a measure.</summary>
@@ -98,7 +99,7 @@ internal sealed class OutcomeEvidence(TrainSummary run, Guessing? guessing)
         double? lossGain = 1 - (run.TestLoss / run.GuessingLoss);
         if (run.Perplexity is not null)
         {
-            return lossGain < LeastTokenLossGain ? $"test loss {run.TestLoss:G3} against {guessing!.Loss:G3} from token frequencies" : null;
+            return lossGain < LeastTokenLossGain ? $"loss {run.TestLoss:G3} against {guessing!.Loss:G3} from token frequencies" : null;
         }
 
         if (guessing!.Accuracy > EvenShare || lossGain >= LeastLossGain) return null;

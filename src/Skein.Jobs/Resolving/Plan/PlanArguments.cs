@@ -1,0 +1,47 @@
+namespace Skein.Jobs;
+
+/// <summary>
+/// Writes a plan's defaults as options. One option alone may move others: a rate selects the classic recipe, and a batch size scales the
+/// rate. Together they leave no such default, so editing one changes only its own value.
+/// </summary>
+internal static class PlanArguments
+{
+    private static readonly string[] Options =
+        ["--optimizer", "--learning-rate", "--batch-size", "--epochs", "--warmup-steps", "--weight-decay", "--max-gradient-norm"];
+
+    /// <summary>Returns the arguments for those of a network's values that the job does not give.</summary>
+    public static string[] List(TrainingPlan plan, JobSpec spec, PlanLayout layout)
+    {
+        // Only a default rate rises for the local steps that --strategy auto may choose.
+        bool hasTwoRates = layout is { MayRaiseAdamRate: true, DataWorkers: > 1 } && OptimizerChoice.NormalizesGradients(plan.Optimizer);
+        var values = new JobSpec
+        {
+            Optimizer = layout.ServerOptimizer is null ? plan.Optimizer : null,
+            LearningRate = hasTwoRates ? null : plan.LearningRate,
+            BatchSize = plan.BatchSize,
+            Epochs = plan.Epochs,
+            WarmupSteps = plan.WarmupSteps,
+            WeightDecay = layout.ServerWeightDecay is null ? plan.WeightDecay : null,
+            MaxGradientNorm = plan.MaxGradientNorm,
+        };
+        return Format(values, Options, spec);
+    }
+
+    /// <summary>Returns the same for a federation, whose epochs are those of a client's round.</summary>
+    public static string[] ListForClients(TrainingPlan plan, JobSpec spec)
+    {
+        var values = new JobSpec
+        {
+            Optimizer = plan.Optimizer,
+            LearningRate = plan.LearningRate,
+            BatchSize = plan.BatchSize,
+            LocalEpochs = plan.Epochs,
+            WeightDecay = plan.WeightDecay,
+            MaxGradientNorm = plan.MaxGradientNorm,
+        };
+        return Format(values, [.. Options, "--local-epochs"], spec);
+    }
+
+    private static string[] Format(JobSpec values, string[] options, JobSpec given) =>
+        [.. options.Where(name => !given.Has(name)).SelectMany(name => JobOption.Get(name).ToArguments(values))];
+}
