@@ -43,7 +43,7 @@ public sealed record JobRunner
     public bool UseConsole { get => Host.UseConsole; init => Host = Host with { UseConsole = value }; }
 
     /// <summary>
-    /// Whether SIGINT stops the job, SIGTERM saves and stops it, and SIGUSR1 saves it. The process exits if the job outlasts its grace
+    /// Whether Ctrl-C and SIGTERM save and stop the job, and SIGUSR1 saves it. The process exits if the job outlasts its grace
     /// period. Default: false, except in a rank that a launcher has started, because launchers stop their ranks with signals.
     /// </summary>
     public bool HandleSignals { get => Host.HandleSignals; init => Host = Host with { HandleSignals = value }; }
@@ -72,6 +72,9 @@ public sealed record JobRunner
 
     /// <summary>The settings that the layers below read.</summary>
     internal HostSettings Host { get; private init; } = new() { HandleSignals = LauncherEnvironment.HasRank() };
+
+    /// <summary>Called with the run directory or URL of a job that a signal has stopped after it had begun.</summary>
+    internal Action<string>? Stopped { get; init; }
 
     /// <summary>Whether <see cref="Command"/> has been set.</summary>
     internal bool HasCommand => !ReferenceEquals(Command, HostSettings.Tool);
@@ -144,8 +147,14 @@ public sealed record JobRunner
     }
 
     /// <summary>Returns the context of one job in this process.</summary>
-    internal JobContext CreateContext() =>
-        new() { Host = Host, ProgramRows = Rows, Finished = Finished, ShareResult = Ranks is null ? null : Ranks.ShareResult };
+    internal JobContext CreateContext() => new()
+    {
+        Host = Host,
+        ProgramRows = Rows,
+        Finished = Finished,
+        Stopped = Stopped,
+        ShareResult = Ranks is null ? null : Ranks.ShareResult,
+    };
 
     private async Task<JobResult> ResolveAndRunAsync(JobSpec spec, CancellationToken cancellationToken)
     {
@@ -227,17 +236,22 @@ public sealed record JobRunner
     {
         TrainingCanceledException training => training.SavedStep,
         StateSavedException saved => saved.Step,
-        RoundCanceledException round when interruption.IsTerminated => round.SavedStep,
+        RoundCanceledException round when interruption.Signal is not null => round.SavedStep,
         _ => null,
     };
 
-    private static Task<JobResult> WorkAndRecordAsync(ValidatedJob options, CancellationToken cancellationToken) =>
-        WorkerOutcome.RecordAsync(options, () => WorkAsync(options, cancellationToken));
-
-    private static async Task<JobResult> WorkAsync(ValidatedJob options, CancellationToken cancellationToken)
+    private static async Task<JobResult> WorkAndRecordAsync(ValidatedJob options, CancellationToken cancellationToken)
     {
         // A step that waits for a peer does not see the cancellation, so the process exits after a grace period.
         using var interruption = new Interruption(InterruptGrace, options.Checkpoints.Grace, cancellationToken);
+        JobResult result = await WorkerOutcome.RecordAsync(options, () => WorkAsync(options, interruption));
+        // Skein's launcher tells by the code that its rank has saved, and knows the signal itself.
+        bool choosesCode = result.ExitCode == ExitCodes.Saved && WorkerReport.LauncherFile is null;
+        return choosesCode ? result with { ExitCode = interruption.SavedExitCode } : result;
+    }
+
+    private static async Task<JobResult> WorkAsync(ValidatedJob options, Interruption interruption)
+    {
         string? directory = options.RunDirectory is { } run ? Path.GetFullPath(run) : null;
         try
         {
@@ -257,7 +271,7 @@ public sealed record JobRunner
         {
             options.Context.Status.Step = step;
             string when = step > 0 || error is not StateSavedException ? $"after step {step}" : "before the final fit";
-            Messages.Report($"training was stopped {when} and a checkpoint was saved: rerun with --resume to continue");
+            Messages.Report($"training was stopped {when}, and a checkpoint was saved for --resume");
             return new JobResult(ExitCodes.Saved, directory);
         }
         catch (Exception error) when (interruption.Token.IsCancellationRequested && error is SkeinException or OperationCanceledException)

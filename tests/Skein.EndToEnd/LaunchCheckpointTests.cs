@@ -1,3 +1,5 @@
+using Skein.TestKit;
+
 namespace Skein.EndToEnd;
 
 /// <summary>The checkpoint options of <c>skein launch</c>, with a program that has no code for them.</summary>
@@ -9,17 +11,18 @@ public sealed class LaunchCheckpointTests : IDisposable
     public void Dispose() => Directory.Delete(directory, recursive: true);
 
     [Theory]
-    [InlineData("trainers")]
-    [InlineData("elastic")]
-    public async Task A_terminated_program_exits_with_75_and_resumes_to_the_same_bits(string kind)
+    [InlineData("trainers", SkeinProcess.Interrupt, 130)]
+    [InlineData("elastic", SkeinProcess.Terminate, 75)]
+    public async Task A_stopped_program_saves_and_resumes_to_the_same_bits(string kind, int signal, int exitCode)
     {
         string[] saving = ["--run-dir", directory, "--checkpoint-every", "50", "--keep", "2"];
         await using (SkeinProcess job = SkeinProcess.Start(Launch(kind, saving, "wait")))
         {
             await job.WaitForLinesAsync(2, static line => line.Contains("waiting", StringComparison.Ordinal));
-            job.Signal(SkeinProcess.Terminate);
-            Assert.Equal(75, await job.ExitAsync());
-            Assert.Single(job.Errors.Concat(job.Output), static line => line.Contains("--resume", StringComparison.Ordinal));
+            job.Signal(signal);
+            Assert.Equal(exitCode, await job.ExitAsync());
+            Assert.Single(job.Errors, static line => line.Contains("is saved: continue with --resume", StringComparison.Ordinal));
+            MessageAssert.Names("Continue with: …launch …--keep 2 --resume -- ", job.Errors[^1]);
             Assert.DoesNotContain(job.Errors.Concat(job.Output), static line => line.Contains("Exception", StringComparison.Ordinal));
         }
 

@@ -38,13 +38,13 @@ public sealed class ModelParallelFailureTests : IDisposable
 
     [Fact]
     [Trait("Duration", "Long")]
-    public async Task An_interrupted_training_ends_with_130()
+    public async Task An_interrupted_training_saves_and_ends_with_130()
     {
         await using SkeinProcess job = await EndlessAsync($"{Digits} --workers 4 --strategy mesh --mesh dp=2,tp=2 --zero 3");
         job.Signal(SkeinProcess.Interrupt);
         Assert.Equal(130, await job.ExitAsync(SkeinProcess.Prompt));
         string message = Assert.Single(job.Errors, static line => line.StartsWith("skein:", StringComparison.Ordinal));
-        Assert.Matches(@"cancelled after step (\d+) without a checkpoint, so \1 steps? (is|are) lost", message);
+        Assert.Matches(@"stopped after step \d+, and a checkpoint was saved", message);
         Assert.Empty(job.Descendants);
     }
 

@@ -69,7 +69,7 @@ public sealed class ParameterServerFailureTests(TrainingRuns runs) : IDisposable
         job.Signal(SkeinProcess.Terminate);
 
         Assert.Equal((75, 75), (await job.ExitAsync(), await second.ExitAsync()));
-        MessageAssert.Names($"skein:…after step {TrainingResult.LastSavedStep(Run)} …--resume", Assert.Single(second.Errors));
+        MessageAssert.Names($"skein:…after step {TrainingResult.LastSavedStep(Run)}, …--resume", Assert.Single(second.Errors));
     }
 
     [Fact]
@@ -85,7 +85,8 @@ public sealed class ParameterServerFailureTests(TrainingRuns runs) : IDisposable
         job.Signal(SkeinProcess.Interrupt);
         Assert.Equal(130, await job.ExitAsync(SkeinProcess.Prompt));
         Assert.Empty(job.Descendants);
-        Assert.DoesNotContain(job.Errors, line => line.StartsWith("skein:", StringComparison.Ordinal) && !LastSave.IsMatch(line));
+        string said = Assert.Single(job.Errors, line => line.StartsWith("skein:", StringComparison.Ordinal) && !LastSave.IsMatch(line));
+        MessageAssert.Names($"after step {TrainingResult.LastSavedStep(Run)}, …saved", said);
     }
 
     [Fact]

@@ -37,6 +37,32 @@ public sealed class ShutdownTests(TrainingRuns runs) : IDisposable
     }
 
     [Theory]
+    [InlineData("", "")]
+    [InlineData("", "--workers 2")]
+    [InlineData("launch -n 2 --show rank-0 --", "")]
+    [Trait("Duration", "Long")]
+    public async Task Ctrl_C_saves_and_prints_a_command_that_resumes_in_a_shell(string launcher, string options)
+    {
+        string skein = Path.Combine(run, "skein");
+        await File.WriteAllTextAsync(skein, $"#!/bin/sh\nexec dotnet '{SkeinProcess.Program}' \"$@\"\n");
+        File.Copy(Repository.PathOf("data/penguins.csv"), Path.Combine(run, "it's data.csv"));
+        string train = $"./skein train \"it's data.csv\" --task anomaly --epochs 1000000 {options} --json";
+        string command = launcher == "" ? train : $"./skein {launcher} {train}";
+        await using SkeinProcess job = StartShell($"chmod +x skein; exec {command} --evaluate-every 1000000");
+        await job.WaitForLinesAsync(1, static line => line.Contains("loss", StringComparison.Ordinal) && line.Contains("step "));
+
+        job.Signal(SkeinProcess.Interrupt);
+
+        Assert.Equal(130, await job.ExitAsync());
+        long saved = TrainingResult.LastSavedStep(Directory.GetDirectories(Path.Combine(run, "runs")).Single());
+        string advice = Assert.Single(job.Errors, static line => line.StartsWith("Continue with: ", StringComparison.Ordinal));
+        await using SkeinProcess resumed = StartShell($"{advice["Continue with: ".Length..]} --max-steps {saved + 1}");
+        Assert.Equal(saved, (await TrainingResult.OfAsync(resumed)).GetProperty("resumed_from_step").GetInt64());
+
+        SkeinProcess StartShell(string line) => SkeinProcess.StartIn(run, "sh", [("SKEIN_INVOKED_AS", "./skein")], "-c", line);
+    }
+
+    [Theory]
     [InlineData(false, 75)]
     [InlineData(true, 130)]
     public async Task Only_a_second_Ctrl_C_hurries_a_save(bool isRepeated, int expected)

@@ -58,13 +58,12 @@ public sealed class TrainFailureTests(TrainingRuns runs) : IDisposable
 
     [Fact]
     [Trait("Platform", "Linux")]
-    public async Task An_interrupt_of_one_rank_ends_the_job_with_a_line_that_names_it()
+    public async Task An_interrupt_of_one_rank_saves_and_stops_the_job()
     {
         await using var job = await EndlessAsync("--workers", "2");
         SkeinProcess.Signal(job.Worker(1), SkeinProcess.Interrupt);
-        Assert.Equal(1, await job.ExitAsync(SkeinProcess.Prompt));
-        Assert.Contains(
-            job.Errors, static line => line.StartsWith("skein: rank 1 was ended by signal 2 (SIGINT)", StringComparison.Ordinal));
+        Assert.Equal(75, await job.ExitAsync(SkeinProcess.Prompt));
+        Assert.True(File.Exists(Path.Combine(directory, "run", "checkpoints", "latest")));
     }
 
     [Fact]
@@ -151,12 +150,12 @@ public sealed class TrainFailureTests(TrainingRuns runs) : IDisposable
     [InlineData(1, SkeinProcess.Interrupt, 130)]
     [InlineData(2, SkeinProcess.Terminate, 75)]
     [Trait("Platform", "Linux")]
-    public async Task An_interrupted_training_ends_with_130_and_one_that_is_told_to_end_is_saved(int workers, int signal, int code)
+    public async Task A_stopped_training_is_saved_and_its_exit_code_names_the_signal(int workers, int signal, int code)
     {
         await using var job = await EndlessAsync("--workers", $"{workers}");
         job.Signal(signal);
         Assert.Equal(code, await job.ExitAsync(SkeinProcess.Prompt));
-        Assert.Equal(code == 75, File.Exists(Path.Combine(directory, "run", "checkpoints", "latest")));
+        Assert.True(File.Exists(Path.Combine(directory, "run", "checkpoints", "latest")));
         Assert.Empty(job.Descendants);
     }
 

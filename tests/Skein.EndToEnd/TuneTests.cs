@@ -1,6 +1,7 @@
 using System.Text.Json;
 using Skein.Jobs;
 using Skein.Jobs.Tuning;
+using Skein.TestKit;
 
 namespace Skein.EndToEnd;
 
@@ -40,6 +41,7 @@ public sealed class TuneTests : IDisposable
         resumed.Signal(SkeinProcess.Interrupt);
         Assert.Equal(130, await resumed.ExitAsync());
         await resumed.NothingLeftAsync(Limit);
+        MessageAssert.Names($"Continue with: …tune --space …--run-dir …{Study}…--resume", resumed.Errors[^1]);
         Assert.DoesNotContain(resumed.Errors, static line => line.StartsWith("trial 0", StringComparison.Ordinal));
         Assert.Equal(["completed", "running", "running"], File.ReadLines(Path.Combine(Study, "study.jsonl")).Skip(2)
             .Select(static line => TrainingResult.Parse(line).GetProperty("state").GetString()));

@@ -131,7 +131,7 @@ internal static class ClientCommand
 
     private static async Task<int> RunAsync(ParseResult parsed)
     {
-        using var interruption = new Interruption();
+        using var interruption = Interruption.WithoutDeadline();
         DeviceJob job = Usage.Of(() => Read(parsed));
         if (parsed.GetValue(Fetch))
         {
@@ -139,6 +139,7 @@ internal static class ClientCommand
             return parsed.PrintWithNotices(model, $"published model {model.Number}, from round {model.Round}, is in {job.RunDirectory}");
         }
 
+        using CancellationTokenRegistration stopped = interruption.Token.Register(() => ResumeCommand.PrintUnchanged(parsed));
         DeviceResult result = await job.RunAsync(interruption.Token);
         if (result.ModelDirectory.Length == 0) return parsed.Print(result, DescribeScore(result));
         string personal = result.PersonalChecksum is { } checksum ? $" and this site's personal model is {checksum[..12]}," : "";

@@ -61,9 +61,9 @@ internal static class ServerCommand
             CheckpointPlace.Endpoint, Listen, Certificate, CertificateKey, NewRun, LogScales, SiloPort, SiloAddress,
             RoundInterval, PublishEvery, AlwaysPublish, ServeFor,
         ],
-        Read, static (asked, _) => RunAsync(asked.Job, asked.Telemetry, asked.Json));
+        Read, static (asked, _) => RunAsync(asked.Job, asked.Telemetry, asked.Parsed));
 
-    private static (CoordinatorJob Job, TelemetrySettings Telemetry, bool Json) Read(ParseResult parsed)
+    private static (CoordinatorJob Job, TelemetrySettings Telemetry, ParseResult Parsed) Read(ParseResult parsed)
     {
         JobSpec spec = FederatedSyntax.Read(parsed);
         CoordinatorJob job = FederatedJob.Of<CoordinatorJob>(spec) with
@@ -89,23 +89,23 @@ internal static class ServerCommand
             NewRun = parsed.GetValue(NewRun),
         };
         job.Validate();
-        return (job, TelemetrySettings.Of(spec), parsed.GetValue(CommonOptions.Json));
+        return (job, TelemetrySettings.Of(spec), parsed);
     }
 
-    private static async Task<int> RunAsync(CoordinatorJob job, TelemetrySettings telemetry, bool json)
+    private static async Task<int> RunAsync(CoordinatorJob job, TelemetrySettings telemetry, ParseResult parsed)
     {
-        bool isTerminated = false;
-        using var interruption = new Interruption { Terminating = () => isTerminated = true };
+        using var interruption = Interruption.WithoutDeadline();
         try
         {
             using TelemetryExport? export = telemetry.Start();
             FederatedResult result = await job.RunAsync(interruption.Token);
-            Console.WriteLine(json ? result.Json : result.Text);
+            Console.WriteLine(parsed.GetValue(CommonOptions.Json) ? result.Json : result.Text);
             return 0;
         }
-        catch (OperationCanceledException) when (isTerminated)
+        catch (OperationCanceledException) when (interruption.Signal is not null)
         {
-            return ExitCodes.Saved;
+            ResumeCommand.PrintUnchanged(parsed, startsAnew: NewRun);
+            return interruption.SavedExitCode;
         }
     }
 

@@ -10,7 +10,7 @@ namespace Skein.Cli.Launch;
 internal static class LaunchCheckpointSyntax
 {
     private static readonly Option<int?> Every = NewOption.Number<int?>(
-        "--checkpoint-every", "K", "Make the program's DistributedLoop or Trainer save every K steps and on SIGTERM");
+        "--checkpoint-every", "K", "Make the program's DistributedLoop or Trainer save every K steps and when stopped");
 
     private static readonly Option<string?> Interval = NewOption.Text(
         "--checkpoint-interval", "DURATION", "Make it save by time, such as every 10m; or off");
@@ -23,7 +23,7 @@ internal static class LaunchCheckpointSyntax
     private static readonly Option<bool> Resume = NewOption.Flag("--resume", "Resume from the latest checkpoint, if there is one");
 
     private static readonly Option<bool> OnExit = NewOption.Flag(
-        "--checkpoint-on-exit", "Make it save on SIGTERM, which the other checkpoint options imply");
+        "--checkpoint-on-exit", "Make it save on Ctrl-C and SIGTERM, which the other checkpoint options imply");
 
     public static IReadOnlyList<Option> All { get; } = [Every, Interval, OnExit, Directory, Keep, Resume];
 

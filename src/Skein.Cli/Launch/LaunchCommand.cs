@@ -71,9 +71,10 @@ internal static class LaunchCommand
             .. JobFlags.Named("--elastic", "--preemptible", "--grace"), .. LaunchCheckpointSyntax.All, .. ServerSyntax.All,
             .. JobFlags.Named(Watching), LaunchStorage.Endpoint,
         ],
-        ReadOptions, static (options, token) => LaunchStorage.RunAsync(options, staged => RunAsync(staged, token)));
+        static parsed => (Parsed: parsed, Options: ReadOptions(parsed)),
+        static (asked, token) => LaunchStorage.RunAsync(asked.Options, staged => RunAsync(asked.Parsed, staged, token)));
 
-    private static async Task<int> RunAsync(LaunchOptions options, CancellationToken cancellationToken)
+    private static async Task<int> RunAsync(ParseResult parsed, LaunchOptions options, CancellationToken cancellationToken)
     {
         // Only skein train is known to write nothing before it accepts a job.
         bool trains = NodeCommand.RunsTraining([options.Program, .. options.Arguments]);
@@ -82,11 +83,20 @@ internal static class LaunchCommand
         var outcome = await (rollback?.LaunchAsync(options, cancellationToken) ?? LaunchStatus.LaunchAsync(options, cancellationToken));
         rollback?.RestoreIfRefused(outcome);
         if (outcome.ExitCode == 0 && options.NodeRank == 0 && !trains) LaunchCheckpointSyntax.WarnIfUnused(options.Environment);
+        // A preempted node is replaced.
+        if (outcome is { IsStopped: true, Cause: not FailureCause.Preemption }) PrintResumeCommand();
         if (outcome.IsInterrupted || outcome.ExitCode == ExitCodes.Saved || outcome.Failure is not { } failure) return outcome.ExitCode;
         IReadOnlyList<string> lines = outcome.FailedRank is { } rank ? outcome.LastLines[rank] : [];
         Messages.Report(lines.Count == 0 ? failure : $"{failure}; its last lines of output:", FailureCauses.Classify(outcome));
         foreach (var line in lines) await Console.Error.WriteLineAsync($"[{outcome.FailedRank}] {line}");
         return outcome.ExitCode;
+
+        void PrintResumeCommand()
+        {
+            if (trains && outcome.ResumableRun is { } run) ResumeCommand.Print(parsed, run);
+            if (trains || !LaunchCheckpointSyntax.All.Any(parsed.IsWritten)) return;
+            ResumeCommand.Print(parsed, run: null, programWords: 1 + options.Arguments.Count);
+        }
     }
 
     // Like skein train, an elastic job starts with as many workers as it may have.

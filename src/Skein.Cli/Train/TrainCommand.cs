@@ -18,7 +18,12 @@ internal static class TrainCommand
         spec = LauncherCheckpointOptions.Take(spec);
         // Workers repeat this command line, so that process lists and config.json show what the user typed.
         (string program, string[] arguments) = ThisCommand.Read();
-        JobRunner runner = CreateRunner(parsed, spec) with { WorkerCommand = [program, .. arguments], ReturnsRefusals = true };
+        JobRunner runner = CreateRunner(parsed, spec) with
+        {
+            WorkerCommand = [program, .. arguments],
+            ReturnsRefusals = true,
+            Stopped = run => ResumeCommand.Print(parsed, run),
+        };
         JobResult result = await runner.RunAsync(spec, cancellationToken);
         if (result.Federated is { } federated) Console.WriteLine(runner.Json ? federated.Json : federated.Text);
         return result.ExitCode;

@@ -89,7 +89,7 @@ internal static class TuneCommand
             Scheduler = pauses ? new Asha { Rungs = parsed.GetValue(Rungs), ReductionFactor = parsed.GetValue(Factor) } : null,
             Seed = spec.Seed ?? 0,
         };
-        return new Request(tuner, study, spec, parsed.GetValue(CommonOptions.Json));
+        return new Request(tuner, study, spec, parsed);
     }
 
     // As one string, because the back ends and skein train have options of the same names, such as --partition.
@@ -117,17 +117,21 @@ internal static class TuneCommand
     private static async Task<int> RunAsync(Request asked, CancellationToken cancellationToken)
     {
         using var backend = asked.Tuner.Cluster?.Backend as IDisposable;
-        bool isTerminated = false, hasBegun = false;
-        using var interruption = new Interruption(cancellationToken: cancellationToken) { Terminating = () => isTerminated = true };
+        bool hasBegun = false;
+        string? directory = null;
+        JobTuner tuner = asked.Tuner with { DirectoryChosen = chosen => directory = chosen };
+        using var interruption = Interruption.WithoutDeadline(cancellationToken);
+        interruption.Abandoning = PrintResumeCommand;
         StudyResult result;
         try
         {
-            result = await asked.Tuner.RunAsync(asked.Study with { TrialChanged = Show }, asked.Spec, interruption.Token);
+            result = await tuner.RunAsync(asked.Study with { TrialChanged = Show }, asked.Spec, interruption.Token);
         }
         catch (OperationCanceledException) when (hasBegun || asked.Spec.Resume)
         {
-            Messages.Report("the study was stopped: continue it with --resume and its --run-dir");
-            return isTerminated ? ExitCodes.Saved : ExitCodes.Interrupted;
+            Messages.Report("the study was stopped");
+            PrintResumeCommand();
+            return interruption.SavedExitCode;
         }
 
         if (result.Trials.Count < (asked.Study.Trials ?? asked.Study.TrialCount))
@@ -135,9 +139,15 @@ internal static class TuneCommand
             Console.Error.WriteLine($"the space is used up: it has only {result.Trials.Count} combinations, and none is trained twice");
         }
 
-        Console.WriteLine(asked.Json ? JsonSerializer.Serialize(result, TrainSummary.Json) : StudyReport.Of(result));
+        bool isJson = asked.Parsed.GetValue(CommonOptions.Json);
+        Console.WriteLine(isJson ? JsonSerializer.Serialize(result, TrainSummary.Json) : StudyReport.Of(result));
         if (result.Failure is { } failure) Messages.Report(failure);
         return result.Failure is null ? 0 : ExitCodes.Failed;
+
+        void PrintResumeCommand()
+        {
+            if (hasBegun || asked.Spec.Resume) ResumeCommand.Print(asked.Parsed, directory);
+        }
 
         void Show(Trial trial)
         {
@@ -147,5 +157,5 @@ internal static class TuneCommand
         }
     }
 
-    private sealed record Request(JobTuner Tuner, Study Study, JobSpec Spec, bool Json);
+    private sealed record Request(JobTuner Tuner, Study Study, JobSpec Spec, ParseResult Parsed);
 }

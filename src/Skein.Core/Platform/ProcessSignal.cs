@@ -6,7 +6,7 @@ internal enum ProcessSignal
     /// <summary>SIGHUP, which Windows does not have.</summary>
     HangUp = 1,
 
-    /// <summary>SIGINT, which is Ctrl-C except on Windows.</summary>
+    /// <summary>SIGINT, or Ctrl-C.</summary>
     Interrupt = 2,
 
     /// <summary>SIGQUIT, or Ctrl-Break on Windows. It asks for a dump.</summary>
@@ -15,7 +15,7 @@ internal enum ProcessSignal
     /// <summary>SIGKILL, which cannot be handled.</summary>
     Kill = 9,
 
-    /// <summary>SIGTERM; on Windows, Ctrl-C, closing the console, or a shutdown.</summary>
+    /// <summary>SIGTERM; on Windows, closing the console or a shutdown.</summary>
     Terminate = 15,
 
     /// <summary>SIGUSR1. It asks for a checkpoint.</summary>

@@ -9,7 +9,7 @@ internal sealed class StopSignals : IDisposable
     // A registration that is collected stops handling its signal.
     private static IDisposable? untilExit;
 
-    private readonly IDisposable?[] registrations;
+    private readonly IDisposable[] registrations;
     private volatile bool hasArrived;
     private int interrupts;
 
@@ -22,7 +22,6 @@ internal sealed class StopSignals : IDisposable
         registrations =
         [
             system.Handle(ProcessSignal.Interrupt, Interrupt),
-            system.WatchConsoleInterrupt(CountInterrupt),
             handlesHangUp ? HandleTermination(Terminate) : system.Handle(ProcessSignal.Terminate, Terminate),
         ];
 
@@ -30,11 +29,6 @@ internal sealed class StopSignals : IDisposable
         {
             hasArrived = true;
             stop(ProcessSignal.Interrupt);
-            CountInterrupt();
-        }
-
-        void CountInterrupt()
-        {
             if (Interlocked.Increment(ref interrupts) > 1) hurry();
         }
 
@@ -67,6 +61,6 @@ internal sealed class StopSignals : IDisposable
     public void Dispose()
     {
         if (hasArrived && ProcessExitsAfterStop) untilExit ??= HandleTermination(static () => { });
-        foreach (IDisposable? registration in registrations) registration?.Dispose();
+        foreach (IDisposable registration in registrations) registration.Dispose();
     }
 }

@@ -72,7 +72,7 @@ public sealed record LaunchOptions
     /// </summary>
     public TimeSpan? WaitForNodes { get; init; }
 
-    /// <summary>The time that ranks have to save and exit after the launcher gets SIGTERM. Default: 1 second.</summary>
+    /// <summary>The time that ranks have to save and exit after the launcher gets Ctrl-C or SIGTERM. Default: 1 second.</summary>
     public TimeSpan Grace { get; init; } = TimeSpan.FromSeconds(1);
 
     /// <summary>
@@ -205,6 +205,12 @@ public sealed record LaunchOutcome(int ExitCode, int? FailedRank, string? Failur
 
     /// <summary>Whether a failure has ended the whole job, and not only this node's part of an elastic one; null if unknown.</summary>
     internal bool? EndsJob { get; init; }
+
+    /// <summary>Whether a signal to any launcher or rank has stopped the job.</summary>
+    internal bool IsStopped => IsInterrupted || ExitCode == Signals.TryAgain || Cause == Core.FailureCause.Interruption;
+
+    /// <summary>The run directory or URL that a stopped <c>skein train</c> can resume; null if it had not begun.</summary>
+    internal string? ResumableRun { get; init; }
 
     /// <summary>A SIGTERM has stopped a node that will be replaced.</summary>
     internal static LaunchOutcome Preempted { get; } =

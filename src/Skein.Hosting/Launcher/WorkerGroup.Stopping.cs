@@ -1,6 +1,5 @@
 using Skein.Core;
 using Skein.Core.Platform;
-using Skein.Hosting.Clusters;
 
 namespace Skein.Hosting;
 
@@ -19,15 +18,13 @@ internal sealed partial class WorkerGroup
         }
     }
 
-    private void WarnOfKilledRanks(LaunchOptions options, Interruption interruption, bool hadGrace)
+    private void WarnOfKilledRanks(LaunchOptions options, Interruption interruption)
     {
         bool areRunning = workers.Exists(static worker => worker.Rank is not null && !worker.Exited.IsCompleted);
-        bool couldSave = hadGrace || NodeCommand.RunsTraining([options.Program, .. options.Arguments]);
-        if (!areRunning || !couldSave || workers.Exists(HasSaved)) return;
-        // After Ctrl-C, ranks that have said what is lost are only slow to exit.
-        if (!hadGrace && ReadEvents().Values.Any(static events => events.Has(WorkerEventKind.Cancelled))) return;
-        bool hasRunOut = hadGrace && !interruption.Second.IsCompleted;
-        string limit = hasRunOut ? $" within --grace {options.Grace.TotalSeconds:0.###}" : "";
+        if (!areRunning || workers.Exists(HasSaved)) return;
+        // Ranks that have said what is lost are only slow to exit.
+        if (ReadEvents().Values.Any(static events => events.Has(WorkerEventKind.Cancelled))) return;
+        string limit = interruption.Second.IsCompleted ? "" : $" within --grace {options.Grace.TotalSeconds:0.###}";
         options.LossSurvived(
             $"the workers of this node had not saved{limit}, and were killed: resume from the latest checkpoint, if there is one");
     }

@@ -113,18 +113,17 @@ internal sealed partial class WorkerGroup(TimeProvider clock) : IDisposable
 
         // At the same time, so that a store which does not answer keeps no worker alive.
         var left = isAlone ? Task.CompletedTask : nodes.LeaveAsync(outcome, endsJob: true);
-        // When another node is preempted, the ranks of this one save too.
-        bool followsPeer = options.WaitForNodes is not null && outcome.ExitCode == Signals.TryAgain;
-        bool hasGrace = terminated || followsPeer;
-        bool hasFailed = !hasGrace && !outcome.IsInterrupted;
-        Task saveDeadline = hasGrace ? Task.CompletedTask : Task.Delay(options.Grace, clock);
+        // The ranks of this node also save when another one is interrupted or preempted.
+        bool isPreempted = options.WaitForNodes is not null && outcome.ExitCode == Signals.TryAgain;
+        bool isStop = terminated || isPreempted || outcome.Cause == FailureCause.Interruption;
+        Task saveDeadline = isStop ? Task.CompletedTask : Task.Delay(options.Grace, clock);
         // A preempted node exits with the same code whoever has saved.
         var saves = terminated && !ReferenceEquals(outcome, LaunchOutcome.Preempted)
             ? SaveAgreement.Begin(nodes, options, interruption)
             : null;
-        await AskToStopAsync(interruption, hasGrace ? options.Grace : ToSpeak, saveDeadline, followsPeer).ConfigureAwait(false);
-        if (hasFailed) WarnOfUnsavedRanks(outcome, options);
-        else WarnOfKilledRanks(options, interruption, hasGrace);
+        await AskToStopAsync(interruption, isStop ? options.Grace : ToSpeak, saveDeadline, terminates: isStop).ConfigureAwait(false);
+        if (isStop) WarnOfKilledRanks(options, interruption);
+        else WarnOfUnsavedRanks(outcome, options);
         await KillAsync().ConfigureAwait(false);
         // One is enough: a survivor saves for ranks that have died, and elastic workers may not have joined yet.
         bool isSaved = terminated && workers.Exists(static worker => worker.Rank is not null && HasSaved(worker));

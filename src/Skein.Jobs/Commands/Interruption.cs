@@ -6,8 +6,8 @@ using Skein.Core.Platform;
 namespace Skein.Jobs;
 
 /// <summary>
-/// Cancels a token on SIGINT and SIGTERM, until it is disposed. SIGHUP counts as SIGTERM unless it is ignored, and so does Ctrl-C on
-/// Windows. Only a second Ctrl-C shortens a grace period.
+/// Cancels a token on SIGINT and SIGTERM, until it is disposed. SIGHUP counts as SIGTERM unless it is ignored.
+/// Only a second Ctrl-C shortens a grace period.
 /// </summary>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class Interruption : IDisposable
@@ -22,7 +22,7 @@ public sealed class Interruption : IDisposable
 
     /// <summary>Starts handling the signals.</summary>
     /// <param name="grace">The time after a signal at which the process exits if it has ignored the token. Null: never.</param>
-    /// <param name="graceToSave">The same after a SIGTERM that <see cref="Terminating"/> handles. Null: <paramref name="grace"/>.</param>
+    /// <param name="graceToSave">The same if the work saves before it stops. Null: <paramref name="grace"/>.</param>
     /// <param name="cancellationToken">Also cancels <see cref="Token"/>.</param>
     public Interruption(TimeSpan? grace = null, TimeSpan? graceToSave = null, CancellationToken cancellationToken = default)
         : this(handlesHangUp: true, grace, graceToSave, cancellationToken) { }
@@ -45,20 +45,24 @@ public sealed class Interruption : IDisposable
     /// <summary>The exit code of a command that was interrupted. A launcher tells by it which signal ended one of its ranks.</summary>
     public int ExitCode => exitCode;
 
-    /// <summary>Whether a SIGTERM has arrived.</summary>
-    internal bool IsTerminated { get; private set; }
+    /// <summary>Called on Ctrl-C and SIGTERM, before the token is cancelled.</summary>
+    internal Action? Saving { get; set; }
+
+    /// <summary>The first signal; null if only the caller's token has been cancelled, or nothing.</summary>
+    internal ProcessSignal? Signal { get; private set; }
+
+    /// <summary>The exit code of a command that has stopped, and can be resumed.</summary>
+    internal int SavedExitCode => Signal == ProcessSignal.Interrupt ? ExitCodes.Interrupted : ExitCodes.Saved;
 
     /// <summary>Called once, on another thread, just before a second Ctrl-C or the end of a grace period exits the process.</summary>
     internal Action? Abandoning { get; set; }
 
     /// <summary>Acts as on SIGTERM, but never ends the process.</summary>
-    internal void Terminate()
-    {
-        if (LauncherEnvironment.HasRank()) exitCode = ExitCodes.Terminated;
-        IsTerminated = true;
-        Terminating?.Invoke();
-        cancellation.Cancel();
-    }
+    internal void Terminate() => Cancel(ProcessSignal.Terminate);
+
+    /// <summary>Starts handling the signals for work that may take any time to stop, unless a second Ctrl-C ends the process.</summary>
+    internal static Interruption WithoutDeadline(CancellationToken cancellationToken = default) =>
+        new(Timeout.InfiniteTimeSpan, cancellationToken: cancellationToken);
 
     /// <inheritdoc/>
     public void Dispose()
@@ -72,11 +76,19 @@ public sealed class Interruption : IDisposable
     {
         bool terminates = signal == ProcessSignal.Terminate;
         if (terminates && StopPermit.IsWithheld) return;
-        bool saves = terminates && Terminating is not null;
+        bool saves = Saving is not null || (terminates && Terminating is not null);
         if (saves) isSaving = true;
-        if (terminates) Terminate();
-        else cancellation.Cancel();
+        Cancel(signal);
         if ((saves ? graceToSave : grace) is { } time) _ = ExitAfterAsync(time, saves);
+    }
+
+    private void Cancel(ProcessSignal signal)
+    {
+        Signal ??= signal;
+        if (Signal == ProcessSignal.Terminate && LauncherEnvironment.HasRank()) exitCode = ExitCodes.Terminated;
+        if (signal == ProcessSignal.Terminate) Terminating?.Invoke();
+        Saving?.Invoke();
+        cancellation.Cancel();
     }
 
     private async Task ExitAfterAsync(TimeSpan time, bool endsSave)

@@ -1,4 +1,5 @@
 using System.ComponentModel;
+using Skein.Collectives.Files;
 
 namespace Skein.Jobs;
 
@@ -19,5 +20,13 @@ public static class ThisCommand
             ?? throw new InvalidOperationException("cannot determine the path of the running executable, which is needed to start workers");
         var arguments = Environment.GetCommandLineArgs();
         return (program, HostArguments == 1 ? arguments : arguments[1..]);
+    }
+
+    /// <summary>Returns the unquoted words of a <c>skein</c> command for the user to paste.</summary>
+    internal static IEnumerable<string> Suggest(IEnumerable<string> arguments)
+    {
+        // The checkout's scripts set it, because skein may not be installed.
+        string program = Environment.GetEnvironmentVariable("SKEIN_INVOKED_AS") ?? "skein";
+        return arguments.Prepend(program).Select(LocalPath.HidePasswords);
     }
 }

@@ -30,7 +30,7 @@ internal static class FederatedTraining
 
         job.Validate();
         StrategyTable.ReportUnused(spec, StrategyTable.FederatedKind);
-        using var interruption = new Interruption(cancellationToken: cancellationToken);
+        using var interruption = Interruption.WithoutDeadline(cancellationToken);
         using TelemetryExport? export = TelemetrySettings.Of(spec).Start();
         try
         {

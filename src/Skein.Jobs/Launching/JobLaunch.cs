@@ -64,7 +64,8 @@ internal static class JobLaunch
 
         var result = new JobResult(outcome.ExitCode, Path.GetFullPath(directory));
         if (outcome.ExitCode == ExitCodes.Done) return result with { Summary = TrainSummary.Read(directory) };
-        if (outcome.ExitCode == ExitCodes.Saved || outcome.IsInterrupted) return result;
+        if (outcome is { IsStopped: true, ResumableRun: { } stopped }) options.Context.Stopped?.Invoke(stopped);
+        if (outcome.IsStopped) return result;
         bool isRefused = rollback.RestoreIfRefused(outcome);
         ShowWhatSurvivorsSaved(outcome);
         string failure = ReportFailure(outcome, isRefused ? null : directory, launch.Servers is not null);

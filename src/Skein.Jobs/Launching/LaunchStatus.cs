@@ -14,8 +14,9 @@ internal static class LaunchStatus
         try
         {
             LaunchOutcome outcome = await Launcher.RunAsync(launch, cancellationToken);
-            Record(launch, outcome, WorkerReport.ReadLast(path));
-            return outcome;
+            WorkerReport[] reports = WorkerReport.ReadLast(path);
+            Record(launch, outcome, reports);
+            return outcome with { ResumableRun = reports.MaxBy(static report => (report.OwnsRun, report.IsSaved))?.FindResumableRun() };
         }
         catch (Exception error) when (error is LaunchException or IOException)
         {
@@ -35,8 +36,7 @@ internal static class LaunchStatus
         if (outcome.ExitCode == ExitCodes.Done || reports.Length == 0) return;
         var file = new StatusFile(reports.MaxBy(static report => report.OwnsRun)!.Place);
         long? saved = reports.Max(static report => report.IsSaved ? report.Step : (long?)null);
-        bool wasStopped = outcome.IsInterrupted || outcome.ExitCode == ExitCodes.Saved;
-        if (wasStopped && saved is { } step)
+        if (outcome.IsStopped && saved is { } step)
         {
             file.Save(step);
             return;

@@ -19,6 +19,9 @@ internal sealed record JobContext
     /// <inheritdoc cref="JobRunner.Finished"/>
     public Action<TrainSummary>? Finished { get; init; }
 
+    /// <inheritdoc cref="JobRunner.Stopped"/>
+    public Action<string>? Stopped { get; init; }
+
     /// <inheritdoc cref="ProgramRanks.ShareResult"/>
     public Action<ProcessGroup, TrainSummary?>? ShareResult { get; init; }
 }

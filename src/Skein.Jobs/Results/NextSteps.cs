@@ -8,9 +8,6 @@ namespace Skein.Jobs;
 /// <summary>Ends a summary with the model's location, and a command that uses the model when pasted.</summary>
 internal static class NextSteps
 {
-    // The checkout's scripts set it, because skein may not be installed.
-    private const string ProgramVariable = "SKEIN_INVOKED_AS";
-
     // Without them, skein predict may fail to read the training data.
     private static readonly string[] ReadingOptions = ["--s3-endpoint", .. TableOptions.Flags];
 
@@ -21,9 +18,7 @@ internal static class NextSteps
         string directory = NameDirectory(run.RunDirectory, job);
         string model = IsLocal(directory) ? Path.Combine(directory, ModelFolder.Name) : run.ModelDirectory!;
         string location = run.ModelDirectory is null ? $"The results are in {directory}" : $"The model is in {model}";
-        string program = Environment.GetEnvironmentVariable(ProgramVariable) ?? "skein";
-        IEnumerable<string> words = SuggestArguments(run, job, directory).Prepend(program).Select(LocalPath.HidePasswords);
-        return [location, .. TerminalText.WrapCommand("Next: ", words)];
+        return [location, .. TerminalText.WrapCommand("Next: ", ThisCommand.Suggest(SuggestArguments(run, job, directory)))];
     }
 
     /// <summary>Returns the run directory as the user typed it, or a default one relative to the working directory.</summary>

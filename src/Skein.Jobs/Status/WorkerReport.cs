@@ -51,6 +51,9 @@ internal sealed record WorkerReport(int Rank, StatusPlace Place)
         return [.. reports.Values];
     }
 
+    /// <summary>Returns the run directory or URL; null if it may still hold only an earlier run.</summary>
+    public string? FindResumableRun() => OwnsRun || IsSaved ? Place.Url ?? Place.Directory : null;
+
     /// <summary>Sends this report to the launcher, if there is one.</summary>
     public void Send()
     {

@@ -21,6 +21,9 @@ internal sealed class WorkerStatus
     /// <summary>The status; null until <see cref="Enter"/>.</summary>
     public StatusFile? File => Volatile.Read(ref file);
 
+    /// <inheritdoc cref="WorkerReport.FindResumableRun"/>
+    public string? ResumableRun => Volatile.Read(ref report)?.FindResumableRun();
+
     /// <summary>Returns the name by which the status tells this job from others.</summary>
     public string NameJob(ProcessGroupOptions place) => LauncherEnvironment.HasRank() || place.JobId != Unnamed ? place.JobId : processName;
 
@@ -58,7 +61,8 @@ internal sealed class WorkerStatus
         lock (gate)
         {
             if (report is not { IsDispensable: false }) return;
-            (report with { Step = Step, IsSaved = true }).Send();
+            report = report with { Step = Step, IsSaved = true };
+            report.Send();
             // A launcher also sends SIGTERM after a failure, so it decides.
             if (WorkerReport.LauncherFile is null) file!.Save(Step);
         }

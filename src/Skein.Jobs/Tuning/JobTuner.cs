@@ -60,6 +60,9 @@ public sealed record JobTuner
         return JobSpace.Check(JobSpace.Fit(space), Shared(spec)).All(static job => job.Strategy.Traits.CanValidate);
     }
 
+    /// <summary>Called with the study's directory, before its first trial.</summary>
+    internal Action<string>? DirectoryChosen { get; init; }
+
     /// <summary>
     /// Runs a study to its end. Trials that diverge or fail are recorded, and do not end it. A trial that its environment interrupts is
     /// resumed, and a busy cluster is waited for.
@@ -133,6 +136,7 @@ public sealed record JobTuner
         WarnAboutData(first);
         var data = new StudyData(spec, isOnCluster: Cluster is not null);
         study = study with { Directory = study.Directory ?? RunWriter.CreateDefaultDirectory($"tune-{first.Task.Name}") };
+        DirectoryChosen?.Invoke(study.Directory);
         // SSH hosts may have disks of their own, where a deleted study of the same path has left its trials.
         JobTuner tuner = Cluster?.Backend is SshBackend ? this with { TrialDirectory = TrialDirectory ?? study.Directory } : this;
         JobTrials trials = Cluster is null

@@ -63,7 +63,7 @@ internal sealed class CrossValidation(FitControl control, CancellationToken canc
         bool hasFailed = error is SkeinException && !cancellationToken.IsCancellationRequested;
         if (failures == 0 && finished.Length > 0 && (isFirstOfHost || hasFailed))
         {
-            Messages.Inform($"saved {Plural.Count(finished.Length, "finished fold")}: rerun with --resume to continue");
+            Messages.Inform($"saved {Plural.Count(finished.Length, "finished fold")} for --resume");
         }
 
         if (saves && hasFailed && finished.Length < count)

@@ -17,7 +17,7 @@ internal static class TrainWorker
 {
     /// <summary>Trains, and returns the summary on rank 0.</summary>
     /// <param name="options">The job.</param>
-    /// <param name="interruption">Stops it; after a SIGTERM, it saves first.</param>
+    /// <param name="interruption">Stops it; after a signal, it saves first.</param>
     public static async Task<TrainSummary?> RunAsync(ValidatedJob options, Interruption interruption)
     {
         options.Context.Phases.Enter(JobPhase.Start);

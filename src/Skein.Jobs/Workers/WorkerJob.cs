@@ -37,7 +37,7 @@ internal sealed class WorkerJob : IAsyncDisposable
         scheduler = isElastic ? new() { OutlivesGroup = true } : null;
         cache = isElastic ? new() : null;
         this.interruption = interruption;
-        var control = new FitControl { IsTerminated = () => interruption.IsTerminated, Grace = options.Checkpoints.Grace };
+        var control = new FitControl { IsTerminated = () => interruption.Signal is not null, Grace = options.Checkpoints.Grace };
         supervisor = CreateSupervisor(options, control);
         data = new(options, isElastic);
         folds = new(supervisor.Control, interruption.Token);
@@ -54,7 +54,7 @@ internal sealed class WorkerJob : IAsyncDisposable
     /// <param name="options">The job. Its data is disposed at the end, unless the workers are threads.</param>
     /// <param name="place">The worker's rank and rendezvous.</param>
     /// <param name="device">The device that trains.</param>
-    /// <param name="interruption">Stops the job; after a SIGTERM, it saves first.</param>
+    /// <param name="interruption">Stops the job; after a signal, it saves first.</param>
     public static async Task<TrainSummary?> RunAsync(
         ValidatedJob options, ProcessGroupOptions place, Device device, Interruption interruption)
     {
@@ -257,10 +257,10 @@ internal sealed class WorkerJob : IAsyncDisposable
         if (supervisor.Group is not { Rank: > 0 }) supervisor.ReportUnsavedSteps();
     }
 
-    /// <summary>Saves on SIGUSR1, and gives SIGTERM the grace period of a save.</summary>
+    /// <summary>Saves on SIGUSR1, and gives Ctrl-C and SIGTERM the grace period of a save.</summary>
     private void HandleSignals()
     {
-        interruption.Terminating = supervisor.Control.RequestCheckpoint;
-        if (HostProcess.HandlesSignals) saveSignal ??= SystemProcesses.Current.Handle(ProcessSignal.Save, interruption.Terminating);
+        interruption.Saving = supervisor.Control.RequestCheckpoint;
+        if (HostProcess.HandlesSignals) saveSignal ??= SystemProcesses.Current.Handle(ProcessSignal.Save, interruption.Saving);
     }
 }

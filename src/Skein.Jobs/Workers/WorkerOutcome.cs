@@ -25,6 +25,7 @@ internal static class WorkerOutcome
             JobResult result = await work();
             if (result.ExitCode == ExitCodes.Saved) status.Save();
             else if (result.ExitCode != ExitCodes.Done) status.Fail(StatusFile.Interrupted);
+            if (result.ExitCode != ExitCodes.Done) AnnounceStop();
             return result;
         }
         catch (Exception error)
@@ -37,7 +38,18 @@ internal static class WorkerOutcome
             AppDomain.CurrentDomain.ProcessExit -= OnExit;
         }
 
-        void OnExit(object? sender, EventArgs arguments) => status.Fail(StatusFile.Interrupted);
+        void OnExit(object? sender, EventArgs arguments)
+        {
+            status.Fail(StatusFile.Interrupted);
+            AnnounceStop();
+        }
+
+        // Skein's launcher does that for its workers.
+        void AnnounceStop()
+        {
+            bool speaks = WorkerReport.LauncherFile is null && LaunchSettings.SpeaksForJob;
+            if (speaks && status.ResumableRun is { } stopped) options.Context.Stopped?.Invoke(stopped);
+        }
     }
 
     /// <summary>Returns where a job keeps its status, given this node's run directory.</summary>

@@ -62,7 +62,7 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
         var launched = LaunchedStrategy.Read();
         Func<ProcessGroup, Strategy> createStrategy = options.Strategy ?? (launched ?? new LaunchedStrategy()).Create;
         Checkpoints = options.Checkpoints ?? LauncherCheckpoints.ReadNext();
-        if (Checkpoints is not null && HostProcess.HandlesSignals) signals = new LoopSignals(control);
+        if (Checkpoints is not null && HostProcess.HandlesSignals) signals = new LoopSignals(control.RequestCheckpoint);
         CancellationToken token = signals?.Token ?? default;
         supervisor = new Supervisor(place, control, IsElastic ? new GenerationLog(ReportGeneration) : null) { Saving = Checkpoints };
         running = Task.Run(() => supervisor.RunAsync(RunGenerationAsync, token), CancellationToken.None);

@@ -74,11 +74,11 @@ internal sealed record UnsavedSteps(long Reached, long Resumed, long Stored)
 
     /// <summary>Says how many steps a cancellation without a save has lost, if any.</summary>
     /// <param name="options">The job's checkpoints.</param>
-    /// <param name="isTerminated">Whether the job has had SIGTERM, and so has tried to save.</param>
+    /// <param name="isTerminated">Whether the job has had a signal, and so has tried to save.</param>
     public void ReportCancellation(CheckpointOptions options, bool isTerminated)
     {
         if (Reached <= Math.Max(Stored, Resumed)) return;
-        string advice = isTerminated ? "raise --grace, or set --checkpoint-interval" : "SIGTERM saves before it stops a job";
+        string advice = isTerminated ? "raise --grace, or set --checkpoint-interval" : "request a checkpoint before you cancel";
         string remedy = Stored > 0 ? $"--resume continues from the checkpoint of step {Stored}" : advice;
         options.Warn($"training was cancelled after step {Reached} without a checkpoint, so {DescribeLoss(Stored)}: {remedy}");
         WorkerEvents.Report(WorkerEventKind.Cancelled);

@@ -14,7 +14,7 @@ internal sealed class FitControl
     /// <summary>The control of the enclosing job, whose request for a checkpoint this fit serves; null for the job's main fit.</summary>
     public FitControl? Parent { get; init; }
 
-    /// <summary>Returns whether a cancellation must save first, as after SIGTERM.</summary>
+    /// <summary>Returns whether a cancellation must save first, as after Ctrl-C or SIGTERM.</summary>
     public Func<bool> IsTerminated { get; init; } = static () => false;
 
     /// <summary>The time that such a cancellation has for saving; null if only a launcher limits it.</summary>

@@ -1,21 +1,19 @@
 using System.Globalization;
 using Skein.Collectives.Rendezvous;
-using Skein.Core;
-using Skein.Core.Platform;
 using Skein.Training.Checkpointing;
 
 namespace Skein.Training;
 
 /// <summary>
-/// Applies the checkpoint options of <c>skein launch</c> to trainers that have none. While it does, SIGTERM saves and cancels their calls,
-/// and SIGUSR1 saves. If the program does not catch the cancellation, it unwinds normally and the process exits with 75.
+/// Applies the checkpoint options of <c>skein launch</c> to trainers that have none. While it does, Ctrl-C and SIGTERM save and cancel
+/// their calls, and SIGUSR1 saves. If the program does not catch the cancellation, it unwinds normally and exits with 130 or 75.
 /// </summary>
 internal static class LauncherCheckpoints
 {
     private static readonly Lock Gate = new();
-    private static readonly CancellationTokenSource Terminating = new();
-    private static readonly List<IDisposable> Signals = [];
+    private static readonly CancellationTokenSource Stopping = new();
     private static readonly List<Action> Savers = [];
+    private static LoopSignals? signals;
     private static int trainers;
 
     /// <summary>Whether the launcher was given checkpoint options.</summary>
@@ -27,7 +25,9 @@ internal static class LauncherCheckpoints
         CheckpointOptions? options = ReadNext();
         lock (Gate)
         {
-            if (options is not null && Signals.Count == 0) HandleSignals();
+            if (options is null || signals is not null) return options;
+            signals = new LoopSignals(RequestCheckpoints);
+            signals.Token.Register(Stopping.Cancel);
         }
 
         return options;
@@ -50,12 +50,12 @@ internal static class LauncherCheckpoints
         };
     }
 
-    /// <summary>Runs a trainer's call with a token that SIGTERM cancels, after calling <paramref name="requestCheckpoint"/>.</summary>
+    /// <summary>Runs a trainer's call with a token that a signal cancels, after calling <paramref name="requestCheckpoint"/>.</summary>
     public static async Task<T> RunAsync<T>(
         Func<CancellationToken, Task<T>> call, Action requestCheckpoint, Func<bool> isMain, CancellationToken cancellationToken)
     {
         using var linked = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken);
-        using CancellationTokenRegistration terminated = Terminating.Token.Register(() =>
+        using CancellationTokenRegistration stopped = Stopping.Token.Register(() =>
         {
             requestCheckpoint();
             linked.Cancel();
@@ -66,10 +66,10 @@ internal static class LauncherCheckpoints
             return await call(linked.Token).ConfigureAwait(false);
         }
         // On several nodes, the signal may have reached only other ranks.
-        catch (OperationCanceledException error) when (Terminating.IsCancellationRequested
+        catch (OperationCanceledException error) when (Stopping.IsCancellationRequested
             || (trainers > 0 && error is TrainingCanceledException { SavedStep: not null } && !cancellationToken.IsCancellationRequested))
         {
-            StopExit.Report(error, isMain());
+            StopExit.Report(error, isMain(), isInterrupt: signals?.IsInterrupted == true);
             throw;
         }
         finally
@@ -82,16 +82,9 @@ internal static class LauncherCheckpoints
         BucketService.Of(directory)?.Open(directory, null, LauncherEnvironment.ReadTimeout() ?? TimeSpan.FromMinutes(5))
         ?? new FolderStorage(directory);
 
-    private static void HandleSignals()
+    private static void RequestCheckpoints()
     {
-        Signals.Add(StopSignals.HandleTermination(static () =>
-        {
-            if (!StopPermit.IsWithheld) Terminating.Cancel();
-        }));
-        Signals.Add(SystemProcesses.Current.Handle(ProcessSignal.Save, static () =>
-        {
-            lock (Gate) Savers.ForEach(static save => save());
-        }));
+        lock (Gate) Savers.ForEach(static save => save());
     }
 
     private static TimeSpan? ReadInterval() =>

@@ -15,7 +15,7 @@ internal static class StopExit
     private static int hasStopped;
 
     /// <summary>Sets the exit code, and says on the main rank whether the training is saved. Only the first call counts.</summary>
-    public static void Report(OperationCanceledException stop, bool isMain, bool isInterrupt = false)
+    public static void Report(OperationCanceledException stop, bool isMain, bool isInterrupt)
     {
         if (Interlocked.Exchange(ref hasStopped, 1) == 1) return;
         long? saved = (stop as TrainingCanceledException)?.SavedStep;

@@ -129,7 +129,7 @@ public sealed class WindowsTests(Wine wine) : IClassFixture<Wine>, IDisposable
             await UntilAsync(first, () => new FileInfo(PathOf("run/metrics.jsonl")) is { Exists: true, Length: > 0 });
             // Wine turns it into the console's event.
             first.Signal(SkeinProcess.Interrupt);
-            Assert.Equal(75, await first.ExitAsync());
+            Assert.Equal(130, await first.ExitAsync());
         }
 
         string saved = File.ReadAllText(PathOf("run/checkpoints/latest"));
@@ -150,7 +150,7 @@ public sealed class WindowsTests(Wine wine) : IClassFixture<Wine>, IDisposable
         await UntilAsync(process, () => new FileInfo(PathOf("run/metrics.jsonl")) is { Exists: true, Length: > 0 });
         process.Signal(SkeinProcess.Interrupt);
 
-        Assert.Equal(75, await process.ExitAsync());
+        Assert.Equal(130, await process.ExitAsync());
         await OnLinuxAsync("checkpoint verify run/checkpoints");
     }
 

@@ -25,8 +25,6 @@ internal sealed partial class WindowsProcesses : SystemProcesses
         return new OnDispose(() => WindowsSignals.Remove(signal, handler));
     }
 
-    public override IDisposable WatchConsoleInterrupt(Action handler) => Register(PosixSignal.SIGINT, handler);
-
     public override void Send(int process, ProcessSignal signal)
     {
         if (!WindowsSignals.TrySend(process, signal)) ApplyDefault(process, signal);

@@ -62,10 +62,10 @@ internal static class WindowsSignals
             console = signal switch
             {
                 ProcessSignal.Quit => [SystemProcesses.Register(PosixSignal.SIGQUIT, Raise)],
-                // A user has no other way to ask for an orderly end, so Ctrl-C and closing the console save as SIGTERM does.
+                ProcessSignal.Interrupt => [SystemProcesses.Register(PosixSignal.SIGINT, Raise)],
                 ProcessSignal.Terminate =>
                 [
-                    SystemProcesses.Register(PosixSignal.SIGINT, Raise), SystemProcesses.Register(PosixSignal.SIGHUP, RaiseAndLinger),
+                    SystemProcesses.Register(PosixSignal.SIGHUP, RaiseAndLinger),
                     SystemProcesses.Register(PosixSignal.SIGTERM, RaiseAndLinger),
                 ],
                 _ => [],

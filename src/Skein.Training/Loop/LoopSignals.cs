@@ -3,21 +3,21 @@ using Skein.Core.Platform;
 
 namespace Skein.Training;
 
-/// <summary>Makes Ctrl-C and SIGTERM save and stop a <see cref="DistributedLoop"/>, and SIGUSR1 save it, until it is disposed.</summary>
+/// <summary>Makes Ctrl-C and SIGTERM save and stop a program's training, and SIGUSR1 save it, until it is disposed.</summary>
 internal sealed class LoopSignals : IDisposable
 {
     // Never disposed, because a signal may arrive at any time.
     private readonly TaskCompletionSource<ProcessSignal> first = new();
     private readonly CancellationTokenSource stopping = new();
-    private readonly FitControl control;
+    private readonly Action requestCheckpoint;
     private readonly StopSignals stops;
     private readonly IDisposable saves;
 
-    public LoopSignals(FitControl control)
+    public LoopSignals(Action requestCheckpoint)
     {
-        this.control = control;
+        this.requestCheckpoint = requestCheckpoint;
         stops = new StopSignals(Stop, static () => Environment.Exit(StopExit.InterruptedCode));
-        saves = SystemProcesses.Current.Handle(ProcessSignal.Save, control.RequestCheckpoint);
+        saves = SystemProcesses.Current.Handle(ProcessSignal.Save, requestCheckpoint);
     }
 
     public CancellationToken Token => stopping.Token;
@@ -35,9 +35,7 @@ internal sealed class LoopSignals : IDisposable
     private void Stop(ProcessSignal signal)
     {
         if ((signal == ProcessSignal.Terminate && StopPermit.IsWithheld) || !first.TrySetResult(signal)) return;
-        // After Ctrl-C, the launcher waits only for announced saves.
-        WorkerEvents.Report(WorkerEventKind.Saving);
-        control.RequestCheckpoint();
+        requestCheckpoint();
         stopping.Cancel();
     }
 }
