@@ -99,6 +99,9 @@ public sealed record ImageTask
     /// <summary>Whether boxes refer to a photo's stored pixels only if it is sideways and its annotation states their size.</summary>
     internal bool OrientsBoxesBySize { get; init; }
 
+    /// <summary>Returns whether <c>imagesVa</c> is a split. It is called only for such data, because a run stores the answer.</summary>
+    internal Func<bool> HoldsOutVaFolders { get; init; } = static () => false;
+
     /// <summary>Whether the images are private, so that none may decide how another is read, or whether it is used.</summary>
     internal bool IsolatesImages { get; init; }
 

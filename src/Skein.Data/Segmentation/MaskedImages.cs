@@ -22,6 +22,7 @@ internal static class MaskedImages
             SkipBad = task.SkipBadImages,
             IsolatesImages = task.IsolatesImages,
             Model = model,
+            HoldsOutVaFolders = task.HoldsOutVaFolders,
         };
         MaskedImage[] listed = Open(path, request);
         var names = request.Names.UnionBy(MaskNames.Merge(listed), static name => name.Key);
@@ -78,6 +79,7 @@ internal static class MaskedImages
             image.Group = CellKeys.Hash(MaskLayout.FindSubfolder(folder.GetName(image)));
         }
 
+        HoldOutVaFolders(folder, request);
         Action<Notice> notify = request.Notify;
         MaskedImage[] images = folder.Images;
         if (request.Rules.ReadsMaskLayouts)
@@ -104,6 +106,22 @@ internal static class MaskedImages
         MaskNames[] names = MaskNames.Read(folder.Others, request.Rules);
         folder.Others.NoteUnused(notify);
         return Array.ConvertAll(masked, image => image with { Names = names });
+    }
+
+    private static void HoldOutVaFolders(MaskFolder folder, MaskRequest request)
+    {
+        ImageEntry[] images = ListEntries(folder.Images);
+        ImageEntry[] named = Array.FindAll(images, image => image.Split is null && MaskLayout.IsInVaFolder(folder.GetName(image)));
+        if (named is [] || named.Length == images.Length) return;
+        if (request.HoldsOutVaFolders())
+        {
+            Array.ForEach(named, static image => image.Split = RowRole.Validation);
+            return;
+        }
+
+        request.Notify.Invoke(NoticeCode.HeldOutRows,
+            $"this job does not hold out {SplitNames.Describe(named[0].Path, named.Length, "image")}; a new one does if the names of "
+            + "their folders end in Val instead of Va");
     }
 
     private static void ReportMissing(MaskedImage[] unmasked, MaskFolder folder, bool skipBad, Action<Notice> notify)

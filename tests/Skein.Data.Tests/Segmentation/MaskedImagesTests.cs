@@ -41,6 +41,21 @@ public sealed class MaskedImagesTests : IDisposable
         Assert.Equal(pairs, found.Select(static one => (one.Image.Path, one.Masks.Single().Path)));
     }
 
+    [Theory]
+    [InlineData(true)]
+    [InlineData(false)]
+    public void The_validation_folder_of_AMOS_is_held_out_or_named(bool isNewRun)
+    {
+        string[] names = ["imagesTr/1", "labelsTr/1", "imagesVa/2", "labelsVa/2"];
+        foreach (string name in names) TestImages.Save(PathOf($"{name}.nii"), []);
+        List<Notice> notices = [];
+
+        var sides = MaskedImages.List(folder, new() { HoldsOutVaFolders = () => isNewRun }, notices).Sides;
+
+        Assert.Equal(isNewRun ? (1, 1) : (2, 0), (sides.Training.Length, sides.Validation.Length));
+        Assert.Contains("imagesVa", Assert.Single(notices).Text, StringComparison.Ordinal);
+    }
+
     [Fact]
     public void Test_images_are_scored_only_if_they_have_masks()
     {

@@ -36,6 +36,9 @@ internal sealed partial class MaskLayout
     /// <summary>Returns the split that one of a file's folders names, or null.</summary>
     public static RowRole? FindSplit(string name) => ListFolders(name).Select(ParseSplit).FirstOrDefault(static split => split is not null);
 
+    /// <summary>Returns whether a file is in a folder such as <c>imagesVa</c>, which is the validation split of AMOS.</summary>
+    public static bool IsInVaFolder(string name) => ListFolders(name).Any(static folder => folder != "Va" && RemoveKind(folder) == "Va");
+
     /// <summary>Returns the first folder of a file that may name a group, or null.</summary>
     public static string? FindSubfolder(string name) =>
         Array.Find(ListFolders(name), static folder => RemoveKind(folder) != "" && ParseSplit(folder) is null);

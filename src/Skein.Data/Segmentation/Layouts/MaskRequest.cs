@@ -12,6 +12,9 @@ internal sealed record MaskRequest(Action<Notice> Notify)
     /// <inheritdoc cref="Images.ImageTask.IsolatesImages"/>
     public bool IsolatesImages { get; init; }
 
+    /// <inheritdoc cref="Images.ImageTask.HoldsOutVaFolders"/>
+    public Func<bool> HoldsOutVaFolders { get; init; } = static () => true;
+
     /// <summary>The model or schema that the images must suit, or null.</summary>
     public SegmenterSpec? Model { get; init; }
 
