@@ -205,9 +205,9 @@ public sealed record SimulationJob : FederatedJob
             throw new UsageException($"--test-data and --validation-split apply only to your own data, and {task.Name} is a workload");
         }
 
-        if (ValidationSplit is not null && (TestData is not null || Privacy.Scope is not null))
+        if (ValidationSplit is not null && Privacy.Scope is not null)
         {
-            throw new UsageException("--validation-split cannot be used with --test-data or differential privacy, which needs test data");
+            throw new UsageException("--validation-split cannot be used with differential privacy, which needs test data");
         }
 
         ClientSplit split = task.SplitOf(this);

@@ -60,6 +60,7 @@ internal static class JobResolver
         ResolvedJob.Check(spec);
         spec = InheritedOptions.Apply(PretrainedChoice.LocateTokenizer(spec));
         (LearningTask task, Workload? network, string model) = WorkloadChoice.Of(spec);
+        spec = spec.Without(DataChoice.FindIdleOptions(spec, task));
         ElasticSize? elastic = ElasticSettings.Read(spec, strategy, worldSize);
         int processes = Math.Max(worldSize, elastic?.Most ?? 1);
         var asked = new ValidatedJob

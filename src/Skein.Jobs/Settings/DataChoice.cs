@@ -20,6 +20,9 @@ internal static class DataChoice
         "--threshold", "--elastic", "--pause-at", "--metrics-port", "--metrics-listen", "--otlp", "--device", "--backend",
     ];
 
+    // These save memory or watch gradient steps, so a job without gradients gives the same model with them.
+    private static readonly string[] IdleForLearners = ["--activation-checkpointing", "--detect-anomaly", "--verify-replicas", "--trace"];
+
     /// <summary>The options of a language model, which a named workload may be too.</summary>
     public static IReadOnlyList<string> LanguageOptions { get; } = ["--text", "--tokenizer", "--context"];
 
@@ -43,11 +46,6 @@ internal static class DataChoice
     /// <exception cref="UsageException">The options conflict.</exception>
     public static void OpenSources(JobSpec spec)
     {
-        if (spec is { TestData: not null, ValidationSplit: not null })
-        {
-            throw new UsageException("--test-data and --validation-split both choose the data for the final metrics: pass only one");
-        }
-
         CheckFolds(spec);
         if (IsRemote(spec)) S3Data.Register(spec.S3Endpoint);
     }
@@ -72,6 +70,10 @@ internal static class DataChoice
             ? $"{refused} needs --model {taker.Name}"
             : $"{refused} does not apply to {options.Data}: {task.Traits.Summary}{remedy}");
     });
+
+    /// <summary>Returns the options of a job that its task neither uses nor refuses.</summary>
+    public static IEnumerable<JobOption> FindIdleOptions(JobSpec spec, LearningTask task) =>
+        ListRefusedOptions(task.Traits).Intersect(IdleForLearners).Where(spec.Has).Select(JobOption.Get);
 
     /// <exception cref="UsageException">An option's value is invalid.</exception>
     public static TableOptions ReadingOptions(JobSpec spec) => Usage.Of(() => spec.ToTaskOptions().Reading);
@@ -111,7 +113,7 @@ internal static class DataChoice
     /// <summary>Returns the first of a job's options that a task does not accept, or null.</summary>
     private static string? RefusedBy(TaskTraits task, JobSpec spec)
     {
-        if (ListRefusedOptions(task).FirstOrDefault(spec.Has) is { } option) return option;
+        if (ListRefusedOptions(task).Except(IdleForLearners).FirstOrDefault(spec.Has) is { } option) return option;
         if (spec.Device is { } device && task.Devices?.Contains(device) == false) return $"--device {device}";
         if (spec.Task is { } goal && !task.Goals.Contains(goal)) return $"--task {goal}";
         return spec.Strategy is { } strategy && task.Strategies?.Contains(strategy) == false ? $"--strategy {strategy}" : null;

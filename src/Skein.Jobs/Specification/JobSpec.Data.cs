@@ -25,8 +25,9 @@ public sealed partial record JobSpec
     /// <summary>Share of the data to hold out for early stopping and the final metrics.</summary>
     [JobOption(
         HelpGroup.Data, "--validation-split", "F",
-        "Share of the data to hold out for early stopping and the final metrics [default: 0.2; 0.1 with --test-data]", Above = 0, Below = 1,
-        For = Strategies.Train, FederatedHelp = "Share of DATA to hold out for the test metrics [default: 0.2]")]
+        "Share of the data to hold out for early stopping and, without --test-data, the final metrics [default: 0.2; 0.1 with it]",
+        Above = 0, Below = 1, For = Strategies.Train,
+        FederatedHelp = "Share of DATA to hold out for the test metrics, or with --test-data for validation [default: 0.2; 0.1]")]
     public double? ValidationSplit { get; init; }
 
     /// <summary>

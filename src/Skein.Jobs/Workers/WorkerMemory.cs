@@ -30,7 +30,6 @@ internal static class WorkerMemory
     }
 
     /// <summary>Applies <c>--activation-checkpointing</c>, and widens the pretrained weights that train beside LoRA adapters.</summary>
-    /// <exception cref="UsageException">The model is not a list of layers.</exception>
     public static void Apply(ValidatedJob options, nn.Module model)
     {
         if (ProcessTuning.IsOn && IsShortOfMemory(options)) NativePages.ReturnLargeBlocks();
@@ -45,7 +44,10 @@ internal static class WorkerMemory
         }
         catch (ArgumentException error)
         {
-            throw new UsageException($"--activation-checkpointing does not work with the model {options.Model}: {error.Message}");
+            // Only the author of a model can act on the library's advice.
+            bool isCustom = Workloads.Workload.Registered.Any(known => known.Name == options.Spec.Workload);
+            string reason = isCustom ? Messages.Describe(error) : "it has no layers to recompute";
+            NoticeLog.Raise(NoticeCode.OptionEffect, $"--activation-checkpointing has no effect on the model {options.Model}: {reason}");
         }
     }
 

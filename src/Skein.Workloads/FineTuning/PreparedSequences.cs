@@ -196,7 +196,8 @@ internal sealed record PreparedSequences(
 
             HeldOutShares shares = PlanShares(text.Corpus, sources);
             double curveShare = Math.Max(CurveShare, (double)FewestCurveTokens / text.Corpus.Length);
-            if (data.JoinsDocuments && shares.Validation > curveShare) shares = shares with { Validation = curveShare };
+            bool isGiven = data is { TestData: not null, ValidationSplit: not null };
+            if (data.JoinsDocuments && !isGiven && shares.Validation > curveShare) shares = shares with { Validation = curveShare };
             long remaining = text.Corpus.Length;
             if (shares.Test is { } share) remaining = HoldOut.Of(share).LatestTokens(remaining, FewestTokensToScore);
             if (remaining < FewestTokensToValidate) shares = shares with { Validation = null };

@@ -433,6 +433,7 @@ internal sealed class ForecastPreparation
                 + $"it needs {FewestTimes}, of which {FewestTimes / 2} are not held out");
         }
 
-        StoppingFrom = HoldOut.Of(StoppingShare).LatestSteps(new(Group, Array.FindAll(own, time => time < TestFrom)), horizon);
+        double share = options.TestData is null ? StoppingShare : options.ValidationSplit ?? StoppingShare;
+        StoppingFrom = HoldOut.Of(share).LatestSteps(new(Group, Array.FindAll(own, time => time < TestFrom)), horizon);
     }
 }

@@ -56,7 +56,9 @@ internal sealed class RecommendTask : LearningTask
         bool holdsOut = test is null || options.ValidationMetrics;
         string[] known = initial?.ReadCatalog(options.Initial!.Folder) ?? [];
         var log = new InteractionLog(data, test, holdsOut ? holdOut : null, known, initial?.LearnedUntilIn(data));
-        return (log, files.Notices);
+        if (holdsOut || options.ValidationSplit is null) return (log, files.Notices);
+        Notice unused = new(NoticeCode.OptionEffect, "--validation-split holds nothing out: with test data, a recommender learns all rows");
+        return (log, [.. files.Notices, unused]);
     }
 
     public override bool Claims(TaskOptions options) => options.Goal is { } goal

@@ -45,7 +45,7 @@ internal sealed record SiteSplit(Selection Train, Selection? Validation, Selecti
 
         TablePlan asked = PlanSplit(task, job.GroupColumn, job.TimeColumn, job.Seed) with { ValidationSplit = job.ValidationSplit };
         ColumnRoles? roles = task.Rules.CountsGroupsOfCategories || task.Schema.Image is not null ? asked.Roles : null;
-        if (job.ValidationSplit is not null && !task.Rules.SharesHoldOut) files = files with { Test = null };
+        if (job is { ValidationSplit: not null, TestData: null } && !task.Rules.SharesHoldOut) files = files with { Test = null };
         bool hasPersonalModels = Usage.Of(() => job.CreateAlgorithm(clients: 1)).Personalization is not null;
 
         // The file holds the rows of all clients, so even the privacy of a whole client needs them read one by one.
