@@ -69,7 +69,6 @@ public sealed class PromptCommandTests : IDisposable
         Assert.Equal("truncated", result.GetProperty("notices").EnumerateArray().Single().GetProperty("code").GetString());
         JsonElement metrics = (await JsonAsync("evaluate", run, data, "--generate", "--tokens", "20")).GetProperty("metrics");
         Assert.Equal(0, metrics.GetProperty("exact_match").GetDouble());
-        await InProcess.RefusesAsync("…built-in language model…--generate", "evaluate", run, data);
     }
 
     [Theory]

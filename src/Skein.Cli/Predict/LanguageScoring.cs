@@ -13,10 +13,11 @@ using Device = TorchSharp.torch.Device;
 namespace Skein.Cli.Predict;
 
 /// <summary><c>skein evaluate</c> of a language model: its loss and, with <c>--generate</c>, the scores of its answers.</summary>
-/// <param name="pretrained">The model whose loss is measured; null for a built-in model.</param>
+/// <param name="path">The model's path.</param>
+/// <param name="pretrained">The Hugging Face model; null for a built-in one.</param>
 /// <param name="folder">The model that answers; null without <c>--generate</c>.</param>
 /// <param name="device">The device of the network.</param>
-internal sealed class LanguageScoring(PretrainedModel? pretrained, LanguageModelFolder? folder, Device device)
+internal sealed class LanguageScoring(string path, PretrainedModel? pretrained, LanguageModelFolder? folder, Device device)
 {
     public static Option<bool> Generate { get; } = NewOption.Flag(
         "--generate", "Also let a language model answer the prompts, and compare its answers with the data's: exact_match and chrf");
@@ -33,7 +34,7 @@ internal sealed class LanguageScoring(PretrainedModel? pretrained, LanguageModel
         // The loss does not depend on the settings of generation, so it must not fail on one that is not implemented.
         PretrainedModel? pretrained = folder is null ? OpenForLoss(path) : folder.Pretrained;
         if (pretrained is null) RefuseTokenFlags(parsed);
-        return new(pretrained, folder, await DeviceOption.LoadAsync(parsed));
+        return new(path, pretrained, folder, await DeviceOption.LoadAsync(parsed));
     }
 
     /// <summary>Refuses the options that need a pretrained language model.</summary>
@@ -51,6 +52,13 @@ internal sealed class LanguageScoring(PretrainedModel? pretrained, LanguageModel
             throw new UsageException($"{option} does not apply to a language model");
         }
 
+        (object Json, string Text) result = Measure(parsed, source, options);
+        if (new OverlapCheck(path).Conclude(source, rows: null, options.Group) is { } overlap) options.Notify(overlap);
+        return result;
+    }
+
+    private (object Json, string Text) Measure(ParseResult parsed, string source, PredictionOptions options)
+    {
         LanguageEvaluation? result = MeasureLoss(parsed, source, options);
         if (result is null)
         {
@@ -75,12 +83,11 @@ internal sealed class LanguageScoring(PretrainedModel? pretrained, LanguageModel
         return (json, $"{text}\n{Format(score)}");
     }
 
-    private static PretrainedModel OpenForLoss(string path)
+    private static PretrainedModel? OpenForLoss(string path)
     {
         if (PretrainedModel.Find(path) is { } found) return found;
-        return ModelFolder.Describe(path).PreprocessingKind == FineTuningWorkload.Name
-            ? PretrainedModel.Open(ModelFolder.Find(path))
-            : throw new UsageException($"{path} holds a built-in language model, whose answers alone are scored: pass {Generate.Name}");
+        bool isBuiltIn = ModelFolder.Describe(path).PreprocessingKind != FineTuningWorkload.Name;
+        return isBuiltIn ? null : PretrainedModel.Open(ModelFolder.Find(path));
     }
 
     private static string Format(TaskScore score) =>
@@ -88,7 +95,8 @@ internal sealed class LanguageScoring(PretrainedModel? pretrained, LanguageModel
 
     private LanguageEvaluation? MeasureLoss(ParseResult parsed, string source, PredictionOptions options)
     {
-        if (pretrained is null) return null;
+        // A built-in model has no format for prompts, so its loss needs plain text.
+        if (pretrained is null) return folder is null ? LanguageEvaluation.OfBuiltIn(path, source, options, device) : null;
         (LanguageData data, FineTuningOptions settings) = ExampleInspection.Read(parsed, source);
         try
         {

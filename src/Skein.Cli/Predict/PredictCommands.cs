@@ -129,17 +129,17 @@ internal static class PredictCommands
             : new { score.Rows, score.Metrics, score.BaselineMetrics, score.Evaluation!.RowsWithUnknownLabel };
         string table = MetricTable.Format(
             $"{score.Rows:N0} {score.Unit}", score.Metrics, score.BaselineMetrics, score.Intervals, null, score.Baseline);
-        return (json, score.Note is null ? table : $"{table}\n{new Notice(NoticeCode.ScoreCaveat, score.Note)}");
+        return (json, table);
     }
 
     private static async Task<Predictor> OpenForEvaluationAsync(ParseResult parsed, string model, Workload? workload)
     {
-        if (!PretrainedModel.IsFromElsewhere(model)) return await OpenAsync(parsed, model, workload);
+        if (!PretrainedModel.IsFromElsewhere(model)) return OverlapCheck.Attach(await OpenAsync(parsed, model, workload), model);
         var pretrained = PretrainedModel.Open(model);
         var table = Table.Open(parsed.GetRequiredValue(Data), TableFlags.Read(parsed));
         (Predictor predictor, string column) = PretrainedClassifier.Open(pretrained, table, await DeviceOption.LoadAsync(parsed));
         NoticeLog.Raise(NoticeCode.InferredTarget, $"predicting {CellText.Quote(predictor.Target.Name)} from {CellText.Quote(column)}");
-        return predictor;
+        return OverlapCheck.Attach(predictor, model);
     }
 
     private static async Task<Predictor> OpenAsync(ParseResult parsed, string model, Workload? workload)
@@ -168,7 +168,6 @@ internal static class PredictCommands
         Usage.AtLeast(Workers.Name, parsed.GetValue(Workers) ?? 1, 1);
         SamplingFlags.Validate(parsed);
         TableOptions table = TableFlags.Read(parsed);
-        bool isJson = parsed.GetValue(CommonOptions.Json);
         NoticeLog.Begin();
         S3Data.Register(parsed.GetValue(CheckpointPlace.Endpoint));
         Workload? workload = Workload.Find(parsed.GetRequiredValue(Data));
@@ -196,8 +195,7 @@ internal static class PredictCommands
             Progress = ProgressLines(),
             NoticeRaised = notice =>
             {
-                // The table of metrics ends with its caveat.
-                if (speaks && (isJson || notice.Kind != NoticeCode.ScoreCaveat)) NoticeLog.Raise(notice);
+                if (speaks) NoticeLog.Raise(notice);
             },
             CancellationToken = interruption.Token,
         };

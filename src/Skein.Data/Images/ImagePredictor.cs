@@ -68,7 +68,7 @@ public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[],
         IEnumerable<ImageEntry[]> chunks =
             hasCases ? images.GroupBy(static image => image.Case, static (_, one) => one.ToArray()) : images.Chunk(ChunkImages);
         string[] files = [.. listed.Select(static image => image.File).Distinct()];
-        var work = chunks.Select<ImageEntry[], Func<PredictedRows>>(chunk => () => Run(chunk, labels, cases));
+        var work = chunks.Select<ImageEntry[], Func<PredictedRows>>(chunk => () => Run(chunk, labels, cases, options.Overlap));
         return new(files, [new("path", ColumnKind.Text)], work)
         {
             EvaluateCases = cases is null ? null : deciding => cases.Finish(deciding, group),
@@ -114,9 +114,9 @@ public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[],
         return ArchiveExport.RemoveExtras(listed, data, options.Group, options.Notify);
     }
 
-    private PredictedRows Run(ImageEntry[] images, TargetReader? labels, CaseScore? cases)
+    private PredictedRows Run(ImageEntry[] images, TargetReader? labels, CaseScore? cases, IOverlapCheck? overlap)
     {
-        float[] probabilities = [.. images.Chunk(ChunkImages).Select(Decode).SelectMany(predict)];
+        float[] probabilities = [.. images.Chunk(ChunkImages).Select(Decode).SelectMany(PredictChunk)];
         if (labels is null && images[0].Case is { } name)
         {
             return new(CaseScore.Average(probabilities, target.Width), [], [Column.FromTexts("path", [name])]);
@@ -125,6 +125,12 @@ public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[],
         double[] truth = labels is null ? [] : Array.ConvertAll(images, image => (double)labels.ClassOf(image.Label!));
         cases?.Add(images, probabilities, truth);
         return new(probabilities, truth, [Column.FromTexts("path", [.. images.Select(static image => image.Path)])]);
+
+        float[] PredictChunk(byte[] pixels)
+        {
+            overlap?.Add(pixels);
+            return predict(pixels);
+        }
     }
 
     private byte[] Decode(ImageEntry[] images)

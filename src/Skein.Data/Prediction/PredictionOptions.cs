@@ -95,6 +95,9 @@ public sealed record PredictionOptions
     /// <summary>Whether the <see cref="CopyColumns"/>, series, users and items go into a format with typed values.</summary>
     internal bool WritesTypes { get; init; }
 
+    /// <summary>Takes the inputs of the scored rows, or null.</summary>
+    internal IOverlapCheck? Overlap { get; init; }
+
     /// <summary>The flags of the options that only language models take.</summary>
     internal static IReadOnlyList<string> LanguageFlags { get; } = ["--tokens", "--temperature", "--top-k", "--top-p", "--chat-template"];
 

@@ -31,6 +31,9 @@ public abstract class Predictor : IDisposable
     /// <summary>The source of a regression's prediction intervals, or null.</summary>
     internal IntervalCalibration? Calibration { get; init; }
 
+    /// <summary>Starts the check of an evaluation for rows that the model was trained on; null for no check.</summary>
+    internal Func<IOverlapCheck>? StartOverlapCheck { get; set; }
+
     /// <summary>Whether it takes only its share of the data from <see cref="PredictionOptions.Group"/>.</summary>
     internal virtual bool DividesRows => false;
 
@@ -64,14 +67,16 @@ public abstract class Predictor : IDisposable
         return PredictShare(data, output, options, write => write(output));
     });
 
-    /// <summary>Measures a model of any task, and its baseline.</summary>
+    /// <summary>Measures a model of any task and its baseline, and warns of rows that the model was trained on.</summary>
     /// <inheritdoc cref="Evaluate" path="/param"/>
     /// <exception cref="InvalidDataException">The data lacks a column that is needed, or has a bad row or no rows.</exception>
     /// <exception cref="ArgumentException">An option does not apply to the model.</exception>
     public TaskScore Score(string data, PredictionOptions? options = null) => PredictionBoundary.Run(options, options =>
     {
         RefuseFrameRate(options);
-        TaskScore score = CreateScore(data, ForRanks(options));
+        options = ForRanks(options) with { Overlap = ChoosesHeldOutRows(options) ? null : StartOverlapCheck?.Invoke() };
+        TaskScore score = CreateScore(data, options);
+        if (options.Overlap?.Conclude(data, score.Rows, options.Group) is { } overlap) score.Doubts = [.. score.Doubts, overlap];
         foreach (Notice notice in score.Notices) options.NoticeRaised?.Invoke(notice);
         return score;
     });
@@ -152,6 +157,9 @@ public abstract class Predictor : IDisposable
     /// <param name="options">The caller's options.</param>
     /// <param name="withTarget">Whether <see cref="PredictedRows.Truth"/> is needed.</param>
     protected abstract PredictionInput Open(string data, PredictionOptions options, bool withTarget);
+
+    /// <summary>Returns whether it scores only the rows that its training has held out, or else warns by itself.</summary>
+    private protected virtual bool ChoosesHeldOutRows(PredictionOptions options) => false;
 
     /// <summary>Returns what explains this model's predictions.</summary>
     private protected virtual RowExplainer CreateExplainer(Target target, PredictionOptions options) =>

@@ -57,7 +57,7 @@ internal sealed class TableInput(Table table, IReadOnlyList<ColumnSpec> inputs, 
                 foreach (LabeledRows rows in all.Chunks(width))
                 {
                     Column[] given = [.. rows.Columns.Take(inputs.Count)], kept = [.. rows.Columns.Skip(inputs.Count).Take(copied.Length)];
-                    yield return () => new(predict(given), targets is null ? [] : rows.Targets, kept)
+                    yield return () => new(Predict(given), targets is null ? [] : rows.Targets, kept)
                     {
                         Inputs = given,
                         Weights = truth.Length > 1 ? rows.Weights.ToArray() : null,
@@ -66,6 +66,12 @@ internal sealed class TableInput(Table table, IReadOnlyList<ColumnSpec> inputs, 
             }
 
             if (table.Group.Size == 1) Conclude();
+        }
+
+        float[] Predict(Column[] given)
+        {
+            options.Overlap?.Add(given);
+            return predict(given);
         }
     }
 

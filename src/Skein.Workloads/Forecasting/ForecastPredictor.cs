@@ -52,6 +52,8 @@ internal sealed class ForecastPredictor(ModelDescription description, Func<float
             : throw new InvalidDataException($"{data[0]} is too short for a backtest: a series needs more than {Plan.WarmUp} steps");
     }
 
+    private protected override bool ChoosesHeldOutRows(PredictionOptions options) => true;
+
     protected override TaskScore Measure(string data, PredictionOptions options)
     {
         (Backtest backtest, Notice[] warnings) = BacktestOf([data], options);

@@ -90,6 +90,19 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
         return Prepare(WasReadAsText(files) ? files.AsText() : files);
     }
 
+    /// <summary>Returns all windows of the data, to score a model on.</summary>
+    /// <exception cref="InvalidDataException">The data is bad, or too short.</exception>
+    public CorpusSplit CutWhole(Action<Notice> notify)
+    {
+        List<Notice> notices = [];
+        CorpusFiles files = FindFiles();
+        PlainText text = Open(files, notices);
+        notices.ForEach(notify);
+        return Cut(TextSelection.OfAll(text.Corpus)).PlaceAll(isLarge: files.Bytes > options.MostSmallBytes, options)
+            ?? throw new InvalidDataException(
+                $"{text.Name} has {text.Corpus.Length:N0} tokens, too few for the context of {Context} and a target: use a longer text");
+    }
+
     private CorpusFiles FindFiles() => language.TextFile is { } path ? Find(path) : CorpusFiles.Bible;
 
     private CorpusFiles Find(string path) =>

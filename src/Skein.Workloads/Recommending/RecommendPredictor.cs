@@ -52,6 +52,8 @@ internal sealed class RecommendPredictor(ModelDescription description, Ranker ra
         return Recommend(log, specs, top, options);
     }
 
+    private protected override bool ChoosesHeldOutRows(PredictionOptions options) => options.History is null;
+
     protected override TaskScore Measure(string data, PredictionOptions options)
     {
         if (options.Top is not null) throw new ArgumentException($"the metrics judge the first {RankingScore.Top} items: remove --top");

@@ -12,8 +12,8 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Tasks;
 
 /// <summary>
-/// Hashes of some of a run's training samples, by which a later run notices that its held-out samples are not new to the model. They are
-/// kept in the run directory, because a model folder is passed on.
+/// Hashes of some of a run's training samples, by which a later run or an evaluation notices samples that are not new to the model.
+/// They are kept in the run directory, because a model folder is passed on.
 /// </summary>
 /// <param name="Samples">The number of training samples.</param>
 /// <param name="Hashes">The hashes of the features of evenly spaced ones.</param>
@@ -73,7 +73,8 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
 
         // Rows that differ only in hidden features are not copies to the split.
         bool keepsCopiesTogether = keys is { Units: not null, HasGroups: false } && placeholders is null;
-        if (trained?.ShareOf(heldOut, allowsChance: !keepsCopiesTogether) is >= NotableOverlap and var rows)
+        double? rows = trained?.ShareOf(trained.CountMatches(heldOut), heldOut.Length, allowsChance: !keepsCopiesTogether);
+        if (rows >= NotableOverlap)
         {
             return [Warn($"was trained on about {100 * rows:0}% of the held-out rows, {Remedy}")];
         }
@@ -110,13 +111,32 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
 
         bool[]? placeholders = FindPlaceholders(model.Description);
         long[] hashes = HashScored(scored, features => Hide(features, placeholders), ReadingGroup.Alone);
-        double share = trained.ShareOf(hashes, allowsChance: true);
-        return share < NotableOverlap ? trained.NoteBlindSpot(hashes.Length) : [new(NoticeCode.AlreadyTrained,
-            $"the model was trained on about {100 * share:0}% of the scored rows, so the metrics are too good: score newer data")];
+        Notice? seen = trained.WarnOfScored(trained.CountMatches(hashes), hashes.Length);
+        return seen is null ? trained.NoteBlindSpot(hashes.Length) : [seen];
     }
 
-    // A later run cannot compute these features as the model's own run did.
-    private static bool[]? FindPlaceholders(ModelDescription description)
+    /// <summary>Returns the hash of a sample's features: 48 bits, which every JSON reader holds exactly.</summary>
+    public static long Hash(ReadOnlySpan<byte> features) => BinaryPrimitives.ReadInt64LittleEndian(SHA256.HashData(features)) >>> 16;
+
+    /// <summary>Returns a warning if so many of the scored rows match the <see cref="Hashes"/> that the metrics are too good.</summary>
+    public Notice? WarnOfScored(long matches, long scored)
+    {
+        double share = ShareOf(matches, scored, allowsChance: true);
+        return share < NotableOverlap ? null : new(NoticeCode.AlreadyTrained,
+            $"the model was trained on about {100 * share:0}% of the scored rows, so the metrics are too good: score newer data");
+    }
+
+    /// <summary>Returns whether scored rows without that warning are new, because trained ones would have got it.</summary>
+    public bool ShowsAsNew(long matches, long scored)
+    {
+        if (matches == 0 && Hashes.Length == Samples) return true;
+        double repeated = MeasureRepetition();
+        double matchesOfHalf = scored * (repeated + ((1 - repeated) * Hashes.Length / Samples / 2));
+        return ShareOf(matchesOfHalf, scored, allowsChance: true) > 0;
+    }
+
+    /// <summary>Marks the features that a later run cannot compute as the model's own run did; null if there are none.</summary>
+    public static bool[]? FindPlaceholders(ModelDescription description)
     {
         if (description.PreprocessingKind != TablePreprocessor.Kind) return null;
         bool[] marks = TablePreprocessor.FromJson(description.Preprocessing!).MarkPlaceholders();
@@ -130,7 +150,7 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
         [.. keys.Group.Concat(keys.Groups.Order().Take(most).ToArray()).Distinct().Order().Take(most)];
 
     /// <summary>Returns the samples of the run that holds a model folder; null if it has no intact record of them.</summary>
-    private static TrainedSamples? Find(string modelFolder)
+    public static TrainedSamples? Find(string modelFolder)
     {
         string file = Path.Combine(modelFolder, "..", FileName);
         try
@@ -145,15 +165,18 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
         }
     }
 
+    private int CountMatches(long[] others) => others.Count(Hashes.ToHashSet().Contains);
+
+    // Rows of a few categories repeat by chance, as often as they do among the training samples (Good 1953).
+    private double MeasureRepetition() =>
+        1 - ((double)Hashes.CountBy(static hash => hash).Count(static counted => counted.Value == 1) / Hashes.Length);
+
     /// <summary>Estimates the share of other samples that are among these; 0 if chance explains the matches.</summary>
-    private double ShareOf(long[] others, bool allowsChance)
+    private double ShareOf(double matches, long others, bool allowsChance)
     {
-        var counts = Hashes.CountBy(static hash => hash).ToDictionary();
-        // Rows of a few categories repeat by chance, as often as they do among the training samples (Good 1953).
-        double repeated = 1 - ((double)counts.Values.Count(static count => count == 1) / Hashes.Length);
-        double chance = allowsChance ? others.Length * repeated : 0;
-        double excess = others.Count(counts.ContainsKey) - chance;
-        return excess > 3 * Math.Sqrt(chance + 1) ? Math.Min(1, excess / others.Length * Samples / Hashes.Length) : 0;
+        double chance = allowsChance ? others * MeasureRepetition() : 0;
+        double excess = matches - chance;
+        return excess > 3 * Math.Sqrt(chance + 1) ? Math.Min(1, excess / others * Samples / Hashes.Length) : 0;
     }
 
     /// <summary>Returns a note if so few samples could all have been trained on without matching enough hashes.</summary>
@@ -195,8 +218,7 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
         {
             using var scope = NewDisposeScope();
             Tensor features = input(data.Gather([row], CPU).Features).contiguous();
-            // 48 bits, which every JSON reader holds exactly.
-            return BinaryPrimitives.ReadInt64LittleEndian(SHA256.HashData(features.bytes)) >>> 16;
+            return Hash(features.bytes);
         }));
     }
 }

@@ -1,5 +1,6 @@
 using Skein.Data;
 using Skein.Data.Prediction;
+using Skein.Workloads.Language;
 using Skein.Workloads.Pretrained;
 using static TorchSharp.torch;
 
@@ -36,7 +37,8 @@ public sealed record LanguageEvaluation(int Sequences, long Tokens, double Loss)
 
         var pretrained = PretrainedModel.Open(model.Folder);
         FineTuningOptions settings = new() { Context = (int)Math.Min(context, pretrained.Context) };
-        return Of(pretrained, model.Module, Prepare(pretrained, new(data) { Table = options.Table }, settings, options), options);
+        PreparedSequences prepared = Prepare(pretrained, new(data) { Table = options.Table }, settings, options);
+        return Of(pretrained.Tokenizer, model.Module, prepared.Test, options);
     }
 
     /// <summary>Evaluates any Hugging Face folder, such as the base model of a run.</summary>
@@ -61,7 +63,18 @@ public sealed record LanguageEvaluation(int Sequences, long Tokens, double Loss)
 
         PreparedSequences prepared = Prepare(model, data, settings, options);
         using nn.Module<Tensor, Tensor> module = model.LoadLanguageModel(WeightDtype.AsStored);
-        return Of(model, module.MoveTo(device ?? CPU), prepared, options);
+        return Of(model.Tokenizer, module.MoveTo(device ?? CPU), prepared.Test, options);
+    }
+
+    /// <summary>Evaluates a built-in model on a text, which is cut into windows as in training.</summary>
+    internal static LanguageEvaluation OfBuiltIn(string path, string data, PredictionOptions options, Device device)
+    {
+        var model = LanguageModelFolder.Open(path);
+        LanguageOptions language = LanguageModel.OptionsOf(ModelFolder.Describe(path)) with { TextFile = data };
+        var text = new TextWindows(language, new() { Data = data, SkipBadRows = options.Table.SkipBadRows }, new());
+        CorpusSplit windows = options.Group.Together(() => text.CutWhole(options.Notify));
+        using nn.Module<Tensor, Tensor> module = model.Load(device);
+        return Of(model.Tokenizer, module, windows, options);
     }
 
     private static PreparedSequences Prepare(
@@ -74,9 +87,9 @@ public sealed record LanguageEvaluation(int Sequences, long Tokens, double Loss)
     }
 
     private static LanguageEvaluation Of(
-        PretrainedModel model, nn.Module<Tensor, Tensor> module, PreparedSequences prepared, PredictionOptions options)
+        TextTokenizer tokenizer, nn.Module<Tensor, Tensor> module, CorpusSplit scored, PredictionOptions options)
     {
-        var dataset = new SequenceDataset(prepared.Test, fixedLength: null);
+        var dataset = new SequenceDataset(scored, fixedLength: null);
         ReadingGroup group = options.Group;
         string content = $"{dataset.Count:N0} sequences with checksum {dataset.Checksum:x8}";
         if (!group.HasLocalData) group.CheckSame("the data", content);
@@ -84,7 +97,7 @@ public sealed record LanguageEvaluation(int Sequences, long Tokens, double Loss)
         string[] all = group.AllGather(content);
         (int first, int stride) = (all.AsSpan(0, group.Rank).Count(content), all.AsSpan().Count(content));
         int sequences = 0;
-        var scorer = new SourceScorer(module, dataset, model.Tokenizer);
+        var scorer = new SourceScorer(module, dataset, tokenizer);
         group.Together(() =>
         {
             for (long sequence = first; sequence < dataset.Count; sequence += stride)

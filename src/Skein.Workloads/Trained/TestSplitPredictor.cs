@@ -65,6 +65,8 @@ public sealed class TestSplitPredictor : Predictor
         base.Dispose(disposing);
     }
 
+    private protected override bool ChoosesHeldOutRows(PredictionOptions options) => true;
+
     private PredictedRows PredictBatch(long[] samples)
     {
         using var scope = NewDisposeScope();

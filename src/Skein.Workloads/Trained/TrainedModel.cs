@@ -125,7 +125,7 @@ public sealed class TrainedModel : IDisposable
         if (workload is null && LanguageModelFolder.IsAt(path))
         {
             var language = LanguageModelFolder.Open(path);
-            return new LanguagePredictor(language, language.Load(device));
+            return OverlapCheck.Attach(new LanguagePredictor(language, language.Load(device)), path);
         }
 
         ModelDescription description = ModelFolder.Describe(path);
@@ -138,7 +138,8 @@ public sealed class TrainedModel : IDisposable
 
         if (TaskRegistry.Of(description) is { Traits.PredictsFiles: true } task)
         {
-            return Load(path).Into(device, model => task.CreatePredictor(model.Folder, model.Description, model.Module));
+            Predictor predictor = Load(path).Into(device, model => task.CreatePredictor(model.Folder, model.Description, model.Module));
+            return OverlapCheck.Attach(predictor, path);
         }
 
         throw new InvalidDataException(description.Task == ModelTasks.LanguageModel

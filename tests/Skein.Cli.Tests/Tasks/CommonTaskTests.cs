@@ -196,6 +196,45 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
     }
 
     [Theory]
+    [MemberData(nameof(Registered))]
+    public async Task Evaluating_the_training_data_warns_or_scores_only_its_held_out_rows(string task)
+    {
+        (JobSpec job, TrainSummary run) = await runs.OfAsync(task);
+
+        JsonElement score = await NewTaskTests.JsonAsync("evaluate", run.RunDirectory, job.Workload!);
+
+        bool scoresHeldOut = task is "ForecastTask" or "RecommendTask";
+        Assert.Equal(!scoresHeldOut, OverlapTests.ListCodes(score).Contains("already-trained"));
+        if (scoresHeldOut) Assert.Equal(run.TestRows, score.GetProperty("rows").GetInt64());
+    }
+
+    [Theory]
+    [MemberData(nameof(Registered))]
+    [Trait("Duration", "Long")]
+    public async Task The_validation_split_applies_beside_test_data(string task)
+    {
+        (JobSpec job, _) = await runs.OfAsync(task);
+        string copy = TaskSamples.All[task].Write(Directory.CreateDirectory(runs.PathOf(task, "copy")).FullName);
+        if (task == "ForecastTask") File.WriteAllLines(copy, ForecastTests.Sales(shops: 3, days: 120).Where(IsLater));
+        if (task == "RecommendTask") File.WriteAllText(copy, File.ReadAllText(copy).Replace("u1,", "u2,", StringComparison.Ordinal));
+        // By default, pretraining validates on less than either share of this text.
+        IEnumerable<string> lines = Enumerable.Range(0, 9000).Select(static line => $"text {line}");
+        if (task == "PretrainingTask") job = job with { Workload = TaskSamples.Lines(runs.PathOf(task, ""), "long.txt", lines) };
+        job = job with { TestData = copy, MaxSteps = 1 };
+
+        TrainSummary less = await NewTaskTests.TrainAsync(job with { ValidationSplit = 0.2, RunDirectory = runs.PathOf(task, "20") });
+        TrainSummary more = await NewTaskTests.TrainAsync(job with { ValidationSplit = 0.4, RunDirectory = runs.PathOf(task, "40") });
+
+        Assert.Equal(("file", less.TestRows), (more.Validation?.Kind ?? "file", more.TestRows));
+        bool isNoted = more.Notices!.Any(static notice => notice.Text.StartsWith("--validation-split", StringComparison.Ordinal));
+        Assert.Equal(task == "RecommendTask", isNoted);
+        Assert.Equal(isNoted, less.ParameterChecksum == more.ParameterChecksum);
+
+        bool IsLater(string line, int at) => at == 0 || string.CompareOrdinal(line.Split(',')[1], LastDay()) > 0;
+        string LastDay() => File.ReadLines(job.Workload!).Skip(1).Max(static line => line.Split(',')[1])!;
+    }
+
+    [Theory]
     [MemberData(nameof(Subject), nameof(TaskCheck.ConfigRepeats))]
     public async Task The_recorded_job_repeats_the_run(string task)
     {
