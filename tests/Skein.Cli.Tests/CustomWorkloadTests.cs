@@ -168,7 +168,7 @@ public sealed class CustomWorkloadTests : IDisposable
 
     [Fact]
     public Task A_pipeline_is_refused_by_name() => InProcess.RefusesAsync(
-        "the pipeline of --strategy pipeline…", "train", "shops", "--strategy", "pipeline", "--run-dir", folder);
+        "--strategy pipeline cannot train…layers…", "train", "shops", "--strategy", "pipeline", "--run-dir", folder);
 
     [Fact]
     [Trait("Tier", "Full")]

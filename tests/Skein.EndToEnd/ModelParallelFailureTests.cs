@@ -66,11 +66,9 @@ public sealed class ModelParallelFailureTests : IDisposable
     public async Task A_model_that_cannot_be_divided_so_is_one_line()
     {
         await using var job = SkeinProcess.Start("train", "digits", "--workers", "4", "--strategy", "pipeline", "--run-dir", Run);
-        Assert.Equal(1, await job.ExitAsync());
+        Assert.Equal(2, await job.ExitAsync());
         Assert.Empty(job.Output);
-        // Every rank finds what only the model tells; the launcher names the first, when that ended before rank 0 could speak.
-        Assert.Matches(
-            @"^skein: (rank \d exited with code 1: )?4 stages \* 1 chunks each = 4 chunks, .* 3 layers", Assert.Single(job.Errors));
+        Assert.Matches("^skein: --strategy pipeline .* 3 layers .* 4 stages: use --workers 2", Assert.Single(job.Errors));
         Assert.Empty(job.Descendants);
     }
 

@@ -3,6 +3,7 @@ using Skein.Core;
 using Skein.Core.Runs;
 using Skein.Hosting;
 using Skein.Jobs.RemoteRuns;
+using Skein.Training.LibTorch;
 
 namespace Skein.Jobs;
 
@@ -19,6 +20,7 @@ internal static class JobLaunch
             if (options.Network is { } network) await ExternalFiles.FetchAsync(network, interruption.Token);
         }
 
+        CheckModel(options);
         using StartRollback rollback = StartRollback.For(options, options.RunDirectory, options.WorldSize);
         string directory = rollback.RunDirectory;
         await using IJobView? view = host.StartView(directory);
@@ -98,6 +100,15 @@ internal static class JobLaunch
             if (view is null) Messages.Inform(line);
             else if (Messages.Read(line) is { Kind: not LineKind.Progress } shown) view.Write(shown.ToString());
         }
+    }
+
+    // Otherwise the workers check it before they train: the model depends on data that only they read, or only they have LibTorch.
+    private static void CheckModel(ValidatedJob options)
+    {
+        if (options is not PreparedJob { Strategy.InspectsModel: true, HasCustomWorkload: false } job) return;
+        if (NativeLibTorch.Status.Problem is not null) return;
+        NativeLibTorch.Load();
+        job.Strategy.CheckModel(job);
     }
 
     // Only rank 0's output has been shown, and it may be the rank that was lost.

@@ -24,7 +24,11 @@ public sealed class JobReplay
     private const string Mark = "replay-of";
 
     // With a constant learning rate and no early stopping, these do not affect the earlier steps.
-    private static readonly string[] MayBeHarmless = [.. ResumeRules.Limits, "--evaluate-every"];
+    private static readonly string[] MayBeHarmless =
+    [
+        .. from option in JobOption.All where option.Affects(Effect.Limit) select option.Name,
+        "--evaluate-every", "--threshold", "--false-alarm-rate",
+    ];
 
     private readonly string[] changedOptions;
     private readonly string run, directory, checksum;

@@ -8,13 +8,6 @@ namespace Skein.Jobs;
 /// <summary>Reads the <c>job.json</c> of a finished run, and compares a later job with it.</summary>
 internal static class FinishedJob
 {
-    // The groups from Checkpoints on, and these options, say where and how a job runs. A resume may change them freely.
-    private static readonly string[] Placement =
-    [
-        "--workers", FitWorkerSettings.Option, "--strategy", "--device", "--checkpoint-every", "--activation-checkpointing",
-        "--gradient-accumulation", "--tf32", "--deterministic", "--data-rules",
-    ];
-
     // The file spells out their defaults, so leaving one out changes nothing.
     private static readonly string[] SpelledOut = ["--workload", "--model", "--set", "--resolved"];
 
@@ -30,18 +23,15 @@ internal static class FinishedJob
     /// <summary>Returns the options with which a job asks for another model than the finished one.</summary>
     public static JobOption[] FindChanges(JobSpec spec, JobSpec finished)
     {
-        JobSpec asked = spec.ToRepeatable() with { Seed = spec.Seed ?? 0 };
-        return [.. JobOption.All.Where(ShapesModel).Where(HasChanged)];
+        JobSpec asked = spec.ToRepeatable() with { DataRules = finished.DataRules };
+        return Array.FindAll(JobChanges.Between(asked, finished, Effect.Result), AsksForAnotherModel);
 
-        bool HasChanged(JobOption option)
+        bool AsksForAnotherModel(JobOption option)
         {
             if (option.Name == SkipSettings.Option) return SkipSettings.AddsSteps(asked, finished);
-            if (!asked.Has(option) && SpelledOut.Contains(option.Name)) return false;
-            return !option.ToArguments(asked).SequenceEqual(option.ToArguments(finished));
+            return !option.Declared.IsAdjustable && (asked.Has(option) || !SpelledOut.Contains(option.Name));
         }
     }
-
-    private static bool ShapesModel(JobOption option) => option.Declared.Group < HelpGroup.Checkpoints && !Placement.Contains(option.Name);
 
     private static JobSpec? Download(Bucket run)
     {

@@ -2,6 +2,7 @@ using Skein.Collectives;
 using Skein.Collectives.Files;
 using Skein.Collectives.Rendezvous;
 using Skein.Data;
+using Skein.Training;
 using Skein.Training.Checkpointing;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;
@@ -211,6 +212,7 @@ internal static class JobResolver
     private static TJob ReadStrategy<TJob>(TJob job)
         where TJob : ValidatedJob
     {
+        RepeatedWork.Report(RepeatedWork.StrategyParse);
         TrainStrategy strategy = job.StrategyKind.Read(job.Spec, job);
         if (job is PreparedJob { NetworkPlan: { } plan }) strategy = strategy.Follow(job, plan);
         // Parameter servers keep the backups themselves.

@@ -9,31 +9,7 @@ namespace Skein.Jobs;
 /// </summary>
 internal sealed class ResumeRules(ValidatedJob job) : ICheckpointedJob
 {
-    private const string Seed = "--seed", Resume = "--resume", TreeOption = "--tree-option", InitFrom = "--init-from";
-    private const string ChangedName = "changed", ServerOptimizer = "--server-optimizer";
-
-    /// <summary>Raising one of these extends a run.</summary>
-    public static readonly string[] Limits = ["--max-steps", "--epochs", "--tokens", "--trees", "--iterations"];
-
-    // Strategies and devices are left out, because a run may move to others.
-    private static readonly string[] Settings =
-    [
-        "--optimizer", "--learning-rate", "--batch-size", "--weight-decay", "--max-gradient-norm", "--precision", "--evaluate-every", Seed,
-        TreeOption, "--factors", "--confidence", "--regularization", "--augment", "--weight-column", "--metric", "--folds", "--refit",
-        "--horizon", "--known-columns", "--window", "--image-size", "--pixel-range", "--tokenizer", "--context", "--packing",
-        "--model-size", "--vocabulary", ServerOptimizer,
-        .. JobOption.Of(HelpGroup.Schedule, HelpGroup.Lora, HelpGroup.Shrinking).Select(static option => option.Name),
-    ];
-
-    // They choose the rows and features, so under other values the same files would look like new data. Paths may name each day's file.
-    private static readonly string[] Reading =
-    [
-        Seed, "--user-column", "--item-column", "--validation-metrics", "--set", "--tokenizer", "--context", "--packing",
-        "--model-size", "--vocabulary",
-        .. from option in JobOption.Of(HelpGroup.Data, HelpGroup.TableFormat)
-           where !option.IsPath && option.Name is not ("--data-rules" or "--threshold" or "--false-alarm-rate")
-           select option.Name,
-    ];
+    private const string Resume = "--resume", InitFrom = "--init-from", ChangedName = "changed";
 
     public IReadOnlyDictionary<string, string> Options { get; } = DescribeWithHistory(job);
 
@@ -50,9 +26,13 @@ internal sealed class ResumeRules(ValidatedJob job) : ICheckpointedJob
         return IsLearner || job.Spec.Sparsity is not null ? advice : $"{advice} and leave out bad batches with {SkipSettings.Option}";
     }
 
-    public bool Repeats(CheckpointIndex index) =>
-        index.Options is { } earlier && job.Spec.ResumeFrom is null && index.Workload == job.Task.Name && index.Model == job.Model
-        && FindChanges(earlier, [Resume, .. Limits, .. Reading]).Length == 0;
+    public bool Repeats(CheckpointIndex index)
+    {
+        if (index.Options is not { } earlier || job.Spec.ResumeFrom is not null) return false;
+        bool isSameModel = index.Workload == job.Task.Name && index.Model == job.Model;
+        return isSameModel && earlier.ContainsKey(Resume) == job.Spec.Resume
+            && FindChanges(earlier, Options, Effect.Rows | Effect.Limit) is [];
+    }
 
     public bool Extends(CheckpointIndex index) => RunExtension.Extends(job.Spec, index);
 
@@ -64,17 +44,19 @@ internal sealed class ResumeRules(ValidatedJob job) : ICheckpointedJob
         if ((index.Options ?? ReadReleasedRun(point)) is not { } earlier) return null;
         // A named checkpoint starts a run of its own, whose job.json names it. Another job may have written a released run's job.json.
         bool mayRefuse = !point.IsNamed && index.Options is not null;
-        string[] limits = FindChanges(earlier, Limits);
-        string[] settings = FindChanges(earlier, Settings);
-        // The checkpoint replaces the initial model, so the option may be dropped, but cannot be added.
-        if (Options.ContainsKey(InitFrom) && !earlier.ContainsKey(InitFrom)) settings = [.. settings, InitFrom];
-        string[] exceeded = Array.FindAll(limits, limit => IsExceeded(limit, index));
-        string[] changed = [.. settings.Union(exceeded)];
+        JobOption[] all = FindChanges(earlier, Options, Effect.Result);
+        JobOption[] limits = Array.FindAll(all, static option => option.Affects(Effect.Limit));
+        JobOption[] exceeded = Array.FindAll(limits, limit => IsExceeded(limit.Name, index));
+        // CheckpointSettings compares --set with job.json, which has all settings in full.
+        JobOption[] changed = [.. all.Except(limits).Where(static option => option.Name != "--set"), .. exceeded];
         if (changed.Length == 0) return null;
 
-        string difference = $"{point.Checkpoint.Name} was trained with {Show(earlier, changed)}, but this job has {Show(Options, changed)}";
+        string difference = $"{point.Checkpoint.Name} was trained with {JobChanges.Show(earlier, changed)}, "
+            + $"but this job has {JobChanges.Show(Options, changed)}";
+        // Other rows have been refused by their checksum already.
+        bool needsSteps = changed.Any(static option => option.Declared is { Effect: not Effect.Rows, IsAdjustable: false });
         bool isSpent = exceeded.Length > 0 || (point.IsFinished && limits.Length == 0);
-        if (mayRefuse && (IsLearner || isSpent))
+        if (mayRefuse && needsSteps && (IsLearner || isSpent))
         {
             throw new UsageException(
                 $"{difference}: resume with the same options, or train anew in another --run-dir or after deleting the checkpoints");
@@ -86,19 +68,12 @@ internal sealed class ResumeRules(ValidatedJob job) : ICheckpointedJob
     /// <summary>Returns the options that a checkpoint records, by flag.</summary>
     public static SortedDictionary<string, string> Describe(JobSpec spec)
     {
-        string digest = RunExtension.ComputeDigest(spec);
-        spec = spec with { Seed = spec.Seed ?? 0 };
-        var values = new SortedDictionary<string, string>(StringComparer.Ordinal);
-        foreach (string name in (string[])[Resume, .. Limits, .. Settings, .. Reading])
-        {
-            JobOption option = JobOption.Get(name);
-            string[] words = name == TreeOption ? [.. NormalizeTreeOptions(spec)] : [.. option.ToArguments(spec)];
-            if (words.Length > 0) values[name] = string.Join(' ', words);
-        }
-
+        SortedDictionary<string, string> values =
+            JobChanges.Describe(spec, Effect.Result, static option => option.NamesInput || option.Declared.IsKeptByRun);
+        if (spec.Resume) values[Resume] = Resume;
         // Without its path, which may differ between hosts.
         if (spec.InitFrom is not null) values[InitFrom] = InitFrom;
-        values[RunExtension.DigestName] = digest;
+        values[RunExtension.DigestName] = RunExtension.ComputeDigest(spec);
         return values;
     }
 
@@ -106,10 +81,10 @@ internal sealed class ResumeRules(ValidatedJob job) : ICheckpointedJob
     public static string? ListChangedOptions(JobSpec spec, CheckpointIndex resumed)
     {
         if (resumed is not { Step: > 0, Options: { } earlier }) return null;
-        SortedDictionary<string, string> current = Describe(spec);
-        // One file may have several paths.
-        IEnumerable<string> compared = Settings.Concat(Limits).Where(static name => !JobOption.Get(name).IsPath);
-        IEnumerable<string> changed = compared.Where(name => Differs(name, earlier, current));
+        IEnumerable<string> changed =
+            from option in FindChanges(earlier, Describe(spec), Effect.Model | Effect.Training | Effect.Limit)
+            where option.Name is not (InitFrom or "--set")
+            select option.Name;
         string[] all = [.. changed.Union(earlier.GetValueOrDefault(ChangedName)?.Split(',') ?? [])];
         return all.Length == 0 ? null : string.Join(',', all);
     }
@@ -121,24 +96,14 @@ internal sealed class ResumeRules(ValidatedJob job) : ICheckpointedJob
         return values;
     }
 
-    // A later value of a parameter wins, and hosts may have different numbers of cores.
-    private static IEnumerable<string> NormalizeTreeOptions(JobSpec spec) =>
-        (spec.TreeOptions ?? []).GroupBy(static assignment => assignment.Split('=')[0].Trim())
-            .Where(static parameter => !parameter.Key.Contains("thread", StringComparison.Ordinal))
-            .OrderBy(static parameter => parameter.Key, StringComparer.Ordinal)
-            .Select(static parameter => $"{TreeOption} {parameter.Last()}");
-
-    private static string Show(IReadOnlyDictionary<string, string> options, string[] names) =>
-        string.Join(", ", names.Select(name => options.GetValueOrDefault(name) ?? $"no {name}"));
-
-    private string[] FindChanges(IReadOnlyDictionary<string, string> earlier, string[] names) =>
-        Array.FindAll(names, name => Differs(name, earlier, Options));
-
-    private static bool Differs(string name, IReadOnlyDictionary<string, string> earlier, IReadOnlyDictionary<string, string> current)
+    private static JobOption[] FindChanges(
+        IReadOnlyDictionary<string, string> earlier, IReadOnlyDictionary<string, string> current, Effect effects)
     {
-        // Checkpoints up to release 0.3.0 record neither that option nor a digest.
-        if (name == ServerOptimizer && !earlier.ContainsKey(RunExtension.DigestName)) return false;
-        return earlier.GetValueOrDefault(name) != current.GetValueOrDefault(name);
+        return Array.FindAll(JobChanges.Between(earlier, current, effects), Counts);
+
+        // The checkpoint replaces the initial model, so that option may be dropped, but cannot be added.
+        bool Counts(JobOption option) =>
+            option.Name == InitFrom ? current.ContainsKey(InitFrom) : ReleasedOptions.IsKnown(option, earlier);
     }
 
     private bool IsExceeded(string limit, CheckpointIndex index) => limit switch

@@ -9,10 +9,7 @@ namespace Skein.Jobs;
 internal static class RunExtension
 {
     /// <summary>The name of the result of <see cref="ComputeDigest"/> among a checkpoint's options.</summary>
-    public const string DigestName = "digest";
-
-    // A resume takes these from the run, or may change them freely.
-    private static readonly string[] Unrelated = ["--workers", FitWorkerSettings.Option, "--data-rules"];
+    public const string DigestName = "result-digest";
 
     /// <summary>Returns whether a job resumes the finished run of a checkpoint: to raise a limit, or as the very same job.</summary>
     public static bool ContinuesFinishedRun(JobSpec spec, CheckpointIndex index, string runDirectory)
@@ -23,7 +20,7 @@ internal static class RunExtension
         // The code of a registered workload may have changed.
         if (!detectsNewInput || !DataChoice.NamesData(spec)) return false;
 
-        if (earlier.GetValueOrDefault(DigestName) == ComputeDigest(spec)) return true;
+        if (earlier.GetValueOrDefault(DigestName) == ComputeDigest(spec) || ReleasedOptions.HasDigest(earlier, spec)) return true;
         // The same job may be spelled differently, or run elsewhere.
         return FinishedJob.Read(spec, runDirectory) is { } finished && FinishedJob.FindChanges(spec, finished) is [];
     }
@@ -35,8 +32,8 @@ internal static class RunExtension
     /// <summary>Returns a hash of all options that could change a job's model.</summary>
     public static string ComputeDigest(JobSpec spec)
     {
-        IEnumerable<JobOption> options = JobOption.All.Where(static option => option.IsRecorded && !Unrelated.Contains(option.Name));
-        string words = string.Join('\n', options.SelectMany(option => option.ToArguments(spec)));
+        // A job learns its data rules from the checkpoint that this digest helps to find.
+        string words = string.Join('\n', JobChanges.Describe(spec with { DataRules = null }, Effect.Result).Values);
         return Convert.ToHexStringLower(SHA256.HashData(Encoding.UTF8.GetBytes(words)));
     }
 
@@ -71,17 +68,14 @@ internal static class RunExtension
         // A scheduled command may name each day's data, and inherit options from the previous model.
         if (job.Spec.InitFrom is not null || changed.Any(option => NamesInput(option, finished))) return;
         // A job may give a part of these lists, which the file has in full.
-        changed = Array.FindAll(changed, static option => option.Declared.Group != HelpGroup.JobFiles);
+        changed = Array.FindAll(changed, static option => option.Name is not ("--set" or "--resolved"));
         if (changed.Length == 0 || !WouldDiscardCheckpoints(job, run)) return;
         throw new UsageException(
             $"{job.RunUrl ?? run} has finished with {Show(finished)}, so --resume has no step left for {Show(job.Spec)}: "
             + "to train a new model, omit --resume or choose another --run-dir");
 
-        string Show(JobSpec spec) => string.Join(", ", changed.Select(option => Format(option, spec)));
+        string Show(JobSpec spec) => JobChanges.Show(JobChanges.Describe(spec, Effect.Result), changed);
     }
-
-    private static string Format(JobOption option, JobSpec spec) =>
-        option.ValueIn(spec) is null ? $"no {option.Name}" : string.Join(' ', option.ToArguments(spec));
 
     // A model or a tokenizer may be a name or a path.
     private static bool NamesInput(JobOption option, JobSpec finished) =>
@@ -113,7 +107,8 @@ internal static class RunExtension
         bool isOtherModel = spec.Model is not null && spec.Model != earlierModel && !Path.IsPathRooted(earlierModel);
         if (isOtherModel) return null;
         SortedDictionary<string, string> current = ResumeRules.Describe(spec);
-        return Array.Find(ResumeRules.Limits, limit => ReadLimit(current, limit) > ReadLimit(earlier, limit));
+        IEnumerable<string> limits = JobChanges.Between(earlier, current, Effect.Limit).Select(static option => option.Name);
+        return limits.FirstOrDefault(limit => ReadLimit(current, limit) > ReadLimit(earlier, limit));
     }
 
     private static double? ReadLimit(IReadOnlyDictionary<string, string> options, string limit)

@@ -5,39 +5,31 @@ namespace Skein.Jobs;
 /// <summary>Compares the hosts' commands. Replicas that take different steps would drift apart without any error.</summary>
 internal static class SharedOptions
 {
-    // Paths, devices and memory settings may differ between hosts. Models and data have comparisons of their own.
-    private static readonly string[] Names =
-    [
-        "--optimizer", "--learning-rate", "--lr-schedule", "--warmup-steps", "--decay-steps", "--weight-decay", "--max-gradient-norm",
-        "--lora-alpha", "--sparsity", "--trees", "--tree-option", "--factors", "--iterations", "--confidence", "--regularization",
-        "--fit-workers", "--balance", "--model-size", "--tokens", "--vocabulary",
-    ];
-
-    // A trainer compares these itself, but its error would end the workers that hold the state too.
-    private static readonly string[] NamesForJoiners = [.. Names, "--batch-size", "--epochs", "--max-steps", "--seed", "--precision"];
+    // The rows have a comparison of their own, since hosts with --local-data may read their files differently.
+    private const Effect Compared = Effect.Model | Effect.Training | Effect.Limit | Effect.Layout;
 
     /// <summary>Throws on all ranks unless they train alike. Collective.</summary>
+    /// <param name="job">This rank's job.</param>
+    /// <param name="ranks">All ranks.</param>
+    /// <param name="continuesRun">Whether the ranks follow a run that has begun.</param>
     /// <exception cref="UsageException">An option differs.</exception>
-    public static void Check(JobSpec spec, ReadingGroup ranks, bool hasJoiners)
+    public static void Check(ValidatedJob job, ReadingGroup ranks, bool continuesRun)
     {
-        string[] own = Array.ConvertAll(hasJoiners ? NamesForJoiners : Names, name => Describe(JobOption.Get(name), spec));
-        string[][] all = ranks.AllGather(own);
-        foreach ((int rank, string[] options) in all.Index())
+        JobSpec spec = job.Spec.ToRepeatable() with { Strategy = job.Strategy.Name };
+        SortedDictionary<string, string> local = JobChanges.Describe(spec, Compared, option => continuesRun && option.Declared.IsKeptByRun);
+        // A model or a tokenizer may have another path on each host.
+        foreach (JobOption option in JobOption.All.Where(option => local.ContainsKey(option.Name)))
         {
-            foreach ((string first, string other) in all[0].Zip(options))
-            {
-                if (first == other) continue;
-                throw new UsageException($"rank 0 has {first}, but rank {rank} has {other}: give every host the same options");
-            }
+            if (option.IsPath || Path.IsPathRooted(option.ValueIn(spec) as string)) local[option.Name] = $"{option.Name} PATH";
         }
-    }
 
-    private static string Describe(JobOption option, JobSpec spec)
-    {
-        // Hosts may have different numbers of cores.
-        string? value = option.ValueIn(spec) is IEnumerable<string> values
-            ? string.Join(' ', values.Where(static one => !one.Contains("thread", StringComparison.Ordinal)))
-            : option.TextIn(spec);
-        return string.IsNullOrEmpty(value) ? $"no {option.Name}" : $"{option.Name} {value}";
+        Dictionary<string, string>[] all = ranks.AllGather(new Dictionary<string, string>(local));
+        foreach ((int rank, Dictionary<string, string> other) in all.Index())
+        {
+            if (JobChanges.Between(all[0], other, Compared) is not [_, ..] changed) continue;
+            throw new UsageException(
+                $"rank 0 has {JobChanges.Show(all[0], changed)}, but rank {rank} has {JobChanges.Show(other, changed)}: "
+                + "give every host the same options");
+        }
     }
 }

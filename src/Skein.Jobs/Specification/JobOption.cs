@@ -56,6 +56,9 @@ public sealed class JobOption
 
     internal bool IsPath => Declared.IsPath;
 
+    /// <summary>Whether the value names data or a model, which a checkpoint identifies by content instead.</summary>
+    internal bool NamesInput => IsPath || Name is "--workload" or "--model";
+
     internal bool IsRecorded => Declared.IsRecorded;
 
     internal bool IsList => ValueType == typeof(IReadOnlyList<string>);
@@ -103,6 +106,8 @@ public sealed class JobOption
     internal static IEnumerable<JobOption> Of(params HelpGroup[] groups) => All.Where(option => groups.Contains(option.Declared.Group));
 
     internal static JobOption? FindFederated(string name) => FederatedSection.FirstOrDefault(option => option.Key == KeyOf(name));
+
+    internal bool Affects(Effect effects) => (Declared.Effect & effects) != 0;
 
     internal bool IsFor(Strategies strategy) => Declared.For.HasFlag(strategy);
 

@@ -6,15 +6,18 @@ namespace Skein.Jobs;
 /// bool is a flag whose false differs from its default. A task names the data options that it accepts itself, in its own folder.
 /// </remarks>
 [AttributeUsage(AttributeTargets.Property)]
-internal sealed class JobOptionAttribute(HelpGroup group, string name, string? valueName, string description) : Attribute
+internal sealed class JobOptionAttribute(HelpGroup group, Effect effect, string name, string? valueName, string description) : Attribute
 {
     /// <summary>The value name of a string option whose values a file may write as booleans.</summary>
     public const string TrueOrFalse = "true|false";
 
     /// <summary>Declares a flag that takes no value.</summary>
-    public JobOptionAttribute(HelpGroup group, string name, string description) : this(group, name, null, description) { }
+    public JobOptionAttribute(HelpGroup group, Effect effect, string name, string description)
+        : this(group, effect, name, null, description) { }
 
     public HelpGroup Group => group;
+
+    public Effect Effect => effect;
 
     public string Name => name;
 
@@ -56,6 +59,12 @@ internal sealed class JobOptionAttribute(HelpGroup group, string name, string? v
 
     /// <summary>False for an option that ties the job to one execution, and is therefore left out of <c>job.json</c>.</summary>
     public bool IsRecorded { get; set; } = true;
+
+    /// <summary>Whether any resume may change the value, even that of a learner or of a finished run. It is then only named.</summary>
+    public bool IsAdjustable { get; set; }
+
+    /// <summary>Whether a resumed job takes the value from its run, so that its command need not repeat it.</summary>
+    public bool IsKeptByRun { get; set; }
 
     /// <summary>Whether a string's flag may be repeated, or its key be a list. The values are joined by commas.</summary>
     public bool JoinsValues { get; set; }

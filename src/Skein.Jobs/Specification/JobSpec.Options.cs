@@ -5,12 +5,14 @@ public sealed partial record JobSpec
 {
     /// <summary>Data to train on (a file, a folder or a glob), or the name of a workload.</summary>
     [JobOption(
-        HelpGroup.Common, "--workload", "WORKLOAD", "Data to train on, or the name of a workload [default: digits]", For = Strategies.All)]
+        HelpGroup.Common, Effect.Rows, "--workload", "WORKLOAD", "Data to train on, or the name of a workload [default: digits]",
+        For = Strategies.All)]
     public string? Workload { get; init; }
 
     /// <summary>Number of worker processes on this machine.</summary>
     [JobOption(
-        HelpGroup.Common, "--workers", "N", "Number of worker processes on this machine [default: 1]", AtLeast = 1, For = Strategies.Train,
+        HelpGroup.Common, Effect.Placement, "--workers", "N", "Number of worker processes on this machine [default: 1]", AtLeast = 1,
+        For = Strategies.Train,
         FederatedHelp = "Number of clients trained in parallel; does not affect the result [default: the number of CPUs]")]
     public int? Workers { get; init; }
 
@@ -19,25 +21,27 @@ public sealed partial record JobSpec
     /// <c>auto</c> measures the network, and may choose compression or local steps.
     /// </summary>
     [JobOption(
-        HelpGroup.Common, "--strategy", "S",
+        HelpGroup.Common, Effect.Layout, "--strategy", "S",
         "Distribution strategy: single, ddp, auto, sharded, pipeline, tensor, mesh, local-sgd, gossip, parameter-server or federated. "
         + "Combine with --help to list only that strategy's options [default: single for one worker, otherwise ddp]", For = Strategies.All)]
     public string? Strategy { get; init; }
 
     /// <summary>Number of epochs.</summary>
-    [JobOption(HelpGroup.Common, "--epochs", "E", "Number of epochs [default: set by the workload]", AtLeast = 1, For = Strategies.Train)]
+    [JobOption(
+        HelpGroup.Common, Effect.Limit, "--epochs", "E", "Number of epochs [default: set by the workload]", AtLeast = 1,
+        For = Strategies.Train)]
     public int? Epochs { get; init; }
 
     /// <summary>Global batch size: samples per optimizer step across all workers.</summary>
     [JobOption(
-        HelpGroup.Common, "--batch-size", "B",
+        HelpGroup.Common, Effect.Training, "--batch-size", "B",
         "Global batch size: samples per optimizer step across all workers [default: set by the workload]", AtLeast = 1,
         For = Strategies.All, FederatedHelp = "Batch size of local training [default: 16; 32 for your own table or images]")]
     public int? BatchSize { get; init; }
 
     /// <summary>Learning rate after warm-up.</summary>
     [JobOption(
-        HelpGroup.Common, "--learning-rate", "LR",
+        HelpGroup.Common, Effect.Training, "--learning-rate", "LR",
         "Learning rate after warm-up [default: set by the workload; with another kind of optimizer, 0.001 for adam and adamw, 0.005 "
         + "or three times adamw's for muon, and 0.01 otherwise]", Above = 0, AtMost = 1e30, For = Strategies.All,
         FederatedHelp = "Learning rate of local training [default: set by the model and the optimizer]")]
@@ -45,7 +49,7 @@ public sealed partial record JobSpec
 
     /// <summary>Optimizer: sgd, momentum, adam, adamw or muon.</summary>
     [JobOption(
-        HelpGroup.Common, "--optimizer", "O",
+        HelpGroup.Common, Effect.Training, "--optimizer", "O",
         "Optimizer: sgd, momentum, adam, adamw or muon [default: set by the workload; not muon if --learning-rate is set]",
         Choices = ["sgd", "momentum", "adam", "adamw", "muon"], For = Strategies.All,
         FederatedHelp = "Optimizer of local training, restarted in each round: sgd, momentum, adam, adamw [default: sgd; adam for a "
@@ -54,82 +58,87 @@ public sealed partial record JobSpec
 
     /// <summary>Model to use, from those the workload offers, or the path of pretrained weights to fine-tune.</summary>
     [JobOption(
-        HelpGroup.Common, "--model", "NAME|PATH",
+        HelpGroup.Common, Effect.Model, "--model", "NAME|PATH",
         "Model: mlp, linear, trees or auto (a blend of them) for a table, one that the workload offers, a Hugging Face folder, its "
         + "config.json for random weights, or torchvision's ResNet weights [default: depends on the data]", For = Strategies.All)]
     public string? Model { get; init; }
 
     /// <summary>Directory or bucket URL for results and logs.</summary>
     [JobOption(
-        HelpGroup.Common, "--run-dir", "DIR", "Directory for results and logs [default: runs/<workload>-<time>]", For = Strategies.All,
-        IsPath = true, IsRecorded = false)]
+        HelpGroup.Common, Effect.Placement, "--run-dir", "DIR", "Directory for results and logs [default: runs/<workload>-<time>]",
+        For = Strategies.All, IsPath = true, IsRecorded = false)]
     public string? RunDirectory { get; init; }
 
     /// <summary>Save a checkpoint every K steps.</summary>
-    [JobOption(HelpGroup.Common, "--checkpoint-every", "K", "Save a checkpoint every K steps", AtLeast = 1)]
+    [JobOption(HelpGroup.Common, Effect.Observation, "--checkpoint-every", "K", "Save a checkpoint every K steps", AtLeast = 1)]
     public long? CheckpointEvery { get; init; }
 
     /// <summary>Resume from the latest checkpoint, if there is one.</summary>
-    [JobOption(HelpGroup.Common, "--resume", "Resume from the latest checkpoint, if there is one", IsRecorded = false)]
+    [JobOption(HelpGroup.Common, Effect.Placement, "--resume", "Resume from the latest checkpoint, if there is one", IsRecorded = false)]
     public bool Resume { get; init; }
 
     /// <summary>Stop after K optimizer steps.</summary>
-    [JobOption(HelpGroup.Training, "--max-steps", "K", "Stop after K optimizer steps", AtLeast = 1)]
+    [JobOption(HelpGroup.Training, Effect.Limit, "--max-steps", "K", "Stop after K optimizer steps", AtLeast = 1)]
     public long? MaxSteps { get; init; }
 
     /// <summary>Number of micro-batches that each worker accumulates per optimizer step.</summary>
     [JobOption(
-        HelpGroup.Training, "--gradient-accumulation", "G",
-        "Number of micro-batches that each worker accumulates per optimizer step [default: as few as fit into memory]",
-        AtLeast = 1)]
+        HelpGroup.Training, Effect.Placement, "--gradient-accumulation", "G",
+        "Number of micro-batches that each worker accumulates per optimizer step [default: as few as fit into memory]", AtLeast = 1)]
     public int? GradientAccumulation { get; init; }
 
     /// <summary>Weight decay, 0 or more: decoupled for adamw and muon, and an L2 penalty for the others, as in PyTorch.</summary>
     [JobOption(
-        HelpGroup.Training, "--weight-decay", "W",
+        HelpGroup.Training, Effect.Training, "--weight-decay", "W",
         "Weight decay: decoupled for adamw and muon, otherwise an L2 penalty [default: set by the workload, or 0.01 if decoupled]",
         AtLeast = 0, For = Strategies.All)]
     public double? WeightDecay { get; init; }
 
     /// <summary>The norm, above 0, to which each step's gradient is clipped, as by PyTorch's <c>clip_grad_norm_</c>.</summary>
     [JobOption(
-        HelpGroup.Training, "--max-gradient-norm", "N", "Clip each step's gradient to this norm [default: set by the workload, or none]",
-        Above = 0, For = Strategies.All)]
+        HelpGroup.Training, Effect.Training, "--max-gradient-norm", "N",
+        "Clip each step's gradient to this norm [default: set by the workload, or none]", Above = 0, For = Strategies.All)]
     public double? MaxGradientNorm { get; init; }
 
     /// <summary>Compute precision: fp32, bf16-mixed, fp16-mixed, or bf16 with fp32 master weights.</summary>
     [JobOption(
-        HelpGroup.Training, "--precision", "P",
+        HelpGroup.Training, Effect.Training, "--precision", "P",
         "Compute precision: fp32; bf16-mixed or fp16-mixed, by autocast on fp32 weights; or bf16, with bf16 weights and fp32 master "
         + "weights [default: fp32]", Choices = ["fp32", "bf16", "bf16-mixed", "fp16-mixed", "fp16"], Neutral = "fp32")]
     public string? Precision { get; init; }
 
     /// <summary>Allows TensorFloat-32 in a GPU's float32 matrix products. The switch covers each worker's whole process.</summary>
-    [JobOption(HelpGroup.Training, "--tf32", "Allow TensorFloat-32 in a GPU's float32 matrix products, which then use tensor cores")]
+    [JobOption(
+        HelpGroup.Training, Effect.Placement, "--tf32",
+        "Allow TensorFloat-32 in a GPU's float32 matrix products, which then use tensor cores")]
     public bool Tf32 { get; init; }
 
     /// <summary>
     /// Uses only deterministic kernels, which equal bits on GPUs need. An operator that has none fails the job. The switch covers each
     /// worker's whole process.
     /// </summary>
-    [JobOption(HelpGroup.Training, "--deterministic", "Use only deterministic kernels, so that a GPU run repeats bit for bit")]
+    [JobOption(
+        HelpGroup.Training, Effect.Placement, "--deterministic", "Use only deterministic kernels, so that a GPU run repeats bit for bit")]
     public bool Deterministic { get; init; }
 
     /// <summary>Device to train on: cpu or cuda.</summary>
-    [JobOption(HelpGroup.Training, "--device", "D", "Device to train on: cpu or cuda [default: cpu]", Choices = ["cpu", "cuda"])]
+    [JobOption(
+        HelpGroup.Training, Effect.Placement, "--device", "D", "Device to train on: cpu or cuda [default: cpu]", Choices = ["cpu", "cuda"])]
     public string? Device { get; init; }
 
     /// <summary>Random seed, 0 or greater.</summary>
-    [JobOption(HelpGroup.Training, "--seed", "N", "Random seed, 0 or greater [default: 0]", AtLeast = 0, For = Strategies.All)]
+    [JobOption(
+        HelpGroup.Training, Effect.Rows | Effect.Training, "--seed", "N", "Random seed, 0 or greater [default: 0]", AtLeast = 0,
+        For = Strategies.All)]
     public long? Seed { get; init; }
 
     /// <summary>Evaluate test loss and accuracy every K steps.</summary>
-    [JobOption(HelpGroup.Training, "--evaluate-every", "K", "Score the held-out data every K steps", AtLeast = 1)]
+    [JobOption(HelpGroup.Training, Effect.Training, "--evaluate-every", "K", "Score the held-out data every K steps", AtLeast = 1)]
     public int? EvaluateEvery { get; init; }
 
     /// <summary>Keep training when the loss is NaN or infinite, and let parameter servers apply such gradients.</summary>
     [JobOption(
-        HelpGroup.Training, "--allow-non-finite",
+        HelpGroup.Training, Effect.Observation, "--allow-non-finite",
         "Keep training when the loss is NaN or infinite, and let parameter servers apply such gradients")]
     public bool AllowNonFinite { get; init; }
 
@@ -138,70 +147,77 @@ public sealed partial record JobSpec
     /// a resumed run, and <c>none</c> drops the ones that it has not reached.
     /// </summary>
     [JobOption(
-        HelpGroup.Training, "--skip-steps", "FIRST:LAST",
+        HelpGroup.Training, Effect.Training, "--skip-steps", "FIRST:LAST",
         "Leave out the batches of these steps, as after a loss spike; repeatable, and kept by later resumes unless they pass none",
-        JoinsValues = true)]
+        JoinsValues = true, IsKeptByRun = true)]
     public string? SkipSteps { get; init; }
 
     /// <summary>The learning rate after the warm-up: <c>constant</c>, <c>linear</c> or <c>cosine</c>.</summary>
     [JobOption(
-        HelpGroup.Schedule, "--lr-schedule", "NAME",
+        HelpGroup.Schedule, Effect.Training, "--lr-schedule", "NAME",
         "Learning rate after warm-up: constant, or linear or cosine decay to 0, as in transformers [default: set by the workload]",
         Choices = ["constant", "linear", "cosine"], Noun = "learning-rate schedule")]
     public string? LrSchedule { get; init; }
 
     /// <summary>The number of steps of linear warm-up, 0 or more.</summary>
     [JobOption(
-        HelpGroup.Schedule, "--warmup-steps", "N",
+        HelpGroup.Schedule, Effect.Training, "--warmup-steps", "N",
         "Number of steps over which the learning rate rises linearly [default: set by the workload]", AtLeast = 0)]
     public int? WarmupSteps { get; init; }
 
     /// <summary>The step at which a decaying learning rate reaches 0.</summary>
     [JobOption(
-        HelpGroup.Schedule, "--decay-steps", "N",
+        HelpGroup.Schedule, Effect.Training, "--decay-steps", "N",
         "Step at which --lr-schedule reaches 0 [default: the end of the last epoch, whatever --max-steps is]")]
     public long? DecaySteps { get; init; }
 
     /// <summary>The texts or the table to train a language model on: a file, folder, pattern or URL.</summary>
     [JobOption(
-        HelpGroup.Language, "--text", "DATA", "Texts, or a table with the column text, for language-model [default: the King James Bible]",
-        IsPath = true)]
+        HelpGroup.Language, Effect.Rows, "--text", "DATA",
+        "Texts, or a table with the column text, for language-model [default: the King James Bible]", IsPath = true)]
     public string? Text { get; init; }
 
     /// <summary>The number of a new language model's parameters, such as <c>20M</c>. It is met within 25%.</summary>
-    [JobOption(HelpGroup.Language, "--model-size", "N", "Parameters of a new language model, such as 20M [default: suits the corpus]")]
+    [JobOption(
+        HelpGroup.Language, Effect.Rows | Effect.Model, "--model-size", "N",
+        "Parameters of a new language model, such as 20M [default: suits the corpus]")]
     public string? ModelSize { get; init; }
 
     /// <summary>The number of tokens to pretrain on, such as <c>400M</c>. It replaces <see cref="Epochs"/>.</summary>
-    [JobOption(HelpGroup.Language, "--tokens", "N", "Tokens to pretrain on, such as 400M [default: one to four epochs]")]
+    [JobOption(HelpGroup.Language, Effect.Limit, "--tokens", "N", "Tokens to pretrain on, such as 400M [default: one to four epochs]")]
     public string? Tokens { get; init; }
 
     /// <summary>The size of the tokenizer that is trained for a new language model, from 259 to 1,048,576.</summary>
     [JobOption(
-        HelpGroup.Language, "--vocabulary", "N", "Size of the tokenizer that is trained on the corpus [default: suits the model]",
-        AtLeast = 259, AtMost = 1 << 20)]
+        HelpGroup.Language, Effect.Rows | Effect.Model, "--vocabulary", "N",
+        "Size of the tokenizer that is trained on the corpus [default: suits the model]", AtLeast = 259, AtMost = 1 << 20)]
     public int? Vocabulary { get; init; }
 
     /// <summary>Tokenizer: the path of a <c>tokenizer.json</c>, bytes or gpt2.</summary>
-    [JobOption(HelpGroup.Language, "--tokenizer", "T", "Tokenizer: a tokenizer.json, bytes or gpt2 [default: trained, or the model's]")]
+    [JobOption(
+        HelpGroup.Language, Effect.Rows | Effect.Model, "--tokenizer", "T",
+        "Tokenizer: a tokenizer.json, bytes or gpt2 [default: trained, or the model's]")]
     public string? Tokenizer { get; init; }
 
     /// <summary>Context length in tokens.</summary>
-    [JobOption(HelpGroup.Language, "--context", "N", "Context length in tokens [default: set by the model]")]
+    [JobOption(HelpGroup.Language, Effect.Rows | Effect.Model, "--context", "N", "Context length in tokens [default: set by the model]")]
     public int? Context { get; init; }
 
     /// <summary>Jinja file that replaces a pretrained model's chat template, and is saved with the result.</summary>
     [JobOption(
-        HelpGroup.Language, "--chat-template", "FILE", "Jinja file that replaces a pretrained model's chat template", IsPath = true)]
+        HelpGroup.Language, Effect.Rows, "--chat-template", "FILE", "Jinja file that replaces a pretrained model's chat template",
+        IsPath = true)]
     public string? ChatTemplate { get; init; }
 
     /// <summary>Fill each row of a pretrained language model's batch with several whole examples.</summary>
-    [JobOption(HelpGroup.Language, "--packing", "Fill each row of a batch with several whole examples, which do not see each other")]
+    [JobOption(
+        HelpGroup.Language, Effect.Rows | Effect.Training, "--packing",
+        "Fill each row of a batch with several whole examples, which do not see each other")]
     public bool Packing { get; init; }
 
     /// <summary>Checkpoint location: a directory or URL (s3://, az://).</summary>
     [JobOption(
-        HelpGroup.Checkpoints, "--checkpoint-dir", "DIR",
+        HelpGroup.Checkpoints, Effect.Placement, "--checkpoint-dir", "DIR",
         "Checkpoint location: a directory or URL (s3://, az://) [default: checkpoints/ in the run directory]", IsPath = true,
         IsRecorded = false)]
     public string? CheckpointDirectory { get; init; }
@@ -211,120 +227,125 @@ public sealed partial record JobSpec
     /// minutes, and its older checkpoints thin out with age.
     /// </summary>
     [JobOption(
-        HelpGroup.Checkpoints, "--checkpoint-interval", "DURATION",
+        HelpGroup.Checkpoints, Effect.Observation, "--checkpoint-interval", "DURATION",
         "Save a checkpoint by time, such as every 10m; or off [default: 10m, unless --checkpoint-every is given]")]
     public string? CheckpointInterval { get; init; }
 
     /// <summary>Resume from this checkpoint: a step-N directory, or a run or checkpoint directory for its latest.</summary>
     [JobOption(
-        HelpGroup.Checkpoints, "--resume-from", "CHECKPOINT",
+        HelpGroup.Checkpoints, Effect.Placement, "--resume-from", "CHECKPOINT",
         "Resume from this checkpoint: a step-N directory, or a run or checkpoint directory for its latest; may be on s3:// or az://",
         IsPath = true)]
     public string? ResumeFrom { get; init; }
 
     /// <summary>Keep only the latest N checkpoints.</summary>
     [JobOption(
-        HelpGroup.Checkpoints, "--keep", "N",
+        HelpGroup.Checkpoints, Effect.Observation, "--keep", "N",
         "Keep only the latest N checkpoints [default: all; with the default interval, older ones thin out with age]", AtLeast = 1)]
     public int? Keep { get; init; }
 
     /// <summary>With --keep, also keep the first checkpoint at or after each multiple of K steps.</summary>
     [JobOption(
-        HelpGroup.Checkpoints, "--keep-every", "K", "With --keep, also keep the first checkpoint at or after each multiple of K steps",
-        AtLeast = 1, Needs = "--keep N, the number of latest checkpoints to keep")]
+        HelpGroup.Checkpoints, Effect.Observation, "--keep-every", "K",
+        "With --keep, also keep the first checkpoint at or after each multiple of K steps", AtLeast = 1,
+        Needs = "--keep N, the number of latest checkpoints to keep")]
     public long? KeepEvery { get; init; }
 
     /// <summary>Block training while a checkpoint is written, instead of writing it in the background.</summary>
     [JobOption(
-        HelpGroup.Checkpoints, "--checkpoint-sync",
+        HelpGroup.Checkpoints, Effect.Observation, "--checkpoint-sync",
         "Block training while a checkpoint is written, instead of writing it in the background")]
     public bool CheckpointSync { get; init; }
 
     /// <summary>Time allowed for saving a checkpoint after SIGTERM (preemption).</summary>
     [JobOption(
-        HelpGroup.Checkpoints, "--grace", "SECONDS", "Time allowed for saving a checkpoint after SIGTERM (preemption) [default: 30]",
-        Above = 0, AtMost = 86_400)]
+        HelpGroup.Checkpoints, Effect.Observation, "--grace", "SECONDS",
+        "Time allowed for saving a checkpoint after SIGTERM (preemption) [default: 30]", Above = 0, AtMost = 86_400)]
     public double? Grace { get; init; }
 
     /// <summary>Endpoint of an S3-compatible service: http://HOST:PORT or https://HOST:PORT.</summary>
     [JobOption(
-        HelpGroup.Checkpoints, "--s3-endpoint", "URL",
+        HelpGroup.Checkpoints, Effect.Placement, "--s3-endpoint", "URL",
         "Endpoint of an S3-compatible service: http://HOST:PORT or https://HOST:PORT [default: Amazon S3]")]
     public string? S3Endpoint { get; init; }
 
     /// <summary>Print a breakdown of each worker's step time after training.</summary>
-    [JobOption(HelpGroup.Monitoring, "--where", "Print a breakdown of each worker's step time after training")]
+    [JobOption(HelpGroup.Monitoring, Effect.Observation, "--where", "Print a breakdown of each worker's step time after training")]
     public bool Where { get; init; }
 
     /// <summary>The steps to trace, as <c>steps=A..B</c>; an empty string traces all.</summary>
     [JobOption(
-        HelpGroup.Monitoring, "--trace", "steps=A..B",
+        HelpGroup.Monitoring, Effect.Observation, "--trace", "steps=A..B",
         "Record a timeline of every rank in trace.json in the run directory, optionally for a range of steps [default: all steps]",
         ValueIsOptional = true)]
     public string? Trace { get; init; }
 
     /// <summary>Trace a NaN or infinite loss or gradient to the layer, rank, step and samples where it first appeared.</summary>
     [JobOption(
-        HelpGroup.Monitoring, "--detect-anomaly",
+        HelpGroup.Monitoring, Effect.Observation, "--detect-anomaly",
         "Trace a NaN or infinite loss or gradient to the layer, rank, step and samples where it first appeared")]
     public bool DetectAnomaly { get; init; }
 
     /// <summary>Check every K steps that all replicas are identical.</summary>
     [JobOption(
-        HelpGroup.Monitoring, "--verify-replicas", "K",
+        HelpGroup.Monitoring, Effect.Observation, "--verify-replicas", "K",
         "Check every K steps that all replicas are identical; on a mismatch, fail and name the rank", AtLeast = 1)]
     public long? VerifyReplicas { get; init; }
 
     /// <summary>Treat the job as hung when no rank makes progress for this long, and print where each rank is stuck.</summary>
     [JobOption(
-        HelpGroup.Monitoring, "--hang-after", "SECONDS",
+        HelpGroup.Monitoring, Effect.Observation, "--hang-after", "SECONDS",
         "Treat the job as hung when no rank makes progress for this long, and print where each rank is stuck [default: never]", AtLeast = 1,
         AtMost = 1e6)]
     public double? HangAfter { get; init; }
 
     /// <summary>Action after a hang is reported: end (stop the job) or go-on (keep waiting).</summary>
     [JobOption(
-        HelpGroup.Monitoring, "--on-hang", "WHAT",
+        HelpGroup.Monitoring, Effect.Observation, "--on-hang", "WHAT",
         "Action after a hang is reported: end (stop the job) or go-on (keep waiting) [default: end]", Choices = ["end", "go-on"],
         Noun = "--on-hang", Needs = "--hang-after SECONDS")]
     public string? OnHang { get; init; }
 
     /// <summary>Serve Prometheus metrics at http://localhost:P/metrics.</summary>
     [JobOption(
-        HelpGroup.Monitoring, "--metrics-port", "P", "Serve Prometheus metrics at http://localhost:P/metrics; local rank N uses port P+N",
-        AtLeast = 1, AtMost = 65_535, For = Strategies.All, IsRecorded = false)]
+        HelpGroup.Monitoring, Effect.Observation, "--metrics-port", "P",
+        "Serve Prometheus metrics at http://localhost:P/metrics; local rank N uses port P+N", AtLeast = 1, AtMost = 65_535,
+        For = Strategies.All, IsRecorded = false)]
     public int? MetricsPort { get; init; }
 
     /// <summary>IP address of the Prometheus endpoint. Any but loopback needs a bearer token in <c>SKEIN_METRICS_TOKEN</c>.</summary>
     [JobOption(
-        HelpGroup.Monitoring, "--metrics-listen", "ADDRESS",
+        HelpGroup.Monitoring, Effect.Observation, "--metrics-listen", "ADDRESS",
         "IP address for --metrics-port, such as 0.0.0.0; any but loopback needs a bearer token in SKEIN_METRICS_TOKEN [default: 127.0.0.1]",
         For = Strategies.All, IsRecorded = false)]
     public string? MetricsListen { get; init; }
 
     /// <summary>Send metrics and traces to this OpenTelemetry collector, for example http://localhost:4317.</summary>
     [JobOption(
-        HelpGroup.Monitoring, "--otlp", "URL", "Send metrics and traces to this OpenTelemetry collector, for example http://localhost:4317",
-        For = Strategies.All, IsRecorded = false)]
+        HelpGroup.Monitoring, Effect.Observation, "--otlp", "URL",
+        "Send metrics and traces to this OpenTelemetry collector, for example http://localhost:4317", For = Strategies.All,
+        IsRecorded = false)]
     public string? Otlp { get; init; }
 
     /// <summary>Step time predicted by skein plan.</summary>
     [JobOption(
-        HelpGroup.Monitoring, "--planned-step", "SECONDS",
+        HelpGroup.Monitoring, Effect.Observation, "--planned-step", "SECONDS",
         "Step time predicted by skein plan; the metrics then report the ratio of measured to predicted time", AtLeast = 1e-6, AtMost = 1e9)]
     public double? PlannedStep { get; init; }
 
     /// <summary>Make one rank compute FACTOR times slower.</summary>
-    [JobOption(HelpGroup.Faults, "--straggler", "RANK:FACTOR", "Make one rank compute FACTOR times slower")]
+    [JobOption(HelpGroup.Faults, Effect.Observation, "--straggler", "RANK:FACTOR", "Make one rank compute FACTOR times slower")]
     public string? Straggler { get; init; }
 
     /// <summary>Faults to inject, for example <c>kill:every=30s</c>.</summary>
-    [JobOption(HelpGroup.Faults, "--chaos", "FAULTS", "Faults to inject, for example \"kill:every=30s; slow:rank=1,factor=3\"")]
+    [JobOption(
+        HelpGroup.Faults, Effect.Placement, "--chaos", "FAULTS", "Faults to inject, for example \"kill:every=30s; slow:rank=1,factor=3\"")]
     public string? Chaos { get; init; }
 
     /// <summary>Random seed for the times and ranks of injected faults.</summary>
     [JobOption(
-        HelpGroup.Faults, "--chaos-seed", "N", "Random seed for the times and ranks of injected faults [default: the value of --seed]",
+        HelpGroup.Faults, Effect.Placement, "--chaos-seed", "N",
+        "Random seed for the times and ranks of injected faults [default: the value of --seed]",
         Needs = "--chaos, which specifies the faults to inject")]
     public long? ChaosSeed { get; init; }
 }

@@ -9,16 +9,15 @@ public sealed partial record JobSpec
     /// anomaly model <c>spikes</c>, which needs at least 9.
     /// </summary>
     [JobOption(
-        HelpGroup.Data, "--window", "N",
+        HelpGroup.Data, Effect.Rows | Effect.Model, "--window", "N",
         "Give each row statistics of the N rows up to it in its series (--group-column, --time-column) [default: none, or 30 for "
-        + "--task anomaly --model spikes]",
-        AtLeast = 1, AtMost = Data.Series.SeriesWindow.MostRows, For = Strategies.Workers)]
+        + "--task anomaly --model spikes]", AtLeast = 1, AtMost = Data.Series.SeriesWindow.MostRows, For = Strategies.Workers)]
     public int? Window { get; init; }
 
     /// <summary>Number of steps, from 1 to 10,000, that the task <c>forecast</c> predicts for each series. That task needs it.</summary>
     [JobOption(
-        HelpGroup.Data, "--horizon", "H", "Steps to forecast for each series; required for --task forecast", AtLeast = 1,
-        AtMost = Data.Series.ForecastPlan.LongestHorizon, For = Strategies.Workers)]
+        HelpGroup.Data, Effect.Rows | Effect.Model, "--horizon", "H", "Steps to forecast for each series; required for --task forecast",
+        AtLeast = 1, AtMost = Data.Series.ForecastPlan.LongestHorizon, For = Strategies.Workers)]
     public int? Horizon { get; init; }
 
     /// <summary>
@@ -26,7 +25,7 @@ public sealed partial record JobSpec
     /// rows counts as zero. The model does the same to every history. Default: each row is one step.
     /// </summary>
     [JobOption(
-        HelpGroup.Data, "--frequency", "PERIOD", "Combine a forecast's rows by hour, day, week or month; see --per-period",
+        HelpGroup.Data, Effect.Rows, "--frequency", "PERIOD", "Combine a forecast's rows by hour, day, week or month; see --per-period",
         Choices = ["hour", "day", "week", "month"], For = Strategies.Workers)]
     public string? Frequency { get; init; }
 
@@ -35,8 +34,9 @@ public sealed partial record JobSpec
     /// count needs no <see cref="Target"/>. For a mean or a last value, a period without rows is a gap instead of zero.
     /// </summary>
     [JobOption(
-        HelpGroup.Data, "--per-period", "KIND", "How --frequency combines a period's rows: sum, mean, count or last [default: sum]",
-        Choices = ["sum", "mean", "count", "last"], Noun = "aggregate", For = Strategies.Workers)]
+        HelpGroup.Data, Effect.Rows, "--per-period", "KIND",
+        "How --frequency combines a period's rows: sum, mean, count or last [default: sum]", Choices = ["sum", "mean", "count", "last"],
+        Noun = "aggregate", For = Strategies.Workers)]
     public string? PerPeriod { get; init; }
 
     /// <summary>
@@ -44,7 +44,7 @@ public sealed partial record JobSpec
     /// those that the data has for a whole horizon after its last target.
     /// </summary>
     [JobOption(
-        HelpGroup.Data, "--known-columns", "A,B",
+        HelpGroup.Data, Effect.Rows | Effect.Model, "--known-columns", "A,B",
         "Columns that a forecast knows in advance [default: those filled for a horizon after the last target]", For = Strategies.Workers)]
     public IReadOnlyList<string>? KnownColumns { get; init; }
 }

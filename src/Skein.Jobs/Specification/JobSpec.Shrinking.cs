@@ -4,12 +4,14 @@ namespace Skein.Jobs;
 public sealed partial record JobSpec
 {
     /// <summary>Simulate int8 inference during training, for <c>skein export --quantize int8</c>.</summary>
-    [JobOption(HelpGroup.Shrinking, "--quantization-aware", "Simulate int8 inference during training, for skein export --quantize int8")]
+    [JobOption(
+        HelpGroup.Shrinking, Effect.Training, "--quantization-aware",
+        "Simulate int8 inference during training, for skein export --quantize int8")]
     public bool QuantizationAware { get; init; }
 
     /// <summary>Share of each layer's weights that is gradually set to zero: above 0 and below 1.</summary>
     [JobOption(
-        HelpGroup.Shrinking, "--sparsity", "F",
+        HelpGroup.Shrinking, Effect.Training, "--sparsity", "F",
         "Share of each layer's weights to set to zero gradually, by magnitude; turns early stopping off", Above = 0, Below = 1)]
     public double? Sparsity { get; init; }
 }

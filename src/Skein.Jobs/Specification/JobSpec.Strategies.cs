@@ -5,28 +5,29 @@ public sealed partial record JobSpec
 {
     /// <summary>Transport between ranks: auto, tcp, shm (shared memory) or mpi.</summary>
     [JobOption(
-        HelpGroup.Communication, "--transport", "T", "Transport between ranks: auto, tcp, shm (shared memory) or mpi [default: auto]",
-        IsHint = true, For = Strategies.Grouped | Strategies.ParameterServer)]
+        HelpGroup.Communication, Effect.Placement, "--transport", "T",
+        "Transport between ranks: auto, tcp, shm (shared memory) or mpi [default: auto]", IsHint = true,
+        For = Strategies.Grouped | Strategies.ParameterServer)]
     public string? Transport { get; init; }
 
     /// <summary>How GPU tensors travel between workers: host (through host memory) or nccl (from GPU to GPU).</summary>
     [JobOption(
-        HelpGroup.Communication, "--backend", "B",
+        HelpGroup.Communication, Effect.Placement, "--backend", "B",
         "How GPU tensors travel between workers: host (through host memory) or nccl (from GPU to GPU) [default: host]",
         Choices = ["host", "nccl"], Neutral = "host", For = Strategies.Single | Strategies.Ddp | Strategies.ModelParallel)]
     public string? Backend { get; init; }
 
     /// <summary>All-reduce algorithm: auto, ring, halving-doubling, tree, hierarchical or bruck.</summary>
     [JobOption(
-        HelpGroup.Communication, "--algorithm", "A",
+        HelpGroup.Communication, Effect.Placement, "--algorithm", "A",
         "All-reduce algorithm: auto, ring, halving-doubling, tree, hierarchical or bruck [default: auto]", IsHint = true)]
     public string? Algorithm { get; init; }
 
     /// <summary>Maximum gradient bucket size in MiB. By default, buckets of up to 25 MiB are cut further for overlap.</summary>
     [JobOption(
-        HelpGroup.Communication, "--bucket-mib", "M", "Maximum gradient bucket size in MiB [default: 25, cut further for overlap]",
-        AtLeast = 0.001, AtMost = 1024,
-        IsHint = true, For = Strategies.Ddp | Strategies.Pipeline | Strategies.Tensor | Strategies.Mesh)]
+        HelpGroup.Communication, Effect.Placement, "--bucket-mib", "M",
+        "Maximum gradient bucket size in MiB [default: 25, cut further for overlap]", AtLeast = 0.001, AtMost = 1024, IsHint = true,
+        For = Strategies.Ddp | Strategies.Pipeline | Strategies.Tensor | Strategies.Mesh)]
     public double? BucketMib { get; init; }
 
     /// <summary>
@@ -35,7 +36,7 @@ public sealed partial record JobSpec
     /// <c>job.json</c>. It can change a network's last bits, but no other model.
     /// </summary>
     [JobOption(
-        HelpGroup.Communication, "--fit-workers", "auto|N",
+        HelpGroup.Communication, Effect.Layout, "--fit-workers", "auto|N",
         "Number of workers that fit one model; all still read and score a table [default: auto, as many as pay]",
         For = Strategies.Single | Strategies.Ddp, Neutral = "auto")]
     public string? FitWorkers { get; init; }
@@ -49,7 +50,7 @@ public sealed partial record JobSpec
 
     /// <summary>The value of <see cref="Balance"/>, or null if it was not set.</summary>
     [JobOption(
-        HelpGroup.Communication, "--balance",
+        HelpGroup.Communication, Effect.Layout, "--balance",
         "Give slow workers less of each batch; false forbids it. With parameter servers it requires --consistency async, and lets workers "
         + "join or leave [default: on across unequal hosts without --strategy]",
         For = Strategies.Single | Strategies.Ddp | Strategies.Auto | Strategies.Sharded | Strategies.LocalSgd | Strategies.ParameterServer)]
@@ -57,8 +58,8 @@ public sealed partial record JobSpec
 
     /// <summary>Finish each step without the gradients of the B slowest workers.</summary>
     [JobOption(
-        HelpGroup.Communication, "--backup-workers", "B", "Finish each step without the gradients of the B slowest workers [default: 0]",
-        For = Strategies.Ddp)]
+        HelpGroup.Communication, Effect.Training, "--backup-workers", "B",
+        "Finish each step without the gradients of the B slowest workers [default: 0]", For = Strategies.Ddp, IsAdjustable = true)]
     public int? BackupWorkers { get; init; }
 
     /// <summary>
@@ -66,35 +67,38 @@ public sealed partial record JobSpec
     /// auto.
     /// </summary>
     [JobOption(
-        HelpGroup.Communication, "--compression", "C",
+        HelpGroup.Communication, Effect.Training, "--compression", "C",
         "Gradient compression: none, fp16, bf16, int8, qsgd:BITS, topk:RATIO, randomk:RATIO, powersgd:RANK, signsgd, signsgd:majority or "
         + "auto. Append per-parameter overrides as in topk:0.01;bias,norm=none [default: none]", Neutral = "none",
         For = Strategies.Compressing | Strategies.ParameterServer | Strategies.Federated,
-        FederatedHelp = "Compression of client updates: fp16, bf16, int8, qsgd:BITS, topk:RATIO, randomk:RATIO or signsgd [default: none]")]
+        FederatedHelp = "Compression of client updates: fp16, bf16, int8, qsgd:BITS, topk:RATIO, randomk:RATIO or signsgd [default: none]",
+        IsAdjustable = true)]
     public string? Compression { get; init; }
 
     /// <summary>Number of warm-up steps over which top-k reduces the fraction it sends from 25% to RATIO.</summary>
     [JobOption(
-        HelpGroup.Communication, "--compression-warmup", "K",
+        HelpGroup.Communication, Effect.Training, "--compression-warmup", "K",
         "Number of warm-up steps over which top-k reduces the fraction it sends from 25% to RATIO [default: 0]",
-        For = Strategies.Compressing)]
+        For = Strategies.Compressing, IsAdjustable = true)]
     public int? CompressionWarmup { get; init; }
 
     /// <summary>Clip each bucket's gradient norm to this value before compression.</summary>
     [JobOption(
-        HelpGroup.Communication, "--compression-clip", "NORM",
-        "Clip each bucket's gradient norm to this value before compression [default: no clipping]", For = Strategies.Compressing)]
+        HelpGroup.Communication, Effect.Training, "--compression-clip", "NORM",
+        "Clip each bucket's gradient norm to this value before compression [default: no clipping]", For = Strategies.Compressing,
+        IsAdjustable = true)]
     public double? CompressionClip { get; init; }
 
     /// <summary>Keep training while at least MIN ranks are alive, and admit new ranks up to MAX.</summary>
     [JobOption(
-        HelpGroup.Elastic, "--elastic", "MIN:MAX", "Keep training while at least MIN ranks are alive, and admit new ranks up to MAX")]
+        HelpGroup.Elastic, Effect.Placement, "--elastic", "MIN:MAX",
+        "Keep training while at least MIN ranks are alive, and admit new ranks up to MAX")]
     public string? Elastic { get; init; }
 
     /// <summary>Let a host that gets SIGTERM leave an elastic job alone. The launchers of a job on a cluster carry it out.</summary>
     [JobOption(
-        HelpGroup.Elastic, "--preemptible", "Let a host that gets SIGTERM leave an elastic job alone, while at least MIN workers remain",
-        IsRecorded = false)]
+        HelpGroup.Elastic, Effect.Placement, "--preemptible",
+        "Let a host that gets SIGTERM leave an elastic job alone, while at least MIN workers remain", IsRecorded = false)]
     public bool Preemptible { get; init; }
 
     /// <summary>
@@ -102,57 +106,58 @@ public sealed partial record JobSpec
     /// constant.
     /// </summary>
     [JobOption(
-        HelpGroup.Elastic, "--elastic-batch", "RULE",
+        HelpGroup.Elastic, Effect.Training, "--elastic-batch", "RULE",
         "Scale the batch with the number of workers (--batch-size is for MAX workers) and the learning rate by this rule: linear, sqrt or "
-        + "constant [default: fixed global batch size]", Choices = ["linear", "sqrt", "constant"], Noun = "rule")]
+        + "constant [default: fixed global batch size]", Choices = ["linear", "sqrt", "constant"], Noun = "rule", IsAdjustable = true)]
     public string? ElasticBatch { get; init; }
 
     /// <summary>Survive R simultaneous failures of ranks that hold model shards, using in-memory copies or parity on other ranks.</summary>
     [JobOption(
-        HelpGroup.Elastic, "--redundancy", "R[:parity]",
+        HelpGroup.Elastic, Effect.Placement, "--redundancy", "R[:parity]",
         "Survive R simultaneous failures of ranks that hold model shards, using in-memory copies or parity on other ranks [default: 1 "
         + "with --elastic]", For = Strategies.Grouped | Strategies.ParameterServer)]
     public string? Redundancy { get; init; }
 
     /// <summary>Refresh the redundant copies every K steps.</summary>
     [JobOption(
-        HelpGroup.Elastic, "--redundancy-every", "K",
+        HelpGroup.Elastic, Effect.Placement, "--redundancy-every", "K",
         "Refresh the redundant copies every K steps; a failure loses at most K steps [default: an interval that costs 2% of training time]",
         AtLeast = 1, Needs = "--redundancy R")]
     public int? RedundancyEvery { get; init; }
 
     /// <summary>Device mesh: the number of data-, pipeline- and tensor-parallel workers, for example dp=2,pp=2,tp=1.</summary>
     [JobOption(
-        HelpGroup.ModelParallel, "--mesh", "M",
+        HelpGroup.ModelParallel, Effect.Layout, "--mesh", "M",
         "Device mesh: the number of data-, pipeline- and tensor-parallel workers, for example dp=2,pp=2,tp=1", For = Strategies.Mesh)]
     public string? Mesh { get; init; }
 
     /// <summary>ZeRO stage: 1 shards optimizer state, 2 also gradients, 3 also parameters (FSDP).</summary>
     [JobOption(
-        HelpGroup.ModelParallel, "--zero", "STAGE",
+        HelpGroup.ModelParallel, Effect.Layout, "--zero", "STAGE",
         "ZeRO stage: 1 shards optimizer state, 2 also gradients, 3 also parameters (FSDP) [default: 3 with --strategy sharded, no "
         + "sharding with --strategy mesh]", AtLeast = 1, AtMost = 3, For = Strategies.Sharded | Strategies.Mesh)]
     public int? Zero { get; init; }
 
     /// <summary>Keep the sharded optimizer state in CPU memory.</summary>
     [JobOption(
-        HelpGroup.ModelParallel, "--offload-optimizer", "Keep the sharded optimizer state in CPU memory",
+        HelpGroup.ModelParallel, Effect.Placement, "--offload-optimizer", "Keep the sharded optimizer state in CPU memory",
         For = Strategies.Sharded | Strategies.Mesh)]
     public bool OffloadOptimizer { get; init; }
 
     /// <summary>Save memory by recomputing activations in the backward pass.</summary>
-    [JobOption(HelpGroup.Training, "--activation-checkpointing", "Save memory by recomputing activations in the backward pass")]
+    [JobOption(
+        HelpGroup.Training, Effect.Placement, "--activation-checkpointing", "Save memory by recomputing activations in the backward pass")]
     public bool ActivationCheckpointing { get; init; }
 
     /// <summary>Pipeline schedule: gpipe, 1f1b, interleaved:V or zero-bubble.</summary>
     [JobOption(
-        HelpGroup.ModelParallel, "--schedule", "S", "Pipeline schedule: gpipe, 1f1b, interleaved:V or zero-bubble [default: 1f1b]",
-        For = Strategies.Pipeline | Strategies.Mesh)]
+        HelpGroup.ModelParallel, Effect.Layout, "--schedule", "S",
+        "Pipeline schedule: gpipe, 1f1b, interleaved:V or zero-bubble [default: 1f1b]", For = Strategies.Pipeline | Strategies.Mesh)]
     public string? Schedule { get; init; }
 
     /// <summary>Number of micro-batches per pipeline step.</summary>
     [JobOption(
-        HelpGroup.ModelParallel, "--micro-batches", "M",
+        HelpGroup.ModelParallel, Effect.Layout, "--micro-batches", "M",
         "Number of micro-batches per pipeline step [default: 4 per stage, limited by the batch size]",
         For = Strategies.Pipeline | Strategies.Mesh)]
     public int? MicroBatches { get; init; }
@@ -162,128 +167,139 @@ public sealed partial record JobSpec
     /// as 3,4.
     /// </summary>
     [JobOption(
-        HelpGroup.ModelParallel, "--split", "S",
+        HelpGroup.ModelParallel, Effect.Layout, "--split", "S",
         "How layers are assigned to pipeline stages: by estimated cost (deterministic), by profiled cost, or as explicit layer counts "
         + "such as 3,4 [default: estimated]", For = Strategies.Pipeline | Strategies.Mesh)]
     public string? Split { get; init; }
 
     /// <summary>With tensor parallelism, also split normalization and dropout along the sequence dimension.</summary>
     [JobOption(
-        HelpGroup.ModelParallel, "--sequence-parallel",
+        HelpGroup.ModelParallel, Effect.Layout, "--sequence-parallel",
         "With tensor parallelism, also split normalization and dropout along the sequence dimension",
         For = Strategies.Tensor | Strategies.Mesh)]
     public bool SequenceParallel { get; init; }
 
     /// <summary>Number of local steps between synchronizations.</summary>
     [JobOption(
-        HelpGroup.LocalSgd, "--local-steps", "H",
-        "Number of local steps between synchronizations [default: 16; with Adam, 32 / workers, from 4 to 16; with Muon, 4]")]
+        HelpGroup.LocalSgd, Effect.Training, "--local-steps", "H",
+        "Number of local steps between synchronizations [default: 16; with Adam, 32 / workers, from 4 to 16; with Muon, 4]",
+        IsAdjustable = true)]
     public int? LocalSteps { get; init; }
 
     /// <summary>Outer optimizer applied at each synchronization: average, or diloco (Nesterov momentum on the mean update).</summary>
     [JobOption(
-        HelpGroup.LocalSgd, "--outer", "O",
+        HelpGroup.LocalSgd, Effect.Training, "--outer", "O",
         "Outer optimizer applied at each synchronization: average, or diloco (Nesterov momentum on the mean update) [default: average]",
-        Choices = ["average", "diloco"], Noun = "outer optimizer")]
+        Choices = ["average", "diloco"], Noun = "outer optimizer", IsAdjustable = true)]
     public string? Outer { get; init; }
 
     /// <summary>Outer learning rate of DiLoCo.</summary>
-    [JobOption(HelpGroup.LocalSgd, "--outer-learning-rate", "LR", "Outer learning rate of DiLoCo [default: 0.7]")]
+    [JobOption(
+        HelpGroup.LocalSgd, Effect.Training, "--outer-learning-rate", "LR", "Outer learning rate of DiLoCo [default: 0.7]",
+        IsAdjustable = true)]
     public double? OuterLearningRate { get; init; }
 
     /// <summary>Outer momentum of DiLoCo.</summary>
-    [JobOption(HelpGroup.LocalSgd, "--outer-momentum", "M", "Outer momentum of DiLoCo [default: 0.9; 0.3 for up to 16 local steps]")]
+    [JobOption(
+        HelpGroup.LocalSgd, Effect.Training, "--outer-momentum", "M",
+        "Outer momentum of DiLoCo [default: 0.9; 0.3 for up to 16 local steps]", IsAdjustable = true)]
     public double? OuterMomentum { get; init; }
 
     /// <summary>Synchronize after every step for the first K steps (post-local SGD).</summary>
     [JobOption(
-        HelpGroup.LocalSgd, "--synchronous-steps", "K", "Synchronize after every step for the first K steps (post-local SGD) [default: 0]")]
+        HelpGroup.LocalSgd, Effect.Training, "--synchronous-steps", "K",
+        "Synchronize after every step for the first K steps (post-local SGD) [default: 0]", IsAdjustable = true)]
     public long? SynchronousSteps { get; init; }
 
     /// <summary>Split the model into F fragments that synchronize in turn.</summary>
-    [JobOption(HelpGroup.LocalSgd, "--fragments", "F", "Split the model into F fragments that synchronize in turn [default: 1]")]
+    [JobOption(
+        HelpGroup.LocalSgd, Effect.Training, "--fragments", "F", "Split the model into F fragments that synchronize in turn [default: 1]",
+        IsAdjustable = true)]
     public int? Fragments { get; init; }
 
     /// <summary>Gossip mode: average (synchronous neighbour averaging) or push (asynchronous, tolerates worker failures).</summary>
     [JobOption(
-        HelpGroup.Gossip, "--gossip", "M",
+        HelpGroup.Gossip, Effect.Training, "--gossip", "M",
         "Gossip mode: average (synchronous neighbour averaging) or push (asynchronous, tolerates worker failures) [default: average]",
-        Choices = ["average", "push"], Noun = "gossip mode")]
+        Choices = ["average", "push"], Noun = "gossip mode", IsAdjustable = true)]
     public string? Gossip { get; init; }
 
     /// <summary>Communication graph: ring, grid, exponential, random:DEGREE or complete.</summary>
     [JobOption(
-        HelpGroup.Gossip, "--topology", "T",
-        "Communication graph: ring, grid, exponential, random:DEGREE or complete [default: ring; exponential with --gossip push]")]
+        HelpGroup.Gossip, Effect.Training, "--topology", "T",
+        "Communication graph: ring, grid, exponential, random:DEGREE or complete [default: ring; exponential with --gossip push]",
+        IsAdjustable = true)]
     public string? Topology { get; init; }
 
     /// <summary>Step size towards the neighbours' parameters when using --compression, in (0, 1].</summary>
     [JobOption(
-        HelpGroup.Gossip, "--consensus-step", "G",
-        "Step size towards the neighbours' parameters when using --compression, in (0, 1] [default: 0.1]")]
+        HelpGroup.Gossip, Effect.Training, "--consensus-step", "G",
+        "Step size towards the neighbours' parameters when using --compression, in (0, 1] [default: 0.1]", IsAdjustable = true)]
     public double? ConsensusStep { get; init; }
 
     /// <summary>How data is split across workers: iid, dirichlet:ALPHA or shards:K (label skew), or quantity:ALPHA (size skew).</summary>
     [JobOption(
-        HelpGroup.Gossip, "--partition", "P",
+        HelpGroup.Gossip, Effect.Training, "--partition", "P",
         "How data is split across workers: iid, dirichlet:ALPHA or shards:K (label skew), or quantity:ALPHA (size skew) [default: iid]",
         For = Strategies.Gossip | Strategies.Simulation,
         FederatedHelp = "How data is split across clients: iid, dirichlet:ALPHA or shards:K (label skew), quantity:ALPHA (size skew), "
         + "natural (by data source), column:NAME (by a table's column), or drawn:K (K random samples each, which allows more clients than "
-        + "samples) [default: iid]")]
+        + "samples) [default: iid]", IsAdjustable = true)]
     public string? Partition { get; init; }
 
     /// <summary>Maximum total number of restarts of failed workers.</summary>
     [JobOption(
-        HelpGroup.Gossip, "--restarts", "N", "Maximum total number of restarts of failed workers; requires --gossip push [default: 0]",
-        AtLeast = 0, Neutral = "0")]
+        HelpGroup.Gossip, Effect.Placement, "--restarts", "N",
+        "Maximum total number of restarts of failed workers; requires --gossip push [default: 0]", AtLeast = 0, Neutral = "0")]
     public int? Restarts { get; init; }
 
     /// <summary>Number of parameter-server shards.</summary>
-    [JobOption(HelpGroup.ParameterServers, "--servers", "S", "Number of parameter-server shards [default: 1]", AtLeast = 1)]
+    [JobOption(
+        HelpGroup.ParameterServers, Effect.Placement, "--servers", "S", "Number of parameter-server shards [default: 1]", AtLeast = 1)]
     public int? Servers { get; init; }
 
     /// <summary>Number of servers per shard: 1, or 2 for a backup that takes over on failure.</summary>
     [JobOption(
-        HelpGroup.ParameterServers, "--replicas", "R",
+        HelpGroup.ParameterServers, Effect.Placement, "--replicas", "R",
         "Number of servers per shard: 1, or 2 for a backup that takes over on failure [default: 1]")]
     public int? Replicas { get; init; }
 
     /// <summary>Consistency model: bsp (synchronous), ssp:BOUND (bounded staleness) or async.</summary>
     [JobOption(
-        HelpGroup.ParameterServers, "--consistency", "C",
-        "Consistency model: bsp (synchronous), ssp:BOUND (bounded staleness) or async [default: bsp]")]
+        HelpGroup.ParameterServers, Effect.Training, "--consistency", "C",
+        "Consistency model: bsp (synchronous), ssp:BOUND (bounded staleness) or async [default: bsp]", IsAdjustable = true)]
     public string? Consistency { get; init; }
 
     /// <summary>How stale gradients are down-weighted: none, inverse, exponential:RATE or polynomial:ALPHA.</summary>
     [JobOption(
-        HelpGroup.ParameterServers, "--staleness-weighting", "W",
-        "How stale gradients are down-weighted: none, inverse, exponential:RATE or polynomial:ALPHA [default: none]")]
+        HelpGroup.ParameterServers, Effect.Training, "--staleness-weighting", "W",
+        "How stale gradients are down-weighted: none, inverse, exponential:RATE or polynomial:ALPHA [default: none]", IsAdjustable = true)]
     public string? StalenessWeighting { get; init; }
 
     /// <summary>
     /// Optimizer on the servers: sgd, momentum, adam, adamw, amsgrad or adagrad, with optional settings as in adam,weight-decay=0.01.
     /// </summary>
     [JobOption(
-        HelpGroup.ParameterServers, "--server-optimizer", "O",
+        HelpGroup.ParameterServers, Effect.Training, "--server-optimizer", "O",
         "Optimizer on the servers: sgd, momentum, adam, adamw, amsgrad or adagrad, with optional settings as in adam,weight-decay=0.01 "
-        + "[default: the --optimizer of skein train, otherwise sgd]")]
+        + "[default: the --optimizer of skein train, otherwise sgd]", IsAdjustable = true)]
     public string? ServerOptimizer { get; init; }
 
     /// <summary>Strength of delay compensation for stale gradients (DC-ASGD).</summary>
     [JobOption(
-        HelpGroup.ParameterServers, "--delay-compensation", "LAMBDA",
-        "Strength of delay compensation for stale gradients (DC-ASGD); 0 disables it [default: 0]", AtLeast = 0)]
+        HelpGroup.ParameterServers, Effect.Training, "--delay-compensation", "LAMBDA",
+        "Strength of delay compensation for stale gradients (DC-ASGD); 0 disables it [default: 0]", AtLeast = 0, IsAdjustable = true)]
     public float? DelayCompensation { get; init; }
 
     /// <summary>Sum the gradients of K workers on the same host before pushing them.</summary>
     [JobOption(
-        HelpGroup.ParameterServers, "--aggregate", "K", "Sum the gradients of K workers on the same host before pushing them [default: 1]")]
+        HelpGroup.ParameterServers, Effect.Layout, "--aggregate", "K",
+        "Sum the gradients of K workers on the same host before pushing them [default: 1]")]
     public int? Aggregate { get; init; }
 
     /// <summary>Join the parameter-server job run by this coordinator.</summary>
     [JobOption(
-        HelpGroup.ParameterServers, "--coordinator", "HOST:PORT",
+        HelpGroup.ParameterServers, Effect.Placement, "--coordinator", "HOST:PORT",
         "Join the parameter-server job run by this coordinator [default: SKEIN_COORDINATOR if set, otherwise start a new job]",
         IsRecorded = false)]
     public string? Coordinator { get; init; }

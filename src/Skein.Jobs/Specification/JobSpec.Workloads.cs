@@ -8,7 +8,8 @@ public sealed partial record JobSpec
 
     /// <summary>Values for the workload's <see cref="Workloads.Workload.Settings"/>, each as <c>NAME=VALUE</c>; a later one wins.</summary>
     [JobOption(
-        HelpGroup.JobFiles, "--set", "NAME=VALUE", "Change a setting that a custom workload declares; repeatable", For = Strategies.Train)]
+        HelpGroup.JobFiles, Effect.Rows | Effect.Model, "--set", "NAME=VALUE",
+        "Change a setting that a custom workload declares; repeatable", For = Strategies.Train)]
     public IReadOnlyList<string>? Set { get; init; }
 
     /// <summary>
@@ -16,7 +17,8 @@ public sealed partial record JobSpec
     /// job trains the same model with new data or a later version of Skein. Options override them.
     /// </summary>
     [JobOption(
-        HelpGroup.JobFiles, "--resolved", "NAME=VALUE", "Defaults to repeat, as job.json and skein plan write them; options override them",
-        JoinsValues = true, For = Strategies.Train)]
+        HelpGroup.JobFiles, Effect.Training, "--resolved", "NAME=VALUE",
+        "Defaults to repeat, as job.json and skein plan write them; options override them", JoinsValues = true, For = Strategies.Train,
+        IsKeptByRun = true)]
     public string? Resolved { get; init; }
 }

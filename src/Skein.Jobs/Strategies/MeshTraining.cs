@@ -1,5 +1,7 @@
 using System.Globalization;
 using Skein.Training;
+using Skein.Training.Planning;
+using Skein.Workloads;
 using Skein.Workloads.Tasks;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
@@ -70,6 +72,8 @@ internal sealed class MeshTraining : TrainStrategy
 
     private bool DividesLayers { get; }
 
+    public override bool InspectsModel => schedule is not null || DividesLayers;
+
     public override int DataWorkers(int worldSize) => shape[MeshShape.Data];
 
     public override PlanLayout DescribeLayout(int worldSize) =>
@@ -85,6 +89,19 @@ internal sealed class MeshTraining : TrainStrategy
         ActivationCheckpointing = spec.ActivationCheckpointing,
         OffloadOptimizer = spec.OffloadOptimizer,
     };
+
+    public override void CheckModel(PreparedJob job)
+    {
+        if (!InspectsModel) return;
+        ModelStructure structure = InspectModel(job);
+        if (FindObstacle(structure, shape) is { } obstacle)
+        {
+            throw new UsageException($"--strategy {Name} cannot train {job.Model}, because {obstacle}: {Advise(structure)}");
+        }
+
+        if (!spec.SequenceParallel || structure.CoversParameters) return;
+        throw new UsageException($"--sequence-parallel needs a transformer, which {job.Model} is not: remove that option");
+    }
 
     public override async Task<JoinedStrategy> JoinAsync(Worker worker, CancellationToken cancellationToken)
     {
@@ -113,7 +130,7 @@ internal sealed class MeshTraining : TrainStrategy
 
     private static MeshTraining Read(MeshTraining training, ValidatedJob asked)
     {
-        training.CheckModel(asked);
+        training.CheckOptions(asked);
         return training;
     }
 
@@ -126,7 +143,7 @@ internal sealed class MeshTraining : TrainStrategy
         return schedule is null ? traits : DeclaredTraits.ForModelParallel(traits, shape[MeshShape.Pipeline]);
     }
 
-    private void CheckModel(ValidatedJob asked)
+    private void CheckOptions(ValidatedJob asked)
     {
         // An elastic job that has shrunk to one replica may grow again.
         bool mayHaveReplicas = shape[MeshShape.Data] > 1 || asked.Elastic?.Most >= 2 * asked.WorldSize;
@@ -163,6 +180,40 @@ internal sealed class MeshTraining : TrainStrategy
                 $"evaluating {asked.Workload.Name} needs the whole model on one worker, which this strategy does not provide: use "
                 + "--strategy ddp, or sharded with --zero 1 or 2");
         }
+    }
+
+    private ModelStructure InspectModel(PreparedJob job)
+    {
+        // A large transformer's weights are neither read nor drawn for this.
+        using nn.Module<Tensor, Tensor> model = job is { HasCustomWorkload: false, Workload.Miniature: { } transformer }
+            ? transformer.CreateOutline()
+            : job.Data.CreateModel(job.Model);
+        LoraSettings.Apply(job.Lora, model);
+        var structure = ModelStructure.Of(model, DividesLayers ? job.Workload.Choice(job.Model).TensorPlan!(model) : null);
+        // A pipeline passes one tensor from layer to layer.
+        return model is MultiTensorModel ? structure with { TrainedLayers = null } : structure;
+    }
+
+    private string? FindObstacle(ModelStructure structure, MeshShape mesh)
+    {
+        string? obstacle = schedule is null ? null : structure.FindPipelineObstacle(mesh[MeshShape.Pipeline], schedule.Chunks, split);
+        return obstacle ?? (DividesLayers ? structure.FindTensorObstacle(mesh[MeshShape.Tensor]) : null);
+    }
+
+    private string Advise(ModelStructure structure)
+    {
+        bool blamesSplit = split is not null && structure.FindPipelineObstacle(shape[MeshShape.Pipeline], schedule!.Chunks) is null;
+        if (blamesSplit) return "remove --split";
+        string[] given = [.. Needs.Keys.Append("--mesh").Append("--zero").Where(spec.Has)];
+        string other = $"--strategy ddp{(given.Length == 0 ? "" : $" without {string.Join(", ", given)}")}";
+        if (Name == Mesh || split is not null) return $"use {other}";
+        for (int workers = shape.WorldSize - 1; workers > 1; workers--)
+        {
+            MeshShape smaller = Name == Pipeline ? new(pipeline: workers) : new(tensor: workers);
+            if (FindObstacle(structure, smaller) is null) return $"use --workers {workers}, or {other}";
+        }
+
+        return $"use {other}";
     }
 
     private static MeshShape ReadShape(JobSpec spec, int workers)

@@ -30,6 +30,15 @@ internal abstract class TrainStrategy(string name)
     /// <summary>Returns the strategy with the settings that follow from a network's optimizer.</summary>
     public virtual TrainStrategy Follow(ValidatedJob job, TrainingPlan plan) => this;
 
+    /// <summary>Whether it suits only some models, so that <see cref="CheckModel"/> needs LibTorch.</summary>
+    public virtual bool InspectsModel => false;
+
+    /// <summary>Refuses a network that this strategy cannot train.</summary>
+    /// <exception cref="UsageException">It cannot; the message names options that would work.</exception>
+    public virtual void CheckModel(PreparedJob job)
+    {
+    }
+
     /// <summary>Returns whether this command starts processes as the workers, rather than being the only one.</summary>
     public virtual bool IsLaunched(int worldSize) => worldSize > 1;
 

@@ -126,7 +126,7 @@ internal sealed class CrossValidation(FitControl control, CancellationToken canc
     private void OpenStore(Worker worker, string run)
     {
         bool isFirstGeneration = store is null;
-        store = new(worker.Options, run, FoldStore.ComputeKey(worker.Options));
+        store = FoldStore.Open(worker.Options, run, SharedReading.Of(worker.Group));
         isFirstOfHost = worker.Group is not { LocalRank: > 0 };
         if (!isFirstGeneration || !isFirstOfHost) return;
         // The workers of an elastic job may all have been restarted.

@@ -18,18 +18,11 @@ namespace Skein.Jobs;
 /// </summary>
 /// <param name="job">The job.</param>
 /// <param name="run">Its run directory.</param>
-/// <param name="key">The result of <see cref="ComputeKey"/>.</param>
+/// <param name="key">That hash.</param>
 internal sealed class FoldStore(PreparedJob job, string run, string key)
 {
     private const string Prefix = CheckpointFolder.FoldPrefix;
     private const int KeyLength = 16;
-
-    // They do not change what a fold learns.
-    private static readonly string[] Unrelated =
-    [
-        "--workers", FitWorkerSettings.Option, "--strategy", "--pause-at", "--chaos", "--chaos-seed", "--data-rules", "--elastic",
-        "--redundancy", "--redundancy-every", "--resolved", SkipSettings.Option,
-    ];
 
     private readonly CheckpointOptions saving = job.Checkpoints.ToOptions(run, job);
     private readonly DateTimeOffset opened = job.Checkpoints.Clock.GetUtcNow();
@@ -45,28 +38,28 @@ internal sealed class FoldStore(PreparedJob job, string run, string key)
     /// <summary>Whether a fold has resumed from its checkpoint.</summary>
     public bool HasResumedCheckpoint { get; private set; }
 
-    /// <summary>Returns the hash of the options and the data that decide what the folds learn. Collective.</summary>
-    public static string ComputeKey(PreparedJob job)
+    /// <summary>Opens a job's store. One that an earlier release has begun keeps its key. Collective.</summary>
+    public static FoldStore Open(PreparedJob job, string run, ReadingGroup ranks)
     {
-        TrainingData data = job.Data.Splits!;
-        JobSpec spec = job.Spec.ToRepeatable().Without(JobOption.Of(HelpGroup.Checkpoints).Concat(Unrelated.Select(JobOption.Get)));
-        string rows = data.Train.Checksum is { } checksum ? $"{checksum}" : DataVersion.Of(job.Spec.Workload!);
-        // Releases up to d7e8ddf9 trained the folds without these options, so their results must not match.
-        string training = FoldFit.NeedsAllWorkers(job) ? job.Strategy.Name : "";
-        if (job.Spec.QuantizationAware) training += "quantized";
+        byte[] data = DescribeData(job);
+        foreach (string options in ReleasedOptions.DescribeFolds(job.Spec))
+        {
+            var released = new FoldStore(job, run, ComputeKey(options, data));
+            bool isStored = released.Resumes && released.HasWork();
+            if (ranks.Concat(isStored).Contains(true)) return released;
+        }
 
-        using var keys = new MemoryStream();
-        keys.Write(Encoding.UTF8.GetBytes(spec.ToJson() + rows + training));
-        RowKeys local = data.Split!.TrainingKeys();
-        if (local.IsLarge) keys.Write(BitConverter.GetBytes(Hash(local, data.Train.Owned.First)));
-        else local.Write(keys);
-        return Convert.ToHexStringLower(SHA256.HashData(keys.GetBuffer().AsSpan(0, (int)keys.Length)));
+        return new(job, run, ComputeKey(DescribeOptions(job.Spec), data));
     }
+
+    /// <summary>Returns the options that decide what the folds learn, without those that a resume takes from the run.</summary>
+    public static string DescribeOptions(JobSpec spec) =>
+        string.Join('\n', JobChanges.Describe(spec.ToRepeatable(), Effect.Result, static option => option.Declared.IsKeptByRun).Values);
 
     /// <summary>Returns the checkpoint options of one fold, which saves as often as its job does.</summary>
     public CheckpointOptions OpenCheckpoints(int fold) => saving with
     {
-        Storage = Open(NameOf(fold)),
+        Storage = OpenFolder(NameOf(fold)),
         Resume = true,
         ResumeFrom = null,
         Keep = 2,
@@ -88,9 +81,7 @@ internal sealed class FoldStore(PreparedJob job, string run, string key)
     /// <summary>Returns the stored results by fold. A file that is absent or damaged only costs time.</summary>
     public Dictionary<int, FoldResult> ReadResults(int count)
     {
-        OutOfFold? ofRun = job.Checkpoints.Continues(run)
-            ? TryRead<OutOfFold>(() => BoundedFile.ReadAllBytes(Path.Combine(run, RunFiles.Folds), Array.MaxLength))
-            : null;
+        OutOfFold? ofRun = ReadFoldsOfRun();
         var results = new Dictionary<int, FoldResult>();
         for (int fold = 0; fold < count; fold++)
         {
@@ -129,6 +120,43 @@ internal sealed class FoldStore(PreparedJob job, string run, string key)
         bool IsChosen(string name) =>
             name.StartsWith(Prefix, StringComparison.Ordinal) && (ofAllJobs || name.Contains(key[..KeyLength], StringComparison.Ordinal));
     });
+
+    private static string ComputeKey(string options, byte[] data) =>
+        Convert.ToHexStringLower(SHA256.HashData([.. Encoding.UTF8.GetBytes(options), .. data]));
+
+    private static byte[] DescribeData(PreparedJob job)
+    {
+        TrainingData data = job.Data.Splits!;
+        string rows = data.Train.Checksum is { } checksum ? $"{checksum}" : DataVersion.Of(job.Spec.Workload!);
+        // Releases up to d7e8ddf9 trained the folds without these options, so their results must not match.
+        string training = FoldFit.NeedsAllWorkers(job) ? job.Strategy.Name : "";
+        if (job.Spec.QuantizationAware) training += "quantized";
+
+        using var keys = new MemoryStream();
+        keys.Write(Encoding.UTF8.GetBytes(rows + training));
+        RowKeys local = data.Split!.TrainingKeys();
+        if (local.IsLarge) keys.Write(BitConverter.GetBytes(Hash(local, data.Train.Owned.First)));
+        else local.Write(keys);
+        return keys.ToArray();
+    }
+
+    private bool HasWork()
+    {
+        try
+        {
+            IEnumerable<string> names = saving.Storage.Folders().Concat(saving.Storage.Files("").Keys);
+            return names.Any(name => name.Contains(key[..KeyLength], StringComparison.Ordinal)) || ReadFoldsOfRun()?.Key == key;
+        }
+        catch (Exception error) when (error is IOException or UnauthorizedAccessException)
+        {
+            // Work that cannot be read only costs time.
+            return false;
+        }
+    }
+
+    private OutOfFold? ReadFoldsOfRun() => job.Checkpoints.Continues(run)
+        ? TryRead<OutOfFold>(() => BoundedFile.ReadAllBytes(Path.Combine(run, RunFiles.Folds), Array.MaxLength))
+        : null;
 
     private void RecordJob(int fold)
     {
@@ -178,7 +206,8 @@ internal sealed class FoldStore(PreparedJob job, string run, string key)
 
     private string NameOf(int fold) => $"{Prefix}{fold + 1}-{key[..KeyLength]}";
 
-    private CheckpointStorage Open(string folder) => CheckpointLocation.Open($"{saving.Storage.Name}/{folder}", job.Spec.S3Endpoint);
+    private CheckpointStorage OpenFolder(string folder) =>
+        CheckpointLocation.Open($"{saving.Storage.Name}/{folder}", job.Spec.S3Endpoint);
 
     private byte[]? ReadFile(string file)
     {
@@ -188,7 +217,7 @@ internal sealed class FoldStore(PreparedJob job, string run, string key)
 
     private void DeleteFolder(string folder)
     {
-        CheckpointStorage checkpoints = Open(folder);
+        CheckpointStorage checkpoints = OpenFolder(folder);
         new CheckpointFolder(checkpoints).DeleteAll();
         checkpoints.Delete("", [.. checkpoints.Files("").Keys]);
     }

@@ -9,9 +9,10 @@ namespace Skein.Jobs;
 /// A worker's data. A rank's share depends on the number of ranks, so each generation of an elastic job divides the rows again: from the
 /// survivors' memory if the task has <see cref="KeptData"/>, and otherwise by reading them.
 /// </summary>
-internal sealed class GenerationData(ValidatedJob options, bool isElastic) : IDisposable
+internal sealed class GenerationData(ValidatedJob options, ProcessGroupOptions place) : IDisposable
 {
-    private readonly KeptData? kept = isElastic ? options.Task.CreateKeptData() : null;
+    private readonly bool isElastic = place.Elastic is not null;
+    private readonly KeptData? kept = place.Elastic is null ? null : options.Task.CreateKeptData();
     private (int Rows, (uint?, string?) Identity)? trained;
 
     /// <summary>The job with the latest generation's size, and its data once that is read.</summary>
@@ -27,12 +28,13 @@ internal sealed class GenerationData(ValidatedJob options, bool isElastic) : IDi
         Options.Resolved.IsRecorded = false;
         bool mayResume = isElastic || Options.Checkpoints.Resume || Options.Checkpoints.ResumeFrom is not null;
         if (mayResume && group is { WorldSize: > 1 }) AgreeOnResumedRun(group);
+        if (!isElastic && place.LocalWorldSize < place.WorldSize) CompareOptions(group, hasJoiners: false);
         if (isElastic) await DivideAgainAsync(group!, cancellationToken);
         else if (Options is not PreparedJob) await LoadAsync(group!, cancellationToken);
         return Prepared;
     }
 
-    /// <summary>Throws unless all ranks have the same data and training options. Collective.</summary>
+    /// <summary>Throws unless all ranks have the same data. Collective.</summary>
     public static void CompareRanks(Worker worker)
     {
         PreparedJob job = worker.Options;
@@ -40,9 +42,6 @@ internal sealed class GenerationData(ValidatedJob options, bool isElastic) : IDi
         ReadingGroup ranks = SharedReading.Of(worker.Group);
         if (ranks.Size > 1 && job.Data is { Options.Data.Length: > 0 } data) Usage.Refusing(Usage.IsBadData, () => data.CheckSame(ranks));
         if (job.Spec.LocalData) DataListing.GatherLocalFiles(ranks);
-        bool spansHosts = worker.Place.LocalWorldSize < worker.Place.WorldSize;
-        bool choosesTogether = job.Strategy.Traits.AllowsSmallerTeam || job.Strategy.Traits.ChoosesMethod;
-        if (spansHosts && choosesTogether) SharedOptions.Check(job.Spec, ranks, hasJoiners: false);
     }
 
     public void Dispose()
@@ -53,6 +52,9 @@ internal sealed class GenerationData(ValidatedJob options, bool isElastic) : IDi
     }
 
     private void DisposeData() => (Options as PreparedJob)?.Data.Dispose();
+
+    private void CompareOptions(ProcessGroup? group, bool hasJoiners) =>
+        SharedOptions.Check(Options, SharedReading.Of(group), continuesRun: hasJoiners || Options.Resumed is not null);
 
     private void AgreeOnResumedRun(ProcessGroup group)
     {
@@ -69,7 +71,7 @@ internal sealed class GenerationData(ValidatedJob options, bool isElastic) : IDi
         bool hasJoiners = areNew.Contains(true) && areNew.Contains(false);
         try
         {
-            if (hasJoiners) SharedOptions.Check(Options.Spec, SharedReading.Of(group), hasJoiners);
+            if (areNew.Contains(true)) CompareOptions(group, hasJoiners);
             if (WorkerData.IsReadTogether(Options)) await LoadAsync(group, cancellationToken);
             Usage.Refusing(Usage.IsBadData, () => CheckSame(SharedReading.Of(group), hasJoiners));
             trained = (Prepared.Data.Rows, Prepared.Data.Identity);

@@ -74,13 +74,6 @@ internal static class TrainWorker
         }
 
         using nn.Module<Tensor, Tensor> model = options.Workload.CreateModel(options.Model, options.Seed);
-        if (model is MultiTensorModel && TrainConfiguration.Of(options).Schedule is not null)
-        {
-            throw new UsageException(
-                $"the pipeline of --strategy {options.Strategy.Name} passes one tensor from layer to layer, but the model {options.Model} "
-                + $"is a {nameof(MultiTensorModel)}: use --strategy ddp or sharded");
-        }
-
         var trainer = new Trainer(model, parameters => OptimizerChoice.Create(options, parameters), options.Workload.Objective);
         using Strategy strategy = trainer.Strategy;
         try

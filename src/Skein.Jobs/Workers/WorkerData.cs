@@ -49,7 +49,9 @@ internal static class WorkerData
         return await Usage.OfDataAsync(async () =>
         {
             await job.Data.LoadAsync(cancellationToken);
-            return JobResolver.CompletePlan(job);
+            PreparedJob loaded = JobResolver.CompletePlan(job);
+            loaded.Strategy.CheckModel(loaded);
+            return loaded;
         });
     }
 

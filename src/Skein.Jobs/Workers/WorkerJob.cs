@@ -39,7 +39,7 @@ internal sealed class WorkerJob : IAsyncDisposable
         this.interruption = interruption;
         var control = new FitControl { IsTerminated = () => interruption.Signal is not null, Grace = options.Checkpoints.Grace };
         supervisor = CreateSupervisor(options, control);
-        data = new(options, isElastic);
+        data = new(options, place);
         folds = new(supervisor.Control, interruption.Token);
         supervisor.EndEarlierFits = folds.End;
         supervisor.SavedAlone = options.Context.Status.MarkSavedAlone;

@@ -29,6 +29,9 @@ public abstract class FitContext
     /// <summary>The value of <see cref="Steps"/> at which the fit is expected to end; null if it is unknown, as for streams.</summary>
     public abstract long? PlannedSteps { get; }
 
+    /// <summary>The length that a schedule follows: <see cref="PlannedSteps"/>, unless a step limit only interrupts a job's fit.</summary>
+    internal virtual long? ScheduledSteps => PlannedSteps;
+
     /// <summary>Additional state to include in checkpoints; the same object as <see cref="Trainer{TBatch}.ExtraState"/>.</summary>
     public abstract ExtraState ExtraState { get; }
 

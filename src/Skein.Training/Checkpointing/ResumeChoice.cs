@@ -34,6 +34,7 @@ internal sealed class ResumeChoice(CheckpointOptions options)
     /// <inheritdoc cref="CheckpointFolder.Latest"/>
     public CheckpointIndex? FindLatest(Action<string> skipped, long below = long.MaxValue)
     {
+        RepeatedWork.Report(RepeatedWork.CheckpointSearch);
         CheckpointIndex? latest = folder.Latest(skipped, below);
         if (latest is not { IsAutomatic: true } || NamesOwnRun || !folder.IsFinished(latest.Step)) return latest;
         return options.ContinuesFinishedRun?.Invoke(latest) == false && folder.AreAllAutomatic() ? null : latest;

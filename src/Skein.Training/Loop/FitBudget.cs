@@ -13,8 +13,11 @@ internal sealed class FitBudget(long? samples, long? lastStep = null)
     /// <summary>The difference between a step's place among the <see cref="ScheduledSteps"/> and its actual number.</summary>
     public long StepShift { get; private set; }
 
-    /// <summary>The actual number of the last step; null if the epochs decide.</summary>
-    public long? EndStep { get; private set; }
+    /// <summary>The actual number of the last step. A limit on the steps only interrupts the fit, and does not change it.</summary>
+    public long LastStep => Math.Min(ScheduledSteps, lastStep ?? long.MaxValue) - StepShift;
+
+    /// <summary>The <see cref="LastStep"/>; null if the epochs decide.</summary>
+    public long? EndStep => samples is null && lastStep is null ? null : LastStep;
 
     /// <summary>Counts the steps that are left after a position.</summary>
     public void Locate(TrainingPosition position, int epochs, int epochLength, int batchSize)
@@ -23,7 +26,5 @@ internal sealed class FitBudget(long? samples, long? lastStep = null)
         long stepsLeft = new StepPositions(position, epochLength, batchSize).CountStepsTo(end);
         ScheduledSteps = new StepPositions(default, epochLength, batchSize).CountStepsTo(end);
         StepShift = ScheduledSteps - stepsLeft - position.TotalSteps;
-        bool endsWithEpochs = samples is null && lastStep is null;
-        EndStep = endsWithEpochs ? null : Math.Min(ScheduledSteps, lastStep ?? long.MaxValue) - StepShift;
     }
 }

@@ -80,6 +80,8 @@ internal sealed class FitState(
 
     public override IReadOnlyDictionary<string, double> Metrics => trainer.Metrics.Values;
 
+    internal override long? ScheduledSteps => (trainer.Budget?.LastStep - progress.StepsBefore) ?? PlannedSteps;
+
     internal override bool SkipsNextStep => trainer.SkippedSteps.Contains(Position.TotalSteps + 1);
 
     internal override TrainingGeneration? Generation => trainer.Membership?.Generation;

@@ -54,6 +54,11 @@ internal static class ModuleTree
         Register(parent, child, replacement);
     }
 
+    /// <summary>Returns whether <see cref="LayersOf"/> can take a model apart.</summary>
+    public static bool IsLayered(nn.Module model) => model is Sequential or ILayeredModel;
+
+    public static bool IsTrained(nn.Module module) => module.parameters().Any(static parameter => parameter.requires_grad);
+
     /// <summary>Returns the layers of a model that is their composition, with their names in it.</summary>
     /// <exception cref="ArgumentException">It is neither a <see cref="Sequential"/> nor an <see cref="ILayeredModel"/>.</exception>
     public static IReadOnlyList<(string Name, nn.Module<Tensor, Tensor> Layer)> LayersOf(nn.Module model)

@@ -82,7 +82,8 @@ public sealed class ModelProfiler
         ArgumentOutOfRangeException.ThrowIfLessThan(largest, 2);
         return TrainingThread.Run("skein-profile", () =>
         {
-            (string, nn.Module<Tensor, Tensor>)[] layers = IsLayered(model) ? [.. ModuleTree.LayersOf(model)] : [("model", model)];
+            (string, nn.Module<Tensor, Tensor>)[] layers =
+                ModuleTree.IsLayered(model) ? [.. ModuleTree.LayersOf(model)] : [("model", model)];
             using OneDnnMatmul.Scope? products = OneDnnMatmul.For(model)?.TurnOn();
             using FusedOperator.Scope fused = FusedOperator.Enable();
             using var probe = new TensorProbe(model, layers, plan);
@@ -94,8 +95,6 @@ public sealed class ModelProfiler
     private static ProcessMemory Memory => ProcessMemory.Current;
 
     private bool MeasuresPeaks { get; init; }
-
-    private static bool IsLayered(nn.Module model) => model is Sequential or ILayeredModel;
 
     private ModelProfile Measure(Func<IReadOnlyList<Parameter>, optim.Optimizer> createOptimizer, int largest)
     {
@@ -125,7 +124,7 @@ public sealed class ModelProfiler
                 DividedTime = probe.DividesLogits ? 1 : 0,
                 DividedBytes = probe.DividesLogits ? 1 : 0,
             },
-            IsLayered = IsLayered(model),
+            IsLayered = ModuleTree.IsLayered(model),
             TensorLimits = probe.Limits(),
             OptimizerSeconds = scalars[0],
             OrthogonalizationSeconds = scalars[4],
@@ -386,7 +385,7 @@ public sealed class ModelProfiler
         double[] balance;
         using (NewDisposeScope())
         {
-            balance = IsLayered(model)
+            balance = ModuleTree.IsLayered(model)
                 ? LayerCosts.Estimate([.. layers.Select(static layer => layer.Layer)], Batch(more).Features, inFlight: 1).Costs
                 : [1];
         }

@@ -88,23 +88,9 @@ public static class PlanCandidates
         bool canShare = allowsUnevenShares ? batchSize >= data : batchSize % data == 0;
         if (!canShare) return $"the batch size {batchSize} is not divisible by {data} data-parallel ranks";
         if (stages * tensor > 1 && !profile.MayBeDivided) return "evaluation needs the whole model on one worker";
-        if (stages > 1 && !profile.IsLayered) return "the model cannot be split into layers";
-        if (stages > 1 && Chunks(profile, stages) is null)
-        {
-            return $"the model's {profile.Layers.Count} layers cannot be split into {stages} stages that each have parameters";
-        }
-
-        if (tensor == 1) return null;
-        if (profile.TensorLimits is null) return "the model has no plan for tensor parallelism";
-        foreach (TensorLimit limit in profile.TensorLimits)
-        {
-            if (limit.Equally ? limit.Length % tensor != 0 : limit.Length < tensor)
-            {
-                return $"module '{limit.Module}' has {limit.Length} {limit.What}, which cannot be split across {tensor} ranks";
-            }
-        }
-
-        return null;
+        var structure = ModelStructure.Of(profile);
+        if (stages > 1 && structure.FindPipelineObstacle(stages) is { } obstacle) return obstacle;
+        return tensor == 1 ? null : structure.FindTensorObstacle(tensor);
     }
 
     /// <summary>Returns the layers of each chunk, as <see cref="PipelineParallel"/> cuts the model; null where it cannot.</summary>
@@ -112,12 +98,11 @@ public static class PlanCandidates
     {
         int chunks = stages * chunksPerStage;
         if (chunks > profile.Layers.Count) return null;
-        int[] counts = LayerPartition.Balance(
-            [.. profile.Layers.Select(static layer => layer.BalanceCost)], chunks, new long[profile.Layers.Count]);
-        LayerProfile[][] cut = [.. counts.Select((count, chunk) => profile.Layers.Skip(counts.Take(chunk).Sum()).Take(count).ToArray())];
-        bool allTrain = Enumerable.Range(0, stages).All(stage => cut.Where((_, chunk) => chunk % stages == stage)
-            .Any(static layers => layers.Any(static layer => layer.Parameters.Count > 0)));
-        return allTrain ? cut : null;
+        bool[] trained = [.. profile.Layers.Select(static layer => layer.Parameters.Count > 0)];
+        double[] costs = [.. profile.Layers.Select(static layer => layer.BalanceCost)];
+        int[] counts = LayerPartition.BalanceStages(costs, stages, chunks, new long[costs.Length], long.MaxValue, trained);
+        if (LayerPartition.HasIdleStage(counts, stages, trained)) return null;
+        return [.. counts.Select((count, chunk) => profile.Layers.Skip(counts.Take(chunk).Sum()).Take(count).ToArray())];
     }
 
     private static ZeroStage?[] Stages(MeshShape mesh) =>

@@ -19,9 +19,7 @@ internal sealed class TensorProbe : IDisposable
     public TensorProbe(nn.Module model, IReadOnlyList<(string Name, nn.Module<Tensor, Tensor> Layer)> layers, TensorParallelPlan? plan)
     {
         this.plan = plan;
-        matches = plan is null ? [] : [.. model.named_modules()
-            .Select(entry => (entry.name, entry.module, plan.Rules.FirstOrDefault(rule => rule.Matches(entry.name))!))
-            .Where(static entry => entry.Item3 is not null)];
+        matches = plan is null ? [] : DividedModel.Match(model, plan);
         foreach ((string name, nn.Module module, TensorParallelRule rule) in matches)
         {
             if (HasParts(rule)) divided.Add(module);
@@ -57,8 +55,11 @@ internal sealed class TensorProbe : IDisposable
     public bool Divides(nn.Module owner, Parameter parameter) => divided.Contains(owner) && (parameter.dim() > 1 || !IsRow(owner));
 
     /// <summary>Returns the lengths that the ranks have to share; null without a plan.</summary>
-    public IReadOnlyList<TensorLimit>? Limits() => plan is null ? null : [.. matches.SelectMany(Limit)
-        .GroupBy(static limit => (limit.Length, limit.What, limit.Equally)).Select(static alike => alike.First())];
+    public IReadOnlyList<TensorLimit>? Limits() => plan is null ? null : ListLimits(matches);
+
+    /// <summary>Returns the lengths that the ranks have to share in the modules that a plan matches.</summary>
+    public static TensorLimit[] ListLimits((string Name, nn.Module Module, TensorParallelRule Rule)[] matches) =>
+        [.. matches.SelectMany(Limit).DistinctBy(static limit => (limit.Length, limit.What, limit.Equally))];
 
     public void Dispose() => unhook?.Invoke();
 

@@ -15,7 +15,8 @@ namespace Skein.Training;
 /// </remarks>
 public sealed class GradualPruning : ITrainerCallback, IDisposable
 {
-    private const double DefaultStart = 0.1, DefaultEnd = 0.7;
+    internal const double DefaultEnd = 0.7;
+    private const double DefaultStart = 0.1;
     private const int DefaultUpdates = 20;
 
     private readonly double sparsity;
@@ -104,7 +105,7 @@ public sealed class GradualPruning : ITrainerCallback, IDisposable
     private void Plan(FitContext fit)
     {
         long before = fit.Position.TotalSteps - fit.Steps;
-        long last = EndStep ?? before + (long)Math.Ceiling(DefaultEnd * (fit.PlannedSteps ?? throw new InvalidOperationException(
+        long last = EndStep ?? before + (long)Math.Ceiling(DefaultEnd * (fit.ScheduledSteps ?? throw new InvalidOperationException(
             $"the number of steps is not known in advance: set {nameof(GradualPruning)}.{nameof(EndStep)}")));
         start = StartStep ?? before + (long)((last - before) * DefaultStart / DefaultEnd);
         end = start >= 0 && last > start && EverySteps is null or > 0 ? last : throw new InvalidOperationException(

@@ -30,6 +30,9 @@ internal sealed class TransformerMiniature(
     /// <summary>Creates the stand-in, which uses the same library for matrix products as the model would.</summary>
     public nn.Module<Tensor, Tensor> Create() => isUntrained ? LanguageModel.Build(Small) : new Gpt(Small);
 
+    /// <summary>Creates the whole model with placeholders instead of its matrices.</summary>
+    public nn.Module<Tensor, Tensor> CreateOutline() => new Gpt(shape with { IsPretrained = true });
+
     /// <summary>Returns the most samples of so many tokens that one timed pass should have.</summary>
     public int CountMostSamples(int tokens) => MostStateValues / (Small.Width * Math.Min(tokens, MostTokens));
 

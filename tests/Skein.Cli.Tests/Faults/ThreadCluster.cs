@@ -78,6 +78,9 @@ internal sealed class ThreadCluster : IAsyncDisposable
     /// <summary>Whether each worker stands for a host.</summary>
     public bool HasSeparateHosts { get; init; }
 
+    /// <summary>The job of every worker but the first, if it differs.</summary>
+    public JobSpec? JobOfOthers { get; init; }
+
     /// <summary>The last step that was completed.</summary>
     public long Steps => Interlocked.Read(ref steps);
 
@@ -94,7 +97,7 @@ internal sealed class ThreadCluster : IAsyncDisposable
     {
         if (HasFewestPorts) ports = SmallestPortRange.Find(DescribeLaunch());
         if (job.Strategy == ServerTraining.Kind.Name) servers = await ThreadServers.StartAsync(DescribeLaunch().Servers!, ports);
-        for (int process = 0; process < place.WorldSize; process++) Start(process, job);
+        for (int process = 0; process < place.WorldSize; process++) Start(process, process == 0 ? job : JobOfOthers ?? job);
         return await Task.WhenAll(Enumerable.Range(0, place.WorldSize).Select(EndOfAsync));
     }
 

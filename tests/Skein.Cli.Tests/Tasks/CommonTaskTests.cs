@@ -36,6 +36,31 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
     public static IEnumerable<TheoryDataRow<string>> Launched(string check, string plainTask) =>
         Subject(check).Select(task => task.Data == plainTask ? task : task.WithTrait("Duration", "Long"));
 
+    /// <summary>Plain CI takes one pair that trains and one that is refused.</summary>
+    public static IEnumerable<TheoryDataRow<string, string>> WithStrategies =>
+        from task in Registered
+        from strategy in StrategyTable.All.Except([SingleTraining.Kind, StrategyTable.FederatedKind])
+        let row = new TheoryDataRow<string, string>(task.Data, strategy.Name)
+        select (task.Data, strategy.Name) is ("TableNetworkTask", "tensor") or ("AnomalyTask", "pipeline")
+            ? row
+            : row.WithTrait("Duration", "Long");
+
+    [Theory]
+    [MemberData(nameof(WithStrategies))]
+    public async Task A_strategy_trains_the_task_or_refuses_it_before_any_work(string task, string strategy)
+    {
+        TaskSample sample = TaskSamples.All[task];
+        string data = sample.Write(Directory.CreateDirectory(runs.PathOf(task, strategy)).FullName);
+        JobSpec job = sample.Job with { Workload = data, Strategy = strategy, RunDirectory = runs.PathOf(task, $"{strategy}-run") };
+        if (strategy == MeshTraining.Mesh) job = job with { Mesh = "pp=2,tp=2" };
+
+        string? refusal = await ModelStrategyTests.TrainOrRefuseAsync(job, workers: strategy == MeshTraining.Mesh ? 4 : 2);
+
+        bool isNetwork = JobResolver.Validate(sample.Job with { Workload = data }).Network is not null;
+        bool mayRefuse = isNetwork ? strategy is "pipeline" or "tensor" or "mesh" : strategy != "ddp";
+        Assert.True(refusal is null || mayRefuse, refusal);
+    }
+
     [Theory]
     [MemberData(nameof(Registered))]
     public async Task The_task_has_a_sample_that_it_trains(string task)

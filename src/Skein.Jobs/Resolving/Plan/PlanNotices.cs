@@ -1,3 +1,5 @@
+using Skein.Training;
+
 namespace Skein.Jobs;
 
 /// <summary>Finds what a user should know about a job's <see cref="TrainingPlan"/>, beyond its values.</summary>
@@ -12,7 +14,7 @@ internal static class PlanNotices
         Notice?[] notices =
         [
             NoteClassic(job), NoteServerOptimizer(job), NoteEarlyEnd(job), NoteSmallShares(job), NoteMicroBatches(job),
-            WarnOfZeroRate(job), WarnOfMisfit(job),
+            NoteUnfinishedPruning(job), WarnOfZeroRate(job), WarnOfMisfit(job),
         ];
         return notices.OfType<Notice>();
     }
@@ -45,6 +47,16 @@ internal static class PlanNotices
         if (job.Spec.MaxSteps is not { } limit || limit <= steps) return null;
         return new(NoticeCode.OptionEffect,
             $"--max-steps is {limit}, but the default recipe ends after {Plural.Count(steps, "step")}: pass --epochs to train longer");
+    }
+
+    private static Notice? NoteUnfinishedPruning(PreparedJob job)
+    {
+        if (job is not { Spec: { Sparsity: { } sparsity, MaxSteps: { } limit }, Plan.ScheduledSteps: { } steps }) return null;
+        long end = (long)Math.Ceiling(GradualPruning.DefaultEnd * steps);
+        // A resumed run keeps the schedule that it began with.
+        if (limit >= end || job.Continued is not null) return null;
+        return new(NoticeCode.OptionEffect,
+            $"--max-steps is {limit}, but --sparsity {sparsity} is reached at step {end} of {steps}: for a shorter run, lower --epochs");
     }
 
     private static Notice? NoteSmallShares(PreparedJob job)

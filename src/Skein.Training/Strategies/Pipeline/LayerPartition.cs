@@ -3,6 +3,21 @@ namespace Skein.Training;
 /// <summary>Cuts a list of layers into consecutive chunks.</summary>
 internal static class LayerPartition
 {
+    /// <summary>Balances the chunks, and gives each a trainable layer if a stage would otherwise have none and there are enough.</summary>
+    public static int[] BalanceStages(double[] costs, int stages, int chunks, long[] bytes, long limit, bool[] isTrained)
+    {
+        int[] counts = Balance(costs, chunks, bytes, limit);
+        bool spreads = HasIdleStage(counts, stages, isTrained) && isTrained.Count(true) >= chunks;
+        return spreads ? Balance(costs, chunks, bytes, limit, isTrained) : counts;
+    }
+
+    /// <summary>Returns whether chunks of so many layers, dealt to the stages in turn, leave one without a trainable layer.</summary>
+    public static bool HasIdleStage(IReadOnlyList<int> counts, int stages, bool[] isTrained)
+    {
+        IEnumerable<int> stageOfLayer = counts.SelectMany((count, chunk) => Enumerable.Repeat(chunk % stages, count));
+        return stageOfLayer.Where((_, layer) => isTrained[layer]).Distinct().Count() < stages;
+    }
+
     /// <summary>
     /// The numbers of layers of each chunk, such that the largest sum of costs of a chunk is as small as possible; by dynamic programming.
     /// </summary>

@@ -202,10 +202,11 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
         }
 
         // LoRA freezes whole layers, such as embeddings and the head, and a stage must have something to train.
-        bool[] trained = [.. layers.Select(static layer => layer.parameters().Any(static parameter => parameter.requires_grad))];
+        bool[] trained = [.. layers.Select(ModuleTree.IsTrained)];
         bool spreads = Lora.IsApplied(model) && trained.Count(true) >= chunks;
         long limit = (options.StageMemoryBytes ?? long.MaxValue) / options.Schedule.Chunks;
-        return LayerPartition.Balance(costs, chunks, bytes, limit, spreads ? trained : null);
+        if (spreads) return LayerPartition.Balance(costs, chunks, bytes, limit, trained);
+        return LayerPartition.BalanceStages(costs, Group.WorldSize, chunks, bytes, limit, trained);
     }
 
     private void TakeChanges()

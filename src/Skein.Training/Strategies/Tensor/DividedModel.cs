@@ -29,7 +29,8 @@ internal sealed class DividedModel
         this.plan = plan;
         this.region = region;
         ranks = region.Collectives.WorldSize;
-        (string Name, nn.Module Module, TensorParallelRule Rule)[] matches = Match();
+        (string Name, nn.Module Module, TensorParallelRule Rule)[] matches = Match(model, plan);
+        CheckRules(matches);
         foreach ((string name, nn.Module module, TensorParallelRule rule) in matches) Check(name, module, rule);
         if (region.SequenceParallel) CheckCoverage(matches);
         // Before any of them changes: the address is gone afterwards.
@@ -64,13 +65,26 @@ internal sealed class DividedModel
     /// <summary>Tells whether a rank's gradient is that of its slice of the sequence, or of its heads, only.</summary>
     public bool IsSliced(Parameter parameter) => sliced.Contains(parameter);
 
-    private (string, nn.Module, TensorParallelRule)[] Match()
+    /// <summary>Returns each module that a plan matches, with its first rule.</summary>
+    public static (string Name, nn.Module Module, TensorParallelRule Rule)[] Match(nn.Module model, TensorParallelPlan plan) =>
+    [
+        .. from entry in ModuleTree.Named(model)
+           let rule = plan.Rules.FirstOrDefault(one => one.Matches(entry.Name))
+           where rule is not null
+           select (entry.Name, entry.Module, rule),
+    ];
+
+    /// <summary>Returns the name of a parameter for which sequence parallelism would have no rule, or null.</summary>
+    public static string? FindUncovered(nn.Module model, (string Name, nn.Module Module, TensorParallelRule Rule)[] matches)
+    {
+        var known = new HashSet<Parameter>(matches.Where(static match => match.Rule.Kind != TensorParallelKind.Region)
+            .SelectMany(static match => match.Module.parameters()), ModelParameters.Identity);
+        return model.named_parameters().FirstOrDefault(entry => !known.Contains(entry.parameter)).name;
+    }
+
+    private void CheckRules((string Name, nn.Module Module, TensorParallelRule Rule)[] matches)
     {
         (string Name, nn.Module Module)[] modules = [.. ModuleTree.Named(model)];
-        var matches = modules
-            .Select(entry => (entry.Name, entry.Module, Rule: plan.Rules.FirstOrDefault(rule => rule.Matches(entry.Name))))
-            .Where(static entry => entry.Rule is not null)
-            .ToArray();
         foreach (TensorParallelRule rule in plan.Rules)
         {
             if (rule.Optional || matches.Any(match => ReferenceEquals(match.Rule, rule))) continue;
@@ -84,8 +98,6 @@ internal sealed class DividedModel
             throw new ArgumentException(
                 $"no rule of the tensor-parallel plan ({string.Join(", ", plan.Rules)}) matches a module; the model has {Names(modules)}");
         }
-
-        return matches!;
     }
 
     private static string Names((string Name, nn.Module)[] modules) =>
@@ -147,16 +159,11 @@ internal sealed class DividedModel
     // A parameter that works on slices without the plan's saying so would get a part of its gradient.
     private void CheckCoverage((string Name, nn.Module Module, TensorParallelRule Rule)[] matches)
     {
-        var known = new HashSet<Parameter>(matches.Where(static match => match.Rule.Kind != TensorParallelKind.Region)
-            .SelectMany(static match => match.Module.parameters()), ModelParameters.Identity);
-        foreach ((string name, Parameter parameter) in model.named_parameters())
-        {
-            if (known.Contains(parameter)) continue;
-            throw new ArgumentException(
-                $"parameter '{name}' is not covered by the tensor-parallel plan, so sequence parallelism cannot tell whether its gradient "
-                + $"needs summing across ranks: add a rule of the kind {TensorParallelKind.Sequence} for its module, or turn sequence "
-                + "parallelism off");
-        }
+        if (FindUncovered(model, matches) is not { } name) return;
+        throw new ArgumentException(
+            $"parameter '{name}' is not covered by the tensor-parallel plan, so sequence parallelism cannot tell whether its gradient "
+            + $"needs summing across ranks: add a rule of the kind {TensorParallelKind.Sequence} for its module, or turn sequence "
+            + "parallelism off");
     }
 
     private void Apply(string name, nn.Module module, TensorParallelRule rule, Dictionary<Parameter, nint> wholes, bool entersRegion)
