@@ -38,6 +38,17 @@ public sealed class ModelStrategyTests : IDisposable
     }
 
     [Fact]
+    public async Task A_stage_without_a_layer_to_divide_trains_like_one_process()
+    {
+        var job = new JobSpec { Workload = TaskSamples.Table(folder), Target = "label", MaxSteps = 3, RunDirectory = Run };
+
+        TrainSummary one = await ThreadCluster.TrainAsync(job with { RunDirectory = Path.Combine(folder, "one") }, workers: 1);
+        TrainSummary four = await ThreadCluster.TrainAsync(job with { Strategy = "mesh", Mesh = "pp=2,tp=2" }, workers: 4);
+
+        Assert.Equal(one.LossHistory, four.LossHistory, static (first, second) => Math.Abs(first - second) <= 1e-4 * first);
+    }
+
+    [Fact]
     public async Task A_network_of_text_alone_has_nothing_for_tensor_parallelism()
     {
         IEnumerable<string> rows = Enumerable.Range(0, 200)

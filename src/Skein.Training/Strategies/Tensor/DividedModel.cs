@@ -21,16 +21,16 @@ internal sealed class DividedModel
     // Parts by the address of the whole, which tied parameters have in common. A deferred parameter has no part yet.
     private readonly Dictionary<nint, (ParameterDivision Partition, Tensor? Part)> parts = [];
 
-    /// <summary>Divides <paramref name="model"/>.</summary>
+    /// <summary>Divides a model, or one stage of its pipeline.</summary>
     /// <exception cref="ArgumentException">The plan does not fit the model; the same on every rank.</exception>
-    public DividedModel(nn.Module model, TensorParallelPlan plan, ParallelRegion region)
+    public DividedModel(nn.Module model, TensorParallelPlan plan, ParallelRegion region, bool isStage)
     {
         this.model = model;
         this.plan = plan;
         this.region = region;
         ranks = region.Collectives.WorldSize;
         (string Name, nn.Module Module, TensorParallelRule Rule)[] matches = Match(model, plan);
-        CheckRules(matches);
+        CheckRules(matches, isStage);
         foreach ((string name, nn.Module module, TensorParallelRule rule) in matches) Check(name, module, rule);
         if (region.SequenceParallel) CheckCoverage(matches);
         // Before any of them changes: the address is gone afterwards.
@@ -82,7 +82,7 @@ internal sealed class DividedModel
         return model.named_parameters().FirstOrDefault(entry => !known.Contains(entry.parameter)).name;
     }
 
-    private void CheckRules((string Name, nn.Module Module, TensorParallelRule Rule)[] matches)
+    private void CheckRules((string Name, nn.Module Module, TensorParallelRule Rule)[] matches, bool isStage)
     {
         (string Name, nn.Module Module)[] modules = [.. ModuleTree.Named(model)];
         foreach (TensorParallelRule rule in plan.Rules)
@@ -93,7 +93,8 @@ internal sealed class DividedModel
                 + $"{Names(modules)}");
         }
 
-        if (matches.Length == 0)
+        // The layers that the plan divides may all be on other stages.
+        if (matches.Length == 0 && !isStage)
         {
             throw new ArgumentException(
                 $"no rule of the tensor-parallel plan ({string.Join(", ", plan.Rules)}) matches a module; the model has {Names(modules)}");

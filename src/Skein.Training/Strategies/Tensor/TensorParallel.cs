@@ -70,7 +70,7 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
     protected override void Prepare(nn.Module model, bool isChanged)
     {
         ArgumentNullException.ThrowIfNull(model);
-        DividedModel parts = divided ?? Partition(model);
+        DividedModel parts = divided ?? Partition(model, isStage: false);
         if (this.model is not null && Group.WorldSize > 1 && !Layout.ForwardIsCollective)
         {
             Replicas.Unify(Group, [.. model.parameters().Where(parameter => !parts.IsDivided(parameter)), .. model.buffers()]);
@@ -85,7 +85,7 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
             .Select(pair => (pair.Second, parts.IsSliced(pair.First))));
     }
 
-    void IModelLayout.ReplaceModules(nn.Module model) => Partition(model);
+    void IModelLayout.ReplaceModules(nn.Module model) => Partition(model, isStage: true);
 
     void IModelLayout.SendGradients() => Inner.Layout.SendGradients();
 
@@ -102,7 +102,7 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
         return true;
     }
 
-    private DividedModel Partition(nn.Module model)
+    private DividedModel Partition(nn.Module model, bool isStage)
     {
         if (Group.WorldSize > 1)
         {
@@ -110,7 +110,7 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
             if (ModuleTree.OfType<Dropout>(model).Any(static dropout => dropout.p > 0)) CheckGenerators();
         }
 
-        return divided = new DividedModel(model, plan, region);
+        return divided = new DividedModel(model, plan, region, isStage);
     }
 
     /// <inheritdoc/>
