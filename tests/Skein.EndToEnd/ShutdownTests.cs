@@ -62,6 +62,21 @@ public sealed class ShutdownTests(TrainingRuns runs) : IDisposable
         SkeinProcess StartShell(string line) => SkeinProcess.StartIn(run, "sh", [("SKEIN_INVOKED_AS", "./skein")], "-c", line);
     }
 
+    [Fact]
+    [Trait("Duration", "Long")]
+    public async Task A_second_Ctrl_C_during_a_step_exits_with_130()
+    {
+        await using SkeinProcess job = Start("train", "digits", "--epochs", "1000000", "--run-dir", run);
+        await TrainingResult.FirstStepAsync(run);
+
+        // Signals that arrive together merge.
+        Task<int> exit = job.ExitAsync(SkeinProcess.Prompt);
+        while (await Task.WhenAny(exit, Task.Delay(5)) != exit) SkeinProcess.TrySignal(job.Id, SkeinProcess.Interrupt);
+
+        Assert.Equal(130, await exit);
+        Assert.Contains(job.Errors, static line => line.StartsWith("Continue with: ", StringComparison.Ordinal));
+    }
+
     [Theory]
     [InlineData(false, 75)]
     [InlineData(true, 130)]

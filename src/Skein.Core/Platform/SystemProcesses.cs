@@ -90,6 +90,13 @@ internal abstract class SystemProcesses
     {
     }
 
+    /// <summary>Ends the process while other threads may be training, which LibTorch's destructors would crash.</summary>
+    public void ExitDuringWork(int code)
+    {
+        SkipNativeDestructors();
+        Environment.Exit(code);
+    }
+
     /// <summary>Lets the process exit without running the destructors of native libraries, where the system can.</summary>
     public virtual void SkipNativeDestructors()
     {

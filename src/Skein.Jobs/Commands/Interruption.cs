@@ -111,7 +111,7 @@ public sealed class Interruption : IDisposable
         }
         finally
         {
-            Environment.Exit(exitCode);
+            SystemProcesses.Current.ExitDuringWork(exitCode);
         }
     }
 }

@@ -16,7 +16,7 @@ internal sealed class LoopSignals : IDisposable
     public LoopSignals(Action requestCheckpoint)
     {
         this.requestCheckpoint = requestCheckpoint;
-        stops = new StopSignals(Stop, static () => Environment.Exit(StopExit.InterruptedCode));
+        stops = new StopSignals(Stop, static () => SystemProcesses.Current.ExitDuringWork(StopExit.InterruptedCode));
         saves = SystemProcesses.Current.Handle(ProcessSignal.Save, requestCheckpoint);
     }
 
