@@ -1,6 +1,7 @@
 using System.Text.Json;
 using System.Text.Json.Nodes;
 using System.Text.RegularExpressions;
+using Skein.Cli.Tests.Faults;
 using static Skein.Cli.Tests.InProcess;
 
 namespace Skein.Cli.Tests;
@@ -46,12 +47,38 @@ public sealed class PlanArgumentTests : IDisposable
         TrainingPlan edited = new JobPlanner(Add(job, usual.Arguments).With(option, value)).TrainingPlan!;
 
         Assert.Equal("muon", usual.Optimizer);
-        JsonObject before = JsonSerializer.SerializeToNode(usual, TrainSummary.Json)!.AsObject();
-        JsonNode after = JsonSerializer.SerializeToNode(edited, TrainSummary.Json)!;
-        IEnumerable<string> differing = from field in before where !JsonNode.DeepEquals(field.Value, after[field.Key]) select field.Key;
-        Assert.Equal([.. changed.Split(' '), "sources"], differing);
+        Assert.Equal([.. changed.Split(' '), "sources"], ListDifferences(usual, edited));
     }
 
-    internal static JobSpec Add(JobSpec job, IEnumerable<string> arguments) =>
-        arguments.Chunk(2).Aggregate(job, static (spec, pair) => spec.With(pair[0], pair[1]));
+    [Fact]
+    [Trait("Tier", "Full")]
+    public void Every_strategy_accepts_the_options_of_its_plan_and_keeps_that_plan()
+    {
+        string[] further =
+        [
+            "parameter-server --server-optimizer adagrad", "ddp --elastic 2:4 --elastic-batch sqrt", "ddp --compression int8",
+            "ddp --lr-schedule cosine --decay-steps 50",
+        ];
+        string[] commands = [.. StrategyVariant.All.Select(static variant => variant.Command).Distinct(), .. further];
+        Assert.All(commands, static command =>
+        {
+            int workers = StrategyVariant.All.FirstOrDefault(variant => variant.Command == command)?.Workers ?? 3;
+            JobSpec job = new JobSpec { Workload = "fashion-mnist", Model = "mlp" }.WithOptions($"--strategy {command}");
+            TrainingPlan usual = Planned.Resolve(job, workers).Plan;
+
+            TrainingPlan repeated = Planned.Resolve(Add(job, usual.Arguments), workers).Plan;
+
+            Assert.Empty(repeated.Arguments);
+            Assert.Equal(["sources"], ListDifferences(usual, repeated));
+        });
+    }
+
+    internal static JobSpec Add(JobSpec job, IEnumerable<string> arguments) => job.WithOptions(string.Join(' ', arguments));
+
+    private static IEnumerable<string> ListDifferences(TrainingPlan first, TrainingPlan second)
+    {
+        JsonObject before = JsonSerializer.SerializeToNode(first, TrainSummary.Json)!.AsObject();
+        JsonNode after = JsonSerializer.SerializeToNode(second, TrainSummary.Json)!;
+        return from field in before where !JsonNode.DeepEquals(field.Value, after[field.Key]) select field.Key;
+    }
 }
