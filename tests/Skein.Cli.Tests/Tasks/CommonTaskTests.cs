@@ -57,7 +57,9 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
         string? refusal = await ModelStrategyTests.TrainOrRefuseAsync(job, workers: strategy == MeshTraining.Mesh ? 4 : 2);
 
         bool isNetwork = JobResolver.Validate(sample.Job with { Workload = data }).Network is not null;
-        bool mayRefuse = isNetwork ? strategy is "pipeline" or "tensor" or "mesh" : strategy != "ddp";
+        bool isDivisible = task is "TableNetworkTask" or "TextClassificationTask" or "PretrainingTask" or "LanguageModelTask"
+            or "LanguageFineTuningTask";
+        bool mayRefuse = isNetwork ? !isDivisible && strategy is "pipeline" or "tensor" or "mesh" : strategy != "ddp";
         Assert.True(refusal is null || mayRefuse, refusal);
     }
 

@@ -49,6 +49,16 @@ public sealed class ModelStrategyTests : IDisposable
     }
 
     [Fact]
+    public async Task Adapters_count_as_the_parameters_of_a_stage()
+    {
+        TaskSample sample = TaskSamples.All["LanguageFineTuningTask"];
+        JobSpec job = sample.Job with { Workload = sample.Write(folder), Lora = 2, Strategy = "pipeline", RunDirectory = Run };
+
+        Assert.Contains("each have parameters: use --workers 2", await TrainOrRefuseAsync(job, workers: 3));
+        Assert.Null(await TrainOrRefuseAsync(job, workers: 2));
+    }
+
+    [Fact]
     public async Task A_network_of_text_alone_has_nothing_for_tensor_parallelism()
     {
         IEnumerable<string> rows = Enumerable.Range(0, 200)
