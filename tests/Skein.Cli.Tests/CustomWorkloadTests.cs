@@ -76,7 +76,7 @@ public sealed class CustomWorkloadTests : IDisposable
         Assert.Equal((1, 3, 8), (loads, three.WorldSize, three.LossHistory.Count));
         Assert.All(one.LossHistory.Zip(three.LossHistory), static pair => Assert.Equal(pair.First, pair.Second, 1e-5));
         Assert.Equal(12, TrainSummary.Read(three.RunDirectory)!.WorkloadMetrics!["orders"]);
-        Assert.Contains("orders 12", three.ForPeople(), StringComparison.Ordinal);
+        Assert.Matches(@"\norders +12\.00\n", three.ForPeople());
     }
 
     [Fact]
@@ -152,8 +152,8 @@ public sealed class CustomWorkloadTests : IDisposable
     [InlineData(false, "bin/Skein.Cli.Tests")]
     public void Workers_are_threads_only_if_the_command_cannot_know_the_workload(bool areThreads, params string[] command)
     {
-        TrainOptions job = JobResolver.Validate(new JobSpec { Workload = "shops", Workers = 2 });
-        Assert.Equal(areThreads, ThreadWorkers.AreNeededBy(job with { Runner = new() { Command = command } }));
+        ValidatedJob job = JobResolver.Validate(new JobSpec { Workload = "shops", Workers = 2 });
+        Assert.Equal(areThreads, ThreadWorkers.AreNeededBy(job with { Context = new() { Host = new() { Command = command } } }));
     }
 
     [Fact]
@@ -161,14 +161,14 @@ public sealed class CustomWorkloadTests : IDisposable
     {
         var spec = new JobSpec { Workload = "shops", Set = ["dropout=0.5"] };
         SearchSpace space = JobSpace.Fit(SearchSpace.Parse("set.width=int(2,8)"));
-        IReadOnlyList<TrainOptions> jobs = JobSpace.Check(space, spec);
+        IReadOnlyList<ValidatedJob> jobs = JobSpace.Check(space, spec);
         Assert.Equal([2, 8], jobs.Select(static job => (int)job.Workload.Settings["width"]));
         Assert.All(jobs, static job => Assert.Equal(0.5, job.Workload.Settings["dropout"]));
     }
 
     [Fact]
     public Task A_pipeline_is_refused_by_name() => InProcess.RefusesAsync(
-        "the pipeline of --strategy pipeline…", "train", "shops", "--strategy", "pipeline", "--run-dir", folder);
+        "--strategy pipeline cannot train…layers…", "train", "shops", "--strategy", "pipeline", "--run-dir", folder);
 
     [Fact]
     [Trait("Tier", "Full")]

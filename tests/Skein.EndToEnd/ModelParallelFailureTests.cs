@@ -38,13 +38,13 @@ public sealed class ModelParallelFailureTests : IDisposable
 
     [Fact]
     [Trait("Duration", "Long")]
-    public async Task An_interrupted_training_ends_with_130()
+    public async Task An_interrupted_training_saves_and_ends_with_130()
     {
         await using SkeinProcess job = await EndlessAsync($"{Digits} --workers 4 --strategy mesh --mesh dp=2,tp=2 --zero 3");
         job.Signal(SkeinProcess.Interrupt);
         Assert.Equal(130, await job.ExitAsync(SkeinProcess.Prompt));
         string message = Assert.Single(job.Errors, static line => line.StartsWith("skein:", StringComparison.Ordinal));
-        Assert.Matches(@"cancelled after step (\d+) without a checkpoint, so \1 steps? (is|are) lost", message);
+        Assert.Matches(@"stopped after step \d+, and a checkpoint was saved", message);
         Assert.Empty(job.Descendants);
     }
 
@@ -66,11 +66,9 @@ public sealed class ModelParallelFailureTests : IDisposable
     public async Task A_model_that_cannot_be_divided_so_is_one_line()
     {
         await using var job = SkeinProcess.Start("train", "digits", "--workers", "4", "--strategy", "pipeline", "--run-dir", Run);
-        Assert.Equal(1, await job.ExitAsync());
+        Assert.Equal(2, await job.ExitAsync());
         Assert.Empty(job.Output);
-        // Every rank finds what only the model tells; the launcher names the first, when that ended before rank 0 could speak.
-        Assert.Matches(
-            @"^skein: (rank \d exited with code 1: )?4 stages \* 1 chunks each = 4 chunks, .* 3 layers", Assert.Single(job.Errors));
+        Assert.Matches("^skein: --strategy pipeline .* 3 layers .* 4 stages: use --workers 2", Assert.Single(job.Errors));
         Assert.Empty(job.Descendants);
     }
 

@@ -21,9 +21,6 @@ internal abstract class SystemProcesses
     /// <summary>Calls <paramref name="handler"/> on another thread instead of the signal's default effect, until disposed.</summary>
     public abstract IDisposable Handle(ProcessSignal signal, Action handler);
 
-    /// <summary>Reports each Ctrl-C where that is not <see cref="ProcessSignal.Interrupt"/>; elsewhere it returns null.</summary>
-    public virtual IDisposable? WatchConsoleInterrupt(Action handler) => null;
-
     /// <summary>Returns whether this process was started with a signal ignored, as <c>nohup</c> does.</summary>
     public virtual bool IsIgnored(ProcessSignal signal) => false;
 
@@ -91,6 +88,13 @@ internal abstract class SystemProcesses
     /// <summary>Makes the standard streams use UTF-8 where the system's default is a legacy code page.</summary>
     public virtual void UseUtf8Console()
     {
+    }
+
+    /// <summary>Ends the process while other threads may be training, which LibTorch's destructors would crash.</summary>
+    public void ExitDuringWork(int code)
+    {
+        SkipNativeDestructors();
+        Environment.Exit(code);
     }
 
     /// <summary>Lets the process exit without running the destructors of native libraries, where the system can.</summary>

@@ -19,9 +19,9 @@ internal static class FederatedTraining
         if (!DraftsSchema(job)) job.Validate();
     }
 
-    public static async Task<JobResult> RunAsync(JobSpec spec, JobRunner runner, CancellationToken cancellationToken)
+    public static async Task<JobResult> RunAsync(JobSpec spec, HostSettings host, CancellationToken cancellationToken)
     {
-        SimulationJob job = Read(spec) with { Verbose = runner.Verbose, InstallLibTorch = LoadLibTorchAsync, HasRunner = true };
+        SimulationJob job = Read(spec) with { Verbose = host.Verbose, InstallLibTorch = LoadLibTorchAsync, HasRunner = true };
         if (DraftsSchema(job))
         {
             DataSchema drafted = DraftSchema(job);
@@ -30,7 +30,7 @@ internal static class FederatedTraining
 
         job.Validate();
         StrategyTable.ReportUnused(spec, StrategyTable.FederatedKind);
-        using var interruption = new Interruption(cancellationToken: cancellationToken);
+        using var interruption = Interruption.WithoutDeadline(cancellationToken);
         using TelemetryExport? export = TelemetrySettings.Of(spec).Start();
         try
         {
@@ -45,7 +45,7 @@ internal static class FederatedTraining
 
         async Task LoadLibTorchAsync()
         {
-            await runner.InstallLibTorch();
+            await host.InstallLibTorch();
             NativeLibTorch.Load();
         }
     }

@@ -1,5 +1,7 @@
 using System.Globalization;
 using Skein.Training;
+using Skein.Training.Planning;
+using Skein.Workloads;
 using Skein.Workloads.Tasks;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
@@ -42,7 +44,7 @@ internal sealed class MeshTraining : TrainStrategy
     private readonly IReadOnlyList<int>? split;
     private readonly JobSpec spec;
 
-    private MeshTraining(string name, MeshShape shape, JobSpec spec, TrainOptions asked)
+    private MeshTraining(string name, MeshShape shape, JobSpec spec, ValidatedJob asked)
         : base(name)
     {
         this.shape = shape;
@@ -70,6 +72,8 @@ internal sealed class MeshTraining : TrainStrategy
 
     private bool DividesLayers { get; }
 
+    public override bool InspectsModel => schedule is not null || DividesLayers;
+
     public override int DataWorkers(int worldSize) => shape[MeshShape.Data];
 
     public override PlanLayout DescribeLayout(int worldSize) =>
@@ -86,6 +90,19 @@ internal sealed class MeshTraining : TrainStrategy
         OffloadOptimizer = spec.OffloadOptimizer,
     };
 
+    public override void CheckModel(PreparedJob job)
+    {
+        if (!InspectsModel) return;
+        ModelStructure structure = InspectModel(job);
+        if (FindObstacle(structure, shape) is { } obstacle)
+        {
+            throw new UsageException($"--strategy {Name} cannot train {job.Model}, because {obstacle}: {Advise(structure)}");
+        }
+
+        if (!spec.SequenceParallel || structure.CoversParameters) return;
+        throw new UsageException($"--sequence-parallel needs a transformer, which {job.Model} is not: remove that option");
+    }
+
     public override async Task<JoinedStrategy> JoinAsync(Worker worker, CancellationToken cancellationToken)
     {
         DeviceMesh mesh = await DeviceMesh.CreateAsync(worker.Group!, shape);
@@ -94,7 +111,7 @@ internal sealed class MeshTraining : TrainStrategy
             Strategy strategy = MeshStrategy.Create(mesh, worker.Model, Options(worker));
             return new JoinedStrategy(worker, strategy)
             {
-                Notice = worker.Options.Runner.Verbose ? mesh.Describe(MostRanksListed) : null,
+                Notice = worker.Options.Context.Host.Verbose ? mesh.Describe(MostRanksListed) : null,
                 BytesSent = () => mesh.BytesSent,
                 Choice = () => worker.Options.Compression is null ? null : DataParallelTraining.Choice(worker.Options, Copies(strategy)),
                 Report = summary => Report(summary, strategy, worker.Options),
@@ -111,10 +128,10 @@ internal sealed class MeshTraining : TrainStrategy
     private static StrategyKind KindOf(string name, Strategies flag, Func<JobSpec, int, MeshShape> shapeOf) =>
         new(name, flag, (spec, asked) => Read(new MeshTraining(name, shapeOf(spec, asked.WorldSize), spec, asked), asked));
 
-    private static TrainOptions Read(MeshTraining training, TrainOptions asked)
+    private static MeshTraining Read(MeshTraining training, ValidatedJob asked)
     {
-        training.CheckModel(asked);
-        return asked with { Strategy = training };
+        training.CheckOptions(asked);
+        return training;
     }
 
     // In the order in which MeshStrategy nests them.
@@ -126,7 +143,7 @@ internal sealed class MeshTraining : TrainStrategy
         return schedule is null ? traits : DeclaredTraits.ForModelParallel(traits, shape[MeshShape.Pipeline]);
     }
 
-    private void CheckModel(TrainOptions asked)
+    private void CheckOptions(ValidatedJob asked)
     {
         // An elastic job that has shrunk to one replica may grow again.
         bool mayHaveReplicas = shape[MeshShape.Data] > 1 || asked.Elastic?.Most >= 2 * asked.WorldSize;
@@ -163,6 +180,40 @@ internal sealed class MeshTraining : TrainStrategy
                 $"evaluating {asked.Workload.Name} needs the whole model on one worker, which this strategy does not provide: use "
                 + "--strategy ddp, or sharded with --zero 1 or 2");
         }
+    }
+
+    private ModelStructure InspectModel(PreparedJob job)
+    {
+        // A large transformer's weights are neither read nor drawn for this.
+        using nn.Module<Tensor, Tensor> model = job is { HasCustomWorkload: false, Workload.Miniature: { } transformer }
+            ? transformer.CreateOutline()
+            : job.Data.CreateModel(job.Model);
+        LoraSettings.Apply(job.Lora, model);
+        var structure = ModelStructure.Of(model, DividesLayers ? job.Workload.Choice(job.Model).TensorPlan!(model) : null);
+        // A pipeline passes one tensor from layer to layer.
+        return model is MultiTensorModel ? structure with { TrainedLayers = null } : structure;
+    }
+
+    private string? FindObstacle(ModelStructure structure, MeshShape mesh)
+    {
+        string? obstacle = schedule is null ? null : structure.FindPipelineObstacle(mesh[MeshShape.Pipeline], schedule.Chunks, split);
+        return obstacle ?? (DividesLayers ? structure.FindTensorObstacle(mesh[MeshShape.Tensor]) : null);
+    }
+
+    private string Advise(ModelStructure structure)
+    {
+        bool blamesSplit = split is not null && structure.FindPipelineObstacle(shape[MeshShape.Pipeline], schedule!.Chunks) is null;
+        if (blamesSplit) return "remove --split";
+        string[] given = [.. Needs.Keys.Append("--mesh").Append("--zero").Where(spec.Has)];
+        string other = $"--strategy ddp{(given.Length == 0 ? "" : $" without {string.Join(", ", given)}")}";
+        if (Name == Mesh || split is not null) return $"use {other}";
+        for (int workers = shape.WorldSize - 1; workers > 1; workers--)
+        {
+            MeshShape smaller = Name == Pipeline ? new(pipeline: workers) : new(tensor: workers);
+            if (FindObstacle(structure, smaller) is null) return $"use --workers {workers}, or {other}";
+        }
+
+        return $"use {other}";
     }
 
     private static MeshShape ReadShape(JobSpec spec, int workers)
@@ -210,7 +261,7 @@ internal sealed class MeshTraining : TrainStrategy
 
     private MeshOptions Options(Worker worker)
     {
-        TrainOptions asked = worker.Options;
+        PreparedJob asked = worker.Options;
         PipelineBalance balance = spec.Split == Profiled ? PipelineBalance.Profiled : PipelineBalance.Estimated;
         return new MeshOptions
         {
@@ -228,7 +279,7 @@ internal sealed class MeshTraining : TrainStrategy
 
     private Tensor MicroBatch(Worker worker)
     {
-        TrainOptions asked = worker.Options;
+        PreparedJob asked = worker.Options;
         int count = Math.Max(1, asked.Plan.BatchSize / shape[MeshShape.Data] / asked.Plan.GradientAccumulation);
         Parameter first = worker.Model.parameters().First();
         // From one owner, because each would pad its sequences to another length.
@@ -238,7 +289,7 @@ internal sealed class MeshTraining : TrainStrategy
         return features.is_floating_point() && worker.Model is not IFullPrecisionInput ? features.to(first.dtype) : features;
     }
 
-    private TrainSummary Report(TrainSummary summary, Strategy strategy, TrainOptions asked)
+    private TrainSummary Report(TrainSummary summary, Strategy strategy, PreparedJob asked)
     {
         var pipeline = strategy as PipelineParallel;
         if (asked.Compression is not null) summary = DataParallelTraining.Report(summary, Copies(strategy));

@@ -34,6 +34,7 @@ internal sealed class ResumeChoice(CheckpointOptions options)
     /// <inheritdoc cref="CheckpointFolder.Latest"/>
     public CheckpointIndex? FindLatest(Action<string> skipped, long below = long.MaxValue)
     {
+        RepeatedWork.Report(RepeatedWork.CheckpointSearch);
         CheckpointIndex? latest = folder.Latest(skipped, below);
         if (latest is not { IsAutomatic: true } || NamesOwnRun || !folder.IsFinished(latest.Step)) return latest;
         return options.ContinuesFinishedRun?.Invoke(latest) == false && folder.AreAllAutomatic() ? null : latest;
@@ -52,7 +53,9 @@ internal sealed class ResumeChoice(CheckpointOptions options)
     {
         var ofCheckpoint = StepRanges.Parse(resumed.SkipSteps);
         bool continuesRun = options.Resume || NamesOwnRun;
-        if (!continuesRun || FindLatest(static _ => { }) is not { } latest) return ofCheckpoint;
+        if (!continuesRun) return ofCheckpoint;
+        CheckpointIndex? latest = options.ResumeFrom is null ? resumed : FindLatest(static _ => { });
+        if (latest is null) return ofCheckpoint;
         var ofRun = StepRanges.Parse(new RollbackLog(options.Storage).FindSkippedSteps(latest));
         return ofCheckpoint.UpTo(resumed.Step).Union(ofRun.After(resumed.Step));
     }

@@ -196,7 +196,8 @@ internal sealed record PreparedSequences(
 
             HeldOutShares shares = PlanShares(text.Corpus, sources);
             double curveShare = Math.Max(CurveShare, (double)FewestCurveTokens / text.Corpus.Length);
-            if (data.JoinsDocuments && shares.Validation > curveShare) shares = shares with { Validation = curveShare };
+            bool isGiven = data is { TestData: not null, ValidationSplit: not null };
+            if (data.JoinsDocuments && !isGiven && shares.Validation > curveShare) shares = shares with { Validation = curveShare };
             long remaining = text.Corpus.Length;
             if (shares.Test is { } share) remaining = HoldOut.Of(share).LatestTokens(remaining, FewestTokensToScore);
             if (remaining < FewestTokensToValidate) shares = shares with { Validation = null };
@@ -286,7 +287,7 @@ internal sealed record PreparedSequences(
         private DataReport Describe(string format, Side training, Side? validation, Side test)
         {
             string validated = validation is null ? "" : $", {validation.Sequences:N0} validation";
-            string split = TestsOnTraining ? "" : $"training{validated} and {test.Sequences:N0} test ";
+            string split = TestsOnTraining ? "" : $"training{validated} and {test.Sequences:N0} held-out ";
             string learned = training.Learned == training.Tokens ? "all" : $"{training.Learned:N0} in the answers";
             return new(
             [

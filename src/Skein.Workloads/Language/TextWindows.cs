@@ -90,6 +90,19 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
         return Prepare(WasReadAsText(files) ? files.AsText() : files);
     }
 
+    /// <summary>Returns all windows of the data, to score a model on.</summary>
+    /// <exception cref="InvalidDataException">The data is bad, or too short.</exception>
+    public CorpusSplit CutWhole(Action<Notice> notify)
+    {
+        List<Notice> notices = [];
+        CorpusFiles files = FindFiles();
+        PlainText text = Open(files, notices);
+        notices.ForEach(notify);
+        return Cut(TextSelection.OfAll(text.Corpus)).PlaceAll(isLarge: files.Bytes > options.MostSmallBytes, options)
+            ?? throw new InvalidDataException(
+                $"{text.Name} has {text.Corpus.Length:N0} tokens, too few for the context of {Context} and a target: use a longer text");
+    }
+
     private CorpusFiles FindFiles() => language.TextFile is { } path ? Find(path) : CorpusFiles.Bible;
 
     private CorpusFiles Find(string path) =>
@@ -155,7 +168,7 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
         CorpusSplit? validated = sides.Validation is null ? null : Cut(sides.Validation).PlaceAll(isLarge, options);
         CorpusSplit? unseenTest = unseen is null || sources.Test is null ? null : Cut(unseen).PlaceAll(isLarge, options);
         string[] lines = isLarge || !files.IsText || files.Files.Length > 1
-            ? [$"{files.Name}: {training.Count:N0} training and {test.Count:N0} test windows of {Context:N0} tokens"]
+            ? [$"{files.Name}: {training.Count:N0} training and {test.Count:N0} held-out windows of {Context:N0} tokens"]
             : [];
         return new(trained, tested, new(lines, notices))
         {

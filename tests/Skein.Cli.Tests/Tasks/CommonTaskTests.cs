@@ -36,6 +36,33 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
     public static IEnumerable<TheoryDataRow<string>> Launched(string check, string plainTask) =>
         Subject(check).Select(task => task.Data == plainTask ? task : task.WithTrait("Duration", "Long"));
 
+    /// <summary>Plain CI takes one pair that trains and one that is refused.</summary>
+    public static IEnumerable<TheoryDataRow<string, string>> WithStrategies =>
+        from task in Registered
+        from strategy in StrategyTable.All.Except([SingleTraining.Kind, StrategyTable.FederatedKind])
+        let row = new TheoryDataRow<string, string>(task.Data, strategy.Name)
+        select (task.Data, strategy.Name) is ("TableNetworkTask", "tensor") or ("AnomalyTask", "pipeline")
+            ? row
+            : row.WithTrait("Duration", "Long");
+
+    [Theory]
+    [MemberData(nameof(WithStrategies))]
+    public async Task A_strategy_trains_the_task_or_refuses_it_before_any_work(string task, string strategy)
+    {
+        TaskSample sample = TaskSamples.All[task];
+        string data = sample.Write(Directory.CreateDirectory(runs.PathOf(task, strategy)).FullName);
+        JobSpec job = sample.Job with { Workload = data, Strategy = strategy, RunDirectory = runs.PathOf(task, $"{strategy}-run") };
+        if (strategy == MeshTraining.Mesh) job = job with { Mesh = "pp=2,tp=2" };
+
+        string? refusal = await ModelStrategyTests.TrainOrRefuseAsync(job, workers: strategy == MeshTraining.Mesh ? 4 : 2);
+
+        bool isNetwork = JobResolver.Validate(sample.Job with { Workload = data }).Network is not null;
+        bool isDivisible = task is "TableNetworkTask" or "TextClassificationTask" or "PretrainingTask" or "LanguageModelTask"
+            or "LanguageFineTuningTask";
+        bool mayRefuse = isNetwork ? !isDivisible && strategy is "pipeline" or "tensor" or "mesh" : strategy != "ddp";
+        Assert.True(refusal is null || mayRefuse, refusal);
+    }
+
     [Theory]
     [MemberData(nameof(Registered))]
     public async Task The_task_has_a_sample_that_it_trains(string task)
@@ -44,6 +71,21 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
         (_, TrainSummary run) = await runs.OfAsync(task);
         Assert.Equal(task, TaskRegistry.Of(Workloads.ModelFolder.Describe(run.RunDirectory)).GetType().Name);
         Assert.Equal(TaskSamples.All[task].Steps, run.LossHistory.Count);
+    }
+
+    [Theory]
+    [MemberData(nameof(Registered))]
+    public async Task The_summary_has_a_table_and_a_next_step_within_100_columns(string task)
+    {
+        (JobSpec job, TrainSummary run) = await runs.OfAsync(task);
+        run = run with { RunDirectory = Path.Combine("runs", "language-model-20300101-120000") };
+
+        string text = SummaryText.WriteForCommand(run, job with { Workload = "data.csv", RunDirectory = null });
+
+        Assert.Matches(@"^Trained a model(.|\n)*\n\n.*(held-out|test) .* model(.|\n)*\nThe model is in .*\nNext: skein ", text);
+        // A command for Windows stays on one line.
+        IEnumerable<string> lines = text.Split('\n').SkipLast(OperatingSystem.IsWindows() ? 1 : 0);
+        Assert.All(lines, static line => Assert.InRange(line.Length, 0, 100));
     }
 
     [Theory]
@@ -181,6 +223,45 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
     }
 
     [Theory]
+    [MemberData(nameof(Registered))]
+    public async Task Evaluating_the_training_data_warns_or_scores_only_its_held_out_rows(string task)
+    {
+        (JobSpec job, TrainSummary run) = await runs.OfAsync(task);
+
+        JsonElement score = await NewTaskTests.JsonAsync("evaluate", run.RunDirectory, job.Workload!);
+
+        bool scoresHeldOut = task is "ForecastTask" or "RecommendTask";
+        Assert.Equal(!scoresHeldOut, OverlapTests.ListCodes(score).Contains("already-trained"));
+        if (scoresHeldOut) Assert.Equal(run.TestRows, score.GetProperty("rows").GetInt64());
+    }
+
+    [Theory]
+    [MemberData(nameof(Registered))]
+    [Trait("Duration", "Long")]
+    public async Task The_validation_split_applies_beside_test_data(string task)
+    {
+        (JobSpec job, _) = await runs.OfAsync(task);
+        string copy = TaskSamples.All[task].Write(Directory.CreateDirectory(runs.PathOf(task, "copy")).FullName);
+        if (task == "ForecastTask") File.WriteAllLines(copy, ForecastTests.Sales(shops: 3, days: 120).Where(IsLater));
+        if (task == "RecommendTask") File.WriteAllText(copy, File.ReadAllText(copy).Replace("u1,", "u2,", StringComparison.Ordinal));
+        // By default, pretraining validates on less than either share of this text.
+        IEnumerable<string> lines = Enumerable.Range(0, 9000).Select(static line => $"text {line}");
+        if (task == "PretrainingTask") job = job with { Workload = TaskSamples.Lines(runs.PathOf(task, ""), "long.txt", lines) };
+        job = job with { TestData = copy, MaxSteps = 1 };
+
+        TrainSummary less = await NewTaskTests.TrainAsync(job with { ValidationSplit = 0.2, RunDirectory = runs.PathOf(task, "20") });
+        TrainSummary more = await NewTaskTests.TrainAsync(job with { ValidationSplit = 0.4, RunDirectory = runs.PathOf(task, "40") });
+
+        Assert.Equal(("file", less.TestRows), (more.Validation?.Kind ?? "file", more.TestRows));
+        bool isNoted = more.Notices!.Any(static notice => notice.Text.StartsWith("--validation-split", StringComparison.Ordinal));
+        Assert.Equal(task == "RecommendTask", isNoted);
+        Assert.Equal(isNoted, less.ParameterChecksum == more.ParameterChecksum);
+
+        bool IsLater(string line, int at) => at == 0 || string.CompareOrdinal(line.Split(',')[1], LastDay()) > 0;
+        string LastDay() => File.ReadLines(job.Workload!).Skip(1).Max(static line => line.Split(',')[1])!;
+    }
+
+    [Theory]
     [MemberData(nameof(Subject), nameof(TaskCheck.ConfigRepeats))]
     public async Task The_recorded_job_repeats_the_run(string task)
     {
@@ -197,6 +278,20 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
         (JobSpec job, TrainSummary run) = await runs.OfAsync(task);
         JsonElement planned = await NewTaskTests.JsonAsync([.. ResolvedJobTests.Plan(job), "--run-dir", runs.PathOf(task, "planned")]);
         Assert.Equal(run.ParameterChecksum, planned.GetProperty("parameter_checksum").GetString());
+    }
+
+    [Theory]
+    [MemberData(nameof(Registered))]
+    public async Task The_options_of_a_networks_plan_repeat_the_run(string task)
+    {
+        (JobSpec job, TrainSummary run) = await runs.OfAsync(task);
+        if (run.TrainingPlan is null) return;
+        job = PlanArgumentTests.Add(job, new JobPlanner(job).TrainingPlan!.Arguments);
+
+        TrainSummary again = await NewTaskTests.TrainAsync(job with { RunDirectory = runs.PathOf(task, "options") });
+
+        Assert.Equal(run.ParameterChecksum, again.ParameterChecksum);
+        Assert.Equal("option", again.TrainingPlan!.Sources["learning_rate"]);
     }
 
     [Theory]
