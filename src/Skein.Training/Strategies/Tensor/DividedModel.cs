@@ -23,7 +23,7 @@ internal sealed class DividedModel
 
     /// <summary>Divides a model, or one stage of its pipeline.</summary>
     /// <exception cref="ArgumentException">The plan does not fit the model; the same on every rank.</exception>
-    public DividedModel(nn.Module model, TensorParallelPlan plan, ParallelRegion region, bool isStage)
+    public DividedModel(nn.Module model, TensorParallelPlan plan, ParallelRegion region, bool isStage = false)
     {
         this.model = model;
         this.plan = plan;
