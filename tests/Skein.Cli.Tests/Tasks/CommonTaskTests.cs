@@ -253,7 +253,7 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
         TrainSummary more = await NewTaskTests.TrainAsync(job with { ValidationSplit = 0.4, RunDirectory = runs.PathOf(task, "40") });
 
         Assert.Equal(("file", less.TestRows), (more.Validation?.Kind ?? "file", more.TestRows));
-        bool isNoted = more.Notices!.Any(static notice => notice.Text.StartsWith("--validation-split", StringComparison.Ordinal));
+        bool isNoted = more.Notices!.Any(static notice => notice.Text.Contains("holds nothing out", StringComparison.Ordinal));
         Assert.Equal(task == "RecommendTask", isNoted);
         Assert.Equal(isNoted, less.ParameterChecksum == more.ParameterChecksum);
 
