@@ -37,7 +37,7 @@ public sealed partial class DocumentTests
             {
                 "csharp" => block.Mark is not null && !block.Continues,
                 "sh" => block.Mark is not null && !block.Continues && !block.IsExample,
-                "text" or "mermaid" or "xml" or "python" or "js" => block.Mark is not null,
+                "text" or "diff" or "mermaid" or "xml" or "python" or "js" => block.Mark is not null,
                 _ => true,
             }).Select(static block => $"{block.Place}: {block.Language} {block.Mark}"),
             .. Document.All.Where(static document => 2 * document.Blocks.Count != Fence().Count(ReadText(document.Path)))

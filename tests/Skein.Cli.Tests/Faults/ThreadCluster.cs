@@ -13,7 +13,11 @@ namespace Skein.Cli.Tests.Faults;
 /// <summary>Runs the workers of <c>skein train</c> as threads, and does for them what their launchers would.</summary>
 internal sealed class ThreadCluster : IAsyncDisposable
 {
+    // How the rendezvous entry of a worker begins while it waits for a full group.
+    private const byte WaitingEntry = (byte)'+';
+
     private static readonly TimeSpan Limit = TimeSpan.FromSeconds(120);
+    private static readonly TimeSpan PollInterval = TimeSpan.FromMilliseconds(200);
 
     // The longest with which a job still sends ten heartbeats a second, and so notices a loss or a new worker soonest.
     private static readonly TimeSpan UnreachedTimeout = TimeSpan.FromSeconds(300);
@@ -136,11 +140,30 @@ internal sealed class ThreadCluster : IAsyncDisposable
     /// <summary>Ends a worker that still waits to join a job that is done.</summary>
     public void Dismiss(int process) => members[process].Stop.Cancel();
 
-    /// <summary>Waits until a survivor of the first loss waits for more workers, and lets its time for that run out.</summary>
+    /// <summary>Lets the time run out for which the survivors of the first loss wait for more workers.</summary>
     public async Task ExpireRegroupingAsync()
     {
-        await store.Store.GetAsync($"{place.JobId}/1/decider", Limit);
-        clock.Advance(2 * place.Timeout);
+        using var limit = new CancellationTokenSource(Limit);
+        // A survivor starts its wait again whenever it finds that another one still trains, so one advance is not enough.
+        while (await ReadAsync("outcome", PollInterval) is null)
+        {
+            int[] running = [.. members.Keys.Where(process => !members[process].End.IsCompleted)];
+            if (running.Length == 0) return;
+            byte[]?[] entries = await Task.WhenAll(running.Select(process => ReadAsync($"rank/{process}", TimeSpan.Zero)));
+            if (Array.TrueForAll(entries, static entry => entry is [WaitingEntry, ..])) clock.Advance(2 * place.Timeout);
+        }
+
+        async Task<byte[]?> ReadAsync(string key, TimeSpan wait)
+        {
+            try
+            {
+                return await store.Store.GetAsync($"{place.JobId}/1/{key}", wait, limit.Token);
+            }
+            catch (CollectiveTimeoutException)
+            {
+                return null;
+            }
+        }
     }
 
     /// <summary>Blocks the worker whose thread calls it until all others have ended. Its connections stay open and answer.</summary>
