@@ -23,8 +23,8 @@ public sealed class ExtraState
     /// <summary>The state that the trainer has just restored, for entries that are registered before the next step.</summary>
     internal TrainingState? Restored { get; set; }
 
-    /// <summary>Whether nothing is registered.</summary>
-    internal bool IsEmpty => entries.Count == 0;
+    /// <summary>The registered names, in alphabetical order.</summary>
+    internal IReadOnlyCollection<string> Names => entries.Keys;
 
     /// <summary>Registers variables under their own names, as in <c>Register(() => bestLoss, () => patience)</c>.</summary>
     /// <param name="variables">

@@ -53,10 +53,7 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
     {
         long[] indices = sampler!.LocalIndices(batch).Slice(start, Math.Max(1, share.Local)).ToArray();
         if (order.Indices is { } selected) indices = Array.ConvertAll(indices, place => selected[place]);
-        var part = new DataLoader<TSample, TBatch>(
-            loader.dataset, indices.Length, loader.collate_fn, indices, ChooseDevice(), loader.num_workers, drop_last: false,
-            loader.DisposeBatch, disposeDataset: false);
-        reading = part.GetEnumerator();
+        reading = CreatePart(indices).GetEnumerator();
         using Tensor? before = batch == 0 && loader.num_workers > 1 && Job.Fit.KeepsState ? random.get_rng_state() : null;
         reading.MoveNext();
         using Tensor? after = before is null ? null : random.get_rng_state();
@@ -67,6 +64,18 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
         }
 
         return reading.Current;
+    }
+
+    private IEnumerable<TBatch> CreatePart(long[] indices)
+    {
+        if (loader is IterableDataLoader { dataset: TensorDataset tensors })
+        {
+            return (IEnumerable<TBatch>)TensorRows.Read(tensors, indices, ChooseDevice(), loader.DisposeBatch);
+        }
+
+        return new DataLoader<TSample, TBatch>(
+            loader.dataset, indices.Length, loader.collate_fn, indices, ChooseDevice(), loader.num_workers, drop_last: false,
+            loader.DisposeBatch, disposeDataset: false);
     }
 
     // The program's "cuda" or "cuda:0" stands for the GPU that its model has moved to.

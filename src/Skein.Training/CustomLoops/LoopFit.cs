@@ -249,7 +249,7 @@ internal sealed class LoopFit : IFit
         job.Position.Seed = Strategy.Others.OfFirst(job.Position.Tick > 0 ? job.Position.Seed : random.initial_seed());
         job.Position.Seek([]);
         if (!job.IsElastic || !job.IsLate) return;
-        job.Warn("no rank has a trained state and there is no checkpoint, so training starts from step 0: pass --checkpoint-every");
+        job.Warn("the trained state was lost and there is no checkpoint, so training starts from step 0: pass --checkpoint-every");
     }
 
     private void Cancel()

@@ -143,7 +143,7 @@ internal sealed class LoopModels
         }
     }
 
-    /// <exception cref="InvalidOperationException">A failure has taken the weights, and there is no state to restore.</exception>
+    /// <exception cref="InvalidOperationException">A lost rank held a shard of the weights, and no state can be restored.</exception>
     public void CheckWeightsPresent()
     {
         if (!models.Exists(static model => model.LacksWeights)) return;

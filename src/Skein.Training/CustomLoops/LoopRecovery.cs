@@ -83,14 +83,16 @@ internal sealed class LoopRecovery(LoopJob job, LoopMeetings meetings)
         }
 
         Arrive(takesTick: true);
-        // A counter that decides when to step or to stop would change the model, and nothing else can show that.
-        if (isWithinPass && hasNext && job.Extra.IsEmpty)
-        {
-            job.Inform("the loop continues between two steps, but the program's own variables are not restored: register any counter or "
-                + "best value that training depends on, as in loop.ExtraState.Register(() => count)");
-        }
-
+        if (hasNext) NameRestoredVariables();
         return true;
+    }
+
+    // A forgotten counter that decides when to step or to stop would change the model, and nothing else can show that.
+    private void NameRestoredVariables()
+    {
+        string exceptions = job.Extra.Names.Count == 0 ? "" : $", except {string.Join(", ", job.Extra.Names)}";
+        job.Inform($"the program's own variables are not restored{exceptions}: register every counter or best value that training "
+            + "depends on, as in loop.ExtraState.Register(() => count)");
     }
 
     private bool CanRewind(LoopLevel level) =>

@@ -126,6 +126,35 @@ public sealed class LoopMistakeTests : IDisposable
     }
 
     [Fact]
+    public async Task A_resume_names_the_only_variables_that_it_restores()
+    {
+        kit.Checkpoints = kit.SaveEvery(2, resumes: true);
+        await kit.RunAsync(1, options => Train(options, epochs: 1));
+        int[] counted = await kit.RunAsync(1, options => Train(options, epochs: 2));
+
+        Assert.Equal([8], counted);
+        Assert.Single(kit.Lines, static line => line.Contains("not restored, except steps:", StringComparison.Ordinal));
+
+        static int Train(DistributedLoopOptions options, int epochs)
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), null, options);
+            int steps = 0;
+            loop.ExtraState.Register(() => steps);
+            foreach (int epoch in loop.Epochs(epochs))
+            {
+                foreach (IList<Tensor> batch in loop.Batches(CreateLoader()))
+                {
+                    loop.Step(Loss(model, batch));
+                    steps++;
+                }
+            }
+
+            return steps;
+        }
+    }
+
+    [Fact]
     public async Task A_resume_names_a_reader_that_has_another_order()
     {
         kit.Checkpoints = kit.SaveEvery(2, resumes: true);

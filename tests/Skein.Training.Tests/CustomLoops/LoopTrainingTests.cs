@@ -96,6 +96,30 @@ public sealed class LoopTrainingTests : IDisposable
     }
 
     [Theory]
+    [InlineData(false)]
+    [InlineData(true)]
+    public async Task Batches_of_tensors_have_the_values_and_the_lifetime_of_the_loaders_own(bool disposesBatch)
+    {
+        await kit.RunAsync(1, options =>
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.01), null, options);
+            TensorDataset dataset = utils.data.TensorDataset(Features.reshape(Samples, 2, 2), arange(Samples));
+            using var loader = utils.data.DataLoader(dataset, 2, shuffler: [24, 3, 3, 0, 7], disposeBatch: disposesBatch);
+            List<Tensor> earlier = [];
+            foreach ((IList<Tensor> expected, IList<Tensor> batch) in loader.Zip(loop.Batches(loader)))
+            {
+                Assert.Equal(expected, batch, static (a, b) => a.dtype == b.dtype && a.shape.SequenceEqual(b.shape) && a.Equals(b));
+                Assert.All(earlier, rows => Assert.Equal(disposesBatch, rows.IsInvalid));
+                earlier.AddRange(batch);
+            }
+
+            Assert.Equal(6, earlier.Count);
+            return 0;
+        });
+    }
+
+    [Theory]
     [InlineData(0)]
     [InlineData(3)]
     public async Task Batch_norm_uses_the_global_batch_even_if_the_model_bypasses_its_hooks(int zero)

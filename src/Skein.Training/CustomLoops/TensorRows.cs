@@ -1,0 +1,37 @@
+using System.Reflection;
+using Skein.Training.LibTorch;
+using TorchSharp;
+using TorchSharp.Modules;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>
+/// Reads a batch of a <see cref="TensorDataset"/> with one operation for each tensor. TorchSharp's loader takes two for each sample, which
+/// is a third of a small model's step.
+/// </summary>
+internal static class TensorRows
+{
+    private static readonly FieldInfo Columns = TorchSharpInternals.FindField(typeof(TensorDataset), "_tensors");
+
+    /// <summary>Enumerates the one batch that the loader would collate from these samples, with the same lifetime.</summary>
+    public static IEnumerable<IList<Tensor>> Read(TensorDataset dataset, long[] samples, Device device, bool disposesBatch)
+    {
+        Tensor[] batch = Array.ConvertAll((Tensor[])Columns.GetValue(dataset)!, column => Select(column, samples, device));
+        try
+        {
+            yield return [.. batch];
+        }
+        finally
+        {
+            if (disposesBatch) Array.ForEach(batch, static rows => rows.Dispose());
+        }
+    }
+
+    private static Tensor Select(Tensor column, long[] samples, Device device)
+    {
+        using DisposeScope scope = NewDisposeScope();
+        Tensor rows = column.index_select(0, tensor(samples, device: column.device));
+        return rows.to(device).DetachFromDisposeScope();
+    }
+}
