@@ -24,6 +24,17 @@ internal static class BatchParts
             + "sample: pass the right dimension, or split the samples' indices and then collate this rank's");
     }
 
+    /// <summary>Returns the first tensor's shape if the batch could be split along dimension 1 just as well; otherwise null.</summary>
+    public static long[]? FindAmbiguousShape(object? batch)
+    {
+        long[][] shapes = [.. ListColumns(batch).Select(static column => (column as Tensor)?.shape ?? [])];
+        bool isAmbiguous = shapes.Length > 0 && Array.TrueForAll(shapes, shape => shape is [_, > 1, ..] && shape[1] == shapes[0][1]);
+        return isAmbiguous ? shapes[0] : null;
+    }
+
+    /// <summary>Returns whether any of a batch's tensors has been disposed.</summary>
+    public static bool IsDisposed(object? batch) => ListLeaves(batch).Any(static leaf => leaf is Tensor { IsInvalid: true });
+
     /// <summary>Returns a batch of the same type with a range of the samples. Its tensors are views.</summary>
     public static object? Slice(object? batch, int dimension, int start, int count)
     {

@@ -132,9 +132,9 @@ public sealed class DistributedLoop : IDisposable
 
     /// <summary>Enumerates this rank's part of each batch of any other sequence. Every rank reads the whole batches.</summary>
     /// <param name="source">The global batches, of the types that <see cref="Batch"/> takes, and the same on every rank.</param>
-    /// <param name="dimension">The tensors' batch dimension.</param>
+    /// <param name="dimension">The tensors' batch dimension; null for 0, with a note if their shapes would also allow 1.</param>
     /// <inheritdoc cref="Batch" path="/exception"/>
-    public IEnumerable<TBatch> Batches<TBatch>(IEnumerable<TBatch> source, int dimension = 0)
+    public IEnumerable<TBatch> Batches<TBatch>(IEnumerable<TBatch> source, int? dimension = null)
     {
         ArgumentNullException.ThrowIfNull(source);
         return batches.Enumerate(source, dimension);
@@ -142,10 +142,10 @@ public sealed class DistributedLoop : IDisposable
 
     /// <summary>Draws a global batch, with the same random numbers on every rank, and returns this rank's part of it.</summary>
     /// <param name="draw">Returns a tensor, an array or list of samples, or a tuple, list or dictionary of those.</param>
-    /// <param name="dimension">The tensors' batch dimension.</param>
+    /// <param name="dimension">The tensors' batch dimension; null for 0, with a note if their shapes would also allow 1.</param>
     /// <exception cref="ArgumentException">The batch has another type, or its tensors differ in their number of samples.</exception>
     /// <exception cref="InvalidDataException">The ranks have different batches.</exception>
-    public TBatch Batch<TBatch>(Func<TBatch> draw, int dimension = 0)
+    public TBatch Batch<TBatch>(Func<TBatch> draw, int? dimension = null)
     {
         ArgumentNullException.ThrowIfNull(draw);
         return batches.Draw(draw, dimension);

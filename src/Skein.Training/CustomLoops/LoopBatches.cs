@@ -14,6 +14,7 @@ internal sealed class LoopBatches(LoopJob job, LoopMeetings meetings, LoopRecove
     private readonly ConditionalWeakTable<object, StrongBox<uint>> firstSamples = [];
     private int watchedDraws;
     private long? restartedWith;
+    private bool hasNamedDimension;
 
     public LoopJob Job => job;
 
@@ -22,15 +23,15 @@ internal sealed class LoopBatches(LoopJob job, LoopMeetings meetings, LoopRecove
     public IEnumerable<TBatch> Enumerate<TSample, TBatch>(DataLoader<TSample, TBatch> loader) =>
         iterations.Run(LoopKind.Batches, () => new LoaderSource<TSample, TBatch>(this, loader));
 
-    public IEnumerable<TBatch> Enumerate<TBatch>(IEnumerable<TBatch> source, int dimension)
+    public IEnumerable<TBatch> Enumerate<TBatch>(IEnumerable<TBatch> source, int? dimension)
     {
         // A training function may take its loader as a plain sequence.
-        if (source is DataLoader<TBatch, TBatch> loader && dimension == 0) return Enumerate(loader);
+        if (source is DataLoader<TBatch, TBatch> loader && dimension is null or 0) return Enumerate(loader);
         return iterations.Run(LoopKind.Batches, () => new SequenceSource<TBatch>(this, source, dimension));
     }
 
     /// <inheritdoc cref="DistributedLoop.Batch"/>
-    public TBatch Draw<TBatch>(Func<TBatch> draw, int dimension)
+    public TBatch Draw<TBatch>(Func<TBatch> draw, int? dimension)
     {
         recovery.Prepare();
         LoopLevel level = job.Position.Current;
@@ -41,10 +42,20 @@ internal sealed class LoopBatches(LoopJob job, LoopMeetings meetings, LoopRecove
         // A checksum makes the host wait for a GPU, so the comparisons thin out.
         if (IsCompared(level.Index) && IsCompared(number - 1)) CompareBatch(batch);
         if (watchedDraws < 2 && level is { Kind: LoopKind.Steps, Depth: 1 }) WatchForRepetition(BatchParts.ComputeChecksum(batch));
+        if (level.Index == 0 && dimension is null) NameAssumedDimension(batch);
 
-        (int start, LoopShare share) = Split(BatchParts.Count(batch, dimension));
+        (int start, LoopShare share) = Split(BatchParts.Count(batch, dimension ?? 0));
         Begin(level, share);
-        return Slice(batch, dimension, start, share);
+        return Slice(batch, dimension ?? 0, start, share);
+    }
+
+    /// <summary>Says once how a batch is split, if its shapes do not rule out that dimension 0 is the time.</summary>
+    public void NameAssumedDimension(object? batch)
+    {
+        if (hasNamedDimension || job.Fit.Group.WorldSize == 1 || BatchParts.FindAmbiguousShape(batch) is not { } shape) return;
+        hasNamedDimension = true;
+        job.Inform($"a batch of the shape [{string.Join(", ", shape)}] is split as {shape[0]} samples: if it has {shape[1]} sequences "
+            + "instead, pass dimension: 1, and otherwise dimension: 0");
     }
 
     /// <summary>Returns whether the ranks compare the batch of this index: the first, and those at the powers of two.</summary>

@@ -18,6 +18,11 @@ internal sealed class LoopIterations(LoopJob job, LoopMeetings meetings, LoopRec
         LoopLevel level = position.Open(kind);
         if (!job.IsRecovering && position.IsTrained(level))
         {
+            if (level is { Kind: LoopKind.Batches, Depth: 1 })
+            {
+                job.Inform("the passes that are already trained have no batches now: to skip their epochs, count them with loop.Epochs(n)");
+            }
+
             level.HasTrained = true;
             Close(level);
             yield break;

@@ -79,7 +79,7 @@ internal sealed class LoopRecovery(LoopJob job, LoopMeetings meetings)
         if (isWithinPass && position.TargetFingerprint != level.Fingerprint)
         {
             job.Warn("the data or its order differs from that of the saved pass, so the rest of it may repeat some samples and miss "
-                + "others: keep the data, shuffle with a DataLoader or torch's own generator, and let a reader start each pass anew");
+                + "others: keep the data, and shuffle with a DataLoader, or shuffle a copy of the samples with torch's own generator");
         }
 
         Arrive(takesTick: true);
@@ -91,8 +91,8 @@ internal sealed class LoopRecovery(LoopJob job, LoopMeetings meetings)
     private void NameRestoredVariables()
     {
         string exceptions = job.Extra.Names.Count == 0 ? "" : $", except {string.Join(", ", job.Extra.Names)}";
-        job.Inform($"the program's own variables are not restored{exceptions}: register every counter or best value that training "
-            + "depends on, as in loop.ExtraState.Register(() => count)");
+        job.Inform($"the program's own variables are not restored{exceptions}: register every counter, sum or best value that "
+            + "training depends on, as in loop.ExtraState.Register(() => count)");
     }
 
     private bool CanRewind(LoopLevel level) =>

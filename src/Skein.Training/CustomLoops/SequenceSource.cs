@@ -7,7 +7,7 @@ namespace Skein.Training;
 /// One pass over a sequence of global batches. Every rank reads all of them, with the same random numbers, and a restore reads its way
 /// back to its batch.
 /// </summary>
-internal sealed class SequenceSource<TBatch>(LoopBatches batches, IEnumerable<TBatch> source, int dimension)
+internal sealed class SequenceSource<TBatch>(LoopBatches batches, IEnumerable<TBatch> source, int? dimension)
     : LoopBatchSource<TBatch>(batches)
 {
     private IEnumerator<TBatch>? reading;
@@ -19,7 +19,9 @@ internal sealed class SequenceSource<TBatch>(LoopBatches batches, IEnumerable<TB
     public override bool MoveTo(LoopLevel level)
     {
         DisposeViews();
-        if (reading is null || level.Index < current)
+        // A recovery may return to the current batch, which the program's dispose scope has freed by then.
+        bool hasLostBatch = hasCurrent && level.Index == current && BatchParts.IsDisposed(reading!.Current);
+        if (reading is null || level.Index < current || hasLostBatch)
         {
             reading?.Dispose();
             // A reader may shuffle as soon as it is enumerated.
@@ -57,14 +59,15 @@ internal sealed class SequenceSource<TBatch>(LoopBatches batches, IEnumerable<TB
     {
         isFromStart |= level.Index == 0;
         if (LoopBatches.IsCompared(level.Index)) Batches.CompareBatch(reading!.Current);
-        return BatchParts.Count(reading!.Current, dimension);
+        if (level.Index == 0 && dimension is null) Batches.NameAssumedDimension(reading!.Current);
+        return BatchParts.Count(reading!.Current, dimension ?? 0);
     }
 
     protected override TBatch Read(int start, LoopShare share)
     {
         TBatch batch = reading!.Current;
         using DisposeScope scope = NewDisposeScope();
-        TBatch part = LoopBatches.Slice(batch, dimension, start, share);
+        TBatch part = LoopBatches.Slice(batch, dimension ?? 0, start, share);
         views = scope.DisposablesView;
         scope.Detach(views);
         return part;

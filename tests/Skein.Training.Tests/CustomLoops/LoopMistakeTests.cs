@@ -195,6 +195,28 @@ public sealed class LoopMistakeTests : IDisposable
         Assert.All(kit.Warnings, line => Assert.Contains("only between epochs", line));
     }
 
+    [Theory]
+    [InlineData(4, null, 1)]
+    [InlineData(4, 0, 0)]
+    [InlineData(1, null, 0)]
+    public async Task A_batch_that_may_have_its_samples_in_dimension_1_gets_one_note(int targets, int? dimension, int notes)
+    {
+        await kit.RunAsync(2, options =>
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), null, options);
+            (Tensor, Tensor)[] batches = [(Features[..6], zeros(6, targets))];
+            foreach (int epoch in loop.Epochs(2))
+            {
+                foreach ((Tensor x, Tensor y) in loop.Batches(batches, dimension)) loop.Step((model.call(x) - y).mean());
+            }
+
+            return 0;
+        });
+
+        Assert.Equal(notes, kit.Lines.Count(static line => line.Contains("[6, 4] is split as 6 samples", StringComparison.Ordinal)));
+    }
+
     [Fact]
     public void A_strategy_whose_ranks_have_different_weights_is_refused_by_name()
     {

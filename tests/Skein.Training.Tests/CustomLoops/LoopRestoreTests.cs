@@ -161,6 +161,7 @@ public sealed class LoopRestoreTests : IDisposable
         kit.Checkpoints = kit.SaveEvery(3, resumes: true);
 
         Assert.Equal(expected, (await kit.RunAsync(1, options => Train(options, dies: false)))[0]);
+        Assert.Single(kit.Lines, static line => line.Contains("loop.Epochs(n)", StringComparison.Ordinal));
 
         static float[] Train(DistributedLoopOptions options, bool dies)
         {
@@ -182,6 +183,37 @@ public sealed class LoopRestoreTests : IDisposable
 
             return ValuesOf(model);
         }
+    }
+
+    [Fact]
+    [Trait("Tier", "Full")]
+    public async Task A_survivor_reads_a_batch_again_that_its_program_has_disposed()
+    {
+        using Sequential plain = CreateModel();
+        using var plainOptimizer = optim.SGD(plain.parameters(), 0.05);
+        foreach (IList<Tensor> batch in ReadBatches()) StepAlone(Loss(plain, batch), plainOptimizer);
+
+        kit.Elastic = new ElasticSize(1, 2);
+        float[][] values = await kit.RunAsync(2, options =>
+        {
+            using Sequential model = CreateModel();
+            using var loop = new DistributedLoop(model, optim.SGD(model.parameters(), 0.05), null, options);
+            using var scope = NewDisposeScope();
+            // A loop's first batch always has a recovery point, so the survivor returns to the very batch that it holds.
+            foreach (IList<Tensor> batch in loop.Batches(ReadBatches()))
+            {
+                if (options.Group!.Rank == 1) throw new ThreadJob.Death();
+                loop.Step(Loss(model, batch));
+                scope.DisposeEverything();
+            }
+
+            return ValuesOf(model);
+        });
+
+        AssertClose(ValuesOf(plain), values[0]);
+
+        static IEnumerable<Tensor[]> ReadBatches() =>
+            Enumerable.Range(0, 3).Select(static first => new[] { Features[first..(first + 6)], Labels[first..(first + 6)] });
     }
 
     private static Sequential CreateGenerator() => Initialize(nn.Sequential(nn.Linear(4, 5), nn.Tanh(), nn.Linear(5, 4)), phase: 20);
