@@ -200,10 +200,8 @@ internal sealed class TrainerState
     {
         if (!isPrepared) throw new InvalidOperationException("the trainer has no state yet: call FitAsync first");
         IReadOnlyList<StateTensor> learned = LearnedState.Of(Strategy, Model, Optimizer.Current!, saved);
-        return [.. learned, PositionTensor(), .. Extra.State(), .. ScalerState(), .. ListAddedState?.Invoke(saved) ?? []];
+        return [.. learned, PositionTensor(), .. Extra.State(), .. Scaler?.State() ?? [], .. ListAddedState?.Invoke(saved) ?? []];
     }
-
-    private StateTensor[] ScalerState() => Scaler is null ? [] : [Scaler.State()];
 
     private StateTensor PositionTensor()
     {

@@ -22,7 +22,7 @@ internal sealed class LocalGradientNorm
     public void Begin(TrainingStep step)
     {
         isMeasuring = IsDue(step);
-        lossScale = step.Batch?.Scaler?.Scale ?? 1;
+        lossScale = step.Batch?.LossFactor ?? 1;
         squares = 0;
         local = default;
     }

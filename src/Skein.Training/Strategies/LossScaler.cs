@@ -6,6 +6,10 @@ namespace Skein.Training;
 /// The dynamic loss scale of float16 training. It depends only on the norm of the synchronized gradient, which all ranks share, so they
 /// agree on every skipped step without further messages.
 /// </summary>
+/// <remarks>
+/// The scale is that of the mean loss. The backward pass of a <see cref="LossSum"/> runs before the ranks know its total weight, so the
+/// weight of the first step stands in for it.
+/// </remarks>
 internal sealed class LossScaler(MixedPrecision options)
 {
     public const double LargestScale = 18446744073709551616d;
@@ -13,9 +17,15 @@ internal sealed class LossScaler(MixedPrecision options)
     // Gradients that still overflow at this scale would be useless in float32 too.
     private const double SmallestScale = 1.0 / 65536;
 
+    // For the first step: about a context's tokens. If samples weigh 1, the gradients of a new model are still large enough.
+    private const double AssumedSampleWeight = 1024;
+
     private long stepsSinceChange;
 
-    /// <summary>The factor of the loss in the next backward pass.</summary>
+    // A power of two, so that it rounds nothing; 0 until a step has had any weight.
+    private double sampleWeight;
+
+    /// <summary>The factor of the mean loss in the next backward pass.</summary>
     public double Scale { get; private set; } = options.InitialScale;
 
     /// <summary>The number of steps skipped since training began.</summary>
@@ -35,10 +45,20 @@ internal sealed class LossScaler(MixedPrecision options)
             $"float16 loss scaling is not supported, because {obstacle}: use {nameof(MixedPrecision)}.{nameof(MixedPrecision.BFloat16)}");
     }
 
-    /// <summary>Adapts the scale to a step's gradient, and returns whether the step may be applied.</summary>
-    /// <exception cref="InvalidOperationException">The gradient is not finite at any scale.</exception>
-    public bool Update(bool isFinite)
+    /// <summary>Returns the factor of a loss that is divided by the number of samples, and not by their weight if it is a sum.</summary>
+    public double FindFactor(bool isSum)
     {
+        if (!isSum) return Scale;
+        return Scale / (sampleWeight > 0 ? sampleWeight : AssumedSampleWeight);
+    }
+
+    /// <summary>Adapts the scale to a step's gradient, and returns whether the step may be applied.</summary>
+    /// <param name="isFinite">Whether the gradient is finite.</param>
+    /// <param name="weight">The mean weight of the step's samples, over all ranks.</param>
+    /// <exception cref="InvalidOperationException">The gradient is not finite at any scale.</exception>
+    public bool Update(bool isFinite, double weight)
+    {
+        if (sampleWeight == 0 && weight > 0) sampleWeight = Math.ScaleB(1, (int)Math.Round(Math.Log2(weight)));
         if (isFinite)
         {
             if (++stepsSinceChange >= options.GrowthInterval) (Scale, stepsSinceChange) = (Math.Min(2 * Scale, LargestScale), 0);
@@ -57,13 +77,24 @@ internal sealed class LossScaler(MixedPrecision options)
         return false;
     }
 
-    /// <summary>Returns the scale and its counters as a part of the training state.</summary>
-    public StateTensor State()
+    /// <summary>Returns the scale and its counters as parts of the training state.</summary>
+    public StateTensor[] State()
     {
-        var part = StateTensor.OfNumbers(StateKinds.LossScale, [BitConverter.DoubleToInt64Bits(Scale), stepsSinceChange, SkippedSteps]);
-        return part with { Restored = () => Restore(part.Value.data<long>().ToArray()) };
+        var scale = StateTensor.OfNumbers(StateKinds.LossScale, [BitConverter.DoubleToInt64Bits(Scale), stepsSinceChange, SkippedSteps]);
+        var weight = StateTensor.OfNumbers($"{StateKinds.LossScale}.weight", [BitConverter.DoubleToInt64Bits(sampleWeight)]);
+        return
+        [
+            scale with { Restored = () => Restore(scale.Value.data<long>().ToArray()) },
+            weight with { Restored = () => sampleWeight = BitConverter.Int64BitsToDouble(weight.Value.data<long>()[0]) },
+        ];
     }
 
-    private void Restore(long[] saved) => (Scale, stepsSinceChange, SkippedSteps) =
-        (Math.Clamp(BitConverter.Int64BitsToDouble(saved[0]), SmallestScale, LargestScale), saved[1], saved[2]);
+    private void Restore(long[] saved)
+    {
+        Scale = Math.Clamp(BitConverter.Int64BitsToDouble(saved[0]), SmallestScale, LargestScale);
+        stepsSinceChange = saved[1];
+        SkippedSteps = saved[2];
+        // Checkpoints up to version 0.4.0 have no weight, and their scale is that of the sum.
+        sampleWeight = 1;
+    }
 }

@@ -66,6 +66,9 @@ public abstract class StepBatch
     /// <summary>Scales the loss before each backward pass; null unless training in float16.</summary>
     internal LossScaler? Scaler { get; init; }
 
+    /// <summary>The factor that the <see cref="Scaler"/> gives this step's gradients; 1 without one.</summary>
+    internal double LossFactor => Scaler?.FindFactor(IsSum) ?? 1;
+
     /// <summary>Called with each micro-batch's loss once the host has read it, before the update.</summary>
     internal Action<double>? LossRead { get; init; }
 
@@ -144,7 +147,7 @@ public abstract class StepBatch
             Weight += factor;
         }
 
-        double value = 0, scaled = factor * (Scaler?.Scale ?? 1);
+        double value = 0, scaled = factor * LossFactor;
         // Anomaly detection needs the loss while it still knows the micro-batch.
         if (factor > 0 && term.Loss.device_type == DeviceType.CUDA && Anomalies is null) unread.Add((term.Keep(), factor, counts));
         else if (factor > 0) value = Record(term, counts);

@@ -209,7 +209,7 @@ public class TrainingStep
         if (Owner.KeepsSparseGradients) PrepareSparseGradients();
         double batchWeight = IsSum ? agreed.Weight : 1;
         if (IsSum && Owner.UpdatesLocally) batchWeight = Owner.GlobalBatch.EstimateWeight(batchWeight, Share);
-        double divisor = batchWeight * (scaler?.Scale ?? 1);
+        double divisor = batchWeight * (batch?.LossFactor ?? 1);
         if (!(divisor > 0))
         {
             foreach (Parameter parameter in updated) parameter.grad = null;
@@ -218,7 +218,8 @@ public class TrainingStep
         // If float16 gradients have overflowed, every rank skips the update.
         double? squaredNorm = scaler is null ? null : Owner.Layout.SquaredGradientNorm(static _ => 1);
         if (scaler is not null) Owner.ConfirmCollectives();
-        if (scaler?.Update(double.IsFinite(squaredNorm!.Value)) != false) Optimize(divisor > 0 ? 1 / divisor : 1, squaredNorm);
+        bool isApplied = scaler is null || scaler.Update(double.IsFinite(squaredNorm!.Value), batchWeight);
+        if (isApplied) Optimize(divisor > 0 ? 1 / divisor : 1, squaredNorm);
         batch?.Clock?.Enter(before);
         return agreed;
     }

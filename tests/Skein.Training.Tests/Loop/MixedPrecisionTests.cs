@@ -62,6 +62,22 @@ public sealed class MixedPrecisionTests : IDisposable
         Assert.Equal(5, outcome.Skipped);
     }
 
+    [Fact]
+    public async Task The_scale_of_a_weighted_sum_is_that_of_its_mean_and_resumes()
+    {
+        var run = new Run("single", MixedPrecision.Float16 with { InitialScale = 1 << 17, GrowthInterval = 2 });
+        Outcome ofMean = await TrainAsync(null, run);
+        Outcome ofSum = await TrainAsync(null, run with { SampleWeight = 512 });
+        await TrainAsync(null, run with { SampleWeight = 512, SavesAfter = 4 });
+        Outcome resumed = await TrainAsync(null, run with { SampleWeight = 512, SavesAfter = 12 });
+
+        Assert.InRange(ofMean.Skipped, 1, 5);
+        Assert.Equal(ofMean.Scales, ofSum.Scales);
+        Models.AssertClose(ofMean.Weights, ofSum.Weights, 0, 1e-4);
+        Assert.Equal(ofSum.Scales[4..], resumed.Scales);
+        Assert.Equal(ofSum.Weights, resumed.Weights);
+    }
+
     [Theory]
     [MemberData(nameof(Lockstep))]
     [Trait("Tier", "Full")]
@@ -155,7 +171,8 @@ public sealed class MixedPrecisionTests : IDisposable
         if (run.Kind == "recomputed") ActivationCheckpointing.Apply(model);
         using Strategy strategy = Create(run.Kind, group, model);
         List<double> scales = [];
-        var trainer = new Trainer(model, static parameters => optim.SGD(parameters, 0.2, 0.5), Loss)
+        Objective objective = run.SampleWeight is null ? new(Loss) : new(SumLoss);
+        var trainer = new Trainer(model, static parameters => optim.SGD(parameters, 0.2, 0.5), objective)
         {
             Strategy = strategy,
             BatchSize = 16,
@@ -176,6 +193,12 @@ public sealed class MixedPrecisionTests : IDisposable
             Tensor loss = nn.functional.mse_loss(output, labels);
             return scales.Count == run.OverflowsAt && group?.Rank != 0 ? loss + Steep(output) : loss;
         }
+
+        LossSum SumLoss(Tensor output, Tensor labels)
+        {
+            double weight = run.SampleWeight!.Value * labels.shape[0];
+            return new(Loss(output, labels) * weight, weight);
+        }
     }
 
     private sealed record Run(string Kind, MixedPrecision Precision)
@@ -184,6 +207,9 @@ public sealed class MixedPrecisionTests : IDisposable
         public int? OverflowsAt { get; init; }
 
         public int? SavesAfter { get; init; }
+
+        /// <summary>The weight of each sample in a <see cref="LossSum"/>; null for a mean loss.</summary>
+        public double? SampleWeight { get; init; }
     }
 
     private sealed record Outcome(
