@@ -99,6 +99,33 @@ public sealed class TrainingBenchmarkTests
         }
     }
 
+    [Theory]
+    [InlineData(false)]
+    [InlineData(true)]
+    [Trait("Tier", "Full")]
+    public async Task A_job_that_skips_updates_is_checked_at_a_lower_loss_scale_or_fails(bool alwaysOverflows)
+    {
+        CancellationToken token = TestContext.Current.CancellationToken;
+        using var folder = new TemporaryDirectory("skein-test-");
+        var digits = new JobSpec { Workload = "digits", MaxSteps = 4, RunDirectory = folder.FullPath };
+        var setup = new BenchmarkSetup(Workers: 1, Precision: "fp16-mixed");
+        string? lowScale = (setup with { AvoidsOverflow = true }).Resolved;
+        JobResult any = await new JobRunner().RunAsync(digits with { Precision = setup.Precision, Resolved = lowScale }, token);
+        using var runs = new BenchmarkRuns((spec, _, _) => Task.FromResult(Pretend(spec)), seed: 0, token);
+
+        BenchmarkReport report = await new TrainingBenchmark(setup, runs, hostBytes: 16e9).MeasureAsync();
+
+        Assert.Contains("\"loss_scale\":1024", File.ReadAllText(folder.PathOf(RunFiles.Metrics)), StringComparison.Ordinal);
+        Assert.Equal(!alwaysOverflows, report.Ok);
+        Assert.Equal(alwaysOverflows ? [] : [4, 4, 4], report.Jobs.Select(static job => job.LossCheck.Losses.Count));
+
+        JobResult Pretend(JobSpec spec)
+        {
+            bool overflows = spec.Precision == setup.Precision && (alwaysOverflows || spec.Resolved != lowScale);
+            return any with { Summary = any.Summary! with { PeakFlops = 1, SkippedSteps = overflows ? 1 : 0 } };
+        }
+    }
+
     [Fact]
     [Trait("Tier", "Full")]
     [Trait("Duration", "Long")]

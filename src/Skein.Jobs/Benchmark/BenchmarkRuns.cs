@@ -64,7 +64,7 @@ internal sealed class BenchmarkRuns(IsolatedRun run, long seed, CancellationToke
         Device = setup.Device,
         Workers = setup.Workers,
         Precision = setup.Precision,
-        Resolved = setup.FusesOperators ? null : "fused-operators=False",
+        Resolved = setup.Resolved,
         Seed = seed,
         Grace = GraceSeconds,
         RunDirectory = folder.PathOf($"run-{started}"),

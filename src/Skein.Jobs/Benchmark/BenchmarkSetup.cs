@@ -18,6 +18,17 @@ internal sealed record BenchmarkSetup(int Workers, int Gpus = 0, string Precisio
     /// <summary>False for the reference, so that the comparison also checks the fused operators.</summary>
     public bool FusesOperators { get; init; } = true;
 
+    /// <summary>Whether float16 starts with a loss scale so low that it skips no update, as the reference skips none.</summary>
+    public bool AvoidsOverflow { get; init; }
+
+    /// <summary>The value of <c>--resolved</c>, or null.</summary>
+    public string? Resolved => this switch
+    {
+        { FusesOperators: false } => "fused-operators=False",
+        { AvoidsOverflow: true, Precision: PrecisionSettings.MixedFloat16 } => $"{PrecisionSettings.LossScaleName}=1024",
+        _ => null,
+    };
+
     /// <summary>The reason why several workers on GPUs do not use NCCL, or null.</summary>
     public string? WhyNotNccl { get; private init; }
 

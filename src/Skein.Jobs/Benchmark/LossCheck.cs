@@ -11,11 +11,11 @@ internal sealed record LossCheck(IReadOnlyList<float> Losses, IReadOnlyList<floa
 
     public bool Ok => Difference <= Tolerance;
 
+    /// <exception cref="InvalidOperationException">The job has skipped an update that the CPU has made.</exception>
     public static LossCheck Compare(TrainSummary run, TrainSummary onCpu, double tolerance)
     {
-        // While float16's loss scale settles, it skips updates that the CPU makes.
-        int steps = run.SkippedSteps > 0 ? 1 : Steps;
-        return new([.. run.LossHistory.Take(steps)], [.. onCpu.LossHistory.Take(steps)], tolerance);
+        if (run.SkippedSteps > 0) throw new InvalidOperationException("its float16 gradients overflow, so they cannot be checked");
+        return new([.. run.LossHistory.Take(Steps)], [.. onCpu.LossHistory.Take(Steps)], tolerance);
     }
 
     public string DescribeMismatch() =>

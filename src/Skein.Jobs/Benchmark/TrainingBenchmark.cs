@@ -87,7 +87,8 @@ internal sealed class TrainingBenchmark(BenchmarkSetup setup, BenchmarkRuns runs
         Messages.Inform($"{job.Name}: training {job.Steps} steps of {job.BatchSize} samples of {job.Sample}");
         TrainSummary run = await runs.TrainAsync(job, setup, job.Steps);
         Messages.Inform($"{job.Name}: checking the first losses against one CPU process");
-        TrainSummary onDevice = compared == job ? run : await runs.TrainAsync(compared, setup, LossCheck.Steps);
+        bool isComparable = compared == job && run.SkippedSteps is null or 0;
+        TrainSummary onDevice = isComparable ? run : await runs.TrainAsync(compared, setup with { AvoidsOverflow = true }, LossCheck.Steps);
         TrainSummary onCpu = await runs.TrainAsync(compared, OneCpuProcess, LossCheck.Steps);
 
         var warm = WarmSteps.Read(run.RunDirectory, run.Steps);

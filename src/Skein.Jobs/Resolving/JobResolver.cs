@@ -141,6 +141,7 @@ internal static class JobResolver
         {
             StacksMuon = ofModel.Choose("stacked-muon", true, earlier: false),
             FusesOperators = ofModel.Choose("fused-operators", true, earlier: false),
+            MixedPrecision = PrecisionSettings.ChooseMixed(job, ofModel),
         };
         var choice = RecipeChoice.Choose(job, job.Resolved);
         PlanChecks.CheckRecipe(job, choice.Recipe.Settings);

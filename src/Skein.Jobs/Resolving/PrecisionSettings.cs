@@ -1,5 +1,6 @@
 using Skein.Core;
 using Skein.Training;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Jobs;
@@ -7,7 +8,10 @@ namespace Skein.Jobs;
 /// <summary>Reads <c>--precision</c> and <c>--tf32</c>.</summary>
 internal static class PrecisionSettings
 {
-    private const string MixedBFloat16 = "bf16-mixed", MixedFloat16 = "fp16-mixed";
+    public const string MixedBFloat16 = "bf16-mixed", MixedFloat16 = "fp16-mixed";
+
+    /// <summary>The resolved value that holds the first loss scale of float16.</summary>
+    public const string LossScaleName = "loss-scale";
 
     /// <summary>Returns the precision's name. float16 is only usable as mixed precision, so <c>fp16</c> means that.</summary>
     public static string Read(JobSpec spec) => spec.Precision == "fp16" ? MixedFloat16 : spec.Precision ?? "fp32";
@@ -19,6 +23,14 @@ internal static class PrecisionSettings
         MixedFloat16 => MixedPrecision.Float16,
         _ => null,
     };
+
+    /// <summary>Returns a job's setting, and records its first loss scale if it has one.</summary>
+    public static MixedPrecision? ChooseMixed(ValidatedJob job, ResolvedGroup resolved)
+    {
+        MixedPrecision? mixed = MixedOf(job.Precision);
+        if (job.Precision != MixedFloat16) return mixed;
+        return mixed! with { InitialScale = resolved.Choose(LossScaleName, mixed.InitialScale) };
+    }
 
     /// <summary>Returns the type in which a precision multiplies matrices.</summary>
     public static ScalarType FindProductType(string precision) => precision switch

@@ -1,4 +1,5 @@
 using System.Diagnostics.CodeAnalysis;
+using Skein.Training;
 using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
@@ -51,6 +52,9 @@ internal sealed record PreparedJob : ValidatedJob
 
     /// <summary>Whether the network trains with fused operators.</summary>
     public bool FusesOperators { get; init; }
+
+    /// <summary>The trainer's mixed precision; null for none.</summary>
+    public MixedPrecision? MixedPrecision { get; init; }
 
     /// <summary>Returns a job with this data. One that was prepared before keeps its micro-batches.</summary>
     public static PreparedJob Of(ValidatedJob job, TaskData data) => job is PreparedJob again ? again with { Data = data } : new(job, data);

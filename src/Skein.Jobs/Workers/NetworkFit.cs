@@ -87,7 +87,7 @@ internal sealed class NetworkFit : WorkerFit
             DetectAnomaly = spec.DetectAnomaly,
             PlannedStep = spec.PlannedStep is { } planned ? TimeSpan.FromSeconds(planned) : null,
             LearningRate = new RateSchedule(options.Plan, spec, budget).ComputeRate,
-            MixedPrecision = PrecisionSettings.MixedOf(options.Precision),
+            MixedPrecision = options.MixedPrecision,
             Validation = heldOutLinks.Connect(ValidationOf(options, Splits, worker.Model)),
             StepCompleted = account is null ? null : account.Add,
             Callbacks = [.. callbacks.OfType<ITrainerCallback>()],
