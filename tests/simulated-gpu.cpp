@@ -294,7 +294,31 @@ void RunOnCpu(const c10::OperatorHandle& op, torch::jit::Stack* stack) {
   else native::cpu_fallback(op, stack);
 }
 
+// Only CUDA has a softmax from float16 to float32. The arguments are the input, the dimension and half_to_float.
+void RunSoftmax(const c10::OperatorHandle& op, torch::jit::Stack* stack) {
+  if (stack->back().toBool()) {
+    c10::IValue& input = torch::jit::peek(*stack, 0, 3);
+    input = input.toTensor().to(kFloat);
+    stack->back() = false;
+  }
+
+  RunOnCpu(op, stack);
+}
+
+// The arguments are the output's gradient, the output, the dimension and the input's type.
+void RunSoftmaxBackward(const c10::OperatorHandle& op, torch::jit::Stack* stack) {
+  ScalarType inputType = stack->back().toScalarType();
+  stack->back() = torch::jit::peek(*stack, 0, 4).toTensor().scalar_type();
+  RunOnCpu(op, stack);
+  stack->back() = stack->back().toTensor().to(inputType);
+}
+
 TORCH_LIBRARY_IMPL(aten, CUDA, library) {
+  for (const char* name : {"_softmax", "_log_softmax"}) library.impl(name, torch::CppFunction::makeFromBoxedFunction<&RunSoftmax>());
+  for (const char* name : {"_softmax_backward_data", "_log_softmax_backward_data"}) {
+    library.impl(name, torch::CppFunction::makeFromBoxedFunction<&RunSoftmaxBackward>());
+  }
+
   library.impl("empty.memory_format", Empty);
   library.impl("empty_strided", EmptyStrided);
   library.impl("copy_", Copy);

@@ -2,6 +2,7 @@
 //
 // Wherever NCCL's manual allows something inconvenient, this does it:
 // - a call returns ncclInProgress, and reaches its stream only when the communicator is polled;
+// - the first collective, and the first message to or from a peer, stay in progress until the other side has called too;
 // - a send blocks its stream until it is received, and only the messages of one group progress together;
 // - a call whose stream has not waited for the caller's operators reads garbage;
 // - an aborted call completes, and leaves garbage that looks like numbers;
@@ -43,12 +44,14 @@ struct Gpu {
 
 struct Mailbox {
   sem_t filled, emptied;
+  std::atomic<bool> hasSender, hasReceiver;
   size_t messageBytes;
   char piece[Piece];
 };
 
 struct Shared {
   std::atomic<int> arrived;
+  std::atomic<bool> hasCollective[MostRanks];
   int devices[MostRanks];
   Mailbox boxes[MostRanks][MostRanks];  // by sender and receiver
 };
@@ -67,6 +70,14 @@ struct ncclComm {
   std::atomic<bool> isAborted;
   std::atomic<ncclResult_t> error;
   std::function<void()> launch;
+  std::vector<std::atomic<bool>*> awaited;  // the other sides of the connections that the next launch needs
+
+  void Connect(std::atomic<bool>& own, std::atomic<bool>& other) {
+    own = true;
+    if (!other) awaited.push_back(&other);
+  }
+
+  bool IsConnecting() { return std::any_of(awaited.begin(), awaited.end(), [](std::atomic<bool>* other) { return !*other; }); }
 
   bool SharesDevice() { return shared->arrived == ranks && std::count(shared->devices, shared->devices + ranks, device) > 1; }
 
@@ -155,6 +166,11 @@ ncclResult_t Enqueue(ncclComm_t comm, cudaStream_t stream, const void* from, siz
   char *input = static_cast<char*>(simulatedHostAddress(from)), *output = static_cast<char*>(simulatedHostAddress(to));
   if ((inputBytes > 0 && input == from) || (outputBytes > 0 && output == to)) return ncclInvalidArgument;
   call.gpu.calls++;
+  bool isMessage = from == nullptr || to == nullptr;
+  for (int peer = 0; peer < comm->ranks && !isMessage; peer++) {
+    comm->Connect(comm->shared->hasCollective[comm->rank], comm->shared->hasCollective[peer]);
+  }
+
   Kernel kernel([=, isReady = simulatedFollowsOperators(stream), fault = call.gpu.fault.exchange(None)] {
     if (fault == Stall || fault == NetworkError) comm->Hang(fault == Stall ? ncclSuccess : ncclRemoteError);
     if (!comm->isAborted) run(isReady ? Bytes(input, input + inputBytes) : Bytes(inputBytes, Garbage), output);
@@ -164,7 +180,7 @@ ncclResult_t Enqueue(ncclComm_t comm, cudaStream_t stream, const void* from, siz
   if (!group.isOpen) return LaunchWhenPolled(comm, stream, kernel);
   group.comm = comm;
   group.stream = stream;
-  (from == nullptr || to == nullptr ? group.messages : group.collectives).push_back(kernel);
+  (isMessage ? group.messages : group.collectives).push_back(kernel);
   return ncclSuccess;
 }
 
@@ -245,13 +261,16 @@ ncclResult_t ncclCommInitRankConfig(ncclComm_t* comm, int ranks, ncclUniqueId id
   }
 
   cudaGetDevice(&shared->devices[rank]);
-  *comm = new ncclComm{shared, ranks, rank, shared->devices[rank], id, {}, {}, {}};
+  *comm = new ncclComm{shared, ranks, rank, shared->devices[rank], id, {}, {}, {}, {}};
   if (++shared->arrived == ranks) shm_unlink(id.internal);
   return ncclInProgress;
 }
 
 ncclResult_t ncclCommGetAsyncError(ncclComm_t comm, ncclResult_t* state) {
   Call call(comm);
+  *state = ncclInProgress;
+  if (comm->IsConnecting()) return ncclSuccess;
+  comm->awaited.clear();
   if (comm->launch) std::exchange(comm->launch, nullptr)();
   *state = comm->shared->arrived < comm->ranks ? ncclInProgress : comm->SharesDevice() ? ncclInvalidUsage : comm->error.load();
   return ncclSuccess;
@@ -305,10 +324,14 @@ ncclResult_t ncclBroadcast(const void* from, void* to, size_t count, ncclDataTyp
 }
 
 ncclResult_t ncclSend(const void* from, size_t count, ncclDataType_t type, int peer, ncclComm_t comm, cudaStream_t stream) {
+  Mailbox& box = comm->shared->boxes[comm->rank][peer];
+  comm->Connect(box.hasSender, box.hasReceiver);
   return Enqueue(comm, stream, from, count * SizeOf(type), nullptr, 0, [=](const Bytes& own, char*) { comm->Send(own, peer); });
 }
 
 ncclResult_t ncclRecv(void* to, size_t count, ncclDataType_t type, int peer, ncclComm_t comm, cudaStream_t stream) {
   size_t bytes = count * SizeOf(type);
+  Mailbox& box = comm->shared->boxes[peer][comm->rank];
+  comm->Connect(box.hasReceiver, box.hasSender);
   return Enqueue(comm, stream, nullptr, 0, to, bytes, [=](const Bytes&, char* output) { comm->Receive(output, bytes, peer); });
 }

@@ -111,7 +111,7 @@ internal sealed class MemoryAdvice(ValidatedJob job, Func<MemoryUse, double> est
         }
 
         bool lacksBFloat16 = asked.IsOnGpu && DeviceChoice.FindCard(job.Device) is { HasBFloat16: false };
-        if (!lacksBFloat16) yield return new("--precision bf16", static use => use with { IsBFloat16 = true, IsMixed = false });
+        if (!lacksBFloat16) yield return new("--precision bf16", static use => use with { IsBFloat16 = true, AutocastType = null });
         foreach (Saving saving in ListAccumulations()) yield return saving;
         if (job.Spec.CheckpointEvery is null)
         {

@@ -43,7 +43,7 @@ internal static class MicroBatchChoice
         if (!CanSplit(job)) return job;
         bool isOnGpu = job.Device != "cpu";
         int? largest = job.LargestMicroBatch;
-        if (isOnGpu && GpuCard.FindMemory(worker.Device.index) is { } memory) largest = Choose(job, memory);
+        if (isOnGpu && GpuCard.FindMemory(worker.Device.index) is { } memory) largest = Choose(job, memory / RankDevice.WorkersOnGpu);
         bool mayDiffer = isOnGpu || job.Elastic is not null || worker.Place.LocalWorldSize < worker.Place.WorldSize;
         if (mayDiffer && worker.Group is { WorldSize: > 1 } group)
         {

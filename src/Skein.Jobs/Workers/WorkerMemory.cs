@@ -131,7 +131,7 @@ internal static class WorkerMemory
             DividesRows = job.WorldSize == 1 || job.Strategy.DividesRows,
             Lora = job.Lora,
             IsBFloat16 = job.Precision == "bf16",
-            IsMixed = PrecisionSettings.MixedOf(job.Precision) is not null,
+            AutocastType = PrecisionSettings.MixedOf(job.Precision)?.Type,
             IsOnGpu = job.Device != "cpu",
             OffloadsOptimizer = job.Spec.OffloadOptimizer,
             SavesCheckpoints = SavesCheckpoints(job),

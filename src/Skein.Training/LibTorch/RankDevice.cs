@@ -14,6 +14,9 @@ public static class RankDevice
     /// <summary>The number of this process's GPU among the visible ones, of which there must be at least one.</summary>
     internal static int GpuIndex => ChooseIndex(CudaProblem.CountGpus(), Environment.GetEnvironmentVariable);
 
+    /// <summary>The number of workers that use this process's GPU, including itself.</summary>
+    internal static int WorkersOnGpu => CountWorkersOnGpu(CudaProblem.CountGpus(), Environment.GetEnvironmentVariable);
+
     /// <summary>
     /// Returns the GPU of the local rank that the launcher gave this process, or its only visible GPU, and checks that kernels run there.
     /// Unlike <see cref="Collectives.ProcessGroup.LocalRank"/>, the result stays the same when an elastic job renumbers its ranks.
@@ -38,6 +41,13 @@ public static class RankDevice
         if (localRank < visible || visible == 1 || HasOwnGpus(variable)) return localRank % visible;
         throw new InvalidOperationException(
             $"local rank {localRank} has no GPU, because this machine has only {visible}; use at most {visible} workers per machine");
+    }
+
+    /// <summary>Counts the workers on a GPU by a launcher's environment variables. Only a single visible GPU is ever shared.</summary>
+    internal static int CountWorkersOnGpu(int visible, Func<string, string?> variable)
+    {
+        bool isShared = visible == 1 && !HasOwnGpus(variable) && LauncherEnvironment.HasRank(variable);
+        return isShared ? LauncherEnvironment.Read(variable).LocalWorldSize : 1;
     }
 
     private static void WarnIfShared(Func<string, string?> variable)

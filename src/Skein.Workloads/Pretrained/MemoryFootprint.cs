@@ -87,11 +87,15 @@ internal sealed class MemoryFootprint(PretrainedModel model, int tokens)
             FrozenBytes: frozen.Sum(module => (double)module.Elements * BytesOfFrozen(module, use)),
             Trained: trained.Sum(module => module.Elements / ranks),
             Adapters: modules.Where(module => IsAdapted(module, use.Lora)).Sum(module => (double)use.Lora!.Rank * module.Shape.Sum()),
-            Hidden: trained.Where(IsHiddenMatrix).Sum(module => module.Elements / ranks));
+            Hidden: trained.Where(IsHiddenMatrix).Sum(module => module.Elements / ranks),
+            Recast: frozen.Where(module => IsHiddenMatrix(module) && FindFrozenType(module) != use.AutocastType)
+                .Sum(static module => module.Elements));
     }
 
+    private ScalarType FindFrozenType(MappedModule module) => shape.Encoder is null ? model.Weights.DtypeOf(module) : ScalarType.Float32;
+
     private int BytesOfFrozen(MappedModule module, MemoryUse use) =>
-        use.IsBFloat16 || (shape.Encoder is null && model.Weights.DtypeOf(module) != ScalarType.Float32) ? sizeof(ushort) : sizeof(float);
+        use.IsBFloat16 || FindFrozenType(module) != ScalarType.Float32 ? sizeof(ushort) : sizeof(float);
 
     // Half-precision weights meet float32 activations one block at a time.
     private double EstimateWidening(MappedModule[][] layers, MemoryUse use)

@@ -10,7 +10,8 @@ namespace Skein.Workloads.Pretrained;
 /// <param name="Trained">The number of the others.</param>
 /// <param name="Adapters">The number of the adapters' values, which are float32.</param>
 /// <param name="Hidden">The number of the trained weights that belong to hidden matrices.</param>
-internal sealed record LayerWeights(double Elements, double FrozenBytes, double Trained, double Adapters, double Hidden);
+/// <param name="Recast">The number of the frozen weights that autocast copies, because they have another type.</param>
+internal sealed record LayerWeights(double Elements, double FrozenBytes, double Trained, double Adapters, double Hidden, double Recast);
 
 /// <summary>Estimates the bytes that a worker needs for the weights, gradients and optimizer state of its layers.</summary>
 internal sealed class WeightMemory(LayerWeights[] layers, MemoryUse use)
@@ -21,6 +22,7 @@ internal sealed class WeightMemory(LayerWeights[] layers, MemoryUse use)
     private readonly int replicas = use.Mesh[MeshShape.Data];
     private readonly double trained = layers.Sum(static layer => layer.Trained);
     private readonly double updated = layers.Sum(static layer => layer.Trained + layer.Adapters);
+    private readonly double recast = layers.Sum(static layer => layer.Recast);
     private readonly double frozenBytes = layers.Sum(static layer => layer.FrozenBytes);
     private readonly double orthogonalized = use.UsesMuon ? layers.Sum(static layer => layer.Hidden + layer.Adapters) : 0;
 
@@ -32,8 +34,8 @@ internal sealed class WeightMemory(LayerWeights[] layers, MemoryUse use)
     /// <summary>Returns the peak, given that of the activations.</summary>
     public double EstimatePeak(double activations)
     {
-        // Autocast's copies of the trained weights stay until the backward pass.
-        if (use is { IsMixed: true, RecomputesActivations: false }) activations += sizeof(ushort) * trained;
+        // Autocast's copies of the weights stay until the backward pass.
+        if (use is { IsMixed: true, RecomputesActivations: false }) activations += sizeof(ushort) * (trained + recast);
         bool hasCopy = use is { SavesCheckpoints: true, IsOnGpu: false };
         int weightCopies = use.KeepsBest ? 2 : 1;
         double checkpoint = hasCopy ? ((sizeof(float) * updated * weightCopies) + OptimizerBytes) / replicas : 0;

@@ -1,4 +1,5 @@
 using Skein.Training;
+using static TorchSharp.torch;
 
 namespace Skein.Workloads.Tasks;
 
@@ -33,8 +34,10 @@ internal sealed record MemoryUse(int Samples, int MicroBatches, int OptimizerSta
 
     public bool IsBFloat16 { get; init; }
 
-    /// <summary>Whether the forward pass runs under autocast.</summary>
-    public bool IsMixed { get; init; }
+    /// <summary>The type of autocast in the forward pass; null without mixed precision.</summary>
+    public ScalarType? AutocastType { get; init; }
+
+    public bool IsMixed => AutocastType is not null;
 
     /// <summary>Whether the estimate is of a GPU's tensors, rather than of a whole process.</summary>
     public bool IsOnGpu { get; init; }

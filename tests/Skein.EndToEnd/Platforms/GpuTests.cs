@@ -118,15 +118,24 @@ public sealed class GpuTests : IDisposable
     public async Task The_plan_for_gpus_has_the_peak_of_its_run()
     {
         SkipUnlessSimulated();
-        const string Job = "{texts} --model {llama3} --lora 2 --device cuda --json";
-        await using var planning = SkeinProcess.Start(Expand($"plan {Job} --memory 1GiB"));
-        double planned = (await TrainingResult.OfAsync(planning)).GetProperty("plans")[0].GetProperty("memory_bytes").GetDouble();
+        Assert.InRange(await ComparePlanWithPeakAsync("{texts} --model {llama3} --lora 2", "--epochs 1"), 0.8, 1.2);
+    }
 
-        await using var training = SkeinProcess.Start(
-            [("SIMULATED_GPU_PEAKS", PathOf("peaks"))], Expand($"train {Job} --epochs 1 --run-dir {{run}}"));
-        await TrainingResult.OfAsync(training);
+    [Theory]
+    [InlineData("fp32")]
+    [InlineData("bf16")]
+    [InlineData("fp16")]
+    public async Task The_plan_has_the_peak_of_a_stored_base_in_each_mixed_precision(string stored)
+    {
+        SkipUnlessSimulated();
+        await JsonAsync("train {texts} --task language-model --model-size 3M --context 16 --batch-size 1 --max-steps 1 --run-dir {first}");
+        await JsonAsync($"export {{first}} --format huggingface --dtype {stored} --output {{base}}");
 
-        Assert.InRange(planned / long.Parse(File.ReadLines(PathOf("peaks")).Last().Split()[1], provider: null), 0.8, 1.2);
+        foreach (string precision in (string[])["bf16-mixed", "fp16-mixed"])
+        {
+            string job = $"{{texts}} --model {{base}} --lora 2 --batch-size 1 --precision {precision}";
+            Assert.InRange(await ComparePlanWithPeakAsync(job, "--max-steps 2"), 0.8, 1.25);
+        }
     }
 
     [Fact]
@@ -294,6 +303,19 @@ public sealed class GpuTests : IDisposable
     }
 
     private static double LossOf(JsonElement summary) => summary.GetProperty("test_loss").GetDouble();
+
+    /// <summary>Returns the memory that <c>skein plan</c> predicts for a job on a simulated GPU, divided by the peak of its run.</summary>
+    private async Task<double> ComparePlanWithPeakAsync(string job, string length)
+    {
+        await using var planning = SkeinProcess.Start(Expand($"plan {job} --device cuda --json --memory 1GiB"));
+        double planned = (await TrainingResult.OfAsync(planning)).GetProperty("plans")[0].GetProperty("memory_bytes").GetDouble();
+
+        string peaks = PathOf($"peaks-{++count}");
+        await using var training = SkeinProcess.Start(
+            [("SIMULATED_GPU_PEAKS", peaks)], Expand($"train {job} {length} --device cuda --json --run-dir {{run-{count}}}"));
+        await TrainingResult.OfAsync(training);
+        return planned / long.Parse(File.ReadLines(peaks).Last().Split()[1], provider: null);
+    }
 
     /// <summary>Trains on GPUs for two steps, then resumes from the checkpoint for two more.</summary>
     private async Task<JsonElement> ResumeAsync(string job)

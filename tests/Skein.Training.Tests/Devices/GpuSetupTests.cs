@@ -19,6 +19,14 @@ public sealed class GpuSetupTests
     public void Rank_gets_the_gpu_of_its_launcher(string variables, int visible, int expected) =>
         Assert.Equal(expected, Choose(variables, visible));
 
+    [Theory]
+    [InlineData("", 1, 1)]
+    [InlineData("RANK=7 WORLD_SIZE=8 LOCAL_RANK=3 LOCAL_WORLD_SIZE=4", 1, 4)]
+    [InlineData("RANK=7 WORLD_SIZE=8 LOCAL_RANK=3 LOCAL_WORLD_SIZE=4", 4, 1)]
+    [InlineData("RANK=7 WORLD_SIZE=8 LOCAL_RANK=3 LOCAL_WORLD_SIZE=4 SLURM_GPUS_PER_TASK=1", 1, 1)]
+    public void The_workers_of_a_host_share_its_only_gpu(string variables, int visible, int expected) =>
+        Assert.Equal(expected, RankDevice.CountWorkersOnGpu(visible, Read(variables)));
+
     [Fact]
     public void More_workers_than_the_gpus_of_a_machine_are_refused() =>
         Assert.Contains("at most 2 workers", Assert.Throws<InvalidOperationException>(static () => Choose(Srun, 2)).Message);
@@ -39,12 +47,16 @@ public sealed class GpuSetupTests
     [InlineData("invalid device ordinal", true, "--gpus-per-node")]
     [InlineData("failed to extend /dev/shm/nccl-1", true, "--shm-size")]
     [InlineData("invalid usage", false, "its own GPU")]
+    [InlineData("unhandled cuda error: Cuda failure 2 'out of memory'", false, "smaller batch")]
+    [InlineData("remote process exited or there was a network error", false, "NCCL_SOCKET_IFNAME")]
     public void Nccl_error_gets_the_remedy_for_its_cause(string error, bool isIsolated, string remedy) =>
         Assert.Contains(remedy, NcclAdvice.ForError(error, isIsolated));
 
-    private static int Choose(string variables, int visible)
+    private static int Choose(string variables, int visible) => RankDevice.ChooseIndex(visible, Read(variables));
+
+    private static Func<string, string?> Read(string variables)
     {
         var values = variables.Split(' ').Select(static pair => pair.Split('=')).ToLookup(static pair => pair[0], static pair => pair[^1]);
-        return RankDevice.ChooseIndex(visible, name => values[name].SingleOrDefault());
+        return name => values[name].SingleOrDefault();
     }
 }

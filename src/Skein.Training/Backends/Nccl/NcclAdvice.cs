@@ -21,7 +21,9 @@ internal static class NcclAdvice
         const string Otherwise = "set NCCL_DEBUG=WARN for details, or use the host backend";
         const string Shared = SharedSegment.LinuxFolder;
         if (error.Contains(Shared, StringComparison.Ordinal)) return $"give {Shared} at least 1 GB (Docker's --shm-size), {Otherwise}";
+        if (error.Contains("out of memory", StringComparison.Ordinal)) return $"use a smaller batch to leave NCCL GPU memory, {Otherwise}";
         if (isIsolated) return $"replace Slurm's --gpus-per-task, which hides the peers' GPUs from NCCL, by --gpus-per-node, {Otherwise}";
-        return $"give each rank its own GPU, {Otherwise}";
+        if (error.Contains("invalid usage", StringComparison.Ordinal)) return $"give each rank its own GPU, {Otherwise}";
+        return $"check the other ranks' logs and NCCL_SOCKET_IFNAME, {Otherwise}";
     }
 }
