@@ -46,6 +46,7 @@ internal static class JobFlags
         Option flag = Type.GetTypeCode(option.ValueType) switch
         {
             TypeCode.Boolean => new Option<bool>(option.Name),
+            TypeCode.Int32 when option.CountsWorkers => new Option<string?>(option.Name),
             TypeCode.Int32 => new Option<int?>(option.Name),
             TypeCode.Int64 => new Option<long?>(option.Name),
             TypeCode.Single => new Option<float>(option.Name),

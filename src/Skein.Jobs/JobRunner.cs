@@ -163,8 +163,11 @@ public sealed record JobRunner
         // A rank must still join its peers, which would otherwise wait for it.
         if (cancellationToken.IsCancellationRequested && !LauncherEnvironment.HasRank()) return new(ExitCodes.Interrupted, null);
         if (StrategyTable.IsFederated(spec.Strategy)) return await FederatedTraining.RunAsync(spec, Host, cancellationToken);
-        ValidatedJob options = JobResolver.ValidateToRun(spec) with { Context = CreateContext() };
+        WorkerPlacement? placement = AutoWorkers.AreAskedBy(spec) ? AutoWorkers.Place(spec) : null;
+        if (placement is not null) spec = spec with { Workers = placement.Workers, AutoWorkers = false };
+        ValidatedJob options = JobResolver.ValidateToRun(spec) with { Context = CreateContext() with { Placement = placement } };
         RunExtension.Check(options);
+        if (placement is not null) Messages.Inform($"  {"workers",-11} {placement.Workers}, {placement.Description}");
         if (UseConsole) options.Context.Phases.IncludeProcessStart();
         StrategyTable.ReportUnused(spec, options.StrategyKind);
         foreach (JobOption idle in DataChoice.FindIdleOptions(spec, options.Task).Where(static _ => LaunchSettings.SpeaksForJob))
@@ -214,7 +217,9 @@ public sealed record JobRunner
         CheckpointSettings.CheckUnused(options);
         // Faults, traces and hang detection all need a launcher process.
         bool isWatched = options.Faults is not null || options.Trace is not null || options.Hangs is not null;
-        if (isWatched || options.Elastic is not null) return await JobLaunch.RunAsync(options, cancellationToken);
+        // So does pinning, unless only this process has the workload.
+        bool isPinned = options is { Context.Placement.Cores: not null, HasCustomWorkload: false };
+        if (isWatched || isPinned || options.Elastic is not null) return await JobLaunch.RunAsync(options, cancellationToken);
         if (options.Strategy.IsLaunched(options.WorldSize))
         {
             options = options with { UsesThreads = ThreadWorkers.AreNeededBy(options) };

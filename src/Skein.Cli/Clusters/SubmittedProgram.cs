@@ -46,7 +46,7 @@ internal static class SubmittedProgram
         foreach (OptionResult option in Written(submit).Where(static one => Shared.Contains(one.Option.Name)).Concat(Written(launch)))
         {
             if (Shared.Contains(option.Option.Name)) given = given.With(option.Option.Name, option.GetValueOrDefault<object?>());
-            else if (option.Option.Name == "-n") job = job with { WorkersPerNode = option.GetValueOrDefault<int>() };
+            else if (option.Option.Name == "-n") job = job with { WorkersPerNode = LaunchCommand.ReadProcesses(launch)!.Value };
             else if (option.Option == LaunchCommand.Ports) job = job with { Ports = LaunchCommand.ReadPorts(launch) };
             else if (option.Option.Name is not ("--nodes" or "--node-rank" or "--rendezvous")) forLauncher.AddRange(WordsOf(option));
             else throw new UsageException($"skein submit sets the {option.Option.Name} of each node's skein launch: remove it");

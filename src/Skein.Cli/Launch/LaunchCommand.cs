@@ -14,9 +14,10 @@ namespace Skein.Cli.Launch;
 /// <summary>Runs <c>skein launch</c>: it starts any program as the ranks of a job.</summary>
 internal static class LaunchCommand
 {
-    private static readonly Option<int> Processes = new("-n", "--processes")
+    private static readonly Option<string?> Processes = new("-n", "--processes")
     {
-        Description = "Number of processes to start on this node; required unless --elastic or PET_NPROC_PER_NODE is set",
+        Description = "Number of processes to start on this node, or auto for one per GPU or NUMA node; required unless --elastic or "
+            + "PET_NPROC_PER_NODE is set",
         HelpName = "N",
     };
 
@@ -76,6 +77,7 @@ internal static class LaunchCommand
 
     private static async Task<int> RunAsync(ParseResult parsed, LaunchOptions options, CancellationToken cancellationToken)
     {
+        if (options.Placement is { } placement) Messages.Inform($"{Plural.Count(placement.Workers, "rank")}, {placement.Description}");
         // Only skein train is known to write nothing before it accepts a job.
         bool trains = NodeCommand.RunsTraining([options.Program, .. options.Arguments]);
         options = options with { Resumes = LaunchCheckpointSyntax.MayResume(options) };
@@ -99,6 +101,14 @@ internal static class LaunchCommand
         }
     }
 
+    /// <summary>Returns the number that <c>-n</c> gives; null without the option.</summary>
+    internal static int? ReadProcesses(ParseResult parsed)
+    {
+        if (parsed.GetValue(Processes) is not { } text) return null;
+        if (Usage.TryParseNumber(text, out int count)) return (int)Usage.AtLeast(Processes.Name, count, 1);
+        throw new UsageException($"-n is '{text}': expected a whole number, or {WorkerPlacement.Auto} in a launch on this host");
+    }
+
     // Like skein train, an elastic job starts with as many workers as it may have.
     private static int CountElastic(JobSpec spec, int nodes) => spec.Elastic is { } size
         ? Math.Max(1, ElasticSize.Parse(size).Most / nodes)
@@ -111,7 +121,8 @@ internal static class LaunchCommand
         var range = parsed.IsWritten(Nodes) ? null : layout.Nodes;
         var nodes = range?.Most ?? Usage.AtLeast(parsed, Nodes, 1);
         var spec = JobFlags.Read(parsed);
-        var processes = parsed.IsWritten(Processes) ? Usage.AtLeast(parsed, Processes, 1) : layout.Processes ?? CountElastic(spec, nodes);
+        var placement = parsed.GetValue(Processes) == WorkerPlacement.Auto ? AutoWorkers.PlaceProgram() : null;
+        var processes = placement?.Workers ?? ReadProcesses(parsed) ?? layout.Processes ?? CountElastic(spec, nodes);
         // An indexed Job may also run independent jobs of one node each.
         var nodeRank = parsed.IsWritten(NodeRank) || nodes == 1 ? parsed.GetValue(NodeRank) : layout.NodeRank ?? 0;
         if (nodeRank < 0 || nodeRank >= nodes)
@@ -179,6 +190,7 @@ internal static class LaunchCommand
             Program = program[0],
             Arguments = program[1..],
             ProcessesPerNode = processes,
+            Placement = placement,
             Nodes = nodes,
             NodeRank = nodeRank,
             RendezvousHost = host,

@@ -29,6 +29,10 @@ internal abstract unsafe class SystemMemory
     /// <summary>Moves this thread to another of the cores that it may use. Returns false if there is none.</summary>
     public virtual bool LeaveCore() => false;
 
+    /// <summary>Confines this thread, and the processes that it starts, to some processors until the result is disposed.</summary>
+    /// <returns>Null if the system cannot do that.</returns>
+    public virtual IDisposable? PinThread(IReadOnlyList<int> processors) => null;
+
     /// <summary>Asks for huge pages. This and the following are hints, which only Linux takes.</summary>
     public virtual void AdviseHugePages(void* address, nuint length)
     {

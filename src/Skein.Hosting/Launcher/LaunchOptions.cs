@@ -152,6 +152,9 @@ public sealed record LaunchOptions
     /// <summary>Whether the job may continue the run in its directory, so that the processes' logs are appended to.</summary>
     internal bool Resumes { get; init; }
 
+    /// <summary>The placement that has chosen <see cref="ProcessesPerNode"/>, and may pin the ranks; or null.</summary>
+    internal WorkerPlacement? Placement { get; init; }
+
     /// <summary>Tells where the kernel counts its kills for lack of memory. Tests replace it.</summary>
     internal SystemCounters Counters { get; init; } = SystemCounters.Current;
 

@@ -128,6 +128,8 @@ public static partial class Launcher
             var environment = WorkerEnvironment.Create(options, rank - first, restarts, nodes.Endpoint, secret, nodes.JobId);
             environment[Sweeper.Mark] = launchId;
             if (workers.StopFile is { } stopFile) environment[StopPermit.Variable] = stopFile;
+            int[]? cores = options.Placement?.Cores?[rank - first];
+            using IDisposable? pinning = cores is null ? null : Core.Platform.SystemMemory.Current.PinThread(cores);
             return WorkerProcess.Start(rank, restarts, options, environment, memoryKills);
         }
     }

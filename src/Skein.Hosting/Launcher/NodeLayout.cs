@@ -63,8 +63,8 @@ public sealed class NodeLayout(Func<string, string?>? variable = null)
         }
     }
 
-    // LibTorch is not loaded in a launcher.
-    private int CountGpus() => (variable ?? Environment.GetEnvironmentVariable)("CUDA_VISIBLE_DEVICES") is { } visible
+    /// <summary>Counts the visible GPUs without LibTorch, which a launcher does not load.</summary>
+    internal int CountGpus() => (variable ?? Environment.GetEnvironmentVariable)("CUDA_VISIBLE_DEVICES") is { } visible
         ? visible.Split(',', StringSplitOptions.RemoveEmptyEntries).TakeWhile(static device => !device.StartsWith('-')).Count()
         : SystemProcesses.Current.CountGpus();
 

@@ -52,7 +52,8 @@ public static partial class WorkerEnvironment
     private static IEnumerable<(string Name, string Value)> Defaults(LaunchOptions options)
     {
         // Ranks that each start a thread per core fight over the cores.
-        yield return ("OMP_NUM_THREADS", Number(Math.Max(1, Environment.ProcessorCount / options.ProcessesPerNode)));
+        int share = Math.Max(1, Environment.ProcessorCount / options.ProcessesPerNode);
+        yield return ("OMP_NUM_THREADS", Number(options.Placement is { Cores: not null } pinned ? pinned.Threads : share));
 
         // Memory that glibc returns to the kernel after a tensor dies is faulted in again, page by page, for the next
         // one: ten times slower than the arithmetic on it. So keep it. LibTorch's huge pages gain nothing then, but their alignment

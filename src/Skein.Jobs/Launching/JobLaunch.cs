@@ -41,6 +41,7 @@ internal static class JobLaunch
                 [OutputLine.Variable] = OutputLine.IsTagged || view is not null ? "1" : "",
             },
             ProcessesPerNode = options.WorldSize,
+            Placement = options.Context.Placement,
             RunDirectory = directory,
             Resumes = options.Checkpoints.Continues(options.RunDirectory),
             Output = LaunchOutput.RankZero,

@@ -49,6 +49,7 @@ public sealed class JobPlanner
     public JobPlanner(JobSpec spec)
     {
         ArgumentNullException.ThrowIfNull(spec);
+        if (AutoWorkers.AreAskedBy(spec)) spec = spec with { Workers = AutoWorkers.Place(spec).Workers, AutoWorkers = false };
         int workers = (int)JobBoundary.OfSpec.Run(_ => Usage.AtLeast("--workers", spec.Workers ?? 1, 1));
         options = JobBoundary.OfSpec.Run(_ => JobResolver.PrepareData(JobResolver.Validate(spec, worldSize: 1)));
         Spec = spec with

@@ -1,4 +1,5 @@
 using Skein.Collectives;
+using Skein.Hosting;
 
 namespace Skein.Jobs;
 
@@ -12,6 +13,9 @@ internal sealed record JobContext
 
     /// <summary>This process's part in <c>status.json</c>.</summary>
     public WorkerStatus Status { get; init; } = new();
+
+    /// <summary>The choice of <c>--workers auto</c>, if this process has made it; or null.</summary>
+    public WorkerPlacement? Placement { get; init; }
 
     /// <inheritdoc cref="JobRunner.Rows"/>
     public string? ProgramRows { get; init; }

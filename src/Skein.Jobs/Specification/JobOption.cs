@@ -2,6 +2,7 @@ using System.Globalization;
 using System.Numerics;
 using System.Reflection;
 using System.Text.Json;
+using Skein.Hosting;
 
 namespace Skein.Jobs;
 
@@ -63,8 +64,12 @@ public sealed class JobOption
 
     internal bool IsList => ValueType == typeof(IReadOnlyList<string>);
 
+    /// <summary>Whether the value is a number or <c>auto</c>, which <see cref="JobSpec.AutoWorkers"/> holds.</summary>
+    internal bool CountsWorkers => property.Name == nameof(JobSpec.Workers);
+
     internal string Expected =>
         ValueType == typeof(bool) ? "true or false"
+        : CountsWorkers ? $"a whole number or {WorkerPlacement.Auto}"
         : ValueType == typeof(int) || ValueType == typeof(long) ? "a whole number"
         : ValueType == typeof(float) || ValueType == typeof(double) ? "a number such as 0.05"
         : IsList ? "a list of strings" : "a string";
@@ -86,6 +91,7 @@ public sealed class JobOption
     public object? ValueIn(JobSpec spec)
     {
         object? value = property.GetValue(spec);
+        if (value is null && CountsWorkers && spec.AutoWorkers) return WorkerPlacement.Auto;
         return value is false && property.PropertyType == typeof(bool) ? null : value;
     }
 
@@ -150,12 +156,15 @@ public sealed class JobOption
             value = Parse(text) ?? throw new UsageException($"{Name} is '{text}': expected {Expected}");
         }
 
-        property.SetValue(spec, value);
+        bool isAuto = CountsWorkers && value is WorkerPlacement.Auto;
+        if (CountsWorkers) typeof(JobSpec).GetProperty(nameof(JobSpec.AutoWorkers))!.SetValue(spec, isAuto);
+        property.SetValue(spec, isAuto ? null : value);
     }
 
     /// <summary>Converts text to the option's type; null if it is not a valid value.</summary>
     internal object? Parse(string text)
     {
+        if (CountsWorkers && text == WorkerPlacement.Auto) return text;
         return ValueType == typeof(string) ? text
             : IsList ? new[] { text }
             : ValueType == typeof(int) ? Number<int>()

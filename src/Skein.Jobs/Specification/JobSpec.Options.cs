@@ -11,10 +11,17 @@ public sealed partial record JobSpec
 
     /// <summary>Number of worker processes on this machine.</summary>
     [JobOption(
-        HelpGroup.Common, Effect.Placement, "--workers", "N", "Number of worker processes on this machine [default: 1]", AtLeast = 1,
+        HelpGroup.Common, Effect.Placement, "--workers", "N",
+        "Number of worker processes on this machine, or auto for one per GPU or NUMA node [default: 1]", AtLeast = 1,
         For = Strategies.Train,
         FederatedHelp = "Number of clients trained in parallel; does not affect the result [default: the number of CPUs]")]
     public int? Workers { get; init; }
+
+    /// <summary>
+    /// Whether a job without <see cref="Workers"/> takes one for each GPU of the device <c>cuda</c>, or else one for each NUMA node, pinned
+    /// to its physical cores. This is <c>--workers auto</c>. Under a launcher, the job has the launcher's workers.
+    /// </summary>
+    public bool AutoWorkers { get; init; }
 
     /// <summary>
     /// Distribution strategy: single, ddp, auto, sharded, pipeline, tensor, mesh, local-sgd, gossip, parameter-server or federated.

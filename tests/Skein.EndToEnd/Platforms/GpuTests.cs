@@ -115,6 +115,16 @@ public sealed class GpuTests : IDisposable
     }
 
     [Fact]
+    public async Task Automatic_workers_take_one_gpu_each()
+    {
+        SkipUnlessSimulated();
+        await using var training = SkeinProcess.Start(
+            Expand("train digits --workers auto --device cuda --max-steps 1 --json --run-dir {run}"));
+
+        Assert.Equal(4, (await TrainingResult.OfAsync(training)).GetProperty("workers").GetInt32());
+    }
+
+    [Fact]
     public async Task The_plan_for_gpus_has_the_peak_of_its_run()
     {
         SkipUnlessSimulated();

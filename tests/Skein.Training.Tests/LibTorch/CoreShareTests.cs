@@ -28,5 +28,5 @@ public sealed class CoreShareTests
     [InlineData("", null)]
     [InlineData("3-1", null)]
     [InlineData("all", null)]
-    public void Lists_of_cores_are_counted(string list, int? expected) => Assert.Equal(expected, CoreShare.Count(list));
+    public void Lists_of_cores_are_counted(string list, int? expected) => Assert.Equal(expected, Core.Platform.CpuList.Parse(list)?.Length);
 }

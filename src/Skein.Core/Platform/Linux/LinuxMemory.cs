@@ -65,6 +65,19 @@ internal sealed unsafe partial class LinuxMemory : PosixMemory
         return true;
     }
 
+    public override IDisposable? PinThread(IReadOnlyList<int> processors)
+    {
+        byte[] before = new byte[MaskBytes], pinned = new byte[MaskBytes];
+        fixed (byte* mask = before)
+        {
+            // This fails on a host with more processors than the mask has bits.
+            if (sched_getaffinity(0, MaskBytes, mask) < 0) return null;
+        }
+
+        foreach (int processor in processors) pinned[processor / 8] |= (byte)(1 << (processor % 8));
+        return TrySetAffinity(pinned) ? new OnDispose(() => TrySetAffinity(before)) : null;
+    }
+
     public override void AdviseHugePages(void* address, nuint length) => _ = madvise(address, length, HugePageAdvice);
 
     public override void DiscardPages(void* address, nuint length) => _ = madvise(address, length, DiscardAdvice);
@@ -75,6 +88,11 @@ internal sealed unsafe partial class LinuxMemory : PosixMemory
     public override void TrimHeap() => WithGlibc(static () => malloc_trim(0));
 
     public override void MapBlocksFrom(int bytes) => WithGlibc(() => mallopt(MappingThreshold, bytes) + mallopt(MostMappings, 1 << 16));
+
+    private static bool TrySetAffinity(byte[] processors)
+    {
+        fixed (byte* mask = processors) return sched_setaffinity(0, MaskBytes, mask) == 0;
+    }
 
     private static void WithGlibc(Func<int> call)
     {
