@@ -167,12 +167,12 @@ public sealed record JobRunner
         RunExtension.Check(options);
         if (UseConsole) options.Context.Phases.IncludeProcessStart();
         StrategyTable.ReportUnused(spec, options.StrategyKind);
-        foreach (JobOption idle in DataChoice.FindIdleOptions(spec, options.Task).Where(static _ => LaunchSettings.SpeaksForJob))
+        if (LaunchSettings.SpeaksForJob)
         {
-            NoticeLog.Raise(NoticeCode.OptionEffect, $"{idle.Name} has no effect: {options.Task.Traits.Summary}");
+            DataChoice.NoteIdleOptions(spec, options.Task);
+            PretrainedChoice.NoteUnusedFolder(options.Spec);
         }
 
-        if (LaunchSettings.SpeaksForJob) PretrainedChoice.NoteUnusedFolder(options.Spec);
         options = await OptionalGroup.DecideAsync(options);
         if (!WorkerData.IsReadTogether(options)) options = WorkerData.Prepare(options);
         if (options.RunUrl is not { } url) return await StartAsync(options, cancellationToken);

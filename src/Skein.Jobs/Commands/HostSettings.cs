@@ -23,6 +23,11 @@ internal sealed record HostSettings
     public Func<string, string> Explain { get; init; } = static message => message;
 
     /// <summary>The arguments of a <c>skein train</c> process that reads its specification from <see cref="JobSpec.Variable"/>.</summary>
-    public string[] TrainCommand() =>
-        [.. Command, "train", .. Json ? ["--json"] : (string[])[], .. Verbose ? ["--verbose"] : (string[])[]];
+    public string[] TrainCommand()
+    {
+        List<string> words = [.. Command, "train"];
+        if (Json) words.Add("--json");
+        if (Verbose) words.Add("--verbose");
+        return [.. words];
+    }
 }

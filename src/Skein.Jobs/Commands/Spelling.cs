@@ -39,7 +39,10 @@ internal static class Spelling
             int diagonal = row[0]++;
             for (int i = 1; i < row.Length; i++)
             {
-                (diagonal, row[i]) = (row[i], Math.Min(Math.Min(row[i], row[i - 1]) + 1, diagonal + (letter == second[i - 1] ? 0 : 1)));
+                int byReplacing = letter == second[i - 1] ? diagonal : diagonal + 1;
+                int byInsertingOrDeleting = Math.Min(row[i], row[i - 1]) + 1;
+                diagonal = row[i];
+                row[i] = Math.Min(byReplacing, byInsertingOrDeleting);
             }
         }
 

@@ -75,6 +75,14 @@ internal static class DataChoice
     public static IEnumerable<JobOption> FindIdleOptions(JobSpec spec, LearningTask task) =>
         ListRefusedOptions(task.Traits).Intersect(IdleForLearners).Where(spec.Has).Select(JobOption.Get);
 
+    public static void NoteIdleOptions(JobSpec spec, LearningTask task)
+    {
+        foreach (JobOption idle in FindIdleOptions(spec, task))
+        {
+            NoticeLog.Raise(NoticeCode.OptionEffect, $"{idle.Name} has no effect: {task.Traits.Summary}");
+        }
+    }
+
     /// <exception cref="UsageException">An option's value is invalid.</exception>
     public static TableOptions ReadingOptions(JobSpec spec) => Usage.Of(() => spec.ToTaskOptions().Reading);
 

@@ -57,9 +57,12 @@ internal static class StrategyTable
     private static IEnumerable<JobOption> Unused(JobSpec spec, StrategyKind strategy) =>
         JobOption.All.Where(option => !option.IsFor(strategy.Flag) && spec.Has(option) && option.TextIn(spec) != option.Declared.Neutral);
 
-    private static string Refusal(JobOption option, JobSpec spec, StrategyKind strategy) =>
-        MeshTraining.Kinds.Contains(strategy) && MeshTraining.Needs.TryGetValue(option.Name, out string? axis) ? $"needs {axis}"
-        : option.IsFor(Strategies.Single) ? $"does not work with --strategy {strategy.Name}: use {TakersOf(option.Name)}"
-        : option.Declared.Neutral is null ? $"needs --strategy {TakersOf(option.Name)}"
-        : $"is {option.TextIn(spec)}, which needs --strategy {TakersOf(option.Name)}, not {strategy.Name}";
+    private static string Refusal(JobOption option, JobSpec spec, StrategyKind strategy)
+    {
+        if (MeshTraining.Kinds.Contains(strategy) && MeshTraining.Needs.TryGetValue(option.Name, out string? axis)) return $"needs {axis}";
+        string takers = TakersOf(option.Name);
+        if (option.IsFor(Strategies.Single)) return $"does not work with --strategy {strategy.Name}: use {takers}";
+        if (option.Declared.Neutral is null) return $"needs --strategy {takers}";
+        return $"is {option.TextIn(spec)}, which needs --strategy {takers}, not {strategy.Name}";
+    }
 }

@@ -39,8 +39,11 @@ internal sealed class NetworkFit : WorkerFit
         : base(worker, job, run)
     {
         this.flopsPerSample = flopsPerSample;
-        (PreparedJob options, JobSpec spec, int rank) = (Options, Options.Spec, worker.RankIn(job));
-        (parameterCount, trainableCount) = (options.Task.CountValues(worker.Model), LoraSettings.CountTrainable(worker.Model));
+        PreparedJob options = Options;
+        JobSpec spec = options.Spec;
+        int rank = worker.RankIn(job);
+        parameterCount = options.Task.CountValues(worker.Model);
+        trainableCount = LoraSettings.CountTrainable(worker.Model);
         if (Recording.OwnedDirectory is not null && !worker.IsSuccessor) ReportSize();
 
         account = spec.Where ? new StepAccount() : null;

@@ -14,7 +14,7 @@ internal sealed record ProgramVariable(string Name, Type Type, Func<object?> Rea
         Expression body = variable.Body is UnaryExpression { NodeType: ExpressionType.Convert } boxed ? boxed.Operand : variable.Body;
         if (body is not MemberExpression member || member.Expression?.Type.IsValueType == true)
         {
-            throw new ArgumentException($"'{body}' is no variable: name a local variable, a field or a property", nameof(variable));
+            throw new ArgumentException($"'{body}' is not a variable: name a local variable, a field or a property", nameof(variable));
         }
 
         bool isWritable = member.Member is FieldInfo or PropertyInfo { CanWrite: true };

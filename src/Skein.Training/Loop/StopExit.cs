@@ -19,7 +19,8 @@ internal static class StopExit
     {
         if (Interlocked.Exchange(ref hasStopped, 1) == 1) return;
         long? saved = (stop as TrainingCanceledException)?.SavedStep;
-        int code = isInterrupt ? InterruptedCode : saved is null ? TerminatedCode : SavedCode;
+        int code = saved is null ? TerminatedCode : SavedCode;
+        if (isInterrupt) code = InterruptedCode;
         Environment.ExitCode = code;
         // The runtime prints the stack trace and aborts only after this event.
         AppDomain.CurrentDomain.UnhandledException += (_, unhandled) =>

@@ -84,8 +84,12 @@ internal sealed class DataReport(IEnumerable<string> lines, IEnumerable<Notice> 
     }
 
     /// <summary>Counts the two sides of a split. Without test data the second gives the score, and is named as in the summary.</summary>
-    public static string CountSides(long training, long heldOut, bool hasTest) =>
-        heldOut == 0 ? $"{training:N0} training" : $"{training:N0} training and {heldOut:N0} {(hasTest ? "validation" : "held-out")}";
+    public static string CountSides(long training, long heldOut, bool hasTest)
+    {
+        if (heldOut == 0) return $"{training:N0} training";
+        string role = hasTest ? "validation" : "held-out";
+        return $"{training:N0} training and {heldOut:N0} {role}";
+    }
 
     private static Notice[] NoteImages(PreparedTable table)
     {

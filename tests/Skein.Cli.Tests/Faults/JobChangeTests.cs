@@ -168,8 +168,11 @@ public sealed class JobChangeTests : IDisposable
         isPlain ? row : row.WithTrait("Duration", "Long");
 
     // No option has this value by default, and the comparisons do not check it.
-    private static JobSpec Change(JobSpec job, JobOption option) =>
-        job.With(option.Name, option.ValueType == typeof(bool) ? "true" : option.Name == "--set" ? "size=7" : "7");
+    private static JobSpec Change(JobSpec job, JobOption option)
+    {
+        if (option.ValueType == typeof(bool)) return job.With(option.Name, "true");
+        return job.With(option.Name, option.Name == "--set" ? "size=7" : "7");
+    }
 
     /// <summary>Returns the checksum, and the number of steps of the folds and the final fit.</summary>
     private static async Task<(string Checksum, int Steps)> TrainAsync(JobSpec job)

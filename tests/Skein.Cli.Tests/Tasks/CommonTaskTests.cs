@@ -59,7 +59,8 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
         bool isNetwork = JobResolver.Validate(sample.Job with { Workload = data }).Network is not null;
         bool isDivisible = task is "TableNetworkTask" or "TextClassificationTask" or "PretrainingTask" or "LanguageModelTask"
             or "LanguageFineTuningTask";
-        bool mayRefuse = isNetwork ? !isDivisible && strategy is "pipeline" or "tensor" or "mesh" : strategy != "ddp";
+        bool dividesModel = strategy is "pipeline" or "tensor" or "mesh";
+        bool mayRefuse = isNetwork ? dividesModel && !isDivisible : strategy != "ddp";
         Assert.True(refusal is null || mayRefuse, refusal);
     }
 
@@ -285,6 +286,7 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
     public async Task The_options_of_a_networks_plan_repeat_the_run(string task)
     {
         (JobSpec job, TrainSummary run) = await runs.OfAsync(task);
+        Assert.Equal(JobResolver.Validate(job).Network is null, run.TrainingPlan is null);
         if (run.TrainingPlan is null) return;
         job = PlanArgumentTests.Add(job, new JobPlanner(job).TrainingPlan!.Arguments);
 
