@@ -219,15 +219,16 @@ internal sealed partial class CoordinatorRun(CoordinatorJob job, FederatedTask t
         int[] absent = [.. rounds.SelectMany(static record => record.Round.Members).Except(heldOut?.State.Answered ?? []).Order()];
         if (summary.TestMetrics is null)
         {
-            NoticeLog.Raise(NoticeCode.ScoreCaveat, "the result has no test metrics, because "
+            NoticeLog.Raise(NoticeCode.ScoreCaveat, "the result has no held-out metrics, because "
                 + (heldOut is null ? "an earlier version of Skein began this federation"
                     : Scoring.ScoreLength == 0 ? $"there are more than {PooledScoring.MostClasses:N0} classes"
                     : "too few devices sent sums over held-out rows (earlier versions of Skein send none)"));
         }
         else if (absent.Length > 0)
         {
+            string clients = absent.Length > 10 ? $"{absent.Length} clients" : $"client {string.Join(", ", absent)}";
             NoticeLog.Raise(NoticeCode.ScoreCaveat,
-                $"the test metrics leave out {(absent.Length > 10 ? $"{absent.Length} clients" : $"client {string.Join(", ", absent)}")}: "
+                $"the held-out metrics leave out {clients}: "
                 + "absent devices, earlier versions of Skein and a minority of edge devices send no sums");
         }
     }

@@ -27,7 +27,7 @@ public sealed partial record JobSpec
         HelpGroup.Data, Effect.Rows, "--validation-split", "F",
         "Share of the data to hold out for early stopping and, without --test-data, the final metrics [default: 0.2; 0.1 with it]",
         Above = 0, Below = 1, For = Strategies.Train,
-        FederatedHelp = "Share of DATA to hold out for the test metrics, or with --test-data for validation [default: 0.2; 0.1]")]
+        FederatedHelp = "Share of DATA to hold out for the final metrics, or with --test-data for validation [default: 0.2; 0.1]")]
     public double? ValidationSplit { get; init; }
 
     /// <summary>

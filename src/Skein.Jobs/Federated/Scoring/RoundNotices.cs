@@ -14,7 +14,7 @@ internal static class RoundNotices
     public static void Private(bool hasPublicTestData) => NoticeLog.Raise(NoticeCode.WithheldScore,
         "epsilon would not cover exact sums over the sites' held-out rows, and noisy ones do not suit this run's task, size or budget, so "
         + "the last round is saved, no threshold is tuned, and the result has "
-        + (hasPublicTestData ? "no baseline" : "no test metrics: each site can measure the model with --compare"));
+        + (hasPublicTestData ? "no baseline" : "no held-out metrics: each site can measure the model with --compare"));
 
     /// <summary>Says that a noisy histogram has not shown both classes.</summary>
     public static void DrownedThreshold() => NoticeLog.Raise(NoticeCode.WithheldScore,
@@ -27,13 +27,13 @@ internal static class RoundNotices
         if (summary.TestMetrics is null)
         {
             NoticeLog.Raise(NoticeCode.WithheldScore,
-                "the result has no test metrics, because the noise drowns the held-out rows, too few sites answered, or the score's "
+                "the result has no held-out metrics, because the noise drowns those rows, too few sites answered, or the score's "
                 + "budget was spent: add up-to-date sites, or allow a larger epsilon in a --new-run");
         }
         else if (!target.IsClassification)
         {
             NoticeLog.Raise(NoticeCode.WithheldScore,
-                $"the noisy test metrics count any error above {CompactQuery.LargestNoisyError * target.Spread:G4} as that much");
+                $"the noisy held-out metrics count any error above {CompactQuery.LargestNoisyError * target.Spread:G4} as that much");
         }
     }
 
@@ -41,8 +41,8 @@ internal static class RoundNotices
     public static void UntrainedHead(bool scoresPersonalModels) => NoticeLog.Raise(NoticeCode.PersonalModels,
         "model/ has an untrained head, because fedper trains the last layers only at the sites: predict with a site's model. "
         + (scoresPersonalModels
-            ? "Any test metrics pool the sites' personal models, each on its own rows"
-            : "The test figures describe model/, and not the personal models"));
+            ? "Any held-out metrics pool the sites' personal models, each on its own rows"
+            : "The metrics describe model/, and not the personal models"));
 
     /// <summary>Warns of the rounds that left the model unchanged.</summary>
     public static void Failed(IReadOnlyList<FederatedRound> rounds)
