@@ -32,6 +32,9 @@ internal sealed record Recipe(Hyperparameters Settings, Func<long, long, double>
     /// <summary>Whether the model has been trained for the same outputs before, and so gets a lower learning rate.</summary>
     public bool ContinuesModel { get; init; }
 
+    /// <summary>Whether a run that would end within the warm-up gets a shorter one.</summary>
+    public bool FitsWarmup { get; init; }
+
     /// <summary>The most <c>--epochs</c> for which jobs prefer this recipe; null for any number.</summary>
     public int? MostEpochs { get; init; }
 

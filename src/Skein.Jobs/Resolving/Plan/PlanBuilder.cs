@@ -47,13 +47,14 @@ internal sealed class PlanBuilder
         int fullBatch = Pick("batch_size", spec.BatchSize, static recipe => recipe.BatchSize)!.Value;
         int batch = ShrinkWithWorkers(fullBatch);
         int epochs = ChooseEpochs();
-        long? budget = size.Budget ?? CountDefaultBudget(choice.FirstBatch ?? fullBatch);
+        int firstBatch = choice.FirstBatch ?? fullBatch;
+        long? budget = size.Budget ?? CountDefaultBudget(firstBatch);
         long? scheduledSteps = CountSteps(epochs, budget, batch);
         return new TrainingPlan
         {
             Optimizer = optimizer,
             LearningRate = ChooseRate(optimizer, fullBatch),
-            WarmupSteps = ChooseWarmup(),
+            WarmupSteps = ChooseWarmup(CountSteps(epochs, budget, firstBatch)),
             LrDecay = ChooseDecay(),
             BatchSize = batch,
             TokensPerStep = size.TokensPerSample is { } tokens ? (long)Math.Round(batch * tokens) : null,
@@ -157,11 +158,12 @@ internal sealed class PlanBuilder
         }
     }
 
-    private int ChooseWarmup()
+    private int ChooseWarmup(long? steps)
     {
         int warmup = Pick("warmup_steps", spec.WarmupSteps, static recipe => recipe.WarmupSteps)!.Value;
-        if (spec.DecaySteps is not { } end || end > warmup) return warmup;
-        Explain("warmup_steps", "a tenth of --decay-steps");
+        long? length = spec.DecaySteps ?? (Recipe.FitsWarmup ? steps : null);
+        if (spec.WarmupSteps is not null || length is not { } end || end > warmup) return warmup;
+        Explain("warmup_steps", $"a tenth of {(spec.DecaySteps is null ? "a short run" : "--decay-steps")}");
         return (int)(end / 10);
     }
 

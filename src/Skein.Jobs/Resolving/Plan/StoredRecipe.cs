@@ -25,6 +25,7 @@ internal sealed class StoredRecipe
     private readonly ResolvedGroup stored;
     private readonly bool hasBudget;
     private readonly bool hasFinalRate;
+    private readonly bool isBuiltIn;
     private readonly bool isOfEarlierRelease;
 
     public StoredRecipe(ValidatedJob job, ResolvedValues values, bool isMuon)
@@ -36,6 +37,7 @@ internal sealed class StoredRecipe
         stored = continues ? values.Continue(Group, conditions) : values.Open(Group, conditions);
         hasBudget = job.Spec.Tokens is not null;
         hasFinalRate = !isMuon && ReleasedRecipes.HasRateOfGivenBatch(values, conditions, job.Spec);
+        isBuiltIn = !job.HasCustomWorkload;
         isOfEarlierRelease = values.IsOfEarlierRelease;
     }
 
@@ -71,6 +73,7 @@ internal sealed class StoredRecipe
             SmallestScaledBatch = scaledFrom,
             // Version 0.3.0 stored the rate after lowering it.
             ContinuesModel = usual.ContinuesModel && stored.Choose("lowers-rate", true, earlier: isOfEarlierRelease),
+            FitsWarmup = isBuiltIn && stored.Choose("fits-warmup", true, earlier: false),
         };
     }
 
