@@ -238,6 +238,20 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
 
     [Theory]
     [MemberData(nameof(Registered))]
+    public async Task Evaluating_a_copy_of_the_training_data_warns_or_says_that_no_record_tells(string task)
+    {
+        (_, TrainSummary run) = await runs.OfAsync(task);
+        string copy = TaskSamples.All[task].Write(Directory.CreateDirectory(runs.PathOf(task, "same")).FullName);
+
+        JsonElement score = await NewTaskTests.JsonAsync("evaluate", run.RunDirectory, copy);
+
+        bool scoresHeldOut = task is "ForecastTask" or "RecommendTask";
+        string notices = score.GetProperty("notices").GetRawText();
+        Assert.Equal(!scoresHeldOut, notices.Contains("metrics are too good", StringComparison.Ordinal));
+    }
+
+    [Theory]
+    [MemberData(nameof(Registered))]
     [Trait("Duration", "Long")]
     public async Task The_validation_split_applies_beside_test_data(string task)
     {
