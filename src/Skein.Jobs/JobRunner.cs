@@ -73,7 +73,7 @@ public sealed record JobRunner
     /// <summary>The settings that the layers below read.</summary>
     internal HostSettings Host { get; private init; } = new() { HandleSignals = LauncherEnvironment.HasRank() };
 
-    /// <summary>Called with the run directory or URL of a job that a signal has stopped after it had begun.</summary>
+    /// <summary>Called with the run directory or URL of a job that a signal or a lost worker has stopped after it had begun.</summary>
     internal Action<string>? Stopped { get; init; }
 
     /// <summary>Whether <see cref="Command"/> has been set.</summary>

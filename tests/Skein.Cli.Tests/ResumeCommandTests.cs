@@ -1,3 +1,6 @@
+using System.Text.Json;
+using Skein.Core;
+
 namespace Skein.Cli.Tests;
 
 public sealed class ResumeCommandTests
@@ -25,5 +28,27 @@ public sealed class ResumeCommandTests
         }
 
         Assert.Equal($"Continue with: skein {expected}", errors.ToString().TrimEnd());
+    }
+
+    [Theory]
+    [InlineData("kill -9 $$", true)]
+    [InlineData("exit 2", false)]
+    [Trait("Platform", "Unix")]
+    public async Task A_job_whose_worker_was_killed_names_the_run_to_continue(string ending, bool isResumable)
+    {
+        using var run = new TemporaryDirectory("skein-killed-");
+        var report = new WorkerReport(0, new(run.FullPath, "job")) { OwnsRun = true };
+        string line = JsonSerializer.Serialize(report, StatusJson.Default.WorkerReport);
+        string? named = null;
+        var runner = new JobRunner
+        {
+            WorkerCommand = ["sh", "-c", $"printf '%s\\n' \"$0\" >> \"${WorkerReport.Variable}\"; {ending}", line],
+            Stopped = directory => named = directory,
+        };
+        var job = new JobSpec { Workload = "digits", Workers = 2, RunDirectory = run.FullPath };
+
+        await runner.RunAsync(job, TestContext.Current.CancellationToken);
+
+        Assert.Equal(isResumable ? run.FullPath : null, named);
     }
 }

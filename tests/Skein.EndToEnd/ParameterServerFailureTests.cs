@@ -203,7 +203,7 @@ public sealed class ParameterServerFailureTests(TrainingRuns runs) : IDisposable
         return Assert.Single(job.Errors, line => !Progress.IsMatch(line) && !LastSave.IsMatch(line));
     }
 
-    private static readonly Regex Progress = new("^(epoch |  plan |  as options | {14}|to add workers)");
+    private static readonly Regex Progress = new("^(epoch |  plan |  as options | {14}|to add workers|Continue with: )");
 
     private static readonly Regex LastSave = new("^skein: (training cannot continue|training was cancelled|a server is gone)");
 }

@@ -71,13 +71,17 @@ internal static class JobLaunch
         bool isRefused = rollback.RestoreIfRefused(outcome);
         ShowWhatSurvivorsSaved(outcome);
         string failure = ReportFailure(outcome, isRefused ? null : directory, launch.Servers is not null);
+        FailureCause cause = FailureCauses.Classify(outcome);
+        // Any other failure, or an injected fault, would recur under the same command.
+        bool hasLostWorker = cause == FailureCause.Unclear && options.Faults is null;
+        if (hasLostWorker && !isRefused && outcome.ResumableRun is { } failed) options.Context.Stopped?.Invoke(failed);
         // The process that started this one cannot see the workers' events.
         WorkerEvents.Report(WorkerEventKind.Error, failure);
-        WorkerEvents.Report(FailureCauses.Classify(outcome));
+        WorkerEvents.Report(cause);
         // Callers catch bad data, whichever process has read it.
         if (isRefused && outcome.ExitCode == ExitCodes.BadUsage && options is not PreparedJob && !host.ReturnsRefusals)
         {
-            throw new UsageException(failure) { Cause = FailureCauses.Classify(outcome) };
+            throw new UsageException(failure) { Cause = cause };
         }
 
         return result with
