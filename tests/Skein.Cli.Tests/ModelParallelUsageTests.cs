@@ -1,3 +1,5 @@
+using Skein.TestKit;
+
 namespace Skein.Cli.Tests;
 
 /// <summary>Ways to divide a model that do not fit are one line that says so, before workers start.</summary>
@@ -41,14 +43,22 @@ public sealed class ModelParallelUsageTests
     [InlineData(
         "--split is '3,3', … 2 chunks, … 2 stages * 2 chunks each = 4: …",
         "--strategy pipeline --split 3,3 --schedule interleaved:2")]
-    [InlineData(
-        "--micro-batches is 13…12 samples…--batch-size 13",
-        "--strategy pipeline --micro-batches 13 --batch-size 12")]
-    [InlineData(
-        "--micro-batches is 4 … --gradient-accumulation … 2…",
-        "--strategy pipeline --micro-batches 4 --gradient-accumulation 2")]
     public Task A_value_that_does_not_fit(string message, string options) =>
         InProcess.RefusesAsync(message, $"train language-model --workers 2 {options}".Split(' '));
+
+    [Theory]
+    [InlineData("--strategy pipeline --micro-batches 4 --gradient-accumulation 2", 4, "4 replaces --gradient-accumulation 2")]
+    [InlineData("--strategy pipeline --micro-batches 13 --batch-size 12", 12, "--micro-batches is 13…12 micro-batches")]
+    [InlineData("--gradient-accumulation 4 --batch-size 6", 3, "--gradient-accumulation is 4…3 micro-batches")]
+    public void Micro_batches_cannot_change_the_result_and_get_a_note(string options, int count, string note)
+    {
+        JobSpec spec = new JobSpec { Workload = "digits" }.WithOptions(options);
+
+        PreparedJob job = Planned.Resolve(spec, workers: 2);
+
+        Assert.Equal(count, job.Plan.GradientAccumulation);
+        MessageAssert.Names(note, Assert.Single(PlanNotices.List(job)).Text);
+    }
 
     [Theory]
     [InlineData("--zero needs --strategy sharded or mesh", "--strategy ddp --zero 1")]
@@ -72,7 +82,7 @@ public sealed class ModelParallelUsageTests
     [InlineData(
         "--compression is int8, … dp=1,pp=2,tp=1: … dp above 1…",
         "--strategy mesh --mesh pp=2 --compression int8")]
-    [InlineData("the model mf has no plan for tensor parallelism", "--strategy tensor", "lecture-ratings")]
+    [InlineData("--strategy tensor cannot train mf…no plan…: use --strategy ddp", "--strategy tensor", "lecture-ratings")]
     [InlineData(
         "…lecture-ratings … --strategy ddp, … --zero 1 or 2",
         "--strategy pipeline", "lecture-ratings")]

@@ -71,7 +71,7 @@ public sealed partial class StrategyOptionTests
     {
         ParseResult parsed = InProcess.Root.Parse(["train", "lecture-ratings", "--strategy", "tensor"]);
         Assert.Equal(
-            "the model mf has no plan for tensor parallelism",
+            "--strategy tensor cannot train mf, because the model has no plan for tensor parallelism: use --strategy ddp",
             Assert.Throws<UsageException>(() => Resolve(parsed, workers)).Message);
     }
 

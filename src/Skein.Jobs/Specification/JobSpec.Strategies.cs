@@ -51,8 +51,8 @@ public sealed partial record JobSpec
     /// <summary>The value of <see cref="Balance"/>, or null if it was not set.</summary>
     [JobOption(
         HelpGroup.Communication, Effect.Layout, "--balance",
-        "Give slow workers less of each batch; false forbids it. With parameter servers it requires --consistency async, and lets workers "
-        + "join or leave [default: on across unequal hosts without --strategy]",
+        "Give slow workers less of each batch; false forbids it. Not with --deterministic. With parameter servers it requires "
+        + "--consistency async, and lets workers join or leave [default: on across unequal hosts without --strategy]",
         For = Strategies.Single | Strategies.Ddp | Strategies.Auto | Strategies.Sharded | Strategies.LocalSgd | Strategies.ParameterServer)]
     internal bool? RequestedBalance { get; init; }
 
@@ -69,7 +69,7 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.Communication, Effect.Training, "--compression", "C",
         "Gradient compression: none, fp16, bf16, int8, qsgd:BITS, topk:RATIO, randomk:RATIO, powersgd:RANK, signsgd, signsgd:majority or "
-        + "auto. Append per-parameter overrides as in topk:0.01;bias,norm=none [default: none]", Neutral = "none",
+        + "auto; not with --zero. Append per-parameter overrides as in topk:0.01;bias,norm=none [default: none]", Neutral = "none",
         For = Strategies.Compressing | Strategies.ParameterServer | Strategies.Federated,
         FederatedHelp = "Compression of client updates: fp16, bf16, int8, qsgd:BITS, topk:RATIO, randomk:RATIO or signsgd [default: none]",
         IsAdjustable = true)]
@@ -152,14 +152,15 @@ public sealed partial record JobSpec
     /// <summary>Pipeline schedule: gpipe, 1f1b, interleaved:V or zero-bubble.</summary>
     [JobOption(
         HelpGroup.ModelParallel, Effect.Layout, "--schedule", "S",
-        "Pipeline schedule: gpipe, 1f1b, interleaved:V or zero-bubble [default: 1f1b]", For = Strategies.Pipeline | Strategies.Mesh)]
+        "Pipeline schedule: gpipe, 1f1b, zero-bubble, or interleaved:V, which needs V layers for each stage [default: 1f1b]",
+        For = Strategies.Pipeline | Strategies.Mesh)]
     public string? Schedule { get; init; }
 
     /// <summary>Number of micro-batches per pipeline step.</summary>
     [JobOption(
         HelpGroup.ModelParallel, Effect.Layout, "--micro-batches", "M",
-        "Number of micro-batches per pipeline step [default: 4 per stage, limited by the batch size]",
-        For = Strategies.Pipeline | Strategies.Mesh)]
+        "Number of micro-batches per pipeline step; replaces --gradient-accumulation [default: 4 per stage, limited by the batch size]",
+        AtLeast = 1, For = Strategies.Pipeline | Strategies.Mesh)]
     public int? MicroBatches { get; init; }
 
     /// <summary>

@@ -94,11 +94,7 @@ internal sealed class MeshTraining : TrainStrategy
     {
         if (!InspectsModel) return;
         ModelStructure structure = InspectModel(job);
-        if (FindObstacle(structure, shape) is { } obstacle)
-        {
-            throw new UsageException($"--strategy {Name} cannot train {job.Model}, because {obstacle}: {Advise(structure)}");
-        }
-
+        if (FindObstacle(structure, shape) is { } obstacle) throw Refuse(job, obstacle, Advise(structure));
         if (!spec.SequenceParallel || structure.CoversParameters) return;
         throw new UsageException($"--sequence-parallel needs a transformer, which {job.Model} is not: remove that option");
     }
@@ -166,12 +162,10 @@ internal sealed class MeshTraining : TrainStrategy
             throw new UsageException("--lora does not work with tensor parallelism: use --strategy sharded, or a pipeline");
         }
 
+        // The model's name already tells this, so no data is read for it.
         if (DividesLayers && asked.Workload.Choice(asked.Model).TensorPlan is null)
         {
-            string[] divisible =
-                [.. asked.Workload.Models.Where(static model => model.TensorPlan is not null).Select(static model => model.Name)];
-            string others = divisible.Length > 0 ? $"; in {asked.Workload.Name}, it is supported by {string.Join(", ", divisible)}" : "";
-            throw new UsageException($"the model {asked.Model} has no plan for tensor parallelism{others}");
+            throw Refuse(asked, ModelStructure.NoTensorPlan, $"use {NameDataParallel()}");
         }
 
         if (Traits.DividesModel && asked.Workload.Evaluate is not null)
@@ -200,20 +194,32 @@ internal sealed class MeshTraining : TrainStrategy
         return obstacle ?? (DividesLayers ? structure.FindTensorObstacle(mesh[MeshShape.Tensor]) : null);
     }
 
+    private UsageException Refuse(ValidatedJob job, string obstacle, string advice) =>
+        new($"--strategy {Name} cannot train {job.Model}, because {obstacle}: {advice}");
+
     private string Advise(ModelStructure structure)
     {
-        bool blamesSplit = split is not null && structure.FindPipelineObstacle(shape[MeshShape.Pipeline], schedule!.Chunks) is null;
-        if (blamesSplit) return "remove --split";
-        string[] given = [.. Needs.Keys.Append("--mesh").Append("--zero").Where(spec.Has)];
-        string other = $"--strategy ddp{(given.Length == 0 ? "" : $" without {string.Join(", ", given)}")}";
+        int stages = shape[MeshShape.Pipeline];
+        bool suitsTensor = !DividesLayers || structure.FindTensorObstacle(shape[MeshShape.Tensor]) is null;
+        if (suitsTensor && structure.FindPipelineObstacle(stages, schedule!.Chunks) is null) return "remove --split";
+        if (suitsTensor && split is null && structure.FindPipelineObstacle(stages) is null) return "remove --schedule";
+        string other = NameDataParallel();
         if (Name == Mesh || split is not null) return $"use {other}";
         for (int workers = shape.WorldSize - 1; workers > 1; workers--)
         {
             MeshShape smaller = Name == Pipeline ? new(pipeline: workers) : new(tensor: workers);
-            if (FindObstacle(structure, smaller) is null) return $"use --workers {workers}, or {other}";
+            if (FindObstacle(structure, smaller) is not null) continue;
+            string elastic = spec.Elastic is null ? "" : $" --elastic {workers}:{workers}";
+            return $"use --workers {workers}{elastic}, or {other}";
         }
 
         return $"use {other}";
+    }
+
+    private string NameDataParallel()
+    {
+        string[] given = [.. Needs.Keys.Append("--mesh").Append("--zero").Where(spec.Has)];
+        return given.Length == 0 ? "--strategy ddp" : $"--strategy ddp without {string.Join(", ", given)}";
     }
 
     private static MeshShape ReadShape(JobSpec spec, int workers)

@@ -7,6 +7,8 @@ namespace Skein.Training.Planning;
 /// <param name="TensorLimits">The lengths that tensor-parallel ranks have to share; null without a plan for them.</param>
 internal sealed record ModelStructure(bool[]? TrainedLayers, IReadOnlyList<TensorLimit>? TensorLimits)
 {
+    public const string NoTensorPlan = "the model has no plan for tensor parallelism";
+
     /// <summary>Whether the tensor-parallel plan has a rule for every parameter, as sequence parallelism requires.</summary>
     public bool CoversParameters { get; private init; }
 
@@ -45,7 +47,7 @@ internal sealed record ModelStructure(bool[]? TrainedLayers, IReadOnlyList<Tenso
     /// <summary>Returns the reason why so many tensor-parallel ranks cannot run the model, or null.</summary>
     public string? FindTensorObstacle(int ranks)
     {
-        if (TensorLimits is null) return "the model has no plan for tensor parallelism";
+        if (TensorLimits is null) return NoTensorPlan;
         if (TensorLimits.Count == 0) return "the model has no hidden layer that tensor parallelism could divide";
         foreach (TensorLimit limit in TensorLimits)
         {

@@ -18,7 +18,9 @@ public sealed class ModelStrategyTests : IDisposable
     [InlineData("--strategy pipeline --workers 3", "3 layers…3 stages…use --workers 2")]
     [InlineData("--strategy tensor --workers 3", "128 outputs…3 ranks…use --workers 2")]
     [InlineData("--strategy pipeline --workers 2 --split 2,2", "3 layers…4…remove --split")]
-    [InlineData("--strategy pipeline --workers 2 --schedule interleaved:2", "2 chunks…use --strategy ddp without --schedule")]
+    [InlineData("--strategy pipeline --workers 2 --schedule interleaved:2", "2 chunks: remove --schedule")]
+    [InlineData("--strategy pipeline --workers 3 --schedule interleaved:2", "2 chunks…use --strategy ddp without --schedule")]
+    [InlineData("--strategy tensor --workers 3 --elastic 3:3", "use --workers 2 --elastic 2:2, or")]
     public async Task The_launcher_refuses_a_model_that_it_knows(string options, string expected)
     {
         await InProcess.RefusesAsync($"--strategy …{expected}…", ["train", "digits", .. options.Split(' '), "--run-dir", Run]);

@@ -12,9 +12,7 @@ internal static class PlanChecks
     {
         CheckMuon(job, job.Spec.Optimizer ?? StoredRecipe.FindResumedOptimizer(job));
         CheckSchedule(job.Spec);
-        PlanLayout layout = job.Strategy.DescribeLayout(job.WorldSize);
-        CheckShares(job, layout.DataWorkers);
-        CheckMicroBatches(job.Spec, layout);
+        CheckShares(job, job.Strategy.DescribeLayout(job.WorldSize).DataWorkers);
     }
 
     /// <summary>Checks a recipe, which may come from a registered workload or from <c>--resolved</c>.</summary>
@@ -82,22 +80,5 @@ internal static class PlanChecks
         if (job.Spec.BatchSize is not { } batch) return true;
         ModelRecipes recipes = RecipeChoice.ListRecipes(job);
         return batch == recipes.Classic.Settings.BatchSize || batch == recipes.Muon?.Settings.BatchSize;
-    }
-
-    private static void CheckMicroBatches(JobSpec spec, PlanLayout layout)
-    {
-        if (spec is { MicroBatches: not null, GradientAccumulation: > 1 })
-        {
-            throw new UsageException(
-                $"--micro-batches is {spec.MicroBatches} and --gradient-accumulation is {spec.GradientAccumulation}, but in a pipeline "
-                + "they mean the same: pass only one");
-        }
-
-        string option = spec.MicroBatches is null ? "--gradient-accumulation" : "--micro-batches";
-        long count = Usage.AtLeast(option, spec.MicroBatches ?? spec.GradientAccumulation ?? 1, 1);
-        if (spec.BatchSize is not { } batch || count <= layout.CountLargestShare(batch)) return;
-        throw new UsageException(
-            $"{option} is {count}, but each worker has only {Plural.Count(layout.CountLargestShare(batch), "sample")} per step ({batch} / "
-            + $"{layout.DataWorkers}): lower it, or use --batch-size {count * layout.DataWorkers}");
     }
 }

@@ -14,7 +14,7 @@ internal static class PlanNotices
         Notice?[] notices =
         [
             NoteClassic(job), NoteServerOptimizer(job), NoteEarlyEnd(job), NoteSmallShares(job), NoteMicroBatches(job),
-            NoteUnfinishedPruning(job), WarnOfZeroRate(job), WarnOfMisfit(job),
+            NoteReplacedAccumulation(job), NoteUnfinishedPruning(job), WarnOfZeroRate(job), WarnOfMisfit(job),
         ];
         return notices.OfType<Notice>();
     }
@@ -73,6 +73,12 @@ internal static class PlanNotices
         return new(NoticeCode.OptionEffect,
             $"the batch of {batch:N0} {effect}: use fewer workers, or --batch-size {UsefulShare * workers}, which takes fewer steps in an "
             + "epoch");
+    }
+
+    private static Notice? NoteReplacedAccumulation(PreparedJob job)
+    {
+        if (job.Spec is not { MicroBatches: { } count, GradientAccumulation: > 1 and var replaced } || count == replaced) return null;
+        return new(NoticeCode.UnusedOption, $"--micro-batches {count} replaces --gradient-accumulation {replaced}: remove one of the two");
     }
 
     private static Notice? NoteMicroBatches(PreparedJob job)
