@@ -50,8 +50,8 @@ public sealed partial record JobSpec
     /// <summary>Number of folds, from 2 to 100, to cross-validate before training on all rows.</summary>
     [JobOption(
         HelpGroup.Data, Effect.Rows | Effect.Training, "--folds", "K",
-        "Cross-validate with K folds, by group or time where given, and then train on all rows", AtLeast = 2, AtMost = 100,
-        For = Strategies.Single | Strategies.Grouped)]
+        "Cross-validate with K folds, by group or time where given, and then train on all rows; not with --validation-split",
+        AtLeast = 2, AtMost = 100, For = Strategies.Single | Strategies.Grouped)]
     public int? Folds { get; init; }
 
     /// <summary>Whether the saved model of a table is trained on all rows, after held-out rows have given the score.</summary>

@@ -23,6 +23,8 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.Common, Effect.Layout, "--strategy", "S",
         "Distribution strategy: single, ddp, auto, sharded, pipeline, tensor, mesh, local-sgd, gossip, parameter-server or federated. "
+        + "A pipeline needs a trainable layer for each worker, and trains no linear, anomaly, detection or segmentation model. "
+        + "Tensor needs a transformer or an mlp with hidden layers, whose widths divide evenly among the workers. "
         + "Combine with --help to list only that strategy's options [default: single for one worker, otherwise ddp]", For = Strategies.All)]
     public string? Strategy { get; init; }
 
@@ -283,7 +285,7 @@ public sealed partial record JobSpec
     /// <summary>Trace a NaN or infinite loss or gradient to the layer, rank, step and samples where it first appeared.</summary>
     [JobOption(
         HelpGroup.Monitoring, Effect.Observation, "--detect-anomaly",
-        "Trace a NaN or infinite loss or gradient to the layer, rank, step and samples where it first appeared")]
+        "Trace a NaN or infinite loss or gradient to the layer, rank, step and samples where it first appeared; not with fp16-mixed")]
     public bool DetectAnomaly { get; init; }
 
     /// <summary>Check every K steps that all replicas are identical.</summary>
