@@ -123,7 +123,7 @@ public sealed class HonestScoreTests : IDisposable
         var random = new Random(3);
         string[] rows = [.. Enumerable.Range(0, 400).Select(row => $"c,{string.Join(',', Noise())},{row % 2}")];
         await File.WriteAllLinesAsync(Data, ["customer_id,a,b,c,d,e,f,g,h,y", .. rows], TestContext.Current.CancellationToken);
-        JobSpec job = Job with { Model = "linear", Metric = "auc", LearningRate = 3, Epochs = 4, EvaluateEvery = 1 };
+        JobSpec job = Job with { Model = "linear", Metric = "auc", LearningRate = 3, WarmupSteps = 50, Epochs = 4, EvaluateEvery = 1 };
 
         TrainSummary reused = await NewTaskTests.TrainAsync(job with { DataRules = 2 }), whole = await NewTaskTests.TrainAsync(job);
         await NewTaskTests.TrainAsync(job with { MaxSteps = 35, CheckpointEvery = 35 });
