@@ -62,7 +62,8 @@ internal static class CommandLine
             if (parsed.GetValue(CommonOptions.Verbose)) Console.Error.WriteLine(LocalPath.HidePasswords(error.ToString()));
             bool isBadInput = Readers.Contains(parsed.TopCommand()) && error
                 is InvalidDataException or FileNotFoundException or DirectoryNotFoundException or FormatException or ArgumentException;
-            bool isRefusal = isBadInput || error is UsageException or ClusterException { IsBadRequest: true };
+            bool isRefusal = isBadInput || Core.RefusedResume.IsCauseOf(error)
+                || error is UsageException or ClusterException { IsBadRequest: true };
             return isRefusal ? ExitCodes.BadUsage : ExitCodes.Failed;
         }
         finally

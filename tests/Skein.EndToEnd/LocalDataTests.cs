@@ -62,7 +62,7 @@ public sealed class LocalDataTests : IDisposable
         WriteRows("1", first: 200);
 
         Assert.Contains("stays with the 1 file", (await OnHostsAsync($"{Job} --resume"))[1], StringComparison.Ordinal);
-        Assert.Contains("--init-from", string.Concat(await OnHostsAsync($"{Job} --resume --max-steps 9", exitCode: 1)));
+        Assert.Contains("--init-from", string.Concat(await OnHostsAsync($"{Job} --resume --max-steps 9", exitCode: 2)));
 
         void WriteRows(string host, int first)
         {

@@ -30,7 +30,7 @@ public sealed class StreamedDataTests(TrainingRuns runs) : IDisposable
         Assert.Contains("note: streaming", (await RunAsync([.. streamed, "--max-steps", "10", "--workers", "2"])).Errors);
         (string resumed, string quiet) = await RunAsync([.. streamed, "--max-steps", "20", "--resume"]);
         await File.WriteAllTextAsync(data, Csv(Rows.Reverse()), TestContext.Current.CancellationToken);
-        (_, string refusal) = await RunAsync([.. streamed, "--max-steps", "21", "--resume"], exitCode: 1);
+        (_, string refusal) = await RunAsync([.. streamed, "--max-steps", "21", "--resume"], exitCode: 2);
 
         TrainingResult.AssertSameLosses(memory.Losses()[^10..], TrainingResult.Parse(resumed).Losses()[^10..]);
         Assert.DoesNotContain("changed", quiet);

@@ -1,4 +1,5 @@
 using System.Text.Json.Serialization;
+using Skein.Core;
 using Skein.Training.Data;
 
 namespace Skein.Training.Checkpointing;
@@ -33,7 +34,7 @@ internal sealed record SampleOrder(long Seed, bool Shuffle, int Samples, uint? F
         // Equal features are proof enough. A checkpoint with neither a digest nor a checksum has only its seed and count to go by.
         bool isSame = saved.Fingerprint is null ? saved.Preprocessing is null && Seed == saved.Seed : Fingerprint == saved.Fingerprint;
         if (isSame && Samples == saved.Samples) return;
-        throw new InvalidDataException(
+        throw RefusedResume.CreateError(
             $"{checkpoint.Name} was trained with other preprocessing, so its weights would misread this data: resume with the same data, "
             + "seed and data options, or train on new data with --init-from RUN_DIR");
     }
@@ -43,7 +44,7 @@ internal sealed record SampleOrder(long Seed, bool Shuffle, int Samples, uint? F
     public void CheckRows(Checkpoint checkpoint)
     {
         if (FindNewRows(checkpoint.Index) is not { } change) return;
-        throw new InvalidDataException(
+        throw RefusedResume.CreateError(
             $"{change} since the checkpoint {checkpoint.Name}: resume with the same data and seed, or train in another run directory, "
             + "with --init-from RUN_DIR to build on this model");
     }

@@ -149,7 +149,7 @@ public sealed class RetrainingTests : IDisposable
         foreach (string[] route in routes)
         {
             (int code, _, string[] errors) = await InProcess.RunAsync([.. train, .. route]);
-            Assert.NotEqual(0, code);
+            Assert.Equal(2, code);
             Assert.Contains("--init-from", errors[^1]);
         }
 

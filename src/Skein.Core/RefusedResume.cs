@@ -1,0 +1,11 @@
+namespace Skein.Core;
+
+/// <summary>Marks the refusal of a checkpoint of other data. Released programs catch its type, and the command exits with code 2.</summary>
+internal static class RefusedResume
+{
+    private const string Mark = nameof(RefusedResume);
+
+    public static InvalidDataException CreateError(string message) => new(message) { Data = { [Mark] = true } };
+
+    public static bool IsCauseOf(Exception error) => error.Data.Contains(Mark);
+}
