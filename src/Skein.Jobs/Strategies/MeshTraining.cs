@@ -279,7 +279,6 @@ internal sealed class MeshTraining : TrainStrategy
             Pipeline = schedule is null
                 ? null
                 : new PipelineOptions { Schedule = schedule, LayersPerChunk = split, Balance = balance, Sample = MicroBatch(worker) },
-            ActivationCheckpointing = spec.ActivationCheckpointing,
         };
     }
 

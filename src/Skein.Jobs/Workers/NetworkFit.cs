@@ -97,6 +97,8 @@ internal sealed class NetworkFit : WorkerFit
         };
         Trainer.Core.Budget = budget;
         Trainer.Core.FusesOperators = options.FusesOperators;
+        Trainer.Core.Replicas.NothingToCompare = _ => NoticeLog.Raise(
+            NoticeCode.OptionEffect, $"--verify-replicas has no effect: --strategy {options.Strategy.Name} keeps no identical replicas");
         Recording.StopsEarly = Trainer.Validation?.Patience is not null;
         // Reading each loss at once would make the host wait for the GPU.
         if (watching is not null && isOnGpu) Trainer.Core.LossRead = watching.Watch;

@@ -1,4 +1,5 @@
 using System.Text.Json;
+using Skein.Cli.Tests.Faults;
 using Skein.TestKit;
 
 namespace Skein.Cli.Tests;
@@ -26,5 +27,22 @@ public sealed class IdleOptionTests : IDisposable
         string notices = noted.GetProperty("notices").GetRawText();
         Assert.All(idle, option => MessageAssert.Names($"{option} has no effect", notices));
         Assert.DoesNotContain("forward()", notices, StringComparison.Ordinal);
+    }
+
+    [Theory]
+    [InlineData("--model linear --strategy sharded --activation-checkpointing true", "--activation-checkpointing")]
+    [InlineData("--strategy sharded --verify-replicas 1", "--verify-replicas")]
+    [InlineData("--strategy gossip --verify-replicas 1", "--verify-replicas")]
+    [InlineData("--strategy local-sgd --verify-replicas 1", "--verify-replicas")]
+    [InlineData("--strategy pipeline --verify-replicas 1", "--verify-replicas")]
+    [InlineData("--strategy parameter-server --verify-replicas 1", "--verify-replicas")]
+    public async Task So_does_one_that_a_strategy_has_no_use_for(string options, string idle)
+    {
+        LibraryBoundary.EnterCommand();
+        var job = new JobSpec { Workload = TaskSamples.Table(folder), Target = "label", MaxSteps = 2, RunDirectory = $"{folder}/run" };
+
+        TrainSummary run = await ThreadCluster.TrainAsync(job.WithOptions(options), workers: 2);
+
+        Assert.Single(run.Notices, notice => notice.Text.StartsWith($"{idle} has no effect", StringComparison.Ordinal));
     }
 }

@@ -11,6 +11,9 @@ internal sealed class ReplicaCallback(TrainerState state) : ITrainerCallback
     /// <summary>The steps between comparisons; null for none.</summary>
     public long? EverySteps { get; set; }
 
+    /// <summary>Called when the ranks have no replicas to compare. By default, that ends the fit.</summary>
+    public Action<Strategy> NothingToCompare { get; set; } = Refuse;
+
     /// <summary>Whether the current state may be kept: it has been compared, or comparing is off.</summary>
     public bool IsTrusted => EverySteps is null || verifiedStep == state.Position.TotalSteps;
 
@@ -37,7 +40,12 @@ internal sealed class ReplicaCallback(TrainerState state) : ITrainerCallback
             .. holders.SelectMany(static holder => holder.Parts("model", holder.Parameter)),
             .. OptimizerState.Of(state.Optimizer.Current!, holders),
         ];
-        ReplicaCheck.Run(state.Strategy, learned, state.Position.TotalSteps);
+        bool hasReplicas = ReplicaCheck.Run(state.Strategy, learned, state.Position.TotalSteps);
+        if (!hasReplicas) NothingToCompare(state.Strategy);
         verifiedStep = state.Position.TotalSteps;
     }
+
+    private static void Refuse(Strategy strategy) => throw new NotSupportedException(
+        $"{strategy.GetType().Name} keeps no identical parameter replicas between steps, so there is nothing to verify: do not set "
+        + $"{nameof(Trainer.VerifyReplicas)}");
 }

@@ -12,9 +12,9 @@ internal static class ReplicaCheck
     /// <param name="strategy">Theirs.</param>
     /// <param name="parts">What this rank has of the model and the optimizer's state.</param>
     /// <param name="step">The step after which it is so.</param>
+    /// <returns>False if there are several ranks, but they keep no identical replicas.</returns>
     /// <exception cref="ReplicaMismatchException">It differs somewhere.</exception>
-    /// <exception cref="NotSupportedException">No two ranks hold the same.</exception>
-    public static void Run(Strategy strategy, IEnumerable<StateTensor> parts, long step)
+    public static bool Run(Strategy strategy, IEnumerable<StateTensor> parts, long step)
     {
         Copy[] own = [.. parts.Where(static part => part.Placement.Rule == StateRule.Placed && part.FollowsParameter).Select(Copy.Of)];
         bool hasCommon = false;
@@ -30,10 +30,7 @@ internal static class ReplicaCheck
             throw error;
         }
 
-        if ((hasCommon && !strategy.AveragesParameters) || IsAlone(strategy)) return;
-        throw new NotSupportedException(
-            $"{strategy.GetType().Name} keeps no identical parameter replicas between steps, so there is nothing to verify: do not set "
-            + $"{nameof(Trainer.VerifyReplicas)}");
+        return (hasCommon && !strategy.AveragesParameters) || IsAlone(strategy);
     }
 
     private static bool IsAlone(Strategy strategy) =>
