@@ -123,7 +123,9 @@ public sealed class WeightAndMetricTests : IDisposable
     [InlineData("amount", "mae")]
     public async Task The_epoch_and_the_threshold_are_the_best_for_the_metric(string target, string metric)
     {
-        JobSpec job = JobOn(target) with { Model = "linear", Epochs = 4, EvaluateEvery = 2, LearningRate = 3, ValidationMetrics = true };
+        // A rate that keeps rising makes the steps differ in quality.
+        JobSpec job = JobOn(target) with { Model = "linear", Epochs = 4, LearningRate = 3, WarmupSteps = 50 };
+        job = job with { EvaluateEvery = 2, ValidationMetrics = true };
 
         double plain = (await NewTaskTests.TrainAsync(job)).ValidationMetrics![metric];
         double chosen = (await NewTaskTests.TrainAsync(job with { Metric = metric })).ValidationMetrics![metric];
