@@ -25,10 +25,15 @@ internal static class ReleasedJobFile
     // A copy of a built-in workload's file is known only by the fields that every run records.
     private static JobSpec KeepClassicRecipe(JobSpec spec)
     {
-        bool isRecord = spec is { Strategy: not null, Workers: not null, Seed: not null, Optimizer: null };
+        bool isRecord = spec is { Strategy: not null, Workers: not null, Seed: not null };
         Workload? workload = Workload.All.FirstOrDefault(builtIn => builtIn.Name == spec.Workload);
         if (!isRecord || StrategyTable.IsFederated(spec.Strategy) || workload?.Recipes is not { } list) return spec;
-        if (workload.Models.All(known => known.Name != spec.Model) || list(spec.Model!, workload.Size).Muon is null) return spec;
-        return spec with { Resolved = $"optimizer={workload.DefaultsOf(spec.Model!).Optimizer}" };
+        if (workload.Models.All(known => known.Name != spec.Model)) return spec;
+
+        Hyperparameters classic = workload.DefaultsOf(spec.Model!);
+        List<string> values = [];
+        if (spec.Optimizer is null && list(spec.Model!, workload.Size).Muon is not null) values.Add($"optimizer={classic.Optimizer}");
+        if (classic.WarmupSteps > 0) values.Add($"{StoredRecipe.FitsWarmup}={false}");
+        return values is [] ? spec : spec with { Resolved = string.Join(',', values) };
     }
 }

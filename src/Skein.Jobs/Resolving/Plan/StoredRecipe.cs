@@ -7,6 +7,8 @@ namespace Skein.Jobs;
 /// <summary>Keeps a recipe in a job's <see cref="ResolvedValues"/>, so that its run resumes and repeats after a default changes.</summary>
 internal sealed class StoredRecipe
 {
+    public const string FitsWarmup = "fits-warmup";
+
     private const string Group = "recipe", Optimizer = "optimizer";
 
     // A schedule in the user's code, which a run cannot store.
@@ -73,7 +75,7 @@ internal sealed class StoredRecipe
             SmallestScaledBatch = scaledFrom,
             // Version 0.3.0 stored the rate after lowering it.
             ContinuesModel = usual.ContinuesModel && stored.Choose("lowers-rate", true, earlier: isOfEarlierRelease),
-            FitsWarmup = isBuiltIn && stored.Choose("fits-warmup", true, earlier: false),
+            FitsWarmup = isBuiltIn && stored.Choose(FitsWarmup, true, earlier: false),
         };
     }
 
