@@ -24,6 +24,7 @@ public sealed class ModelParallelUsageTests
     [InlineData($"mesh 'ep=4' … 'ep=4': {Sizes}", "--strategy mesh --mesh ep=4")]
     [InlineData("mesh 'dp=2,dp=2' … dp twice", "--strategy mesh --mesh dp=2,dp=2")]
     [InlineData("--mesh needs --strategy mesh", "--strategy pipeline --mesh pp=4")]
+    [InlineData("--elastic is 8:8, but 4 workers are started…", "--strategy tensor --elastic 8:8")]
     [InlineData(
         "… 45 … 2 data-parallel workers (45 = 2 * 22 + 1)… --batch-size 44 or 46…", "--strategy mesh --mesh dp=2,tp=2 --batch-size 45")]
     public Task A_mesh_that_does_not_fit(string message, string options) =>

@@ -12,6 +12,8 @@ internal static class JobLaunch
 {
     public static async Task<JobResult> RunAsync(ValidatedJob options, CancellationToken cancellationToken)
     {
+        // No other machine adds workers to this job, so it would wait for its minimum without end.
+        _ = LaunchSettings.ReadElastic(options.Spec, started: options.WorldSize);
         HostSettings host = options.Context.Host;
         // Downloads happen here because only rank 0's progress would be shown.
         await host.InstallLibTorch();
