@@ -73,7 +73,7 @@ public sealed record JobRunner
     /// <summary>The settings that the layers below read.</summary>
     internal HostSettings Host { get; private init; } = new() { HandleSignals = LauncherEnvironment.HasRank() };
 
-    /// <summary>Called with the run directory or URL of a job that a signal has stopped after it had begun.</summary>
+    /// <summary>Called with the run directory or URL of a job that a signal or a lost worker has stopped after it had begun.</summary>
     internal Action<string>? Stopped { get; init; }
 
     /// <summary>Whether <see cref="Command"/> has been set.</summary>
@@ -170,12 +170,12 @@ public sealed record JobRunner
         if (placement is not null) Messages.Inform($"  {"workers",-11} {placement.Workers}, {placement.Description}");
         if (UseConsole) options.Context.Phases.IncludeProcessStart();
         StrategyTable.ReportUnused(spec, options.StrategyKind);
-        foreach (JobOption idle in DataChoice.FindIdleOptions(spec, options.Task).Where(static _ => LaunchSettings.SpeaksForJob))
+        if (LaunchSettings.SpeaksForJob)
         {
-            NoticeLog.Raise(NoticeCode.OptionEffect, $"{idle.Name} has no effect: {options.Task.Traits.Summary}");
+            DataChoice.NoteIdleOptions(spec, options.Task);
+            PretrainedChoice.NoteUnusedFolder(options.Spec);
         }
 
-        if (LaunchSettings.SpeaksForJob) PretrainedChoice.NoteUnusedFolder(options.Spec);
         options = await OptionalGroup.DecideAsync(options);
         if (!WorkerData.IsReadTogether(options)) options = WorkerData.Prepare(options);
         if (options.RunUrl is not { } url) return await StartAsync(options, cancellationToken);

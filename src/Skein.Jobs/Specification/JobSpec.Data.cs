@@ -27,7 +27,7 @@ public sealed partial record JobSpec
         HelpGroup.Data, Effect.Rows, "--validation-split", "F",
         "Share of the data to hold out for early stopping and, without --test-data, the final metrics [default: 0.2; 0.1 with it]",
         Above = 0, Below = 1, For = Strategies.Train,
-        FederatedHelp = "Share of DATA to hold out for the test metrics, or with --test-data for validation [default: 0.2; 0.1]")]
+        FederatedHelp = "Share of DATA to hold out for the final metrics, or with --test-data for validation [default: 0.2; 0.1]")]
     public double? ValidationSplit { get; init; }
 
     /// <summary>
@@ -50,8 +50,8 @@ public sealed partial record JobSpec
     /// <summary>Number of folds, from 2 to 100, to cross-validate before training on all rows.</summary>
     [JobOption(
         HelpGroup.Data, Effect.Rows | Effect.Training, "--folds", "K",
-        "Cross-validate with K folds, by group or time where given, and then train on all rows", AtLeast = 2, AtMost = 100,
-        For = Strategies.Single | Strategies.Grouped)]
+        "Cross-validate with K folds, by group or time where given, and then train on all rows; not with --validation-split",
+        AtLeast = 2, AtMost = 100, For = Strategies.Single | Strategies.Grouped)]
     public int? Folds { get; init; }
 
     /// <summary>Whether the saved model of a table is trained on all rows, after held-out rows have given the score.</summary>

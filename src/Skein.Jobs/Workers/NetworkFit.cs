@@ -39,8 +39,11 @@ internal sealed class NetworkFit : WorkerFit
         : base(worker, job, run)
     {
         this.flopsPerSample = flopsPerSample;
-        (PreparedJob options, JobSpec spec, int rank) = (Options, Options.Spec, worker.RankIn(job));
-        (parameterCount, trainableCount) = (options.Task.CountValues(worker.Model), LoraSettings.CountTrainable(worker.Model));
+        PreparedJob options = Options;
+        JobSpec spec = options.Spec;
+        int rank = worker.RankIn(job);
+        parameterCount = options.Task.CountValues(worker.Model);
+        trainableCount = LoraSettings.CountTrainable(worker.Model);
         if (Recording.OwnedDirectory is not null && !worker.IsSuccessor) ReportSize();
 
         account = spec.Where ? new StepAccount() : null;
@@ -94,6 +97,8 @@ internal sealed class NetworkFit : WorkerFit
         };
         Trainer.Core.Budget = budget;
         Trainer.Core.FusesOperators = options.FusesOperators;
+        Trainer.Core.Replicas.NothingToCompare = _ => NoticeLog.Raise(
+            NoticeCode.OptionEffect, $"--verify-replicas has no effect: --strategy {options.Strategy.Name} keeps no identical replicas");
         Recording.StopsEarly = Trainer.Validation?.Patience is not null;
         // Reading each loss at once would make the host wait for the GPU.
         if (watching is not null && isOnGpu) Trainer.Core.LossRead = watching.Watch;

@@ -59,7 +59,8 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
         bool isNetwork = JobResolver.Validate(sample.Job with { Workload = data }).Network is not null;
         bool isDivisible = task is "TableNetworkTask" or "TextClassificationTask" or "PretrainingTask" or "LanguageModelTask"
             or "LanguageFineTuningTask";
-        bool mayRefuse = isNetwork ? !isDivisible && strategy is "pipeline" or "tensor" or "mesh" : strategy != "ddp";
+        bool dividesModel = strategy is "pipeline" or "tensor" or "mesh";
+        bool mayRefuse = isNetwork ? dividesModel && !isDivisible : strategy != "ddp";
         Assert.True(refusal is null || mayRefuse, refusal);
     }
 
@@ -237,6 +238,20 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
 
     [Theory]
     [MemberData(nameof(Registered))]
+    public async Task Evaluating_a_copy_of_the_training_data_warns_or_says_that_no_record_tells(string task)
+    {
+        (_, TrainSummary run) = await runs.OfAsync(task);
+        string copy = TaskSamples.All[task].Write(Directory.CreateDirectory(runs.PathOf(task, "same")).FullName);
+
+        JsonElement score = await NewTaskTests.JsonAsync("evaluate", run.RunDirectory, copy);
+
+        bool scoresHeldOut = task is "ForecastTask" or "RecommendTask";
+        string notices = score.GetProperty("notices").GetRawText();
+        Assert.Equal(!scoresHeldOut, notices.Contains("metrics are too good", StringComparison.Ordinal));
+    }
+
+    [Theory]
+    [MemberData(nameof(Registered))]
     [Trait("Duration", "Long")]
     public async Task The_validation_split_applies_beside_test_data(string task)
     {
@@ -285,6 +300,7 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
     public async Task The_options_of_a_networks_plan_repeat_the_run(string task)
     {
         (JobSpec job, TrainSummary run) = await runs.OfAsync(task);
+        Assert.Equal(JobResolver.Validate(job).Network is null, run.TrainingPlan is null);
         if (run.TrainingPlan is null) return;
         job = PlanArgumentTests.Add(job, new JobPlanner(job).TrainingPlan!.Arguments);
 

@@ -7,6 +7,8 @@ namespace Skein.Jobs;
 /// <summary>Keeps a recipe in a job's <see cref="ResolvedValues"/>, so that its run resumes and repeats after a default changes.</summary>
 internal sealed class StoredRecipe
 {
+    public const string FitsWarmup = "fits-warmup";
+
     private const string Group = "recipe", Optimizer = "optimizer";
 
     // A schedule in the user's code, which a run cannot store.
@@ -25,6 +27,7 @@ internal sealed class StoredRecipe
     private readonly ResolvedGroup stored;
     private readonly bool hasBudget;
     private readonly bool hasFinalRate;
+    private readonly bool isBuiltIn;
     private readonly bool isOfEarlierRelease;
 
     public StoredRecipe(ValidatedJob job, ResolvedValues values, bool isMuon)
@@ -36,6 +39,7 @@ internal sealed class StoredRecipe
         stored = continues ? values.Continue(Group, conditions) : values.Open(Group, conditions);
         hasBudget = job.Spec.Tokens is not null;
         hasFinalRate = !isMuon && ReleasedRecipes.HasRateOfGivenBatch(values, conditions, job.Spec);
+        isBuiltIn = !job.HasCustomWorkload;
         isOfEarlierRelease = values.IsOfEarlierRelease;
     }
 
@@ -71,6 +75,7 @@ internal sealed class StoredRecipe
             SmallestScaledBatch = scaledFrom,
             // Version 0.3.0 stored the rate after lowering it.
             ContinuesModel = usual.ContinuesModel && stored.Choose("lowers-rate", true, earlier: isOfEarlierRelease),
+            FitsWarmup = isBuiltIn && stored.Choose(FitsWarmup, true, earlier: false),
         };
     }
 
