@@ -50,6 +50,7 @@ internal static class LoopModelFile
             }
         }
 
-        if (missing.Count > 0) throw new NotSupportedException($"'{missing.First()}' of the model's state_dict is no parameter or buffer");
+        if (missing.Count == 0) return;
+        throw new NotSupportedException($"'{missing.First()}' of the model's state_dict is neither a parameter nor a buffer");
     }
 }
