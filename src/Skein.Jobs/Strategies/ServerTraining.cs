@@ -180,6 +180,7 @@ internal sealed class ServerTraining(ShardServerOptions server, JobSettings sett
             Servers = servers.Settings.Servers,
             Consistency = servers.Settings.Consistency,
             Compression = servers.Settings.Compression,
+            CompressionRatio = servers.CompressionRatio,
             MeanStaleness = count == 0 ? 0 : histogram.Index().Sum(static entry => (double)entry.Index * entry.Item) / count,
             MaxStaleness = Array.FindLastIndex(histogram, static seen => seen > 0) is >= 0 and var last ? last : 0,
             StalenessHistogram = histogram,

@@ -79,6 +79,9 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
     /// <summary>Bytes sent to the servers so far.</summary>
     public long BytesSent => served.Client?.BytesSent ?? 0;
 
+    /// <inheritdoc cref="PushCompression.Ratio"/>
+    internal double? CompressionRatio => served.CompressionRatio;
+
     StrategyTraits IDeclaresTraits.Traits =>
         AddState(DeclaredTraits.ParameterServers) with { RunsPassesTogether = Synchronous && !Settings.Elastic };
 

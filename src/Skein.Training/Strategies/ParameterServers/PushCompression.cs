@@ -16,27 +16,21 @@ internal sealed class PushCompression(CompressionSpec spec, IReadOnlyList<NamedP
     private readonly Dictionary<(int Parameter, long Start), Codec> codecs = [];
     private readonly List<(int Parameter, int Start, int Length)> encoded = [];
     private readonly float[][] residual = MakeVectors(spec, parameters), kept = MakeVectors(spec, parameters);
+    private long plainBytes;
+    private long encodedBytes;
+
+    /// <summary>The float32 size of the gradients so far, divided by their encoded size; null before the first.</summary>
+    public double? Ratio => encodedBytes > 0 ? (double)plainBytes / encodedBytes : null;
 
     /// <inheritdoc cref="Skein.ParameterServer.GradientEncoder"/>
     public ReadOnlyMemory<byte> Encode(int parameter, long start, ReadOnlySpan<float> gradient)
     {
-        // What is no number the servers are to see.
+        // The servers must see a NaN or an infinite value.
         if (gradient.IsEmpty || !(MathF.Abs(TensorPrimitives.MaxMagnitude(gradient)) <= Codec.LargestValue)) return default;
-        if (!codecs.TryGetValue((parameter, start), out Codec? codec))
-        {
-            codecs[(parameter, start)] = codec = spec.CreateCodec(unchecked((((seed * 1_000_003) + parameter) * 1_000_003) + start));
-        }
-
-        var payload = new byte[codec.MaxEncodedLength(gradient.Length)];
-        if (!spec.HasErrorFeedback) return payload.AsMemory(0, codec.Encode(gradient, payload));
-        Span<float> wanted = kept[parameter].AsSpan((int)start, gradient.Length);
-        TensorPrimitives.Add(gradient, residual[parameter].AsSpan((int)start, gradient.Length), wanted);
-        int length = codec.Encode(wanted, payload);
-        var sent = new float[gradient.Length];
-        codec.Decode(payload.AsSpan(0, length), sent);
-        TensorPrimitives.Subtract(wanted, sent, wanted);
-        encoded.Add((parameter, (int)start, gradient.Length));
-        return payload.AsMemory(0, length);
+        ReadOnlyMemory<byte> payload = EncodeFinite(parameter, start, gradient);
+        plainBytes += (long)sizeof(float) * gradient.Length;
+        encodedBytes += payload.Length;
+        return payload;
     }
 
     /// <summary>The servers have what was encoded: the rest is for the next push.</summary>
@@ -53,6 +47,25 @@ internal sealed class PushCompression(CompressionSpec spec, IReadOnlyList<NamedP
     /// <summary>Returns what was kept, by the parameters' names.</summary>
     public IEnumerable<StateTensor> State() => residual.Zip(parameters, static (values, entry) => StateTensor.OfArray(
         "compression.residual", entry.Name, values, 0, new Placement(TensorSlice.Whole(entry.Parameter.shape), StateRule.Averaged)));
+
+    private ReadOnlyMemory<byte> EncodeFinite(int parameter, long start, ReadOnlySpan<float> gradient)
+    {
+        if (!codecs.TryGetValue((parameter, start), out Codec? codec))
+        {
+            codecs[(parameter, start)] = codec = spec.CreateCodec(unchecked((((seed * 1_000_003) + parameter) * 1_000_003) + start));
+        }
+
+        var payload = new byte[codec.MaxEncodedLength(gradient.Length)];
+        if (!spec.HasErrorFeedback) return payload.AsMemory(0, codec.Encode(gradient, payload));
+        Span<float> wanted = kept[parameter].AsSpan((int)start, gradient.Length);
+        TensorPrimitives.Add(gradient, residual[parameter].AsSpan((int)start, gradient.Length), wanted);
+        int length = codec.Encode(wanted, payload);
+        var sent = new float[gradient.Length];
+        codec.Decode(payload.AsSpan(0, length), sent);
+        TensorPrimitives.Subtract(wanted, sent, wanted);
+        encoded.Add((parameter, (int)start, gradient.Length));
+        return payload.AsMemory(0, length);
+    }
 
     private static float[][] MakeVectors(CompressionSpec spec, IReadOnlyList<NamedParameter> parameters) =>
         spec.HasErrorFeedback ? [.. parameters.Select(static entry => new float[entry.Parameter.numel()])] : [];

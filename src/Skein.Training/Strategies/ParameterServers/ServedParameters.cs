@@ -25,6 +25,9 @@ internal sealed class ServedParameters(CoordinatorClient coordinator, JobMember 
     /// <summary>The connection to the servers; null before <see cref="Open"/>.</summary>
     public ParameterServerClient? Client { get; private set; }
 
+    /// <inheritdoc cref="PushCompression.Ratio"/>
+    public double? CompressionRatio => compression?.Ratio;
+
     /// <summary>The dense parameters; null before <see cref="Open"/>.</summary>
     public HeldParameters? Held { get; private set; }
 
