@@ -96,7 +96,10 @@ internal static class CommandLine
         Command command = parsed.CommandResult.Command;
         IEnumerable<Option> inherited = parsed.RootCommandResult.Command.Options.Where(static option => option.Recursive);
         IEnumerable<Symbol> known = word.StartsWith('-') ? command.Options.Concat(inherited) : command.Subcommands;
-        string? meant = Spelling.Suggest(word.Split('=')[0], from symbol in known where !symbol.Hidden select symbol.Name);
+        string name = word.Split('=')[0];
+        Argument? positional = command.Arguments.FirstOrDefault(one => name.Equals($"--{one.Name}", StringComparison.OrdinalIgnoreCase));
+        if (positional is not null) return $"unknown command or option '{word}' (pass {positional.Name} without an option)";
+        string? meant = Spelling.Suggest(name, from symbol in known where !symbol.Hidden select symbol.Name);
         return $"unknown command or option '{word}'" + (meant is null ? "" : $" (did you mean {meant}?)");
     }
 

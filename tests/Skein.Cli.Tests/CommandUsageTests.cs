@@ -13,6 +13,7 @@ public sealed class CommandUsageTests
     [InlineData("…'--lr' (did you mean --learning-rate?)…", "train", "digits", "--lr", "0.1")]
     [InlineData("…'--lr=0.1' (did you mean --learning-rate?)…", "train", "--lr=0.1")]
     [InlineData("…'--batch' (did you mean --batch-size?)…", "plan", "digits", "--batch", "8")]
+    [InlineData("…'--data' (pass DATA without an option)…", "train", "--data", "a.csv")]
     [InlineData("…'--resum' (did you mean --resume?)…", "train", "--resum")]
     [InlineData("…'--jsno' (did you mean --json?)…", "doctor", "--jsno")]
     [InlineData("…'--elastc' (did you mean --elastic?)…", "launch", "-n", "2", "--elastc", "1:2", "--", "true")]

@@ -1,4 +1,5 @@
 using System.Globalization;
+using System.Text.Json;
 using Skein.Data;
 using Skein.Edge;
 using Skein.TestKit;
@@ -13,6 +14,20 @@ public sealed class NewDataTests : IDisposable
     private readonly string folder = Directory.CreateTempSubdirectory("skein-new-data-").FullName;
 
     public void Dispose() => Directory.Delete(folder, recursive: true);
+
+    [Fact]
+    public async Task Only_the_rows_that_are_scored_get_notes_of_missing_values()
+    {
+        // The two penguins without measurements have no sex either.
+        string data = Repository.PathOf("data/penguins.csv"), run = PathOf("run");
+        await RunAsync("train", data, "--target", "sex", "--skip-bad-rows", "--model", "linear", "--max-steps", "1", "--run-dir", run);
+
+        JsonElement scored = await NewTaskTests.JsonAsync("evaluate", run, data, "--skip-bad-rows");
+        JsonElement predicted = await NewTaskTests.JsonAsync("predict", run, data, "--output", PathOf("out.csv"));
+
+        Assert.DoesNotContain("missing values", scored.GetProperty("notices").GetRawText(), StringComparison.Ordinal);
+        Assert.Contains("2 missing values", predicted.GetProperty("notices").GetRawText(), StringComparison.Ordinal);
+    }
 
     [Theory]
     [InlineData("trees")]

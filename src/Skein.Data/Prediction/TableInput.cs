@@ -20,6 +20,7 @@ internal sealed class TableInput(Table table, IReadOnlyList<ColumnSpec> inputs, 
     public PredictionInput Open(Target? target, int width, Func<IReadOnlyList<Column>, float[]> predict)
     {
         int[] lacking = [.. Enumerable.Range(0, monitors.Length).Where(at => monitors[at].IsOptional && !table.HasColumn(inputs[at].Name))];
+        int[] monitored = [.. Enumerable.Range(0, monitors.Length).Except(lacking)];
         ColumnSpec[] present = [.. inputs.Where((_, at) => !lacking.Contains(at))];
         ColumnSpec[] copied = TablePredictor.CheckColumns(table, present.Select(static column => column.Name), target, options);
         if (lacking.Length > 0)
@@ -47,13 +48,13 @@ internal sealed class TableInput(Table table, IReadOnlyList<ColumnSpec> inputs, 
                     }
 
                     if (!table.Options.KeepsMissingWords) columns[i] = WithoutMissingWords(columns[i], monitors[i]);
-                    Check(columns[i], monitors[i]);
                 }
 
                 TableBatch batch = columns.SequenceEqual(read.Columns) ? read : read.With([.. columns]);
                 LabeledRows all =
                     targets is null ? new(batch.Columns, new double[batch.RowCount]) : LabeledRows.Of(batch, targets, table.Options);
                 skipped += batch.SkippedRows + batch.RowCount - all.Targets.Length;
+                foreach (int i in monitored) Check(all.Columns[i], monitors[i]);
                 foreach (LabeledRows rows in all.Chunks(width))
                 {
                     Column[] given = [.. rows.Columns.Take(inputs.Count)], kept = [.. rows.Columns.Skip(inputs.Count).Take(copied.Length)];

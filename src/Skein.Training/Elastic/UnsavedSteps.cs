@@ -78,7 +78,9 @@ internal sealed record UnsavedSteps(long Reached, long Resumed, long Stored)
     public void ReportCancellation(CheckpointOptions options, bool isTerminated)
     {
         if (Reached <= Math.Max(Stored, Resumed)) return;
-        string advice = isTerminated ? "raise --grace, or set --checkpoint-interval" : "request a checkpoint before you cancel";
+        string advice = isTerminated
+            ? "a second signal or the end of --grace cuts the save short, so allow it more time, or set --checkpoint-interval"
+            : "request a checkpoint before you cancel";
         string remedy = Stored > 0 ? $"--resume continues from the checkpoint of step {Stored}" : advice;
         options.Warn($"training was cancelled after step {Reached} without a checkpoint, so {DescribeLoss(Stored)}: {remedy}");
         WorkerEvents.Report(WorkerEventKind.Cancelled);
