@@ -208,6 +208,41 @@ public sealed class DistributedMuonTests
         }
     }
 
+    // The four ranks have three matrices, so one of them sends nothing.
+    [Theory]
+    [InlineData(false)]
+    [InlineData(true)]
+    public async Task Compressing_replicas_round_their_results_only_if_their_products_differ(bool differ)
+    {
+        const int Ranks = 4, Values = (40 * 70) + (90 * 30) + (50 * 50);
+        float[] exact = Step(null);
+        var bytes = new (long Sent, long Uncompressed)[Ranks];
+
+        float[][] ranks = await RankThreads.Run(Ranks, RankThreads.Defaults with { Transport = TransportKind.Tcp }, group =>
+        {
+            var replicas = new ReplicaOrthogonalizer(group, _ => { }) { Compresses = true, CompressesResults = differ ? true : null };
+            float[] weights = Step(replicas);
+            bytes[group.Rank] = (replicas.BytesSent, replicas.UncompressedBytes);
+            return weights;
+        });
+
+        Assert.All(ranks, weights => Assert.Equal(ranks[0], weights));
+        float halfLevel = exact.Max(Math.Abs) / 254;
+        Assert.InRange(exact.Zip(ranks[0], static (a, b) => Math.Abs(a - b)).Max(), 0, differ ? 1.01 * halfLevel : 0);
+        Assert.Equal(Values * sizeof(float) * (Ranks - 1) / Ranks, bytes[0].Uncompressed);
+        Assert.Equal(differ ? 0.25 : 1, (double)bytes[0].Sent / bytes[0].Uncompressed, 0.01);
+
+        static float[] Step(ReplicaOrthogonalizer? orthogonalizer)
+        {
+            using DisposeScope scope = NewDisposeScope();
+            Parameter[] weights = [new(zeros(40, 70)), new(zeros(90, 30)), new(zeros(50, 50))];
+            using var optimizer = new Muon(weights, [], Rate);
+            foreach (Parameter weight in weights) weight.grad = MuonTests.CreateValues(weight.shape, 0);
+            optimizer.StepWith(orthogonalizer, null);
+            return [.. weights.SelectMany(static weight => weight.data<float>().ToArray())];
+        }
+    }
+
     [Theory]
     [InlineData("tensor parallelism")]
     [InlineData("backup workers")]

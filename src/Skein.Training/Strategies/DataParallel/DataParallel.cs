@@ -66,9 +66,23 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
     public CompressionRules? Compression =>
         choice is null ? options.Compression?.Rules : options.Compression!.Rules.With(choice.Method);
 
-    /// <summary>Cumulative gradient compression statistics of this rank: bytes sent, compute time and error.</summary>
-    public CompressionStatistics CompressionStatistics =>
-        CompressedAverage.Sum([.. buckets.OfType<CompressedBucket>().Select(static bucket => bucket.Average)]);
+    /// <summary>
+    /// Cumulative gradient compression statistics of this rank: bytes sent, compute time and error. The bytes include those of Muon's
+    /// results that crossed a network.
+    /// </summary>
+    public CompressionStatistics CompressionStatistics
+    {
+        get
+        {
+            var gradients = CompressedAverage.Sum([.. buckets.OfType<CompressedBucket>().Select(static bucket => bucket.Average)]);
+            if (orthogonalizer is not { Compresses: true }) return gradients;
+            return gradients with
+            {
+                BytesSent = gradients.BytesSent + orthogonalizer.BytesSent,
+                UncompressedBytes = gradients.UncompressedBytes + orthogonalizer.UncompressedBytes,
+            };
+        }
+    }
 
     /// <inheritdoc cref="EmbeddingRows.UsedBytes"/>
     internal long UsedRowBytes => embeddings?.UsedBytes ?? 0;
@@ -118,7 +132,8 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
     protected override StepOutcome Step(TrainingStep step)
     {
         ArgumentNullException.ThrowIfNull(step);
-        step.Orthogonalizer = orthogonalizer ??= new(Group, waited => CommunicationTime += waited);
+        orthogonalizer ??= new(Group, waited => CommunicationTime += waited) { Compresses = options.Compression is not null };
+        step.Orthogonalizer = orthogonalizer;
         localNorm = step.LocalNorm;
         localNorm?.Begin(step);
         StepOutcome local = RunPasses(step);

@@ -12,6 +12,7 @@ namespace Skein.Training;
 /// Over a slow link, or from a GPU without NCCL, sending a result can take longer than computing it. But matrix products round differently
 /// with other processors or thread counts, which would let replicas drift apart. So one early step runs both ways, and from then on every
 /// rank repeats a stack only if repeating was faster and gave the same bits everywhere. The timing therefore never changes the result.
+/// Ranks that compress their gradients and round differently exchange <see cref="CompressedResults"/> instead.
 /// </remarks>
 /// <param name="group">The replicas.</param>
 /// <param name="addWait">Receives the time spent in collectives.</param>
@@ -25,6 +26,18 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
     private TimeSpan fastest = TimeSpan.MaxValue;
     private long steps;
 
+    /// <summary>Whether the replicas compress their gradients.</summary>
+    public bool Compresses { get; init; }
+
+    /// <summary>The bytes of results that this rank has sent over the network, counted as for a ring.</summary>
+    public long BytesSent { get; private set; }
+
+    /// <summary>The size of those results without compression.</summary>
+    public long UncompressedBytes { get; private set; }
+
+    /// <summary>Whether results are compressed; null until the first step has decided.</summary>
+    internal bool? CompressesResults { get; set; }
+
     /// <summary>Replaces the timing's verdict on whether repeating is faster.</summary>
     internal bool? PrefersRepeating { get; init; }
 
@@ -36,6 +49,7 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
     public void Run(MatrixUpdate[] updates, MuonKernels kernels)
     {
         if (group.WorldSize == 1 || updates.Length == 0) return;
+        CompressesResults ??= Compresses && CompressedResults.AreNeeded(group, updates, kernels);
         long start = Stopwatch.GetTimestamp();
         List<MatrixUpdate[]> divided = [];
         foreach (MatrixUpdate[] alike in updates.GroupBy(static one => Foreach.KindOf(one.Parameter), static (_, all) => all.ToArray()))
@@ -52,7 +66,7 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
 
         TimeSpan elapsed = Stopwatch.GetElapsedTime(start);
         if (elapsed < fastest) fastest = elapsed;
-        if (++steps == TrialStep && NcclDevice is null) TryRepeating(divided, kernels);
+        if (++steps == TrialStep && NcclDevice is null && CompressesResults is false) TryRepeating(divided, kernels);
     }
 
     private void RunRound(OwnedStack[] round, MatrixUpdate[] updates, MuonKernels kernels)
@@ -62,8 +76,19 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
         // All computation comes first, or the owners in one exchange would wait for those in the one before.
         TensorCall[] gathers = [.. exchanges.Select(exchange => ComputeLocalPart(exchange, updates, kernels))];
         long start = Stopwatch.GetTimestamp();
-        foreach (TensorCall gather in gathers) backend.Run(gather);
+        foreach (TensorCall gather in gathers) Gather(gather, backend);
         addWait(Stopwatch.GetElapsedTime(start));
+    }
+
+    private void Gather(in TensorCall gather, TensorBackend backend)
+    {
+        long plainBytes = gather.Output.numel() * gather.Output.ElementSize;
+        long bytes = plainBytes;
+        if (CompressesResults is true) bytes = CompressedResults.AllGather(group, gather);
+        else backend.Run(gather);
+        if (group.SharesMemory) return;
+        BytesSent += bytes * (group.WorldSize - 1) / group.WorldSize;
+        UncompressedBytes += plainBytes * (group.WorldSize - 1) / group.WorldSize;
     }
 
     /// <summary>Orthogonalizes this rank's stacks of an exchange, and returns the all-gather that fills in the other results.</summary>

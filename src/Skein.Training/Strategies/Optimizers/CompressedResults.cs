@@ -1,0 +1,66 @@
+using System.Numerics.Tensors;
+using Skein.Collectives;
+using Skein.Training.Compression.Codecs;
+using Skein.Training.LibTorch;
+using Skein.Training.Optimizers;
+using static TorchSharp.torch;
+
+namespace Skein.Training;
+
+/// <summary>Sends Muon's results as <c>int8</c>, for replicas that compress their gradients, but cannot repeat each other's work.</summary>
+internal static class CompressedResults
+{
+    /// <summary>Returns whether some ranks' matrix products round differently, as on unequal processors. Collective.</summary>
+    /// <remarks>It tries fixed matrices instead of gradients, so that a resumed run decides like an uninterrupted one.</remarks>
+    public static bool AreNeeded(ProcessGroup group, MatrixUpdate[] updates, MuonKernels kernels)
+    {
+        if (Array.Exists(updates, static update => update.Parameter.dtype != float32)) return false;
+        int hash = 0;
+        foreach (MatrixUpdate update in updates.DistinctBy(static update => update.Shape))
+        {
+            using DisposeScope scope = NewDisposeScope();
+            Tensor matrix = HostStaging.ToDevice(CreateFixedValues(update.Shape.Length), update.Parameter.device);
+            Tensor result = HostStaging.ToHost(kernels.Orthogonalize(matrix, update.Shape));
+            hash = unchecked((31 * hash) + TensorPrimitives.Sum<int>(TensorMemory.Span<int>(result)));
+        }
+
+        Span<int> extremes = [hash, ~hash];
+        group.AllReduce(extremes, ReduceOperation.Max);
+        return extremes[0] != ~extremes[1];
+    }
+
+    /// <summary>Runs an all-gather, after which every rank has the same rounded results, its local ones too. Collective.</summary>
+    /// <returns>The size of all ranks' payloads in bytes.</returns>
+    public static long AllGather(ProcessGroup group, in TensorCall gather)
+    {
+        using DisposeScope scope = NewDisposeScope();
+        var codec = new Int8Codec();
+        int[] lengths = Array.ConvertAll(gather.Counts!, static bytes => checked((int)(bytes / sizeof(float))));
+        int[] sizes = Array.ConvertAll(lengths, codec.MaxEncodedLength);
+        Span<byte> local = TensorMemory.Span<byte>(empty(sizes[group.Rank], uint8, CPU));
+        Span<byte> payloads = TensorMemory.Span<byte>(empty(sizes.Sum(), uint8, CPU));
+        codec.Encode(TensorMemory.Span<float>(HostStaging.ToHost(gather.Input)), local);
+        group.AllGather(local, payloads, sizes);
+
+        bool isStaged = !HostStaging.IsAddressable(gather.Output);
+        Tensor host = isStaged ? empty(lengths.Sum(), float32, CPU) : gather.Output;
+        Span<float> results = TensorMemory.Span<float>(host);
+        for (int rank = 0; rank < group.WorldSize; rank++)
+        {
+            codec.Decode(payloads[..sizes[rank]], results[..lengths[rank]]);
+            payloads = payloads[sizes[rank]..];
+            results = results[lengths[rank]..];
+        }
+
+        if (isStaged) HostStaging.Upload(host, gather.Output);
+        return sizes.Sum();
+    }
+
+    private static Tensor CreateFixedValues(long count)
+    {
+        Tensor values = empty(count, float32, CPU);
+        var random = new Random(0);
+        foreach (ref float value in TensorMemory.Span<float>(values)) value = random.NextSingle() - 0.5f;
+        return values;
+    }
+}
