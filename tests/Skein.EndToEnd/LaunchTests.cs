@@ -68,7 +68,7 @@ public sealed partial class LaunchTests
 
     [Theory]
     [InlineData(64)]
-    [InlineData(100)]
+    [InlineData(128)]
     [Trait("Platform", "Linux")]
     public async Task A_command_without_enough_descriptors_names_them_and_the_remedy(int limit)
     {

@@ -13,10 +13,10 @@ internal static class FileDescriptors
 
     private const int Reserve = 24;
 
-    // The runtime keeps two for each assembly that it has loaded.
-    private const int FewestToStart = 96;
+    // The runtime keeps two for each assembly that it has loaded, and the smallest job loads about seventy.
+    private const int FewestToStart = 160;
 
-    /// <summary>Whether the limit is too low even to parse a command line and report its errors.</summary>
+    /// <summary>Whether the runtime could run out of them by itself. If that happens as it starts a thread, no handler runs.</summary>
     public static bool AreTooFewToStart => SystemSockets.Current.DescriptorLimit < FewestToStart;
 
     /// <summary>The message for a shortage in this process.</summary>
