@@ -14,6 +14,7 @@ public sealed class ChaosTests : IDisposable
     public void Dispose() => Directory.Delete(directory, recursive: true);
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_slow_and_a_cut_off_rank_are_waited_for_and_a_corrupted_one_is_found_out()
     {
         var (errors, faults) = await FailAsync(

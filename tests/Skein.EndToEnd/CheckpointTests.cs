@@ -80,6 +80,7 @@ public sealed class CheckpointTests(TrainingRuns runs) : IDisposable
     [Fact]
     [Trait("Platform", "Linux")]
     [Trait("Workers", "Cold")]
+    [Trait("Duration", "Long")]
     public async Task Workers_of_asynchronous_servers_save_when_any_is_told_to_end()
     {
         await using SkeinProcess job = SkeinProcess.Start(
@@ -94,6 +95,7 @@ public sealed class CheckpointTests(TrainingRuns runs) : IDisposable
     [Fact]
     [Trait("Platform", "Linux")]
     [Trait("Workers", "Cold")]
+    [Trait("Duration", "Long")]
     public async Task Workers_that_push_save_when_any_is_told_to_end_and_go_on_from_there()
     {
         string[] training = ["digits", "--strategy", "gossip", "--gossip", "push", "--workers", "2", "--run-dir", directory];

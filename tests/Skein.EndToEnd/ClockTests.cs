@@ -14,6 +14,7 @@ public sealed class ClockTests : IDisposable
     public void Dispose() => Directory.Delete(directory, recursive: true);
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Clocks_a_minute_apart_are_compared_over_a_network_whose_delays_differ_by_direction()
     {
         using NetworkOfHosts? network = NetworkOfHosts.Create(2);

@@ -28,6 +28,7 @@ public sealed class DiagnosisTests(TrainingRuns runs) : IDisposable
         Assert.DoesNotContain(Diagnosis.Of((await runs.DigitsAsync(options)).RunDirectory()), static found => found.Cause != "busy-core");
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_rank_that_becomes_slow_is_found_with_what_it_costs()
     {
         string run = Path.Combine(directory, "slow");

@@ -28,6 +28,7 @@ public sealed class DividedTableRunTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_mesh_divides_the_rows_with_the_losses_and_scores_of_one_worker()
     {
         string[] job = [Table, .. "--target y --model mlp --optimizer sgd --max-steps 10 --evaluate-every 5 --strategy mesh".Split(' ')];
@@ -42,7 +43,7 @@ public sealed class DividedTableRunTests(TrainingRuns runs) : IDisposable
 
     [Theory]
     [InlineData(2, "")]
-    [InlineData(4, "")]
+    [InlineData(4, "", Traits = ["Duration", "Long"])]
     [InlineData(2, " --data-rules 3", Traits = ["Duration", "Long"])]
     public async Task Folds_apart_in_teams_or_together_score_every_row_as_one_worker_does(int workers, string rules)
     {
@@ -58,6 +59,7 @@ public sealed class DividedTableRunTests(TrainingRuns runs) : IDisposable
     [InlineData("gossip", true)]
     [InlineData("local-sgd --data-rules 5", false)]
     [InlineData("ddp --backup-workers 1", true)]
+    [Trait("Duration", "Long")]
     public async Task Lossy_strategies_learn_a_sorted_table_and_note_if_it_is_undivided(string strategy, bool isDivided)
     {
         JsonElement result = await TrainAsync($"--max-steps 60 --workers 2 --strategy {strategy}");
@@ -69,7 +71,7 @@ public sealed class DividedTableRunTests(TrainingRuns runs) : IDisposable
 
     [Theory]
     [InlineData(true)]
-    [InlineData(false)]
+    [InlineData(false, Traits = ["Duration", "Long"])]
     public async Task Launched_workers_of_synchronous_servers_divide_only_large_files_with_the_losses_of_one(bool isLarge)
     {
         const string Options = "--max-steps 10 --optimizer sgd --learning-rate 0.1 --weight-decay 0";
@@ -84,8 +86,9 @@ public sealed class DividedTableRunTests(TrainingRuns runs) : IDisposable
 
     [Theory]
     [InlineData("--servers 1 --consistency async", "parameter-server", true)]
-    [InlineData("--nodes 1", "gossip --gossip push", true, Traits = ["Duration", "Long"])]
+    [InlineData("--nodes 1", "gossip --gossip push", true)]
     [InlineData("--tolerate-losses", "gossip --gossip push", false)]
+    [Trait("Duration", "Long")]
     public async Task Launched_asynchronous_workers_learn_a_sorted_table(string launch, string strategy, bool isDivided)
     {
         hasLargeFile = true;

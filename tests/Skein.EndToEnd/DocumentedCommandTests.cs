@@ -16,8 +16,8 @@ public sealed class DocumentedCommandTests : IDisposable
     private static readonly string[] MachineNotices =
         ["time-limit", "low-memory", "no-progress", "model-choice", "checkpoint", "worker-lost", "communication-bound"];
 
-    // Their commands train many clients or workers to the end, or measure. Shorter jobs of the same kinds have tests of their own.
-    private static readonly string[] LongPages = ["benchmarks/", "docs/federate/simulate.md", "docs/scale/"];
+    // Their commands start many clients or workers, or measure. Shorter jobs of the same kinds have tests of their own.
+    private static readonly string[] LongPages = ["benchmarks/", "docs/federate/", "docs/operate/", "docs/scale/"];
 
     private readonly string directory = Directory.CreateTempSubdirectory("skein-documented-").FullName;
 

@@ -87,6 +87,7 @@ public sealed class ElasticNodesTests(RedisServer redis) : IClassFixture<RedisSe
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_preemptible_host_that_shuts_down_leaves_alone_and_a_cancellation_saves()
     {
         redis.SkipIfMissing();

@@ -24,6 +24,7 @@ public sealed class EncryptionTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_program_with_servers_that_launch_started_gives_the_bits_that_it_gives_in_the_clear()
     {
         string[] training = ["digits", "--strategy", "parameter-server", "--optimizer", "momentum", "--max-steps", "20"];

@@ -38,7 +38,7 @@ public sealed class FailedJobTests(TrainingRuns runs) : IDisposable
 
     [Theory]
     [InlineData("--strategy sharded", "could not be saved: this host has no checkpoint")]
-    [InlineData("--strategy ddp --checkpoint-every 5 --checkpoint-sync", "from the checkpoint of step 5")]
+    [InlineData("--strategy ddp --checkpoint-every 5 --checkpoint-sync", "from the checkpoint of step 5", Traits = ["Duration", "Long"])]
     [Trait("Workers", "Cold")]
     public async Task Steps_that_are_lost_are_named(string options, string expected) =>
         Assert.Contains(expected, await FailAsync([CreateJob(options), CreateJob(options)], lost: 0));

@@ -47,6 +47,7 @@ public sealed class FederatedFailureTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_coordinator_with_a_full_disk_says_so_and_goes_on_when_there_is_room()
     {
         Namespaces.SkipUnlessAllowed();

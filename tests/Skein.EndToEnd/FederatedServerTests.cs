@@ -72,6 +72,7 @@ public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) :
 
     // benchmarks -- federated chaos does the same a hundred times.
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Server_and_clients_may_be_killed_at_any_moment_and_the_last_bits_are_those_of_an_undisturbed_run()
     {
         // Endless until the last kill, so that none comes too late.
@@ -126,6 +127,7 @@ public sealed class FederatedServerTests(RedisServer redis, TrainingRuns runs) :
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_round_goes_on_without_a_client_that_is_gone_and_a_revoked_one_is_not_let_in()
     {
         await using SkeinProcess server = StartServer("127.0.0.1:0", "fedavg", 3, minimum: 1, "--clients", "2");

@@ -45,6 +45,7 @@ public sealed class FederatedTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Hospitals_gain_by_training_together()
     {
         // The short form, which other tests have not.

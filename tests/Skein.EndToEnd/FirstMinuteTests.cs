@@ -17,7 +17,7 @@ public sealed class FirstMinuteTests : IDisposable
 
     [Theory]
     [InlineData("1")]
-    [InlineData("2")]
+    [InlineData("2", Traits = ["Duration", "Long"])]
     public async Task Without_a_workload_digits_is_trained(string workers)
     {
         var run = Path.Combine(directory, "run");

@@ -17,10 +17,10 @@ public sealed class FitWorkerTests(TrainingRuns runs) : IDisposable
     public void Dispose() => Directory.Delete(folder, recursive: true);
 
     [Theory]
-    [InlineData(52_000, 1, "--target y --max-steps 8")]
+    [InlineData(52_000, 1, "--target y --max-steps 8", Traits = ["Duration", "Long"])]
     [InlineData(52_000, 2, "--target y --max-steps 8")]
     [InlineData(600, 1, "--target y --epochs 3 --metric auc")]
-    [InlineData(600, 2, "--task anomaly --max-steps 8")]
+    [InlineData(600, 2, "--task anomaly --max-steps 8", Traits = ["Duration", "Long"])]
     public async Task A_team_trains_the_network_of_a_job_of_its_size_and_all_workers_score_it(int rows, int team, string options)
     {
         string[] job = [WriteTable(rows), .. options.Split(' ')];
@@ -60,9 +60,9 @@ public sealed class FitWorkerTests(TrainingRuns runs) : IDisposable
     [InlineData("--strategy ddp")]
     [InlineData("--strategy sharded --zero 1", Traits = ["Duration", "Long"])]
     [InlineData("--strategy sharded --zero 2", Traits = ["Duration", "Long"])]
-    [InlineData("--strategy sharded --zero 3")]
-    [InlineData("--strategy pipeline")]
-    [InlineData("--strategy local-sgd")]
+    [InlineData("--strategy sharded --zero 3", Traits = ["Duration", "Long"])]
+    [InlineData("--strategy pipeline", Traits = ["Duration", "Long"])]
+    [InlineData("--strategy local-sgd", Traits = ["Duration", "Long"])]
     public async Task Workers_that_score_shares_with_BERT_report_what_one_process_measures_of_the_saved_model(string strategy)
     {
         string[] job = Expand($"{{texts}} --test-data {{texts}} --target topic --model {{bert}} --max-steps 3 {strategy}");
@@ -92,6 +92,7 @@ public sealed class FitWorkerTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Trials_side_by_side_choose_the_recommender_of_one_worker()
     {
         var random = new Random(1);
@@ -196,6 +197,7 @@ public sealed class FitWorkerTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task The_plan_for_a_slow_link_fits_on_one_of_any_number_of_machines()
     {
         string[] plan = ["plan", WriteTable(600), "--target", "y", "--model", "trees", "--trees", "5", "--bandwidth", "10kbit", "--json"];

@@ -71,8 +71,9 @@ public sealed class GossipPushTests(RedisServer redis, TrainingRuns runs) : ICla
 
     [Theory]
     [InlineData(false)]
-    [InlineData(true, Traits = ["Duration", "Long"])]
+    [InlineData(true)]
     [Trait("Platform", "Linux")]
+    [Trait("Duration", "Long")]
     public async Task Who_is_killed_twice_is_taken_back_twice_on_the_launchers_store_and_on_redis(bool onRedis)
     {
         if (onRedis) redis.SkipIfMissing();

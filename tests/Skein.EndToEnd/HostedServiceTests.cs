@@ -6,6 +6,7 @@ public sealed class HostedServiceTests
 {
     [Fact]
     [Trait("Platform", "Linux")]
+    [Trait("Duration", "Long")]
     public async Task A_service_ends_with_the_same_numbers_on_one_rank_and_on_two_and_stops_when_it_is_told_to()
     {
         await using var alone = Start();

@@ -92,7 +92,8 @@ public sealed class HostileDeviceTests : IAsyncDisposable
 
     [Theory]
     [InlineData(100)]
-    [InlineData(1000, Traits = ["Duration", "Long"])]
+    [InlineData(1000)]
+    [Trait("Duration", "Long")]
     public async Task Many_devices_that_connect_at_once_all_take_part(int count)
     {
         BareDevice[] devices = await StartAsync(count, state: "memory:");

@@ -66,7 +66,7 @@ public sealed class JobTests : IDisposable
 
     [Theory]
     [InlineData(false)]
-    [InlineData(true)]
+    [InlineData(true, Traits = ["Duration", "Long"])]
     public async Task A_refused_job_changes_no_file_under_a_scheduler_or_on_several_nodes(bool launches)
     {
         int[] codes = await RunRanksAsync(launches, "digits", "--max-steps", "2", "--checkpoint-every", "2");

@@ -12,7 +12,7 @@ public sealed class LaunchCheckpointTests : IDisposable
 
     [Theory]
     [InlineData("trainers", SkeinProcess.Interrupt, 130)]
-    [InlineData("elastic", SkeinProcess.Terminate, 75)]
+    [InlineData("elastic", SkeinProcess.Terminate, 75, Traits = ["Duration", "Long"])]
     public async Task A_stopped_program_saves_and_resumes_to_the_same_bits(string kind, int signal, int exitCode)
     {
         string[] saving = ["--run-dir", directory, "--checkpoint-every", "50", "--keep", "2"];

@@ -25,7 +25,7 @@ public sealed class LaunchedMapTests : IDisposable
 
     [Theory]
     [InlineData("SLOW_IN", "2")]
-    [InlineData("HANG_AT", "2:4900")]
+    [InlineData("HANG_AT", "2:4900", Traits = ["Duration", "Long"])]
     public async Task SIGTERM_asks_for_a_requeue_and_the_next_launch_finishes(string variable, string value)
     {
         await using SkeinProcess stopped = Launch(folder, [(variable, value)], ["-n", "2"], "first", "result");

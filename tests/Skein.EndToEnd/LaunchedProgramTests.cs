@@ -12,7 +12,7 @@ public sealed class LaunchedProgramTests : IDisposable
 
     [Theory]
     [InlineData("QuickStart")]
-    [InlineData("Elastic", "--elastic", "2:2")]
+    [InlineData("Elastic", "--elastic", "2:2", Traits = ["Duration", "Long"])]
     public async Task A_sample_leaves_metrics_events_membership_a_summary_and_its_model(string sample, params string[] options)
     {
         (int code, string[] output, string[] errors) =

@@ -95,6 +95,7 @@ public sealed class LauncherEdgeTests : IDisposable
 
     [Fact]
     [Trait("Platform", "Linux")]
+    [Trait("Duration", "Long")]
     public async Task A_log_on_a_full_disk_costs_one_line_and_not_the_job()
     {
         // Of several nodes: a launcher of one clears the folder first.

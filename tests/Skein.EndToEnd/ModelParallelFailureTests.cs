@@ -21,7 +21,7 @@ public sealed class ModelParallelFailureTests : IDisposable
 
     [Theory]
     [InlineData(0, 2, $"{Digits} --strategy sharded")]
-    [InlineData(1, 3, $"{Language} --strategy pipeline --schedule zero-bubble")]
+    [InlineData(1, 3, $"{Language} --strategy pipeline --schedule zero-bubble", Traits = ["Duration", "Long"])]
     [InlineData(2, 4, $"{Digits} --strategy mesh --mesh dp=2,tp=2 --zero 3 --transport tcp", Traits = ["Duration", "Long"])]
     public async Task A_killed_rank_ends_all_with_an_error_that_names_it(int rank, int workers, string arguments)
     {
@@ -50,6 +50,7 @@ public sealed class ModelParallelFailureTests : IDisposable
 
     // Rank 0 has the first stage, and cannot write down the run's settings.
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_stage_that_fails_ends_all_with_an_error_that_names_it()
     {
         const int Workers = 3;

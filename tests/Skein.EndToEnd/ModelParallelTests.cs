@@ -13,17 +13,17 @@ public sealed class ModelParallelTests(TrainingRuns runs)
     [Theory]
     [InlineData(Sharded, Traits = ["Tier", "Quick"])]
     [InlineData($"{Sharded} --zero 1")]
-    [InlineData($"{Sharded} --zero 2 --offload-optimizer")]
-    [InlineData($"{Sharded} --zero 3 --gradient-accumulation 2")]
+    [InlineData($"{Sharded} --zero 2 --offload-optimizer", Traits = ["Duration", "Long"])]
+    [InlineData($"{Sharded} --zero 3 --gradient-accumulation 2", Traits = ["Duration", "Long"])]
     [InlineData(Pipeline, Traits = ["Tier", "Quick"])]
-    [InlineData($"{Pipeline} --schedule gpipe --activation-checkpointing")]
+    [InlineData($"{Pipeline} --schedule gpipe --activation-checkpointing", Traits = ["Duration", "Long"])]
     [InlineData($"{Pipeline} --schedule interleaved:2")]
     [InlineData($"{Pipeline} --schedule zero-bubble")]
     [InlineData(Tensor, Traits = ["Tier", "Quick"])]
-    [InlineData($"{Tensor} --sequence-parallel")]
+    [InlineData($"{Tensor} --sequence-parallel", Traits = ["Duration", "Long"])]
     [InlineData(PipelineOfParts)]
     [InlineData("--workers 4 --strategy mesh --mesh dp=2,pp=2 --zero 3 --schedule zero-bubble", Traits = ["Duration", "Long"])]
-    [InlineData("--workers 4 --strategy mesh --mesh dp=2,tp=2 --zero 3")]
+    [InlineData("--workers 4 --strategy mesh --mesh dp=2,tp=2 --zero 3", Traits = ["Duration", "Long"])]
     public async Task Workers_that_divide_a_transformer_see_the_losses_of_one(string options) =>
         AssertSame(await runs.LanguageAsync(), await runs.LanguageAsync(options));
 
@@ -38,7 +38,7 @@ public sealed class ModelParallelTests(TrainingRuns runs)
     // Three layers, of which one has no parameters, and batches that leave the workers unequal shares at the end of an epoch.
     [Theory]
     [InlineData($"{Pipeline} --split 2,1 --micro-batches 7")]
-    [InlineData("--workers 4 --strategy mesh --mesh dp=2,pp=2 --transport tcp")]
+    [InlineData("--workers 4 --strategy mesh --mesh dp=2,pp=2 --transport tcp", Traits = ["Duration", "Long"])]
     [InlineData("--workers 4 --strategy mesh --mesh dp=2,tp=2")]
     [InlineData("--workers 4 --strategy mesh --mesh pp=2,tp=2 --split 2,1", Traits = ["Duration", "Long"])]
     [InlineData("--workers 4 --strategy mesh --mesh dp=2,tp=2 --zero 2", Traits = ["Duration", "Long"])]

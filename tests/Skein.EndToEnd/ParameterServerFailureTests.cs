@@ -27,7 +27,7 @@ public sealed class ParameterServerFailureTests(TrainingRuns runs) : IDisposable
     [InlineData(1, "--consistency", "bsp")]
     // Killed between its pull and its push.
     [InlineData(1, "--consistency", "async", "--straggler", "1:1000", Traits = ["Duration", "Long"])]
-    [InlineData(0, "--consistency", "async", "--balance")]
+    [InlineData(0, "--consistency", "async", "--balance", Traits = ["Duration", "Long"])]
     public async Task A_killed_worker_ends_a_job_that_cannot_do_without(int rank, params string[] options)
     {
         await using var job = await StartAsync(["--workers", "2", "--epochs", "1000000", .. options]);
@@ -57,6 +57,7 @@ public sealed class ParameterServerFailureTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_worker_that_joins_an_elastic_job_takes_its_share_and_stops_with_it()
     {
         await using var job = await StartAsync([.. Balanced, "--workers", "1", "--straggler", "0:20"]);
@@ -90,6 +91,7 @@ public sealed class ParameterServerFailureTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_killed_server_without_a_replica_ends_the_job_naming_its_shard()
     {
         await using var job = await StartAsync("--workers", "2", "--servers", "2", "--epochs", "1000000");
@@ -122,6 +124,7 @@ public sealed class ParameterServerFailureTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_killed_launching_process_takes_all_along()
     {
         await using var job = await StartAsync("--workers", "2", "--epochs", "1000000");
@@ -144,6 +147,7 @@ public sealed class ParameterServerFailureTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_gradient_that_is_not_a_number_ends_the_job_naming_its_worker()
     {
         await using var job = SkeinProcess.Start(

@@ -65,6 +65,7 @@ public sealed class ParameterServerHostsTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Training_resumes_with_the_parameters_of_the_checkpoint()
     {
         var checkpoints = Path.Combine(directory, "checkpoints");

@@ -31,6 +31,7 @@ public sealed partial class ParameterServerLaunchTests : IDisposable
 
     [Fact]
     [Trait("Platform", "Unix")]
+    [Trait("Duration", "Long")]
     public async Task Two_launchers_share_the_servers_between_them_and_equal_one_process()
     {
         Result alone = Parse(await SampleTests.AloneAsync("ParameterServers"));

@@ -9,6 +9,7 @@ public sealed class PlanTests(TrainingRuns runs)
     private static readonly string[] Digits = ["plan", "digits", "--workers", "2"];
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Plans_are_ranked_and_the_best_one_trains()
     {
         JsonElement report = await PlanAsync("--memory", "2GiB", "--check", "8");

@@ -33,7 +33,7 @@ public sealed class RunDirectoryTests : IDisposable
 
     [Theory]
     [InlineData("1")]
-    [InlineData("2")]
+    [InlineData("2", Traits = ["Duration", "Long"])]
     [Trait("Platform", "Linux")]
     [Trait("Workers", "Cold")]
     public async Task A_run_directory_is_one_jobs_until_that_is_dead(string workers)

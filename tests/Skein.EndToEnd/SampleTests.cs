@@ -28,14 +28,17 @@ public sealed partial class SampleTests
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public Task A_loop_of_ones_own_ends_with_the_same_numbers_on_one_rank_and_on_three() =>
         HasEqualNumbersAsync("OwnLoop", ("loss", 0, 0.25, 0.0001), ("accuracy", 0.97, 1, 0.001));
 
     [Fact]
+    [Trait("Duration", "Long")]
     public Task A_strategy_of_ones_own_ends_with_the_same_numbers_on_one_rank_and_on_three() => HasEqualNumbersAsync(
         "OwnStrategy", ("loss", 0, 0.25, 0.0001), ("loss of the averaged model", 0, 0.25, 0.0001), ("accuracy", 0.95, 1, 0.001));
 
     [Fact]
+    [Trait("Duration", "Long")]
     public Task An_elastic_program_ends_with_the_same_numbers_on_one_rank_and_on_three() =>
         HasEqualNumbersAsync("Elastic", ("accuracy", 0.95, 1, 0.001));
 
@@ -57,6 +60,7 @@ public sealed partial class SampleTests
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_coordinator_and_its_devices_learn_with_a_strategy_of_ones_own()
     {
         double[] numbers = Numbers(await AloneAsync("Federated"));

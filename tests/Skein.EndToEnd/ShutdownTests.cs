@@ -17,7 +17,9 @@ public sealed class ShutdownTests(TrainingRuns runs) : IDisposable
 
     [Theory]
     [InlineData("--model mlp --epochs 1000000 --sparsity 0.1")]
-    [InlineData("--model trees --trees 1000000 --tree-option early_stopping_round=0 --tree-option learning_rate=1e-5 --elastic 1:1")]
+    [InlineData(
+        "--model trees --trees 1000000 --tree-option early_stopping_round=0 --tree-option learning_rate=1e-5 --elastic 1:1",
+        Traits = ["Duration", "Long"])]
     [Trait("Platform", "Linux")]
     public async Task A_shutdown_saves_a_checkpoint_that_the_finished_run_removes(string options)
     {

@@ -29,6 +29,7 @@ public sealed class SlowLinkTests : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Three_ranks_that_overlap_their_buckets_are_replayed_bit_for_bit()
     {
         string text = Repository.PathOf("README.md");

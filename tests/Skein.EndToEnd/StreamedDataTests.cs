@@ -19,6 +19,7 @@ public sealed class StreamedDataTests(TrainingRuns runs) : IDisposable
     public void Dispose() => Directory.Delete(folder, recursive: true);
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Streamed_run_resumes_on_other_workers_and_notices_a_changed_file()
     {
         string data = PathOf("t.csv");

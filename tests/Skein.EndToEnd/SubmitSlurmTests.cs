@@ -93,6 +93,7 @@ public sealed class SubmitSlurmTests
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_requeued_job_resumes_on_another_number_of_nodes_and_its_arguments_stay_data()
     {
         const string Program = """

@@ -15,6 +15,7 @@ public sealed class SubmitSshTests
 
     // Few tests, because copying the tool to the hosts costs more than any of their steps.
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Jobs_run_on_two_hosts_and_leave_no_process_when_they_are_cancelled_or_killed()
     {
         await using TestCluster cluster = await StartClusterAsync();

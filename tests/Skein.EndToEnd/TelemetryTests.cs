@@ -65,6 +65,7 @@ public sealed class TelemetryTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task An_elastic_job_counts_who_went_and_came_what_it_saved_and_what_went_to_each_rank()
     {
         int port = LoopbackPorts.Free(3)[0];
@@ -101,6 +102,7 @@ public sealed class TelemetryTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Evaluations_are_in_the_metrics_and_for_TensorBoard_and_change_nothing()
     {
         string run = Path.Combine(directory, "run");

@@ -53,6 +53,7 @@ public sealed class TorchrunTests : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_run_directory_has_the_flight_recorders_and_is_one_jobs()
     {
         var run = Path.Combine(home, "run");

@@ -13,7 +13,7 @@ public sealed class TraceTests : IDisposable
 
     [Theory]
     [InlineData("ring")]
-    [InlineData("direct")]
+    [InlineData("direct", Traits = ["Duration", "Long"])]
     public async Task A_trace_has_modules_collectives_and_faults_of_all_ranks_on_one_clock(string algorithm)
     {
         string run = Path.Combine(directory, "run");

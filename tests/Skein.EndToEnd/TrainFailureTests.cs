@@ -33,7 +33,7 @@ public sealed class TrainFailureTests(TrainingRuns runs) : IDisposable
 
     [Theory]
     [InlineData(0, "shm")]
-    [InlineData(1, "tcp")]
+    [InlineData(1, "tcp", Traits = ["Duration", "Long"])]
     [Trait("Platform", "Linux")]
     public async Task A_killed_rank_ends_all_with_an_error_that_names_it(int rank, string transport)
     {
@@ -87,6 +87,7 @@ public sealed class TrainFailureTests(TrainingRuns runs) : IDisposable
 
     [Fact]
     [Trait("Platform", "Linux")]
+    [Trait("Duration", "Long")]
     public async Task A_rank_that_is_frozen_for_three_seconds_changes_nothing_but_the_time()
     {
         // The job is endless, so the freeze cannot come too late.

@@ -11,8 +11,8 @@ public sealed class TrainOnDataTests(TrainingRuns runs)
 
     [Theory]
     [InlineData("--workers 2 --strategy sharded")]
-    [InlineData("--workers 2 --strategy pipeline")]
-    [InlineData("--workers 2 --strategy tensor")]
+    [InlineData("--workers 2 --strategy pipeline", Traits = ["Duration", "Long"])]
+    [InlineData("--workers 2 --strategy tensor", Traits = ["Duration", "Long"])]
     public async Task Losses_and_metrics_equal_those_of_one_process(string options)
     {
         JsonElement alone = await runs.OnceAsync(Penguins), together = await runs.OnceAsync([.. Penguins, .. options.Split(' ')]);

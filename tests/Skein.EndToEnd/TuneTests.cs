@@ -81,6 +81,7 @@ public sealed class TuneTests : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_promoted_trial_of_two_ranks_equals_an_uninterrupted_run()
     {
         await using var tuner = SkeinProcess.Start(

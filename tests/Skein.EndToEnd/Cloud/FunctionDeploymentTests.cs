@@ -40,6 +40,7 @@ public sealed class FunctionDeploymentTests : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_function_without_the_base_model_gets_it_from_the_storage_and_verifies_it()
     {
         Directory.CreateDirectory(PathOf("base"));

@@ -101,6 +101,7 @@ public sealed class FunctionTests(TrainingRuns runs) : IDisposable
 
     [Fact]
     [Trait("Platform", "Unix")]
+    [Trait("Duration", "Long")]
     public async Task SIGTERM_in_the_first_and_a_later_round_loses_no_step_that_a_function_has_taken()
     {
         string[] job = "digits --optimizer adam --outer diloco --local-steps 8 --fragments 2 --max-steps 14".Split(' ');

@@ -19,6 +19,7 @@ public sealed class RemoteRunTests : IDisposable
     public void Dispose() => Directory.Delete(folder, recursive: true);
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_run_of_two_nodes_is_resumed_and_read_elsewhere()
     {
         await using S3Server? server = await S3Server.StartAsync();

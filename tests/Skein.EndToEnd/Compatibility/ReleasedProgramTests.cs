@@ -96,6 +96,7 @@ public sealed class ReleasedProgramTests : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Qualified_names_of_moved_types_need_only_the_edit_of_the_upgrade_guide()
     {
         // A second type in the old namespace would be ambiguous in the programs that import both.

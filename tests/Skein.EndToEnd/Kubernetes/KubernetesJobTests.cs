@@ -84,6 +84,7 @@ public sealed class KubernetesJobTests(KubernetesTestCluster cluster) : IAsyncLi
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Elastic_job_trains_while_a_pod_is_replaced_and_its_deletion_restarts_nothing()
     {
         string directory = Path.Combine(folder, "run");
@@ -192,6 +193,7 @@ public sealed class KubernetesJobTests(KubernetesTestCluster cluster) : IAsyncLi
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_map_resumes_after_an_eviction()
     {
         MapProgram.Install(folder);

@@ -66,6 +66,7 @@ public sealed class InstalledToolTests(PackageFeed feed) : IClassFixture<Install
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task LibTorch_is_found_in_a_fallback_folder_of_nuget_config_even_after_that_folder_moved()
     {
         string home = await HomeAsync("configured", feed.MakeFolder("no-packages")), project = feed.MakeFolder("configured, project");

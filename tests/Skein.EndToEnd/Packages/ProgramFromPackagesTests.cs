@@ -10,6 +10,7 @@ namespace Skein.EndToEnd.Packages;
 public sealed class ProgramFromPackagesTests(PackageFeed feed) : IClassFixture<InstalledFeed>
 {
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_LibTorch_that_is_missing_or_not_TorchSharps_is_named_when_the_program_is_built()
     {
         string lacks = await feed.WriteProgramAsync("lacks", Sum, "", TrainingPackage);
@@ -60,6 +61,7 @@ public sealed class ProgramFromPackagesTests(PackageFeed feed) : IClassFixture<I
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Only_ranks_have_their_process_tuned()
     {
         string alone = await SumAsync("sums");

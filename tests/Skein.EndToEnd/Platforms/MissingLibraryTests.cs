@@ -54,6 +54,7 @@ public sealed class MissingLibraryTests : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_blend_leaves_out_trees_while_any_rank_lacks_the_library_and_resumes_where_it_is_present()
     {
         string rank = $"exec dotnet rank$RANK/Skein.Cli.dll {Train} --model auto --max-steps 3";
