@@ -3,14 +3,14 @@ using System.Xml.Linq;
 
 namespace Skein.Checkout;
 
-/// <summary>Estimates the CPU time of each test method of a suite, by sampling the suite's processes once a second on Linux.</summary>
+/// <summary>Estimates the CPU time of each test method of a suite, by sampling the suite's processes on Linux.</summary>
 /// <remarks>
 /// A test claims a process that it has started or borrowed with a line <c>PID METHOD</c> in the file that <see cref="Variable"/> names.
 /// All other time is divided among the tests that ran during a sample, by their durations within it.
 /// </remarks>
 internal sealed class TestCosts : IDisposable
 {
-    private static readonly TimeSpan Interval = TimeSpan.FromSeconds(1);
+    private static readonly TimeSpan Interval = TimeSpan.FromSeconds(2);
 
     private readonly string claimsFile = Path.GetTempFileName();
     private readonly StreamReader claims;
