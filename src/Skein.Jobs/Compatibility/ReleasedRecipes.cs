@@ -1,3 +1,4 @@
+using Skein.Training.Compression;
 using Skein.Workloads;
 using Skein.Workloads.Tasks;
 
@@ -11,16 +12,21 @@ internal static class ReleasedRecipes
     [
         // Their values were chosen for the classic optimizer.
         "--learning-rate", "--lr-schedule", "--warmup-steps",
-        // Muon's recipes are tuned for a few large, exact steps of the whole model.
-        "--compression", "--partition", "--local-steps", "--functions", "--elastic-batch", "--sparsity", "--quantization-aware", "--lora",
+        // Muon's recipes are tuned for a few large steps of the whole model, which leave pruning no time to recover.
+        "--functions", "--sparsity", "--quantization-aware", "--lora",
     ];
+
+    // The other methods send most of a gradient only after many steps, and some of Muon's recipes have just 40.
+    private static readonly string[] MildCompressions = ["none", "fp16", "bf16", "int8", "qsgd"];
 
     /// <summary>Returns the option that selects the classic recipe for a job, or null.</summary>
     public static string? FindClassicOption(ValidatedJob job, Recipe muon)
     {
-        JobSpec spec = job.Compression is null ? job.Spec with { Compression = null } : job.Spec;
+        JobSpec spec = job.Spec;
         if (spec.Epochs > muon.MostEpochs) return $"more than {muon.MostEpochs} epochs on so little data";
         if (spec.BatchSize < muon.SmallestBatch) return $"a --batch-size below {muon.SmallestBatch}";
+        CompressionSpec? strong = job.Compression?.Rules.Specs.FirstOrDefault(static method => !MildCompressions.Contains(method.Name));
+        if (strong is not null) return $"--compression {strong}";
         return ClassicOptions.FirstOrDefault(spec.Has);
     }
 
