@@ -1,5 +1,6 @@
 using Skein.Collectives;
 using Skein.Core;
+using Skein.TestKit;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
 using Skein.Training.Optimizers;
@@ -212,24 +213,24 @@ public sealed class DistributedMuonTests
     [Theory]
     [InlineData(false)]
     [InlineData(true)]
-    public async Task Compressing_replicas_round_their_results_only_if_their_products_differ(bool differ)
+    public void Compressing_replicas_round_their_results_only_if_their_products_differ(bool differ)
     {
-        const int Ranks = 4, Values = (40 * 70) + (90 * 30) + (50 * 50);
+        const int Count = 4, Values = (40 * 70) + (90 * 30) + (50 * 50);
         float[] exact = Step(null);
-        var bytes = new (long Sent, long Uncompressed)[Ranks];
+        var bytes = new (long Sent, long Uncompressed)[Count];
+        var ranks = new float[Count][];
 
-        float[][] ranks = await RankThreads.Run(Ranks, RankThreads.Defaults with { Transport = TransportKind.Tcp }, group =>
+        Ranks.Run(Count, TransportKind.Tcp, group =>
         {
             var replicas = new ReplicaOrthogonalizer(group, _ => { }) { Compresses = true, CompressesResults = differ ? true : null };
-            float[] weights = Step(replicas);
+            ranks[group.Rank] = Step(replicas);
             bytes[group.Rank] = (replicas.BytesSent, replicas.UncompressedBytes);
-            return weights;
         });
 
         Assert.All(ranks, weights => Assert.Equal(ranks[0], weights));
         float halfLevel = exact.Max(Math.Abs) / 254;
         Assert.InRange(exact.Zip(ranks[0], static (a, b) => Math.Abs(a - b)).Max(), 0, differ ? 1.01 * halfLevel : 0);
-        Assert.Equal(Values * sizeof(float) * (Ranks - 1) / Ranks, bytes[0].Uncompressed);
+        Assert.Equal(Values * sizeof(float) * (Count - 1) / Count, bytes[0].Uncompressed);
         Assert.Equal(differ ? 0.25 : 1, (double)bytes[0].Sent / bytes[0].Uncompressed, 0.01);
 
         static float[] Step(ReplicaOrthogonalizer? orthogonalizer)
