@@ -1,9 +1,9 @@
-using System.Numerics.Tensors;
 using Skein.Collectives;
 using Skein.Training.Compression.Codecs;
 using Skein.Training.LibTorch;
 using Skein.Training.Optimizers;
 using static TorchSharp.torch;
+using TensorPrimitives = System.Numerics.Tensors.TensorPrimitives;
 
 namespace Skein.Training;
 
