@@ -2,6 +2,7 @@ using Skein.Collectives;
 using Skein.Training.Compression.Codecs;
 using Skein.Training.LibTorch;
 using Skein.Training.Optimizers;
+using TorchSharp;
 using static TorchSharp.torch;
 using TensorPrimitives = System.Numerics.Tensors.TensorPrimitives;
 
