@@ -31,6 +31,7 @@ public sealed class ChatContractTests : IDisposable
     public void Dispose() => folder.Dispose();
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_fine_tuned_model_reasons_apart_from_its_answer_and_calls_functions()
     {
         string data = Write("chats.json", Chats), run = folder.PathOf("run"), answers = folder.PathOf("answers.csv");

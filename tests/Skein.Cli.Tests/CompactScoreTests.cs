@@ -58,7 +58,7 @@ public sealed class CompactScoreTests : IDisposable
     [Theory]
     [InlineData(Rare, "accuracy", "auc", "f1")]
     [InlineData(Three, "accuracy", Traits = ["Duration", "Long"])]
-    [InlineData(Amount, "r2")]
+    [InlineData(Amount, "r2", Traits = ["Duration", "Long"])]
     public async Task A_private_site_gets_a_noisy_score_whose_cost_its_own_account_confirms(string target, params string[] metrics)
     {
         PrivacySettings privacy = new() { Scope = PrivacyScope.Samples, NoiseMultiplier = 0.05, DeviceSamples = 1000 };

@@ -30,8 +30,9 @@ public sealed class FederatedAnomalyTests : IDisposable
     }
 
     [Theory]
-    [InlineData(false, Traits = ["Duration", "Long"])]
+    [InlineData(false)]
     [InlineData(true)]
+    [Trait("Duration", "Long")]
     public async Task The_coordinator_pools_the_scores_of_its_devices_and_each_device_uses_its_own(bool isSecure)
     {
         (FederatedResult server, DeviceResult[] devices) = await FederateAsync(new() { SecureAggregation = isSecure }, rounds: 4);

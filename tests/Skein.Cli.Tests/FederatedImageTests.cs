@@ -222,6 +222,7 @@ public sealed class FederatedImageTests : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_12_bit_site_fine_tunes_a_ResNet_whose_weights_only_the_coordinator_has()
     {
         using var scope = NewDisposeScope();

@@ -42,8 +42,8 @@ public sealed class FederatedLateDeviceTests : IDisposable
 
     [Theory]
     [InlineData("x", false)]
-    [InlineData("y", false)]
-    [InlineData("x", true)]
+    [InlineData("y", false, Traits = ["Duration", "Long"])]
+    [InlineData("x", true, Traits = ["Duration", "Long"])]
     [InlineData("y", true)]
     [InlineData(null, true)]
     public async Task Only_a_device_that_would_ignore_a_logarithmic_scale_is_refused(string? skewed, bool logScales)

@@ -37,7 +37,7 @@ public sealed class FederatedMissedRunTests : IDisposable
     [InlineData(true, false, false)]
     [InlineData(false, false, false, Traits = ["Duration", "Long"])]
     [InlineData(false, true, true, Traits = ["Duration", "Long"])]
-    [InlineData(false, true, false)]
+    [InlineData(false, true, false, Traits = ["Duration", "Long"])]
     [InlineData(false, false, true)]
     [Trait("Platform", "x64")]
     public async Task A_device_that_missed_a_new_run_ends_like_one_that_never_knew_the_old(bool isEdge, bool grewTrees, bool growsTrees)

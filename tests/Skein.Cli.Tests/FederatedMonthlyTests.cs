@@ -12,7 +12,7 @@ public sealed class FederatedMonthlyTests : IDisposable
     public void Dispose() => federation.Dispose();
 
     [Theory]
-    [InlineData("trees")]
+    [InlineData("trees", Traits = ["Duration", "Long"])]
     [InlineData("linear")]
     public async Task A_finished_training_says_so_and_a_new_one_equals_a_new_federation(string model)
     {
@@ -34,7 +34,7 @@ public sealed class FederatedMonthlyTests : IDisposable
 
     [Theory]
     [InlineData("trees")]
-    [InlineData("linear")]
+    [InlineData("linear", Traits = ["Duration", "Long"])]
     public async Task An_initial_model_is_continued_and_its_rows_are_not_scored(string model)
     {
         CoordinatorJob job = JobOf(model, 1);

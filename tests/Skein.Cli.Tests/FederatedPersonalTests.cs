@@ -16,7 +16,7 @@ public sealed class FederatedPersonalTests : IDisposable
 
     [Theory]
     [InlineData("fedper")]
-    [InlineData("ditto")]
+    [InlineData("ditto", Traits = ["Duration", "Long"])]
     public async Task Each_site_saves_and_scores_both_models(string strategy)
     {
         bool hasHead = strategy == "fedper";

@@ -18,7 +18,7 @@ public sealed class FederatedScoreTests : IDisposable
 
     [Theory]
     [InlineData("rare", true)]
-    [InlineData("three", false)]
+    [InlineData("three", false, Traits = ["Duration", "Long"])]
     [InlineData("number", false)]
     public async Task The_pooled_score_equals_an_evaluation_of_all_test_rows(string kind, bool isSecure)
     {

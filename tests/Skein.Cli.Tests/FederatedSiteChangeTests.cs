@@ -93,6 +93,7 @@ public sealed class FederatedSiteChangeTests : IDisposable
 
     [Fact]
     [Trait("Tier", "Full")]
+    [Trait("Duration", "Long")]
     public async Task The_others_wait_for_a_site_that_accepts_the_new_one_late()
     {
         CoordinatorJob job = JobOf("trees", 3) with { Privacy = new() { SecureAggregation = true } };

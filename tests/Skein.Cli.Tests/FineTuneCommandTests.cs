@@ -28,6 +28,7 @@ public sealed class FineTuneCommandTests : IDisposable
     [Fact]
     [Trait("Tier", "Full")]
     [Trait("Platform", "x64")]
+    [Trait("Duration", "Long")]
     public async Task A_classifier_learns_with_adapters_and_its_export_carries_its_tokenizer()
     {
         (string data, string run, string onnx) = (Labeled(), folder.PathOf("run"), folder.PathOf("model.onnx"));

@@ -39,6 +39,7 @@ public sealed class FineTuneMemoryTests : IDisposable
     [InlineData("distilbert")]
     [InlineData("xlm-roberta")]
     [Trait("Platform", "x64")]
+    [Trait("Duration", "Long")]
     public async Task An_encoder_trains_and_its_export_ranks_the_texts_alike(string name)
     {
         (string data, string run, string onnx) = (folder.PathOf("texts.csv"), folder.PathOf("run"), folder.PathOf("model.onnx"));

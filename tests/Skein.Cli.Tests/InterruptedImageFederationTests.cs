@@ -7,7 +7,7 @@ namespace Skein.Cli.Tests;
 public sealed class InterruptedImageFederationTests
 {
     [Theory]
-    [InlineData("detection")]
+    [InlineData("detection", Traits = ["Duration", "Long"])]
     [InlineData("segmentation")]
     public async Task A_resumed_round_gives_the_model_and_the_score_of_an_uninterrupted_run(string task)
     {

@@ -40,6 +40,7 @@ public sealed class JobHostTests : IDisposable
 
     [Fact]
     [Trait("Tier", "Full")]
+    [Trait("Duration", "Long")]
     public Task Launched_workers_report_to_the_host_and_not_to_the_console() => ReportsAsync(workers: 2);
 
     [Theory]

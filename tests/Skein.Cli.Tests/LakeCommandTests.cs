@@ -25,6 +25,7 @@ public sealed class LakeCommandTests : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_resumed_run_keeps_its_version_and_other_commands_read_the_current_one()
     {
         await using AzuriteServer? server = await AzuriteServer.StartAsync();

@@ -51,7 +51,7 @@ public sealed class RefitTests : IDisposable
     }
 
     [Theory]
-    [InlineData("trees")]
+    [InlineData("trees", Traits = ["Duration", "Long"])]
     [InlineData("linear")]
     public async Task Sites_keep_their_score_and_fit_all_rows(string model)
     {

@@ -80,6 +80,7 @@ public sealed class ServedModelTests : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_published_model_above_the_memory_limit_does_not_keep_a_device_out_of_a_smaller_training()
     {
         const int Limit = 1 << 20;

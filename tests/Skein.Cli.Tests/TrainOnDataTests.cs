@@ -15,8 +15,8 @@ public sealed class TrainOnDataTests : IDisposable
     [Theory]
     [Trait("Tier", "Full")]
     [InlineData("mlp", "size", "fp32")]
-    [InlineData("mlp", "color", "fp32")]
-    [InlineData("mlp", "dna", "fp32")]
+    [InlineData("mlp", "color", "fp32", Traits = ["Duration", "Long"])]
+    [InlineData("mlp", "dna", "fp32", Traits = ["Duration", "Long"])]
     [InlineData("mlp", "note", "bf16")]
     [InlineData("linear", "note", "fp32")]
     public async Task Model_finds_the_informative_column_and_predict_reproduces_its_metrics(string model, string column, string precision)

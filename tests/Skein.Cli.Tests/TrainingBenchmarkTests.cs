@@ -75,6 +75,7 @@ public sealed class TrainingBenchmarkTests
 
     [Fact]
     [Trait("Tier", "Full")]
+    [Trait("Duration", "Long")]
     public async Task A_fast_machine_checks_a_smaller_size_and_reports_against_its_best_peak()
     {
         CancellationToken token = TestContext.Current.CancellationToken;

@@ -82,6 +82,7 @@ public sealed class WeightAndMetricTests : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Weighted_trees_grow_and_stop_like_those_of_LightGBM_in_Python()
     {
         string? python = await Python.FindAsync("lightgbm", "pandas");

@@ -16,8 +16,8 @@ public sealed class DocumentedCommandTests : IDisposable
     private static readonly string[] MachineNotices =
         ["time-limit", "low-memory", "no-progress", "model-choice", "checkpoint", "worker-lost", "communication-bound"];
 
-    // Their commands start many clients or workers, or measure. Shorter jobs of the same kinds have tests of their own.
-    private static readonly string[] LongPages = ["benchmarks/", "docs/federate/", "docs/operate/", "docs/scale/"];
+    // What a newcomer runs first. The other pages' commands are long, and shorter jobs of their kinds have tests of their own.
+    private static readonly string[] FirstPages = ["README.md", "docs/start/", "docs/tasks/tables.md", "docs/deploy/export.md"];
 
     private readonly string directory = Directory.CreateTempSubdirectory("skein-documented-").FullName;
 
@@ -41,7 +41,7 @@ public sealed class DocumentedCommandTests : IDisposable
                 string script = string.Concat(blocks.Select(static block => block.Code));
                 string place = blocks[0].Place;
                 TheoryDataRow<string, string, string[]> row = new(place, script, [.. blocks.SelectMany(static block => block.Notices)]);
-                bool isLong = LongPages.Any(page => place.StartsWith(page, StringComparison.Ordinal));
+                bool isLong = !FirstPages.Any(page => place.StartsWith(page, StringComparison.Ordinal));
                 rows.Add(isLong ? row.WithTrait("Duration", "Long") : row);
             }
 

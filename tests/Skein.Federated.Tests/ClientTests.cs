@@ -80,6 +80,7 @@ public sealed class ClientTests : IDisposable
     [InlineData("fp16", 1.99, 2.0)]
     [InlineData("int8", 3.9, 4.0)]
     [InlineData("topk:0.05", 20, 40)]
+    [Trait("Duration", "Long")]
     public async Task Compressed_updates_take_fewer_bytes_and_teach_as_well(string method, double least, double most)
     {
         using var simulation = new FederatedSimulation(

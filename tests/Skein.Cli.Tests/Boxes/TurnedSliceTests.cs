@@ -21,6 +21,7 @@ public sealed class TurnedSliceTests : IDisposable
     [Fact]
     [Trait("Tier", "Full")]
     [Trait("Platform", "x64")]
+    [Trait("Duration", "Long")]
     public async Task A_detector_of_landscape_slices_finds_the_same_box_in_every_orientation_and_runtime()
     {
         Slice[] slices = [.. from turn in Enumerable.Range(0, Turns) from tall in (bool[])[false, true] select new Slice(201, turn, tall)];

@@ -43,7 +43,7 @@ public sealed class ElasticEventTests : IDisposable
 
     [Theory]
     [InlineData("trees")]
-    [InlineData("linear")]
+    [InlineData("linear", Traits = ["Duration", "Long"])]
     public async Task A_survivor_saves_after_SIGTERM_while_its_reading_is_blocked(string model)
     {
         JobSpec job = await CreateJobAsync(model);
@@ -69,7 +69,7 @@ public sealed class ElasticEventTests : IDisposable
 
     [Theory]
     [InlineData("trees")]
-    [InlineData("linear")]
+    [InlineData("linear", Traits = ["Duration", "Long"])]
     public async Task Survivors_save_before_changed_files_end_the_job(string model)
     {
         JobSpec job = await CreateJobAsync(model);
@@ -89,7 +89,7 @@ public sealed class ElasticEventTests : IDisposable
     }
 
     [Theory]
-    [InlineData("trees", null)]
+    [InlineData("trees", null, Traits = ["Duration", "Long"])]
     [InlineData("linear", "sharded")]
     public async Task Too_few_survivors_save_when_no_replacement_comes(string model, string? strategy)
     {
@@ -109,7 +109,7 @@ public sealed class ElasticEventTests : IDisposable
     }
 
     [Theory]
-    [InlineData("incomplete", 100_000)]
+    [InlineData("incomplete", 100_000, Traits = ["Duration", "Long"])]
     [InlineData("data", 99_999)]
     public async Task A_worker_that_joins_with_other_data_or_options_is_turned_away(string data, int trees)
     {

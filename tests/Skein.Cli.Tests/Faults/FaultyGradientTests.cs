@@ -50,7 +50,7 @@ public sealed class FaultyGradientTests : IDisposable
 
     [Theory]
     [InlineData("mesh --mesh dp=2,pp=2", 4, 1, Traits = ["Duration", "Long"])]
-    [InlineData("mesh --mesh dp=2,pp=2", 4, 30)]
+    [InlineData("mesh --mesh dp=2,pp=2", 4, 30, Traits = ["Duration", "Long"])]
     [InlineData("local-sgd --local-steps 4", 3, 1)]
     [InlineData("local-sgd --local-steps 4", 3, 30)]
     public async Task A_job_names_only_a_faulty_rank(string strategy, int workers, int factor)

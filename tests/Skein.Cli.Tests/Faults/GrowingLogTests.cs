@@ -78,6 +78,7 @@ public sealed class GrowingLogTests : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_large_blob_is_extended_by_a_block()
     {
         await using AzuriteServer? server = await AzuriteServer.StartAsync();

@@ -23,6 +23,7 @@ public sealed class InterruptedWorkTests : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_cancelled_candidate_does_not_count_as_a_step()
     {
         JobSpec job = CreateJob("auto");

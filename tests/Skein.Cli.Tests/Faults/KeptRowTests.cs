@@ -31,13 +31,13 @@ public sealed class KeptRowTests : IDisposable
     [Theory]
     [InlineData("csv", "")]
     [InlineData("csv", "classes")]
-    [InlineData("csv", "groups")]
-    [InlineData("csv", "time")]
+    [InlineData("csv", "groups", Traits = ["Duration", "Long"])]
+    [InlineData("csv", "time", Traits = ["Duration", "Long"])]
     [InlineData("csv", "weights and test data")]
     [InlineData("csv", "bad rows")]
     [InlineData("csv", "streamed")]
-    [InlineData("csv.gz", "")]
-    [InlineData("jsonl", "")]
+    [InlineData("csv.gz", "", Traits = ["Duration", "Long"])]
+    [InlineData("jsonl", "", Traits = ["Duration", "Long"])]
     public void Ranks_that_leave_and_join_keep_the_same_table(string format, string variant)
     {
         TaskOptions job = Write(format, variant);

@@ -91,6 +91,7 @@ public sealed class StorageFailureTests : IAsyncLifetime
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_reader_gets_one_whole_model_with_its_job_while_the_bucket_changes()
     {
         ImmutableDictionary<string, BlobServer.Blob>[] states = [.. (await ReplaceInBucketAsync()).States.Distinct()];

@@ -25,7 +25,7 @@ public sealed class SupervisedFitTests : IDisposable
 
     [Theory]
     [InlineData("linear")]
-    [InlineData("trees")]
+    [InlineData("trees", Traits = ["Duration", "Long"])]
     public async Task The_survivors_of_a_refit_on_all_ranks_resume_its_first_training(string model)
     {
         int steps = await LoseRankZeroAsync(CreateJob(model, "refit", DividedRows) with { FitWorkers = "3" });

@@ -21,6 +21,7 @@ public sealed class CaseTests : IDisposable
     public void Dispose() => Directory.Delete(folder, recursive: true);
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_lesion_that_only_the_second_channel_shows_is_found_in_both_layouts()
     {
         WriteScans();

@@ -30,6 +30,7 @@ public sealed class ExportedMaskTests : IDisposable
     public void Dispose() => Directory.Delete(folder, recursive: true);
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Volumes_get_the_same_masks_everywhere()
     {
         Write(Data, Series);

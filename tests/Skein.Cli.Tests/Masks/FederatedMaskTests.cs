@@ -142,6 +142,7 @@ public sealed class FederatedMaskTests : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_federation_continues_and_scores_a_model_of_skein_train()
     {
         string data = Write("data", 8), initial = federation.PathOf("initial"), schema = federation.PathOf("schema.json");

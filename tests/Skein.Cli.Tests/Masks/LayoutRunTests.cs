@@ -26,8 +26,8 @@ public sealed class LayoutRunTests : IDisposable
     public void Dispose() => Directory.Delete(folder, recursive: true);
 
     [Theory]
-    [InlineData("voc")]
-    [InlineData("roboflow")]
+    [InlineData("voc", Traits = ["Duration", "Long"])]
+    [InlineData("roboflow", Traits = ["Duration", "Long"])]
     [InlineData("coco")]
     public async Task A_segmenter_resumes_and_exports_with_the_split_and_names_of_its_tool(string tool)
     {
@@ -61,8 +61,8 @@ public sealed class LayoutRunTests : IDisposable
 
     [Theory]
     [InlineData("PatientID", "planted#", 5)]
-    [InlineData("SeriesInstanceUID", "1.#.2", 3)]
-    [InlineData("folder", "data/PAT#", 5)]
+    [InlineData("SeriesInstanceUID", "1.#.2", 3, Traits = ["Duration", "Long"])]
+    [InlineData("folder", "data/PAT#", 5, Traits = ["Duration", "Long"])]
     public async Task A_classifier_of_cases_resumes_and_exports(string column, string name, int slices)
     {
         string table = $"{folder}/labels.csv";

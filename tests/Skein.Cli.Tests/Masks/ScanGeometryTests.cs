@@ -29,6 +29,7 @@ public sealed class ScanGeometryTests : IDisposable
 
     [Fact]
     [Trait("Tier", "Full")]
+    [Trait("Duration", "Long")]
     public async Task All_48_axis_orders_of_every_format_agree_with_nibabel_and_pydicom()
     {
         string? python = await Python.FindAsync("nibabel", "pydicom", "PIL");

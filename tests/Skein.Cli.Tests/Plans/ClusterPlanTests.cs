@@ -19,6 +19,7 @@ public sealed class ClusterPlanTests : IDisposable
     [InlineData("7B", 512)]
     [InlineData("1T", 6)]
     [InlineData("1M", 100_003)]
+    [Trait("Duration", "Long")]
     public void Any_model_is_planned_for_any_workers_without_its_weights(string size, int workers)
     {
         var planner = new JobPlanner(CreateJob(size, workers) with { Tokens = "1T" });

@@ -31,8 +31,8 @@ public sealed class PlannedRunTests : IDisposable
     public void Dispose() => Directory.Delete(folder, recursive: true);
 
     [Theory]
-    [InlineData(4, 16, "960")]
-    [InlineData(16, 3, "960")]
+    [InlineData(4, 16, "960", Traits = ["Duration", "Long"])]
+    [InlineData(16, 3, "960", Traits = ["Duration", "Long"])]
     [InlineData(5, 7, "1920")]
     public async Task A_budget_of_tokens_is_trained_within_one_batch(int first, int second, string tokens)
     {
@@ -169,6 +169,7 @@ public sealed class PlannedRunTests : IDisposable
 
     [Theory]
     [MemberData(nameof(Strategies))]
+    [Trait("Duration", "Long")]
     public async Task A_default_batch_trains_on_more_workers_than_it_has_samples(string strategy)
     {
         StrategyVariant variant = StrategyVariant.All.First(known => known.Command == strategy);

@@ -45,6 +45,7 @@ public sealed class PublishedShapeTests : IDisposable
 
     [Theory]
     [MemberData(nameof(Names))]
+    [Trait("Duration", "Long")]
     public void The_last_rank_loads_its_shard_of_the_largest_unit(string name)
     {
         WriteConfig(name, folder);

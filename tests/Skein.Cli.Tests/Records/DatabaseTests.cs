@@ -26,6 +26,7 @@ public sealed class DatabaseTests : IDisposable
 
     [Fact]
     [Trait("Tier", "Full")]
+    [Trait("Duration", "Long")]
     public async Task PostgreSQL()
     {
         await using PostgresServer? server = await PostgresServer.StartAsync();

@@ -9,6 +9,7 @@ public sealed partial class MappedTypeTests
 {
     [Fact]
     [Trait("Tier", "Full")]
+    [Trait("Duration", "Long")]
     public async Task Every_type_survives_in_every_kind_of_member_as_pyarrow_reads_it()
     {
         Dictionary<string, string> expected = [];

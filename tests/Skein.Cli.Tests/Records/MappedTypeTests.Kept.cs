@@ -51,6 +51,7 @@ public sealed partial class MappedTypeTests
 
     [Fact]
     [Trait("Tier", "Full")]
+    [Trait("Duration", "Long")]
     public async Task A_file_with_only_empty_lists_takes_the_type_of_the_others()
     {
         string input = Directory.CreateDirectory(Path.Combine(folder, "lists")).FullName;

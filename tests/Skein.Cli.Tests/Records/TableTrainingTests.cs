@@ -206,7 +206,7 @@ public sealed class TableTrainingTests : IDisposable
 
     [Theory]
     [InlineData(1)]
-    [InlineData(2)]
+    [InlineData(2, Traits = ["Duration", "Long"])]
     public async Task A_failure_is_the_same_exception_on_any_number_of_workers(int workers)
     {
         JobSpec job = Job with { Workers = workers, Optimizer = "sgd", LearningRate = 1e30 };

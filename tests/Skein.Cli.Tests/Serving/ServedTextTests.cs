@@ -24,8 +24,8 @@ public sealed class ServedTextTests : IDisposable
 
     [Theory]
     [InlineData("bert")]
-    [InlineData("distilbert")]
-    [InlineData("xlm-roberta")]
+    [InlineData("distilbert", Traits = ["Duration", "Long"])]
+    [InlineData("xlm-roberta", Traits = ["Duration", "Long"])]
     public async Task Texts_get_the_token_ids_of_transformers_and_the_answers_of_predict(string family)
     {
         string file = await ExportAsync("run", "--model", WriteModel(family), "--context", $"{Python.GetProperty("context")}");

@@ -17,7 +17,7 @@ public sealed class AnomalySeriesTests(Detector files) : IClassFixture<Detector>
     private const int Trained = 28 * 24, Week = 7 * 24;
 
     [Theory]
-    [InlineData(true, "--precision bf16")]
+    [InlineData(true, "--precision bf16", Traits = ["Duration", "Long"])]
     [InlineData(false, "--window 6")]
     [Trait("Platform", "x64")]
     public async Task A_value_is_judged_by_its_machine_and_time_of_week(bool isUnix, string options)

@@ -14,6 +14,7 @@ public sealed class AutoTests : IDisposable
 
     [Fact]
     [Trait("Tier", "Full")]
+    [Trait("Duration", "Long")]
     public async Task A_linear_target_gets_the_linear_models_alone_which_explain_and_continue()
     {
         string data = Write("a,b,kind,y", 150, row => (random.Next(100), Math.Pow(random.Next(30), 2)) switch

@@ -123,6 +123,7 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
 
     [Theory]
     [MemberData(nameof(Registered))]
+    [Trait("Duration", "Long")]
     public async Task Progress_counts_the_steps_that_the_task_takes(string task)
     {
         (TrainSummary run, List<JobProgress> reports) = await runs.TrainWholeAsync(task);
@@ -288,6 +289,7 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
 
     [Theory]
     [MemberData(nameof(Registered))]
+    [Trait("Duration", "Long")]
     public async Task The_planned_command_repeats_the_run(string task)
     {
         (JobSpec job, TrainSummary run) = await runs.OfAsync(task);

@@ -75,7 +75,7 @@ public sealed class DividedJobTests : IDisposable
     [Theory]
     [Trait("Tier", "Full")]
     [InlineData(null)]
-    [InlineData("1:2")]
+    [InlineData("1:2", Traits = ["Duration", "Long"])]
     public async Task Bad_data_that_launched_workers_find_is_thrown_and_leaves_no_run(string? elastic)
     {
         string run = Path.Combine(folder, "run");

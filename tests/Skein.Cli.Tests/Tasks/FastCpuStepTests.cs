@@ -17,8 +17,8 @@ public sealed class FastCpuStepTests : IDisposable
     [Theory]
     [InlineData("ddp", false)]
     [InlineData("sharded", true)]
-    [InlineData("pipeline", false)]
-    [InlineData("tensor", false)]
+    [InlineData("pipeline", false, Traits = ["Duration", "Long"])]
+    [InlineData("tensor", false, Traits = ["Duration", "Long"])]
     public Task A_fused_llama_has_the_losses_of_a_composed_one(string strategy, bool recomputes)
     {
         JobSpec job = CreateLlamaJob(vocabulary: 300) with { BatchSize = 4, Optimizer = "adamw", ActivationCheckpointing = recomputes };
@@ -27,7 +27,7 @@ public sealed class FastCpuStepTests : IDisposable
 
     [Theory]
     [InlineData("ddp")]
-    [InlineData("sharded")]
+    [InlineData("sharded", Traits = ["Duration", "Long"])]
     public Task A_fused_unet_has_the_losses_of_a_composed_one(string strategy)
     {
         string images = SegmentationTests.WriteSquares(directory.FullPath, 30);

@@ -39,7 +39,7 @@ public sealed class ImageRecipeTests : IDisposable
     [Theory]
     [Trait("Tier", "Full")]
     [InlineData(null, 96)]
-    [InlineData(0.002, 48)]
+    [InlineData(0.002, 48, Traits = ["Duration", "Long"])]
     public async Task A_folder_trains_with_muon_unless_the_rate_is_set_and_resumes_on_two_workers(double? rate, int batch)
     {
         var job = new JobSpec { Workload = WriteStripes(), LearningRate = rate, Epochs = 4, Seed = 1 };

@@ -136,6 +136,7 @@ public sealed class PretrainingTests : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_budget_also_stops_workers_that_read_the_corpus_after_their_start()
     {
         TrainSummary run = await TrainAsync(CreateJob("--model-size 40K --tokens 1280 --context 16 --batch-size 8 --workers 2"));
@@ -188,7 +189,7 @@ public sealed class PretrainingTests : IDisposable
 
     [Theory]
     [InlineData(null)]
-    [InlineData("llama2")]
+    [InlineData("llama2", Traits = ["Duration", "Long"])]
     public async Task A_run_learns_chats_that_exceed_its_context_and_answers_them(string? tokenizer)
     {
         JobSpec job = CreateJob("--model-size 50K --context 8 --max-steps 10");

@@ -59,8 +59,9 @@ public sealed class DividedLearnerTests : IDisposable
     }
 
     [Theory]
-    [InlineData(3, 1, Traits = ["Duration", "Long"])]
+    [InlineData(3, 1)]
     [InlineData(5, 2)]
+    [Trait("Duration", "Long")]
     public void Candidates_side_by_side_give_the_same_blend_also_after_resuming(int ranks, int fitWorkers)
     {
         string data = table.Write(2, rows: 300, columns: "amount,city,level,when");
@@ -124,7 +125,7 @@ public sealed class DividedLearnerTests : IDisposable
     }
 
     [Theory]
-    [InlineData("when", 4)]
+    [InlineData("when", 4, Traits = ["Duration", "Long"])]
     [InlineData(null, 1)]
     public void A_blend_has_the_same_candidates_and_weights(string? time, int candidates)
     {
@@ -139,7 +140,7 @@ public sealed class DividedLearnerTests : IDisposable
 
     [Theory]
     [InlineData(12, 70)]
-    [InlineData(1, 150)]
+    [InlineData(1, 150, Traits = ["Duration", "Long"])]
     public void Forecasts_are_the_same_on_any_ranks_also_after_resuming(int shops, int days)
     {
         TaskOptions job = ForecastOf(Write("sales.csv", Sales(shops, days)));

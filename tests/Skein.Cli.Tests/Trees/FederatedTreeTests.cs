@@ -97,6 +97,7 @@ public sealed class FederatedTreeTests : IDisposable
         ]);
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Masked_sums_and_restarts_of_a_site_and_the_coordinator_change_nothing()
     {
         Task<FederatedResult> server = await StartAsync(Job(3), end.Token);
@@ -152,7 +153,7 @@ public sealed class FederatedTreeTests : IDisposable
 
     [Theory]
     [InlineData(2, false, 2)]
-    [InlineData(3, false, Rounds)]
+    [InlineData(3, false, Rounds, Traits = ["Duration", "Long"])]
     [InlineData(3, true, 2)]
     public async Task Masked_sums_continue_with_fewer_sites_only_if_all_parties_allow_it(int minimum, bool insists, int rounds)
     {

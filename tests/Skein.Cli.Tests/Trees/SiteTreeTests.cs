@@ -52,12 +52,12 @@ public sealed class SiteTreeTests : IDisposable
 
     [Theory]
     [InlineData("num_leaves=7")]
-    [InlineData("max_depth=3")]
+    [InlineData("max_depth=3", Traits = ["Duration", "Long"])]
     [InlineData("path_smooth=5")]
-    [InlineData("max_cat_threshold=600")]
-    [InlineData("force_row_wise=true")]
-    [InlineData("min_data_in_leaf=1")]
-    [InlineData("min_sum_hessian_in_leaf=0")]
+    [InlineData("max_cat_threshold=600", Traits = ["Duration", "Long"])]
+    [InlineData("force_row_wise=true", Traits = ["Duration", "Long"])]
+    [InlineData("min_data_in_leaf=1", Traits = ["Duration", "Long"])]
+    [InlineData("min_sum_hessian_in_leaf=0", Traits = ["Duration", "Long"])]
     [InlineData("min_data_in_leaf=40")]
     [InlineData("min_gain_to_split=1e9")]
     public async Task Continuous_columns_give_the_same_trees_for_any_sites_and_after_resuming(string option)

@@ -39,8 +39,8 @@ public sealed class TreeCommandTests : IDisposable
     [InlineData(0, "amount,flag,level", "num_leaves=9", Traits = ["Duration", "Long"])]
     [InlineData(2, "amount,flag,level", "num_leaves=9")]
     // With smaller leaves, one split of this table depends on the row counts that LightGBM's distributed learner estimates.
-    [InlineData(3, "amount,flag,level", "min_sum_hessian_in_leaf=5")]
-    [InlineData(0, TreeTable.Plain, "objective=poisson")]
+    [InlineData(3, "amount,flag,level", "min_sum_hessian_in_leaf=5", Traits = ["Duration", "Long"])]
+    [InlineData(0, TreeTable.Plain, "objective=poisson", Traits = ["Duration", "Long"])]
     public async Task LightGBM_in_Python_grows_the_same_trees_and_predicts_like_the_model_and_its_export(
         int classes, string columns, string option)
     {

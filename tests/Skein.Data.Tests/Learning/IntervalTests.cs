@@ -18,6 +18,7 @@ public sealed class IntervalTests
     [InlineData(false, "groups")]
     [InlineData(false, "time")]
     [Trait("Tier", "Full")]
+    [Trait("Duration", "Long")]
     public void Intervals_cover_the_true_metric_about_19_times_in_20(bool isBinary, string dependence)
     {
         var random = new Random(1);

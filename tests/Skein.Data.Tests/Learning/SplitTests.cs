@@ -12,6 +12,7 @@ public sealed class SplitTests : TableTest
 
     [Fact]
     [Trait("Tier", "Full")]
+    [Trait("Duration", "Long")]
     public async Task Folds_are_those_of_scikit_learn_or_as_balanced()
     {
         string? python = await Python.FindAsync("sklearn");

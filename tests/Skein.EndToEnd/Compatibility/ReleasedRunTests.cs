@@ -13,7 +13,10 @@ public sealed class ReleasedRunTests
     // Its workload generates and scores many ratings, whatever the number of steps.
     private const string LongJob = "3c5282c/server-tables";
 
-    public static TheoryData<string> Jobs => [.. ReleaseScenario.With("processes").Except([LongJob])];
+    // It starts many jobs, and none of them reads stored files.
+    private const string FirstCommands = "3c5282c/first-commands";
+
+    public static TheoryData<string> Jobs => [.. ReleaseScenario.With("processes").Except([LongJob, FirstCommands])];
 
     public static TheoryData<string> Federations => [.. ReleaseScenario.With("coordinator")];
 
@@ -22,6 +25,7 @@ public sealed class ReleasedRunTests
     [Theory]
     [MemberData(nameof(Jobs))]
     [InlineData(LongJob, Traits = ["Duration", "Long"])]
+    [InlineData(FirstCommands, Traits = ["Duration", "Long"])]
     public async Task Jobs_print_the_released_fields_and_values(string name)
     {
         using var scenario = new ReleaseScenario(name);

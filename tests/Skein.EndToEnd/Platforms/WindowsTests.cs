@@ -58,7 +58,6 @@ public sealed class WindowsTests(Wine wine) : IClassFixture<Wine>, IDisposable
     }
 
     [Fact]
-    [Trait("Smoke", "Wine")]
     public async Task Checkpoints_and_models_move_between_Linux_and_Windows()
     {
         File.Copy(Repository.PathOf("data/penguins.csv"), PathOf("penguins.csv"));
@@ -98,9 +97,10 @@ public sealed class WindowsTests(Wine wine) : IClassFixture<Wine>, IDisposable
     }
 
     [Fact]
+    [Trait("Smoke", "Wine")]
     public async Task ZeRO_stage_3_ends_with_the_losses_of_one_process_on_Linux()
     {
-        const string Train = "train digits --max-steps 5 --json";
+        const string Train = "train digits --max-steps 5 --checkpoint-every 2 --json";
         JsonElement[] runs = await BothAsync($"{Train} --run-dir linux", $"{Train} --run-dir windows --workers 2 --strategy sharded");
         TrainingResult.AssertSameLosses(runs[0].Losses(), runs[1].Losses());
     }

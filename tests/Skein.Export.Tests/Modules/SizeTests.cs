@@ -63,6 +63,7 @@ public sealed class SizeTests : ExportTest
 
     [Theory]
     [MemberData(nameof(FormulaNames))]
+    [Trait("Duration", "Long")]
     public void Formula_that_holds_only_near_the_example_limits_the_length(string name)
     {
         using var scope = NewDisposeScope();
@@ -122,6 +123,7 @@ public sealed class SizeTests : ExportTest
     [InlineData("area", 160, 192)]
     [InlineData("shorter side", 40, 48)]
     [InlineData("capped count", 160, 192)]
+    [Trait("Duration", "Long")]
     public void Limit_that_only_two_large_sizes_reach_bounds_both(string kind, long height, long width)
     {
         using var scope = NewDisposeScope();

@@ -110,6 +110,7 @@ public sealed class S3StorageTests(S3Fixture s3) : BucketTests, IClassFixture<S3
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_multipart_upload_survives_lost_responses_and_being_aborted_and_leaves_no_parts()
     {
         int initiations = 0, parts = 0, completions = 0;

@@ -65,11 +65,11 @@ public sealed class TrainingStateTests : IDisposable
 
     [Theory]
     [InlineData("ddp", 2, "zero1", 3)]
-    [InlineData("zero1", 2, "zero2", 3)]
-    [InlineData("zero2", 3, "zero3", 2)]
+    [InlineData("zero1", 2, "zero2", 3, Traits = ["Duration", "Long"])]
+    [InlineData("zero2", 3, "zero3", 2, Traits = ["Duration", "Long"])]
     [InlineData("zero3", 2, "pipeline", 3)]
     [InlineData("pipeline", 3, "single", 1)]
-    [InlineData("pipeline", 3, "pipeline", 2)]
+    [InlineData("pipeline", 3, "pipeline", 2, Traits = ["Duration", "Long"])]
     public async Task Frozen_and_tied_parameters_come_along(string kind, int ranks, string other, int others)
     {
         foreach (Half half in (Half[])[new Half { Model = Frozen }, new Half { Model = Tied }])

@@ -50,6 +50,7 @@ public class ActivationCheckpointingTests
 
     [Fact]
     [Trait("Tier", "Full")]
+    [Trait("Duration", "Long")]
     public void Memory_falls_to_the_layers_inputs()
     {
         // Each layer keeps 2048 · 2048 numbers, 16 MiB, of which its input is 1/128.

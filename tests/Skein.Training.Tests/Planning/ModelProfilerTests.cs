@@ -35,6 +35,7 @@ public class ModelProfilerTests
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Tensors_that_the_caller_never_disposed_do_not_distort_the_measurement()
     {
         ModelProfile profile = Assert.Single(await RankThreads.Run(1, static async group =>

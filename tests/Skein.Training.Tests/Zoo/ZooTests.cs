@@ -36,8 +36,15 @@ public sealed class ZooTests
 
     public static TheoryData<string> Kinds => [.. ZooStrategy.All.Select(static kind => kind.Name)];
 
+    // Each of these nests strategies that have their own rows.
+    public static TheoryData<string> NestedKinds => ["tensor+zero3", "pipeline+ddp", "auto"];
+
+    public static TheoryData<string> PlainKinds =>
+        [.. ZooStrategy.All.Select(static kind => kind.Name).Except(NestedKinds.Select(static row => row.Data))];
+
     [Theory]
-    [MemberData(nameof(Kinds))]
+    [MemberData(nameof(PlainKinds))]
+    [MemberData(nameof(NestedKinds), Traits = ["Duration", "Long"])]
     public Task Each_case_equals_plain_TorchSharp_or_is_refused(string strategy) => CheckAsync(strategy, isPrimary: true);
 
     [Theory]

@@ -184,6 +184,7 @@ public sealed class LanguageModelTests : IDisposable
 
     [Fact]
     [Trait("Tier", "Full")]
+    [Trait("Duration", "Long")]
     public async Task It_learns_a_text_by_heart_and_continues_it()
     {
         string file = Path.Combine(directory, "text.txt");

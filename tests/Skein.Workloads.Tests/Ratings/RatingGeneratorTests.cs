@@ -56,6 +56,7 @@ public sealed class RatingGeneratorTests
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task What_is_planted_can_be_learned()
     {
         var shape = new RatingShape(Users: 200, Items: 100);

@@ -44,9 +44,9 @@ public sealed class NetworkBucketTests
     }
 
     [Theory]
-    [InlineData(TableUse.Lookup, 0.05)]
+    [InlineData(TableUse.Lookup, 0.05, Traits = ["Duration", "Long"])]
     [InlineData(TableUse.LookupOnOneRank, 0.05)]
-    [InlineData(TableUse.Never, 0.05)]
+    [InlineData(TableUse.Never, 0.05, Traits = ["Duration", "Long"])]
     [InlineData(TableUse.AlsoAsMatrix, 1.5)]
     [Trait("Tier", "Full")]
     public async Task A_large_table_trains_as_in_plain_TorchSharp_and_sends_only_its_used_rows(TableUse use, double mostTablesPerStep)

@@ -75,8 +75,9 @@ public class GossipPushReturnTests
     }
 
     [Theory]
-    [InlineData(0, Traits = ["Duration", "Long"])]
+    [InlineData(0)]
     [InlineData(2)]
+    [Trait("Duration", "Long")]
     public async Task On_data_without_noise_the_peers_find_the_exact_solution_however_often_one_is_lost(int losses)
     {
         using Tensor exact = Models.Seeded(5, static () => randn(4, 8));

@@ -36,6 +36,7 @@ public class GossipPushTests
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Four_peers_learn_nearly_what_a_single_process_does()
     {
         using SingleProcess single = new(), untrained = new();
