@@ -43,8 +43,9 @@ public sealed class DividedTableRunTests(TrainingRuns runs) : IDisposable
 
     [Theory]
     [InlineData(2, "")]
-    [InlineData(4, "", Traits = ["Duration", "Long"])]
-    [InlineData(2, " --data-rules 3", Traits = ["Duration", "Long"])]
+    [InlineData(4, "")]
+    [InlineData(2, " --data-rules 3")]
+    [Trait("Duration", "Long")]
     public async Task Folds_apart_in_teams_or_together_score_every_row_as_one_worker_does(int workers, string rules)
     {
         JsonElement alone = await TrainAsync($"--max-steps 10 --folds 2{rules}");

@@ -10,6 +10,7 @@ public sealed class FederatedTests(TrainingRuns runs) : IDisposable
     public void Dispose() => Directory.Delete(directory, recursive: true);
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Without_options_it_learns_the_digits()
     {
         JsonElement result = await SimulateAsync("plain");

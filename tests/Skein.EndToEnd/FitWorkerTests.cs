@@ -80,6 +80,7 @@ public sealed class FitWorkerTests(TrainingRuns runs) : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_run_that_began_without_a_choice_resumes_on_all_hosts_and_says_that_they_wait()
     {
         string[] job = ["digits", "--checkpoint-every", "2"];
@@ -109,9 +110,9 @@ public sealed class FitWorkerTests(TrainingRuns runs) : IDisposable
 
     [Theory]
     [InlineData("{table} --target y --max-steps 30")]
-    [InlineData("{table} --target y --model trees --trees 10")]
+    [InlineData("{table} --target y --model trees --trees 10", Traits = ["Duration", "Long"])]
     [InlineData("digits --max-steps 5", Traits = ["Duration", "Long"])]
-    [InlineData("{texts} --target topic --model {bert} --batch-size 4 --max-steps 5")]
+    [InlineData("{texts} --target topic --model {bert} --batch-size 4 --max-steps 5", Traits = ["Duration", "Long"])]
     public async Task Hosts_with_a_slow_link_fit_on_one_say_so_and_record_it(string options)
     {
         string[] job = Expand(options);

@@ -77,8 +77,9 @@ public sealed class HostileDeviceTests : IAsyncDisposable
 
     // Five send the same change, one its opposite, and one 66 times as much.
     [Theory]
-    [InlineData("fedavg", 10, Traits = ["Duration", "Long"])]
+    [InlineData("fedavg", 10)]
     [InlineData("krum:2", 1)]
+    [Trait("Duration", "Long")]
     public async Task Robust_strategies_follow_neither_a_scaled_update_nor_a_flipped_one(string strategy, float times)
     {
         const float Change = 1f / 64;

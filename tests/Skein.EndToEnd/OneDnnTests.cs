@@ -13,6 +13,7 @@ public sealed class OneDnnTests(TrainingRuns runs) : IDisposable
 
     [Fact]
     [Trait("Platform", "Linux")]
+    [Trait("Duration", "Long")]
     public async Task OneDnn_trains_on_AMD_with_AVX512_only_and_gives_the_losses_of_MKL()
     {
         string processor = await File.ReadAllTextAsync("/proc/cpuinfo", TestContext.Current.CancellationToken);

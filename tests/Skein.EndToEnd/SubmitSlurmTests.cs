@@ -128,6 +128,7 @@ public sealed class SubmitSlurmTests
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_detached_job_is_found_by_name_and_never_restarts_once_it_is_cancelled()
     {
         await using TestCluster cluster = await StartAsync();

@@ -135,6 +135,7 @@ public sealed class TelemetryTests(TrainingRuns runs) : IDisposable
 
     [Fact]
     [Trait("Platform", "Linux")]
+    [Trait("Duration", "Long")]
     public async Task On_a_terminal_the_ranks_are_shown_while_they_train()
     {
         string command =

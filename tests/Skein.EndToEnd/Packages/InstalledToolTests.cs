@@ -43,6 +43,7 @@ public sealed class InstalledToolTests(PackageFeed feed) : IClassFixture<Install
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task A_failed_download_is_one_line_with_the_NuGet_error()
     {
         string home = await HomeAsync("offline", feed.MakeFolder("no-packages"));

@@ -42,6 +42,7 @@ public sealed class ProgramFromPackagesTests(PackageFeed feed) : IClassFixture<I
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task Without_LibTorch_anywhere_each_of_two_ranks_says_so_in_one_line_and_copies_nothing()
     {
         string program = await feed.ProgramAsync("nowhere"), folder = Path.GetDirectoryName(program)!;
