@@ -35,8 +35,9 @@ public sealed class PreferredRecipeTests : IDisposable
     [InlineData("workers 2 compression int8;bias=signsgd", "momentum", 0.04, 96, 3)]
     [InlineData("workers 2 compression qsgd:4", "muon", 0.018, 384, 1)]
     [InlineData("workers 2 compression qsgd:4 resolved optimizer=momentum", "momentum", 0.04, 96, 3)]
-    [InlineData("workers 8 strategy local-sgd local-steps 50", "muon", 0.036, 384, 1)]
-    [InlineData("workers 8 strategy gossip partition dirichlet:0.5", "muon", 0.036, 384, 1)]
+    [InlineData("workers 8 strategy local-sgd local-steps 8", "muon", 0.036, 384, 1)]
+    [InlineData("workers 8 strategy local-sgd local-steps 50", "muon", 0.018, 384, 1)]
+    [InlineData("workers 8 strategy gossip partition dirichlet:0.5", "muon", 0.018, 384, 1)]
     [InlineData("workers 2 elastic 1:2 elastic-batch sqrt", "muon", 0.018, 384, 1)]
     public void The_options_select_the_documented_recipe(string options, string optimizer, double rate, int batch, int epochs)
     {
