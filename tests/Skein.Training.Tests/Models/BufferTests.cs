@@ -52,6 +52,26 @@ public class BufferTests
     }
 
     [Fact]
+    public async Task Tensor_parallel_ranks_get_those_of_rank_0()
+    {
+        float[][] means = await RankThreads.Run(2, group =>
+        {
+            using nn.Module block = Models.Mlp();
+            using BatchNorm1d norm = nn.BatchNorm1d(5);
+            using nn.Module model = nn.Sequential([.. block.named_children().Select(Typed), ("norm", norm)]);
+            using var strategy = new TensorParallel(group, TensorParallelPlan.Mlp(block));
+            strategy.Attach(model);
+            norm.running_mean!.fill_(1 + group.Rank);
+            strategy.SynchronizeBuffers();
+            return norm.running_mean.data<float>().ToArray();
+        });
+        Assert.All(means, static mean => Assert.Equal([1f, 1, 1, 1, 1], mean));
+
+        static (string, nn.Module<Tensor, Tensor>) Typed((string Name, nn.Module Layer) child) =>
+            (child.Name, (nn.Module<Tensor, Tensor>)child.Layer);
+    }
+
+    [Fact]
     public async Task Recomputed_layers_update_them_once_a_step()
     {
         Assert.Equal(await Train(recompute: false), await Train(recompute: true));

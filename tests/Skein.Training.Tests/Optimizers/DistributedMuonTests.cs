@@ -211,9 +211,11 @@ public sealed class DistributedMuonTests
 
     // The four ranks have three matrices, so one of them sends nothing.
     [Theory]
-    [InlineData(false)]
-    [InlineData(true)]
-    public void Compressing_replicas_round_their_results_only_if_their_products_differ(bool differ)
+    [InlineData(false, false)]
+    [InlineData(false, true)]
+    [InlineData(true, false)]
+    [InlineData(true, true)]
+    public void Compressing_replicas_round_their_results_only_if_their_products_differ(bool differ, bool isStaged)
     {
         const int Count = 4, Values = (40 * 70) + (90 * 30) + (50 * 50);
         float[] exact = Step(null);
@@ -222,6 +224,7 @@ public sealed class DistributedMuonTests
 
         Ranks.Run(Count, TransportKind.Tcp, group =>
         {
+            using ForcedStaging? staging = isStaged ? new() : null;
             var replicas = new ReplicaOrthogonalizer(group, _ => { }) { Compresses = true, CompressesResults = differ ? true : null };
             ranks[group.Rank] = Step(replicas);
             bytes[group.Rank] = (replicas.BytesSent, replicas.UncompressedBytes);
