@@ -1,6 +1,5 @@
 using System.Diagnostics;
 using Skein.Training;
-using Skein.Training.Checkpointing;
 using TorchSharp;
 using static TorchSharp.torch;
 

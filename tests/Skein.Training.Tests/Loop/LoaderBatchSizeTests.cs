@@ -1,7 +1,6 @@
 using Skein.TestKit;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
-using TorchSharp;
 using static TorchSharp.torch;
 
 namespace Skein.Training.Tests;

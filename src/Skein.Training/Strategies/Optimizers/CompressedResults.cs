@@ -1,6 +1,5 @@
 using Skein.Collectives;
 using Skein.Training.Compression.Codecs;
-using Skein.Training.LibTorch;
 using Skein.Training.Optimizers;
 using TorchSharp;
 using static TorchSharp.torch;
