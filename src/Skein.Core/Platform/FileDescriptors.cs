@@ -13,7 +13,7 @@ internal static class FileDescriptors
 
     private const int Reserve = 24;
 
-    // The runtime keeps two for each assembly that it has loaded, and the smallest job loads about seventy.
+    // The runtime keeps two for each assembly that it has loaded, and even a small job needs more than 128.
     private const int FewestToStart = 160;
 
     /// <summary>Whether the runtime could run out of them by itself. If that happens as it starts a thread, no handler runs.</summary>
