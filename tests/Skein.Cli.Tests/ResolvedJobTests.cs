@@ -265,7 +265,8 @@ public sealed class ResolvedJobTests : IDisposable
         JobSpec planned = new JobPlanner(CreateTableJob() with { Resolved = stored }).Spec;
         Assert.Equal(keepsRings, Planned.Resolve(planned).KeepsRings);
         Assert.Equal(!keepsRings, Planned.Resolve(planned).StacksMuon);
-        Assert.Equal(!keepsRings, Planned.Resolve(planned).FusesOperators);
+        Assert.Equal(!keepsRings, Planned.Resolve(planned).ThreadsMuon);
+        Assert.Equal(!keepsRings, Planned.Resolve(planned).Fusion != Training.Fusion.None);
     }
 
     // Stored runs would silently lose their values if a digest changed.

@@ -36,6 +36,8 @@ internal enum NoticeCode
     [Note] SizeLimit,
     [Note] UnusedTensorCores,
     [Note] CommunicationBound,
+    [Note] IdleCores,
+    [Note] UnusedBfloat16,
 
     // Notes on predictions and other output.
     [Note] UnseenValues,

@@ -140,7 +140,8 @@ internal static class JobResolver
         job = WithNetwork(job, network) with
         {
             StacksMuon = ofModel.Choose("stacked-muon", true, earlier: false),
-            FusesOperators = ofModel.Choose("fused-operators", true, earlier: false),
+            ThreadsMuon = ofModel.Choose("threaded-muon", true, earlier: false),
+            Fusion = ChooseFusion(job, ofModel),
             MixedPrecision = PrecisionSettings.ChooseMixed(job, ofModel),
         };
         var choice = RecipeChoice.Choose(job, job.Resolved);
@@ -166,6 +167,13 @@ internal static class JobResolver
 
     /// <summary>Recomputes the strategy for the workers' decision on a process group.</summary>
     public static ValidatedJob Regroup(ValidatedJob job, OptionalGroup group) => FollowWorkers(job with { DataGroup = group });
+
+    private static Fusion ChooseFusion(PreparedJob job, ResolvedGroup resolved)
+    {
+        if (!resolved.Choose("fused-operators", true, earlier: false)) return Fusion.None;
+        bool isMixedOnCpu = job is { Device: "cpu", Precision: PrecisionSettings.MixedBFloat16 };
+        return isMixedOnCpu && resolved.Choose("fused-bf16", true, earlier: false) ? Fusion.MixedBFloat16 : Fusion.Float32;
+    }
 
     private static TJob FollowWorkers<TJob>(TJob job)
         where TJob : ValidatedJob

@@ -33,13 +33,16 @@ public static class OptimizerChoice
     public static IReadOnlyList<string> Names { get; } = JobOption.Get("--optimizer").Declared.Choices!;
 
     /// <summary>Makes the optimizer that was asked for.</summary>
-    internal static optim.Optimizer Create(PreparedJob asked, OptimizedParameters parameters) =>
-        Create(NameLocal(asked), asked.Plan.LearningRate, asked.Plan.WeightDecay, parameters, asked.StacksMuon);
+    internal static optim.Optimizer Create(PreparedJob asked, OptimizedParameters parameters)
+    {
+        TrainingPlan plan = asked.Plan;
+        return plan.Optimizer == MuonName
+            ? new Muon(parameters, plan.LearningRate, ConfigureMuon(asked))
+            : CreateElementwise(NameLocal(asked), plan.LearningRate, plan.WeightDecay, parameters);
+    }
 
-    internal static optim.Optimizer Create(string name, double rate, double? decay, OptimizedParameters parameters, bool stacks = true) =>
-        name == MuonName
-            ? new Muon(parameters, rate, ConfigureMuon(decay) with { StacksOnGpus = stacks })
-            : CreateElementwise(name, rate, decay, parameters);
+    internal static optim.Optimizer Create(string name, double rate, double? decay, OptimizedParameters parameters) =>
+        name == MuonName ? new Muon(parameters, rate, ConfigureMuon(decay)) : CreateElementwise(name, rate, decay, parameters);
 
     /// <summary>Makes the optimizer for a timing without a strategy, over a model's trainable parameters or copies of them.</summary>
     internal static optim.Optimizer CreateForTrial(PreparedJob asked, nn.Module model, IReadOnlyList<Parameter> trained)
@@ -49,7 +52,7 @@ public static class OptimizerChoice
         IReadOnlySet<string> hidden = HiddenMatrices.FindNames(model);
         ILookup<bool, Parameter> isMatrix = ModelParameters.Of(model).Where(static entry => entry.Parameter.requires_grad).Zip(trained)
             .ToLookup(pair => hidden.Contains(pair.First.Name), static pair => pair.Second);
-        return new Muon(isMatrix[true], isMatrix[false], asked.Plan.LearningRate, ConfigureMuon(decay));
+        return new Muon(isMatrix[true], isMatrix[false], asked.Plan.LearningRate, ConfigureMuon(asked));
     }
 
     /// <summary>Returns whether an optimizer shrinks the weights directly, instead of adding an L2 penalty to the gradient.</summary>
@@ -93,6 +96,9 @@ public static class OptimizerChoice
 
     /// <summary>Returns the name of the optimizer that runs after the compressor.</summary>
     internal static string NameLocal(PreparedJob job) => job.CompressorHasMomentum ? "sgd" : job.Plan.Optimizer;
+
+    private static MuonOptions ConfigureMuon(PreparedJob job) =>
+        ConfigureMuon(job.Plan.WeightDecay) with { StacksOnGpus = job.StacksMuon, GivesThreadsMatrices = job.ThreadsMuon };
 
     private static MuonOptions ConfigureMuon(double? decay) =>
         new() { Momentum = Momentum, Beta2 = MuonBeta2, WeightDecay = decay ?? DecoupledDecay };

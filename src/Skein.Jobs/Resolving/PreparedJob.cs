@@ -50,8 +50,11 @@ internal sealed record PreparedJob : ValidatedJob
     /// <summary>Whether Muon stacks its matrices on GPUs and follows the precision, unlike in earlier releases.</summary>
     public bool StacksMuon { get; init; }
 
-    /// <summary>Whether the network trains with fused operators.</summary>
-    public bool FusesOperators { get; init; }
+    /// <summary>Whether Muon gives whole matrices to a CPU's threads, unlike in earlier releases.</summary>
+    public bool ThreadsMuon { get; init; }
+
+    /// <summary>The passes in which the network trains with fused operators.</summary>
+    public Fusion Fusion { get; init; }
 
     /// <summary>The trainer's mixed precision; null for none.</summary>
     public MixedPrecision? MixedPrecision { get; init; }

@@ -66,6 +66,7 @@ internal sealed class NetworkFit : WorkerFit
         share = new WorkerShare(worker);
         heldOutLinks = new HeldOutLinks(worker);
         if (Recording.OwnedDirectory is not null) WorkerShare.NoteUndivided(worker);
+        if (Recording.OwnedDirectory is not null) BFloat16Advice.NoteUnused(options, flopsPerSample);
         bool measuresStart = Splits.BaseComparison is not null && options.Strategy.Traits.CanValidate;
         start = measuresStart ? new(Splits, MeasureStart, AnsweringModel) : null;
         // The guard is last, so that the step that ends the run is recorded.
@@ -96,7 +97,7 @@ internal sealed class NetworkFit : WorkerFit
             Callbacks = [.. callbacks.OfType<ITrainerCallback>()],
         };
         Trainer.Core.Budget = budget;
-        Trainer.Core.FusesOperators = options.FusesOperators;
+        Trainer.Core.Fusion = options.Fusion;
         Trainer.Core.Replicas.NothingToCompare = _ => NoticeLog.Raise(
             NoticeCode.OptionEffect, $"--verify-replicas has no effect: --strategy {options.Strategy.Name} keeps no identical replicas");
         Recording.StopsEarly = Trainer.Validation?.Patience is not null;
@@ -225,6 +226,7 @@ internal sealed class NetworkFit : WorkerFit
         // Before the next collective, so that the other ranks are still there.
         IReadOnlyDictionary<string, double>? own = Evaluate(Splits), ownHeldOut = heldOut is null ? null : Evaluate(heldOut);
         var devices = DeviceUsage.Measure(Options, Job.Strategy, Worker.Device, flopsPerSample);
+        if (Recording.OwnedDirectory is not null) CoreAdvice.NoteIdleCores(Options, Report!, devices);
         accountTable = account is null ? null : AccountTable.Gather(Job.Strategy, account);
         return summary => devices.AddTo(LanguageUsage.Add(
             (test is null ? summary : summary.WithMetrics(test, own) with { TestLoss = test.Loss, TestAccuracy = test.Accuracy }) with

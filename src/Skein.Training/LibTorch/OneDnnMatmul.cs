@@ -72,8 +72,8 @@ public static unsafe class OneDnnMatmul
     // LibTorch reaches oneDNN only through a mode that permits bfloat16 inside a product, which oneDNN uses on AMX tiles alone.
     private static bool IsAmdWithoutAmx()
     {
-        const int startOfAuthenticAmd = 0x68747541, amxBFloat16 = 1 << 22;
-        return Avx512F.IsSupported && X86Base.CpuId(0, 0).Ebx == startOfAuthenticAmd && (X86Base.CpuId(7, 0).Edx & amxBFloat16) == 0;
+        const int startOfAuthenticAmd = 0x68747541;
+        return Avx512F.IsSupported && X86Base.CpuId(0, 0).Ebx == startOfAuthenticAmd && !BFloat16Support.HasAmx;
     }
 
     // In case another version of LibTorch does use that permission.

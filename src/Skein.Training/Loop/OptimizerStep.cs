@@ -63,8 +63,8 @@ public sealed class OptimizerStep<TBatch>
     /// <summary>Turned on during each step; null to leave matrix products to MKL.</summary>
     internal OneDnnMatmul.Switch? OneDnn { get; init; }
 
-    /// <summary>Whether each step enables <see cref="FusedOperator"/>.</summary>
-    internal bool FusesOperators { get; init; }
+    /// <summary>The passes in which each step enables <see cref="FusedOperator"/>.</summary>
+    internal Fusion Fusion { get; init; }
 
     /// <summary>The last step's gradient norm before clipping, if it was measured.</summary>
     internal double? GradientNorm { get; private set; }
@@ -95,7 +95,7 @@ public sealed class OptimizerStep<TBatch>
             AdjustGradients = AdjustGradients,
         };
         using OneDnnMatmul.Scope? products = OneDnn?.TurnOn();
-        using FusedOperator.Scope? fused = FusesOperators ? FusedOperator.Enable() : null;
+        using FusedOperator.Scope? fused = Fusion == Fusion.None ? null : FusedOperator.Enable(Fusion);
         Batch.BeginStep(strategy);
         StepOutcome outcome = strategy.Run(step);
         foreach (BackwardFailure failure in Failures) failure.ThrowIfAny();

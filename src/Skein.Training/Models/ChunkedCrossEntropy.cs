@@ -112,6 +112,12 @@ public static class ChunkedCrossEntropy
     private static (Tensor Chosen, Tensor? Probabilities) Normalize(Tensor logits, Tensor labels, bool needsProbabilities)
     {
         if (FusedOperator.Accepts(logits) && logits.is_contiguous()) return (SoftmaxKernel.Apply(logits, labels), logits);
+        if (FusedOperator.AcceptsMixed(logits))
+        {
+            Tensor wide = logits.to(float32).contiguous();
+            return (SoftmaxKernel.Apply(wide, labels), wide);
+        }
+
         Tensor logarithms = special.log_softmax(logits, 1, float32);
         Tensor chosen = logarithms.gather(1, labels);
         return (chosen, needsProbabilities ? logarithms.exp_() : null);

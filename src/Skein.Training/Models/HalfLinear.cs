@@ -1,7 +1,6 @@
 using System.ComponentModel;
 using System.Reflection;
 using System.Runtime.InteropServices;
-using System.Runtime.Intrinsics.X86;
 using Skein.Training.LibTorch;
 using TorchSharp;
 using TorchSharp.Modules;
@@ -18,8 +17,6 @@ public static class HalfLinear
 {
     internal const long BlockElements = 4 << 20;
 
-    private static readonly bool HasBFloat16 = Avx512F.IsSupported && (X86Base.CpuId(7, 1).Eax & (1 << 5)) != 0;
-
     // Linear is sealed, so its forward cannot be replaced, and adapters and strategies need its hooks to run.
     private static readonly FieldInfo Before = Hooks("module_pre_hooks"), OnInput = Hooks("pre_hooks");
     private static readonly FieldInfo OnOutput = Hooks("post_hooks"), After = Hooks("module_post_hooks");
@@ -29,7 +26,7 @@ public static class HalfLinear
 
     /// <summary>Returns whether matrix products of this tensor are faster after widening it to float32.</summary>
     public static bool IsSlowFor(Tensor operand) =>
-        !HasBFloat16 && !Autocast.IsOn && operand is { dtype: ScalarType.BFloat16, device_type: DeviceType.CPU };
+        !BFloat16Support.HasAvx512 && !Autocast.IsOn && operand is { dtype: ScalarType.BFloat16, device_type: DeviceType.CPU };
 
     /// <summary>Does what <c>layer.call(input)</c> does, hooks included. The output has the input's dtype.</summary>
     public static Tensor Call(nn.Module<Tensor, Tensor> layer, Tensor input)

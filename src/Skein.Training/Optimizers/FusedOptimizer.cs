@@ -84,7 +84,8 @@ internal sealed class FusedOptimizer : IParallelBody
         _ => null,
     };
 
-    private static bool IsPlain(Tensor? tensor, ScalarType type, long length) =>
+    /// <summary>Returns whether a tensor is a contiguous one on the CPU, of a type and a length.</summary>
+    public static bool IsPlain(Tensor? tensor, ScalarType type, long length) =>
         tensor is { IsInvalid: false, device_type: DeviceType.CPU, is_sparse: false }
         && tensor.dtype == type && tensor.numel() == length && tensor.is_contiguous();
 

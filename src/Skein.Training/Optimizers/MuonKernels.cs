@@ -5,14 +5,11 @@ using static TorchSharp.torch;
 namespace Skein.Training.Optimizers;
 
 /// <summary>The arithmetic of a Muon step. No parameter or momentum changes before <see cref="Apply"/>.</summary>
-/// <remarks>A GPU takes many matrices in each launch. A CPU takes one at a time, which stays in its cache.</remarks>
+/// <remarks>A GPU takes many matrices in each launch. A CPU's thread takes one at a time, which stays in its cache.</remarks>
 /// <param name="options">The optimizer's settings.</param>
 /// <param name="trainsInBFloat16">Whether the model's passes multiply in bfloat16.</param>
 internal sealed class MuonKernels(MuonOptions options, bool trainsInBFloat16)
 {
-    // Smaller momentum is flushed to zero before it becomes subnormal, and slow on a CPU.
-    private const double SmallestMomentum = 1e-30;
-
     /// <summary>Returns whether operators take many matrices at once on a tensor's device.</summary>
     public bool IsBatched(Tensor tensor) => tensor.device_type == DeviceType.CUDA && options.StacksOnGpus;
 
@@ -20,11 +17,27 @@ internal sealed class MuonKernels(MuonOptions options, bool trainsInBFloat16)
     public MatrixStack[] Stack(MatrixUpdate[] updates, int ranks) =>
         MatrixStack.Group(updates.Select(static update => update.Shape), ranks, IsBatched(updates[0].Parameter));
 
+    /// <summary>Decides which matrices go to single threads, if so many ranks divide them.</summary>
+    public MatrixThreads PlanThreads(IEnumerable<MatrixShape> shapes, bool areOnCpu, int ranks = 1) =>
+        options.GivesThreadsMatrices && areOnCpu ? MatrixThreads.Plan(shapes, get_num_threads(), ranks) : default;
+
     /// <summary>Fills a flat tensor with the directions: the next momentum, or with Nesterov's method the one after it.</summary>
     public void WriteDirections(MatrixUpdate[] updates, Tensor flat, long? stride = null)
     {
-        using DisposeScope scope = NewDisposeScope();
         double kept = options.Nesterov ? options.Momentum * options.Momentum : options.Momentum;
+        if (FusedOptimizer.IsPlain(flat, float32, flat.numel()) && Array.TrueForAll(updates, MomentumKernel.Suits))
+        {
+            long offset = 0;
+            foreach (MatrixUpdate update in updates)
+            {
+                MomentumKernel.WriteDirection(update, kept, flat, offset);
+                offset += stride ?? update.Parameter.numel();
+            }
+
+            return;
+        }
+
+        using DisposeScope scope = NewDisposeScope();
         Tensor[] directions = MatrixUpdate.Unflatten(updates, flat, stride);
         Foreach.Copy(directions, Array.ConvertAll(updates, static update => update.Gradient));
         flat.mul_(1 - kept);
@@ -46,6 +59,25 @@ internal sealed class MuonKernels(MuonOptions options, bool trainsInBFloat16)
 
     /// <summary>Updates the parameters and their momentum. It orthogonalizes the matrices unless the ranks have done so together.</summary>
     public void Apply(MatrixUpdate[] updates)
+    {
+        // Two threads must not write the same memory, as they would for parameters that share it.
+        MatrixUpdate[] plain =
+            [.. updates.Where(MomentumKernel.Suits).DistinctBy(static update => BorrowedTensor.Address(update.Parameter))];
+        if (plain.Length > 0) ApplyInOnePass(plain);
+        if (plain.Length < updates.Length) ApplyWithOperators([.. updates.Except(plain)]);
+    }
+
+    private void ApplyInOnePass(MatrixUpdate[] updates)
+    {
+        MatrixShape[] shapes = Array.ConvertAll(updates, static update => update.Shape);
+        PlanThreads(shapes, areOnCpu: true).ForEach(shapes, index =>
+        {
+            MatrixUpdate update = updates[index];
+            MomentumKernel.Apply(update, update.Orthogonalized ?? Orthogonalize([update]), options.Momentum);
+        });
+    }
+
+    private void ApplyWithOperators(MatrixUpdate[] updates)
     {
         foreach (IEnumerable<MatrixUpdate> alike in updates.GroupBy(static update => (Foreach.KindOf(update.Parameter), update.Decay)))
         {
@@ -112,7 +144,7 @@ internal sealed class MuonKernels(MuonOptions options, bool trainsInBFloat16)
         Scale(momenta, options.Momentum);
         AddScaled(momenta, Array.ConvertAll(batch, static update => update.Gradient), 1 - options.Momentum);
         if (IsBatched(momenta[0])) return;
-        using Tensor flushed = nn.functional.hardshrink(momenta[0], SmallestMomentum);
+        using Tensor flushed = nn.functional.hardshrink(momenta[0], MomentumKernel.SmallestMomentum);
         momenta[0].copy_(flushed);
     }
 

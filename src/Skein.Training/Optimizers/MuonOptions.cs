@@ -40,6 +40,9 @@ public sealed record MuonOptions
     /// <summary>False repeats the GPU runs of 0.3.0: one matrix at a time, and large ones in bfloat16 whatever the precision.</summary>
     internal bool StacksOnGpus { get; init; } = true;
 
+    /// <summary>Whether a CPU uses <see cref="MatrixThreads"/>. It may change the rounding, so only jobs that record it do.</summary>
+    internal bool GivesThreadsMatrices { get; init; }
+
     /// <exception cref="ArgumentOutOfRangeException">A setting is out of range.</exception>
     internal void Validate()
     {

@@ -1,5 +1,6 @@
 using System.Diagnostics;
 using Skein.Training.Optimizers;
+using TorchSharp;
 
 namespace Skein.Training.Planning;
 
@@ -16,7 +17,10 @@ internal sealed class OrthogonalizationTimer : IOrthogonalizer
     {
         if (updates.Length == 0) return;
         long start = Stopwatch.GetTimestamp();
-        foreach (MatrixUpdate update in updates) MatrixUpdate.SetResults([update], kernels.Orthogonalize([update]));
+        foreach (MatrixUpdate update in updates) MatrixUpdate.SetResults([update], update.Parameter.new_empty(update.Shape.Length));
+        MatrixShape[] shapes = Array.ConvertAll(updates, static update => update.Shape);
+        MatrixThreads threads = kernels.PlanThreads(shapes, areOnCpu: updates[0].Parameter.device_type == DeviceType.CPU);
+        threads.ForEach(shapes, index => updates[index].Orthogonalized!.view(-1).copy_(kernels.Orthogonalize([updates[index]])));
         Seconds = Stopwatch.GetElapsedTime(start).TotalSeconds;
         UnitSeconds = Seconds / updates.Sum(static update => (double)update.Shape.Cost);
     }

@@ -70,6 +70,7 @@ public static class FineTuningWorkload
                 return continued?.Continue(lora, model) ?? lora;
             },
         };
+        bool mayUseOneDnn = ProductLibrary.ChooseOneDnn(model, options);
         return outline.FittedBy(() =>
         {
             var prepared = PreparedSequences.Prepare(model, data, options);
@@ -99,6 +100,10 @@ public static class FineTuningWorkload
                 DescribeModel = _ => ChatSettings.AddTo(FineTunedModel.Describe(model, context, prepared.Format), prepared),
                 ConfigureLora = lora => outline.ConfigureLora!(lora with { TrainableTokens = [.. lora.TrainableTokens.Union(untrained)] }),
             };
+            // Each example of a packed row attends alone.
+            double usual = data.IsPacked ? (double)prepared.Training.Tokens / prepared.Training.Sequences : training.MeanLength;
+            bool gains = ProductLibrary.GainsFromOneDnn(model.Config.Shape, LanguageBatch, usual, length ?? longest);
+            if (mayUseOneDnn && gains) fitted = ProductLibrary.PreferOneDnn(fitted);
             List<string> lines = [.. prepared.Report.Lines];
             if (data.IsPacked) lines.Add($"  {"packing",-11} {training.Count:N0} rows, {training.MeanLength / context:P0} full");
             List<Notice> notices = [.. prepared.Report.Notices, .. UntrainedTokens.Notes(untrained, model)];
@@ -154,7 +159,8 @@ public static class FineTuningWorkload
             ConfigureLora = lora =>
                 WithOwnNames(model, lora with { Trainable = [.. lora.Trainable.Union([.. NewPooler(model), "classifier"])] }),
         };
-        return outline.FittedBy(() => FitClassifier(outline, model, prepare(), options));
+        bool mayUseOneDnn = ProductLibrary.ChooseOneDnn(model, options);
+        return outline.FittedBy(() => FitClassifier(outline, model, prepare(), options, mayUseOneDnn));
     }
 
     internal static int ContextOf(PretrainedModel model, FineTuningOptions options) => options.Context switch
@@ -164,7 +170,8 @@ public static class FineTuningWorkload
         var other => throw new ArgumentException($"the context length is {other}: for {model.Folder} it must be from 2 to {model.Context}"),
     };
 
-    private static Workload FitClassifier(Workload outline, PretrainedModel model, TextSource source, FineTuningOptions options)
+    private static Workload FitClassifier(
+        Workload outline, PretrainedModel model, TextSource source, FineTuningOptions options, bool mayUseOneDnn)
     {
         int context = ContextOf(model, options);
         (TextTable table, Target target) = (source.Table, source.Table.Target);
@@ -188,6 +195,8 @@ public static class FineTuningWorkload
         TextDataset? validation = splits[1].Count == 0 ? null : Open(splits[1], length);
         var data = new TrainingData(training, table.HasTest ? Open(splits[2], length) : validation ?? training);
         double meanTokens = (double)splits.Sum(static split => split.Tokens) / splits.Sum(static split => split.Sequences);
+        bool gains = ProductLibrary.GainsFromOneDnn(model.Config.Shape, ClassifierBatch, meanTokens, length ?? longest);
+        if (mayUseOneDnn && gains) fitted = ProductLibrary.PreferOneDnn(fitted);
         DataReport report = DataReport
             .Of(table, texts.Rows, $"{model.Folder} ({model.ModelType})", meanTokens, texts.Truncated, context, model.Context)
             .With([.. texts.Notices, .. HeadLabels.Notes(model, target.Labels)])

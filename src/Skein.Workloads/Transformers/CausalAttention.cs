@@ -20,12 +20,15 @@ internal static class CausalAttention
     private const int LargeFlashBlocks = 768;
 
     public static bool IsFasterFor(Tensor queries) =>
-        queries is { dtype: ScalarType.Float32, device_type: DeviceType.CPU } && IsShort(queries.size(2));
+        IsShort(queries.size(2))
+        && (queries is { dtype: ScalarType.Float32, device_type: DeviceType.CPU } || FusedAttention.Suits(queries));
 
     public static bool IsShort(long tokens) => tokens <= LongestSequence;
 
     /// <summary>Whether attention over so many tokens, here or in LibTorch, consists of few large matrix products.</summary>
-    public static bool HasLargeProducts(int tokens) => tokens is <= LongestSequence or >= LargeFlashBlocks;
+    public static bool HasLargeProducts(int tokens) => IsShort(tokens) || HasLargeFlashBlocks(tokens);
+
+    public static bool HasLargeFlashBlocks(int tokens) => tokens >= LargeFlashBlocks;
 
     /// <summary>Computes softmax(q kᵀ / √d + mask) v. All tensors are [n, heads, t, d].</summary>
     public static Tensor Apply(Tensor queries, Tensor keys, Tensor values)

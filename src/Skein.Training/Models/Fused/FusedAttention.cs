@@ -14,10 +14,16 @@ internal sealed unsafe class FusedAttention : FusedOperator
 
     private static readonly FusedAttention Instance = new();
 
-    public static bool Suits(Tensor queries) => Accepts(queries) && queries.size(2) > Block && queries.size(2) % Vector<float>.Count == 0;
+    public static bool Suits(Tensor queries) =>
+        (Accepts(queries) || AcceptsMixed(queries)) && queries.size(2) > Block && queries.size(2) % Vector<float>.Count == 0;
 
-    /// <summary>Computes softmax(q kᵀ / √d + mask) v. All tensors are [n, heads, t, d].</summary>
-    public static Tensor Apply(Tensor queries, Tensor keys, Tensor values) => Instance.Run(queries, keys, values);
+    /// <summary>Computes softmax(q kᵀ / √d + mask) v. All tensors are [n, heads, t, d], and the result has the values' type.</summary>
+    public static Tensor Apply(Tensor queries, Tensor keys, Tensor values)
+    {
+        if (!Autocast.IsOn) return Instance.Run(queries, keys, values);
+        using DisposeScope scope = NewDisposeScope();
+        return Instance.Run(queries.to(float32), keys.to(float32), values.to(float32)).to(values.dtype).MoveToOuterDisposeScope();
+    }
 
     protected override Tensor Forward(Tensor[] inputs, List<Tensor> saved)
     {

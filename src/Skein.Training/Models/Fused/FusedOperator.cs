@@ -5,7 +5,8 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// A differentiable float32 operator for CPUs, which does less work than the LibTorch operators that it replaces in a built-in network.
+/// A differentiable operator for CPUs, which does less work than the LibTorch operators that it replaces in a built-in network. It
+/// computes in float32, also under autocast.
 /// </summary>
 /// <remarks>
 /// Only the training steps of jobs use these operators. A tracer cannot see inside them, they have no second derivative, and they round
@@ -14,22 +15,30 @@ namespace Skein.Training;
 internal abstract class FusedOperator
 {
     [ThreadStatic]
-    private static bool isEnabled;
+    private static Fusion current;
+
+    /// <summary>This thread's setting.</summary>
+    public static Fusion Current => current;
 
     /// <summary>Whether this thread may fuse operators, also with LibTorch's own kernels for GPUs.</summary>
-    public static bool IsEnabled => isEnabled;
+    public static bool IsEnabled => current != Fusion.None;
 
-    /// <summary>Enables the operators on this thread until the result is disposed.</summary>
-    public static Scope Enable()
+    /// <summary>Changes this thread's setting until the result is disposed.</summary>
+    public static Scope Enable(Fusion fusion = Fusion.MixedBFloat16)
     {
-        var scope = new Scope(isEnabled);
-        isEnabled = true;
+        var scope = new Scope(current);
+        current = fusion;
         return scope;
     }
 
-    /// <summary>Returns whether the operators are enabled, and can take this tensor.</summary>
+    /// <summary>Returns whether the operators are enabled, and this tensor belongs to a pass in float32 on a CPU.</summary>
     public static bool Accepts(Tensor tensor) =>
-        isEnabled && !Autocast.IsOn && tensor is { dtype: ScalarType.Float32, device_type: DeviceType.CPU, NumberOfElements: > 0 };
+        IsEnabled && !Autocast.IsOn && tensor is { dtype: ScalarType.Float32, device_type: DeviceType.CPU, NumberOfElements: > 0 };
+
+    /// <summary>Returns whether the operators are enabled, and this tensor belongs to a CPU's pass under autocast to bfloat16.</summary>
+    public static bool AcceptsMixed(Tensor tensor) =>
+        current == Fusion.MixedBFloat16 && Autocast.Current is { Type: ScalarType.BFloat16 }
+        && tensor is { dtype: ScalarType.Float32 or ScalarType.BFloat16, device_type: DeviceType.CPU, NumberOfElements: > 0 };
 
     /// <summary>Returns the output, and adds to a list the tensors that the backward pass needs.</summary>
     protected abstract Tensor Forward(Tensor[] inputs, List<Tensor> saved);
@@ -41,15 +50,17 @@ internal abstract class FusedOperator
     protected Tensor Run(params Tensor[] inputs)
     {
         using DisposeScope scope = NewDisposeScope();
+        // The kernels read the results of products as float32.
+        using IDisposable? noAutocast = Autocast.Current?.Suspend();
         bool isRecorded = is_grad_enabled() && Array.Exists(inputs, static input => input.requires_grad);
         Tensor output = isRecorded ? Function.apply([.. inputs, new Call(this, inputs.Length)]) : Forward(inputs, []);
         return output.MoveToOuterDisposeScope();
     }
 
     /// <summary>The time during which the operators are enabled.</summary>
-    public readonly struct Scope(bool wasEnabled) : IDisposable
+    public readonly struct Scope(Fusion before) : IDisposable
     {
-        public void Dispose() => isEnabled = wasEnabled;
+        public void Dispose() => current = before;
     }
 
     private sealed record Call(FusedOperator Operator, int Inputs);
@@ -78,6 +89,7 @@ internal abstract class FusedOperator
         {
             foreach (Tensor gradient in handedOver ?? []) gradient.Dispose();
             using DisposeScope scope = NewDisposeScope();
+            using IDisposable? noAutocast = Autocast.Current?.Suspend();
             scope.Attach(grad_output);
             var call = (Call)ctx.get_data(nameof(Call));
             try

@@ -8,9 +8,10 @@ namespace Skein.Training;
 /// <param name="table">The cosines and the signed sines of each position, [t, 2, d] or [n, t, 2, d].</param>
 internal sealed unsafe class FusedRotary(Tensor table) : FusedOperator
 {
-    public static bool Suits(Tensor heads) => Accepts(heads) && heads.size(-1) % (2 * Vector128<float>.Count) == 0;
+    public static bool Suits(Tensor heads) =>
+        (Accepts(heads) || AcceptsMixed(heads)) && heads.size(-1) % (2 * Vector128<float>.Count) == 0;
 
-    /// <summary>Rotates heads [n, t, h, d].</summary>
+    /// <summary>Rotates float32 heads [n, t, h, d].</summary>
     public Tensor Apply(Tensor heads) => Run(heads);
 
     protected override Tensor Forward(Tensor[] inputs, List<Tensor> saved)

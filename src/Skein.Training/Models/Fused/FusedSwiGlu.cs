@@ -5,31 +5,36 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>Computes silu(gate) · up (Shazeer 2020) in one pass in each direction, without storing the activation.</summary>
-internal sealed unsafe class FusedSwiGlu : FusedOperator
+internal sealed class FusedSwiGlu : FusedOperator
 {
     private static readonly FusedSwiGlu Instance = new();
 
-    public static bool Suits(Tensor gate) => Accepts(gate) && gate.size(-1) % Vector<float>.Count == 0;
+    public static bool Suits(Tensor gate) => (Accepts(gate) || AcceptsMixed(gate)) && gate.size(-1) % Vector<float>.Count == 0;
 
-    /// <summary>Takes two tensors of the same shape and type.</summary>
-    public static Tensor Apply(Tensor gate, Tensor up) => Instance.Run(gate, up);
+    /// <summary>Takes two tensors of the same shape, in float32 or bfloat16. The result has the gate's type.</summary>
+    public static Tensor Apply(Tensor gate, Tensor up)
+    {
+        if (up.dtype == gate.dtype) return Instance.Run(gate, up);
+        using Tensor converted = up.to(gate.dtype);
+        return Instance.Run(gate, converted);
+    }
 
     protected override Tensor Forward(Tensor[] inputs, List<Tensor> saved)
     {
         saved.AddRange(inputs);
-        Tensor output = empty(inputs[0].shape, float32, CPU);
-        FloatRows gates = new(inputs[0].contiguous()), ups = new(inputs[1].contiguous()), outputs = new(output);
-        gates.ForEach(row => ForwardRow(gates[row], ups[row], outputs[row], gates.Width));
+        Tensor output = empty(inputs[0].shape, inputs[0].dtype, CPU);
+        VectorRows gates = new(inputs[0].contiguous()), ups = new(inputs[1].contiguous()), outputs = new(output);
+        gates.ForEach((first, end) => ForwardRow(gates, ups, outputs, first, end));
         return output;
     }
 
     protected override Tensor[] Backward(Tensor gradient, List<Tensor> saved)
     {
-        Tensor ofGate = empty(gradient.shape, float32, CPU);
+        Tensor ofGate = empty(gradient.shape, gradient.dtype, CPU);
         Tensor ofUp = empty_like(ofGate);
-        FloatRows gates = new(saved[0].contiguous()), ups = new(saved[1].contiguous());
-        FloatRows gradients = new(gradient.contiguous()), ofGates = new(ofGate), ofUps = new(ofUp);
-        gates.ForEach(row => BackwardRow(gates[row], ups[row], gradients[row], ofGates[row], ofUps[row], gates.Width));
+        VectorRows gates = new(saved[0].contiguous()), ups = new(saved[1].contiguous());
+        VectorRows gradients = new(gradient.contiguous()), ofGates = new(ofGate), ofUps = new(ofUp);
+        gates.ForEach((first, end) => BackwardRow(gates, ups, gradients, ofGates, ofUps, first, end));
         return [ofGate, ofUp];
     }
 
@@ -37,27 +42,28 @@ internal sealed unsafe class FusedSwiGlu : FusedOperator
     private static Vector<float> Sigmoid(Vector<float> x) => Vector<float>.One / (Vector<float>.One + VectorExponential.Compute(-x));
 
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
-    private static void ForwardRow(float* gates, float* ups, float* outputs, int width)
+    private static void ForwardRow(VectorRows gates, VectorRows ups, VectorRows outputs, long first, long end)
     {
-        for (int i = 0; i < width; i += Vector<float>.Count)
+        for (long i = first; i < end; i += Vector<float>.Count)
         {
-            Vector<float> gate = Vector.Load(gates + i);
-            (gate * Sigmoid(gate) * Vector.Load(ups + i)).Store(outputs + i);
+            Vector<float> gate = gates.Load(i);
+            outputs.Store(i, gate * Sigmoid(gate) * ups.Load(i));
         }
     }
 
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
-    private static void BackwardRow(float* gates, float* ups, float* gradients, float* ofGates, float* ofUps, int width)
+    private static void BackwardRow(
+        VectorRows gates, VectorRows ups, VectorRows gradients, VectorRows ofGates, VectorRows ofUps, long first, long end)
     {
-        for (int i = 0; i < width; i += Vector<float>.Count)
+        for (long i = first; i < end; i += Vector<float>.Count)
         {
-            Vector<float> gate = Vector.Load(gates + i);
-            Vector<float> gradient = Vector.Load(gradients + i);
+            Vector<float> gate = gates.Load(i);
+            Vector<float> gradient = gradients.Load(i);
             Vector<float> sigmoid = Sigmoid(gate);
             Vector<float> silu = gate * sigmoid;
             Vector<float> slope = sigmoid + (silu * (Vector<float>.One - sigmoid));
-            (gradient * slope * Vector.Load(ups + i)).Store(ofGates + i);
-            (gradient * silu).Store(ofUps + i);
+            ofGates.Store(i, gradient * slope * ups.Load(i));
+            ofUps.Store(i, gradient * silu);
         }
     }
 }

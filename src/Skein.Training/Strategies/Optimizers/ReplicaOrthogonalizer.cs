@@ -23,6 +23,7 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
 
     // The height of each repeated stack, by its first matrix. A GPU may choose other kernels for another height.
     private readonly Dictionary<Tensor, int> repeated = new(ModelParameters.Identity);
+    private MatrixShape[] shapesOfTrial = [];
     private TimeSpan fastest = TimeSpan.MaxValue;
     private long steps;
 
@@ -51,30 +52,59 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
         if (group.WorldSize == 1 || updates.Length == 0) return;
         CompressesResults ??= Compresses && CompressedResults.AreNeeded(group, updates, kernels);
         long start = Stopwatch.GetTimestamp();
+        MatrixShape[] shapes = Array.ConvertAll(updates, static update => update.Shape);
+        bool areOnCpu = Array.TrueForAll(updates, static update => update.Parameter.device_type == DeviceType.CPU);
+        MatrixThreads threads = kernels.PlanThreads(shapes, areOnCpu, group.WorldSize);
+        // Other shapes may get another plan, for which the trial has proven nothing.
+        bool mayRepeat = shapes.AsSpan().SequenceEqual(shapesOfTrial);
         List<MatrixUpdate[]> divided = [];
         foreach (MatrixUpdate[] alike in updates.GroupBy(static one => Foreach.KindOf(one.Parameter), static (_, all) => all.ToArray()))
         {
             ILookup<bool, MatrixStack> isRepeated = kernels.Stack(alike, group.WorldSize)
-                .ToLookup(stack => repeated.GetValueOrDefault(alike[stack.Indices[0]].Parameter) == stack.Indices.Length);
-            foreach (OwnedStack[] round in OwnedStack.Schedule(isRepeated[false], group.WorldSize)) RunRound(round, alike, kernels);
-            divided.AddRange(isRepeated[false].Select(stack => stack.Pick(alike)));
-            foreach (MatrixUpdate[] stacked in isRepeated[true].Select(stack => stack.Pick(alike)))
+                .ToLookup(stack => mayRepeat && repeated.GetValueOrDefault(alike[stack.Indices[0]].Parameter) == stack.Indices.Length);
+            // Single threads need more matrices than one round has.
+            int roundsAtOnce = threads == default ? 1 : alike.Length;
+            foreach (OwnedStack[][] rounds in OwnedStack.Schedule(isRepeated[false], group.WorldSize).Chunk(roundsAtOnce))
             {
-                MatrixUpdate.SetResults(stacked, kernels.Orthogonalize(stacked));
+                RunRounds(rounds, alike, kernels, threads);
             }
+
+            divided.AddRange(isRepeated[false].Select(stack => stack.Pick(alike)));
+            Compute([.. isRepeated[true].Select(stack => Allocate(stack.Pick(alike)))], kernels, threads);
         }
 
         TimeSpan elapsed = Stopwatch.GetElapsedTime(start);
         if (elapsed < fastest) fastest = elapsed;
-        if (++steps == TrialStep && NcclDevice is null && CompressesResults is false) TryRepeating(divided, kernels);
+        if (++steps != TrialStep || NcclDevice is not null || CompressesResults is true) return;
+        shapesOfTrial = shapes;
+        TryRepeating(divided, kernels, threads);
     }
 
-    private void RunRound(OwnedStack[] round, MatrixUpdate[] updates, MuonKernels kernels)
+    private static PlacedStack Allocate(MatrixUpdate[] stack)
+    {
+        Tensor first = stack[0].Parameter;
+        Tensor place = empty(stack.Length * first.numel(), first.dtype, first.device);
+        MatrixUpdate.SetResults(stack, place);
+        return new(stack, place);
+    }
+
+    private static void Compute(List<PlacedStack> stacks, MuonKernels kernels, MatrixThreads threads) =>
+        threads.ForEach([.. stacks.Select(static stack => stack.Updates[0].Shape)], index =>
+        {
+            (MatrixUpdate[] updates, Tensor place) = stacks[index];
+            kernels.WriteDirections(updates, place);
+            place.copy_(kernels.Orthogonalize(place, updates[0].Shape));
+        });
+
+    private void RunRounds(OwnedStack[][] rounds, MatrixUpdate[] updates, MuonKernels kernels, MatrixThreads threads)
     {
         var backend = TensorBackend.Of(group, updates[0].Parameter.device, TensorCallKind.AllGather);
-        IEnumerable<OwnedStack[]> exchanges = OwnedStack.SplitIntoExchanges(round, static stack => stack.Length, MostInExchange);
+        IEnumerable<OwnedStack[]> exchanges =
+            rounds.SelectMany(round => OwnedStack.SplitIntoExchanges(round, static stack => stack.Length, MostInExchange));
+        List<PlacedStack> local = [];
+        TensorCall[] gathers = [.. exchanges.Select(exchange => PrepareGather(exchange, updates, local))];
         // All computation comes first, or the owners in one exchange would wait for those in the one before.
-        TensorCall[] gathers = [.. exchanges.Select(exchange => ComputeLocalPart(exchange, updates, kernels))];
+        Compute(local, kernels, threads);
         long start = Stopwatch.GetTimestamp();
         foreach (TensorCall gather in gathers) Gather(gather, backend);
         addWait(Stopwatch.GetElapsedTime(start));
@@ -91,8 +121,8 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
         UncompressedBytes += plainBytes * (group.WorldSize - 1) / group.WorldSize;
     }
 
-    /// <summary>Orthogonalizes this rank's stacks of an exchange, and returns the all-gather that fills in the other results.</summary>
-    private TensorCall ComputeLocalPart(OwnedStack[] exchange, MatrixUpdate[] updates, MuonKernels kernels)
+    /// <summary>Adds this rank's stacks of an exchange to a list, and returns the all-gather that fills in the other results.</summary>
+    private TensorCall PrepareGather(OwnedStack[] exchange, MatrixUpdate[] updates, List<PlacedStack> localStacks)
     {
         Tensor all = empty(exchange.Sum(static owned => owned.Stack.Length), updates[0].Parameter.dtype, updates[0].Parameter.device);
         var lengths = new long[group.WorldSize];
@@ -104,38 +134,35 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
             MatrixUpdate.SetResults(stacked, place);
             offset += stack.Length;
             lengths[owner] += stack.Length;
-            if (owner != group.Rank) continue;
-            kernels.WriteDirections(stacked, place);
-            using Tensor result = kernels.Orthogonalize(place, stack.Shape);
-            place.copy_(result);
+            if (owner == group.Rank) localStacks.Add(new(stacked, place));
         }
 
         Tensor local = all.narrow(0, lengths.Take(group.Rank).Sum(), lengths[group.Rank]);
         return TensorCall.AllGather(local, all, lengths);
     }
 
-    private void TryRepeating(List<MatrixUpdate[]> stacks, MuonKernels kernels)
+    private void TryRepeating(List<MatrixUpdate[]> stacks, MuonKernels kernels, MatrixThreads threads)
     {
         bool onlyCopies = group.SharesMemory && stacks[0][0].Parameter.device_type == DeviceType.CPU;
         if (Agreement.All(group, onlyCopies && PrefersRepeating is null)) return;
-        TimeSpan repeating = TimeSpan.Zero;
         var isUnproven = new bool[stacks.Count];
-        foreach ((int index, MatrixUpdate[] stack) in stacks.Index())
+        long start = Stopwatch.GetTimestamp();
+        threads.ForEach([.. stacks.Select(static stack => stack[0].Shape)], index =>
         {
-            using DisposeScope scope = NewDisposeScope();
-            long start = Stopwatch.GetTimestamp();
-            Tensor local = kernels.Orthogonalize(stack);
+            Tensor local = kernels.Orthogonalize(stacks[index]);
             // Zeros are equal on any processor. Reading the number also waits for a GPU.
             bool isZero = local.norm().ReadNumber() == 0;
-            repeating += Stopwatch.GetElapsedTime(start);
-            Tensor gathered = cat(Array.ConvertAll(stack, static update => update.Orthogonalized!.view(-1)));
+            Tensor gathered = cat(Array.ConvertAll(stacks[index], static update => update.Orthogonalized!.view(-1)));
             isUnproven[index] = isZero || !local.Equals(gathered);
-        }
+        });
 
-        Span<double> seconds = [repeating.TotalSeconds, fastest.TotalSeconds];
+        Span<double> seconds = [Stopwatch.GetElapsedTime(start).TotalSeconds, fastest.TotalSeconds];
         group.AllReduce(seconds, ReduceOperation.Max);
         if (!(PrefersRepeating ?? seconds[0] < seconds[1])) return;
         bool[] staysDivided = Agreement.Any(group, isUnproven);
         foreach (MatrixUpdate[] stack in stacks.Where((_, index) => !staysDivided[index])) repeated[stack[0].Parameter] = stack.Length;
     }
+
+    /// <summary>A stack, and the flat tensor for its results.</summary>
+    private readonly record struct PlacedStack(MatrixUpdate[] Updates, Tensor Place);
 }

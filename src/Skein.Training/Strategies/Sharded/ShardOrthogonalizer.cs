@@ -63,15 +63,7 @@ internal sealed class ShardOrthogonalizer(ProcessGroup group, IReadOnlyList<Shar
         OwnedStack[][] exchanges = [.. OwnedStack.SplitIntoExchanges(round, CountLargestPart, OwnedStack.MostInExchange)];
         TensorCall[] toOwners = Array.ConvertAll(exchanges, exchange => PackDirections(exchange, matrices, kernels));
         Exchange(toOwners);
-        foreach ((OwnedStack[] exchange, TensorCall call) in exchanges.Zip(toOwners))
-        {
-            long[] offsets = FindOffsets(call.Counts!);
-            foreach ((MatrixStack stack, int owner) in exchange)
-            {
-                if (owner == group.Rank) OrthogonalizeInPlace(stack.Pick(matrices), call.Output, offsets, kernels);
-            }
-        }
-
+        foreach ((OwnedStack[] exchange, TensorCall call) in exchanges.Zip(toOwners)) OrthogonalizeLocal(exchange, call, matrices, kernels);
         Exchange(Array.ConvertAll(toOwners, static call => call.Reverse()));
         foreach (TensorCall call in toOwners) call.Output.Dispose();
 
@@ -110,10 +102,26 @@ internal sealed class ShardOrthogonalizer(ProcessGroup group, IReadOnlyList<Shar
         return offsets;
     }
 
-    /// <summary>Replaces the pieces of a stack that start at each rank's offset, and advances the offsets past them.</summary>
-    private static void OrthogonalizeInPlace(ShardedMatrix[] stack, Tensor gathered, long[] offsets, MuonKernels kernels)
+    /// <summary>Replaces the pieces that an all-to-all has brought to this rank with those of the results.</summary>
+    private void OrthogonalizeLocal(OwnedStack[] exchange, TensorCall call, ShardedMatrix[] matrices, MuonKernels kernels)
     {
         using DisposeScope scope = NewDisposeScope();
+        MatrixStack[] local = [.. exchange.Where(owned => owned.Owner == group.Rank).Select(static owned => owned.Stack)];
+        long[] offsets = FindOffsets(call.Counts!);
+        Tensor gathered = call.Output;
+        Tensor[][] pieces = Array.ConvertAll(local, stack => TakePieces(stack.Pick(matrices), gathered, offsets));
+        MatrixShape[] shapes = Array.ConvertAll(local, static stack => stack.Shape);
+        kernels.PlanThreads(shapes, areOnCpu: gathered.device_type == DeviceType.CPU).ForEach(shapes, index =>
+        {
+            Tensor result = kernels.Orthogonalize(cat(pieces[index]), shapes[index]);
+            long[] lengths = Array.ConvertAll(pieces[index], static piece => piece.numel());
+            Foreach.Copy(pieces[index], result.split(lengths));
+        });
+    }
+
+    /// <summary>Returns the pieces of a stack that start at each rank's offset, and advances the offsets past them.</summary>
+    private static Tensor[] TakePieces(ShardedMatrix[] stack, Tensor gathered, long[] offsets)
+    {
         List<Tensor> pieces = [];
         foreach (ShardedMatrix matrix in stack)
         {
@@ -125,9 +133,7 @@ internal sealed class ShardOrthogonalizer(ProcessGroup group, IReadOnlyList<Shar
             }
         }
 
-        Tensor result = kernels.Orthogonalize(cat(pieces), stack[0].Shape);
-        long[] lengths = [.. pieces.Select(static piece => piece.numel())];
-        Foreach.Copy([.. pieces], result.split(lengths));
+        return [.. pieces];
     }
 
     private void Exchange(TensorCall[] calls)

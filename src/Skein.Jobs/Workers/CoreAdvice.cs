@@ -1,0 +1,92 @@
+using Skein.Training;
+using Skein.Training.LibTorch;
+
+namespace Skein.Jobs;
+
+/// <summary>One worker's measurements of a network's fit on a CPU.</summary>
+/// <param name="Cores">Its share of the host's logical processors.</param>
+/// <param name="Threads">The number of threads that it computed with.</param>
+/// <param name="Seconds">The time of its steps, without communication.</param>
+/// <param name="StepSeconds">The same for one step.</param>
+internal sealed record CoreUsage(int Cores, int Threads, double Seconds, double StepSeconds)
+{
+    /// <summary>The number of workers on the host.</summary>
+    public int Workers { get; init; } = 1;
+
+    /// <summary>The share of its threads' peak FLOP/s that a language model has reached in float32; null for any other job.</summary>
+    public double? Utilization { get; init; }
+
+    /// <summary>The global batch that would give the cores more work; null if the data is too small for it.</summary>
+    public int? LargerBatch { get; init; }
+}
+
+/// <summary>Tells the user when a network's fit has left most of a large host idle.</summary>
+/// <remarks>CPU time cannot tell that, because LibTorch's threads spin while they wait for the next operator.</remarks>
+internal static class CoreAdvice
+{
+    // More logical processors than a laptop has.
+    private const int LargeHost = 32;
+
+    private const double ShortestFitSeconds = 10;
+
+    // Only so large a team can spend most of its time waiting for the calling thread.
+    private const int LargeTeam = 8;
+
+    // The serial work of even a small network's step takes about half of this.
+    private const double ShortStepSeconds = 0.01;
+
+    // A language model that keeps its cores busy reaches four times as much.
+    private const double LowUtilization = 0.15;
+
+    // Less than a half, because one thread for each physical core leaves half of the logical processors out.
+    private const double FewThreads = 1.0 / 3;
+
+    private const int BatchFactor = 4;
+
+    /// <summary>Raises a note if a finished fit on a CPU has left most of this host idle.</summary>
+    public static void NoteIdleCores(PreparedJob job, TrainingReport report, DeviceUsage devices)
+    {
+        if (job.Device != "cpu" || report.Samples == 0) return;
+        int workers = WorkerMemory.LocalWorkers(job);
+        double seconds = report.ComputeTime.TotalSeconds;
+        double steps = (double)report.Samples / job.Plan.BatchSize;
+        // Other networks, 16-bit products and the parts of a divided model may stay far below the peak on busy cores.
+        bool nearsPeak = job is { Workload.Language: not null, Precision: "fp32", Strategy.Traits.DividesModel: false };
+        long largerBatch = (long)BatchFactor * job.Plan.BatchSize;
+        var usage = new CoreUsage(CoreShare.Of(workers), ProcessTuning.CountThreads(workers), seconds, seconds / steps)
+        {
+            Workers = workers,
+            Utilization = nearsPeak ? report.Samples / seconds * devices.FlopsPerSample / devices.Peak : null,
+            LargerBatch = largerBatch <= job.Size.Samples ? (int)largerBatch : null,
+        };
+        if (Judge(usage) is { } notice) NoticeLog.Raise(notice);
+    }
+
+    /// <summary>Returns a note if most of a large host was idle; otherwise null.</summary>
+    public static Notice? Judge(CoreUsage usage)
+    {
+        int hostCores = usage.Cores * usage.Workers;
+        if (hostCores < LargeHost || usage.Seconds < ShortestFitSeconds) return null;
+        bool hasFewThreads = usage.Threads < FewThreads * usage.Cores;
+        string? tooSmall = ExplainSmallSteps(usage);
+        if (hasFewThreads && tooSmall is null)
+        {
+            return new(NoticeCode.IdleCores,
+                $"the fit computed on only {usage.Threads * usage.Workers} of this host's {hostCores} cores: unless other jobs need the "
+                + $"rest, set {ProcessTuning.ThreadsVariable}={usage.Cores}");
+        }
+
+        // A small job that was given few threads has all that it can use.
+        if (hasFewThreads || tooSmall is null || usage.Threads < LargeTeam) return null;
+        string larger = usage.LargerBatch is { } batch ? $"pass --batch-size {batch}, which trains in fewer and larger steps, or " : "";
+        return new(NoticeCode.IdleCores,
+            $"most of this host's {hostCores} cores were idle, because the steps are too small for them ({tooSmall}): {larger}"
+            + "use a smaller host, which is nearly as fast");
+    }
+
+    private static string? ExplainSmallSteps(CoreUsage usage)
+    {
+        if (usage.Utilization is < LowUtilization and var share) return $"{share:0%} of the peak FLOP/s";
+        return usage.StepSeconds < ShortStepSeconds ? $"{1000 * usage.StepSeconds:0.#} ms each" : null;
+    }
+}

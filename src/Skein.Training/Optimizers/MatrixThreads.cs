@@ -1,0 +1,111 @@
+using System.Runtime.ExceptionServices;
+using Skein.Training.LibTorch;
+using TorchSharp;
+using static TorchSharp.torch;
+
+namespace Skein.Training.Optimizers;
+
+/// <summary>
+/// Gives each of LibTorch's threads whole matrices. A small matrix takes hundreds of short operators, and a team that divides each of them
+/// mostly waits for the next call.
+/// </summary>
+/// <remarks>
+/// A product may round differently on one thread than on a team. So the shapes and the number of threads decide, and never a timing.
+/// </remarks>
+/// <param name="LargestCost">The <see cref="MatrixShape.Cost"/> up to which one thread takes a matrix. The default is 0.</param>
+internal readonly record struct MatrixThreads(long LargestCost)
+{
+    // Each thread holds about five copies of its matrix.
+    private const long MostElements = 1 << 20;
+
+    // The calls for one matrix take at least as long as products of this cost.
+    private const long CostOfCalls = 4_000_000;
+
+    /// <summary>Leaves the costliest matrices to the whole team, until single threads finish the others sooner than it would.</summary>
+    /// <param name="shapes">The matrices.</param>
+    /// <param name="threads">The size of this rank's team.</param>
+    /// <param name="ranks">The number of ranks that divide the matrices.</param>
+    public static MatrixThreads Plan(IEnumerable<MatrixShape> shapes, int threads, int ranks)
+    {
+        if (threads == 1) return default;
+        long[] costs = [.. shapes.Where(IsSmall).Select(static shape => shape.Cost).OrderDescending()];
+        while (costs.Length > 0)
+        {
+            long largest = costs[0];
+            long onSingleThreads = Deal(costs, threads * ranks).Loads.Max();
+            long onTeams = ((costs.Sum() / threads) + (costs.Length * CostOfCalls)) / ranks;
+            if (onSingleThreads <= onTeams) return new(largest);
+            costs = Array.FindAll(costs, cost => cost < largest);
+        }
+
+        return default;
+    }
+
+    /// <summary>Calls a function with the index of each shape, without gradients and in a dispose scope of its own.</summary>
+    /// <remarks>The calls may run at the same time, so each must write to its own tensors.</remarks>
+    public void ForEach(MatrixShape[] shapes, Action<int> work)
+    {
+        List<int> single = [];
+        for (int index = 0; index < shapes.Length; index++)
+        {
+            if (IsSmall(shapes[index]) && shapes[index].Cost <= LargestCost) single.Add(index);
+            else Call(work, index);
+        }
+
+        if (single.Count == 0) return;
+        int[] indices = [.. single.OrderByDescending(index => shapes[index].Cost)];
+        var shares = new Shares(indices, Array.ConvertAll(indices, index => shapes[index].Cost), work);
+        // However little work there is, because outside a parallel region the products would be divided.
+        IntraOpThreads.Run(shares, elements: long.MaxValue);
+        shares.Failure?.Throw();
+    }
+
+    private static bool IsSmall(MatrixShape shape) => shape.Length <= MostElements;
+
+    /// <summary>Gives each of the descending costs to the thread with the least work so far.</summary>
+    private static (int[] Owners, long[] Loads) Deal(long[] costs, int threads)
+    {
+        var owners = new int[costs.Length];
+        var loads = new long[Math.Min(threads, costs.Length)];
+        for (int i = 0; i < costs.Length; i++)
+        {
+            owners[i] = Array.IndexOf(loads, loads.Min());
+            loads[owners[i]] += costs[i];
+        }
+
+        return (owners, loads);
+    }
+
+    private static void Call(Action<int> work, int index)
+    {
+        using DisposeScope scope = NewDisposeScope();
+        using var noGradient = no_grad();
+        work(index);
+    }
+
+    private sealed class Shares(int[] indices, long[] costs, Action<int> work) : IParallelBody
+    {
+        private readonly Fusion fusion = FusedOperator.Current;
+        private readonly int[] owners = Deal(costs, get_num_threads()).Owners;
+
+        /// <summary>The error of any thread.</summary>
+        public ExceptionDispatchInfo? Failure { get; private set; }
+
+        public void Run(int thread, int threads)
+        {
+            using FusedOperator.Scope fused = FusedOperator.Enable(fusion);
+            try
+            {
+                // Where LibTorch exports no parallel loop, one thread takes all shares.
+                for (int i = 0; i < indices.Length; i++)
+                {
+                    if (owners[i] % threads == thread) Call(work, indices[i]);
+                }
+            }
+            catch (Exception error)
+            {
+                Failure = ExceptionDispatchInfo.Capture(error);
+            }
+        }
+    }
+}

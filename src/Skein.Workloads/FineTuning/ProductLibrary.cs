@@ -1,0 +1,36 @@
+using Skein.Training;
+using Skein.Workloads.Language;
+using Skein.Workloads.Pretrained;
+
+namespace Skein.Workloads.FineTuning;
+
+/// <summary>Decides whether a fine-tune gains from <see cref="OneDnnMatmul"/>, which pays only for few, large products.</summary>
+internal static class ProductLibrary
+{
+    private const double FewestMultiplications = 1e7;
+
+    /// <summary>Returns whether a run may use oneDNN, and records that. A model with random weights decides for itself.</summary>
+    public static bool ChooseOneDnn(PretrainedModel model, FineTuningOptions options) =>
+        !model.IsUntrained && (options.Resolved?.Choose("fine-tune-onednn", true, earlier: false) ?? true);
+
+    /// <summary>Returns whether a model's products are large enough.</summary>
+    /// <param name="shape">The model.</param>
+    /// <param name="batch">The number of sequences in a step.</param>
+    /// <param name="usual">The usual length over which a token attends.</param>
+    /// <param name="longest">The length of the longest sequence.</param>
+    public static bool GainsFromOneDnn(GptConfiguration shape, int batch, double usual, int longest)
+    {
+        if (batch * usual * shape.Width * shape.Width < FewestMultiplications) return false;
+        // With dropout, LibTorch computes attention as two batched products instead of flash attention's thousands.
+        if (shape.AttentionDropout > 0) return true;
+        bool isCausal = shape.Encoder is null && !shape.Windows.Any(window => window < longest);
+        return CausalAttention.IsShort(longest) ? isCausal : CausalAttention.HasLargeFlashBlocks((int)usual);
+    }
+
+    /// <summary>Returns a workload whose model prefers oneDNN.</summary>
+    public static Workload PreferOneDnn(Workload workload)
+    {
+        var model = workload.Models[0];
+        return workload with { Models = [model with { Create = data => OneDnnMatmul.Prefer(model.Create(data)) }] };
+    }
+}
