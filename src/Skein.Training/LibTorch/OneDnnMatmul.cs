@@ -40,8 +40,10 @@ public static unsafe class OneDnnMatmul
         return model;
     }
 
+    internal static bool IsPreferredBy(nn.Module model) => Preferring.TryGetValue(model, out _);
+
     /// <summary>Returns the switch if it applies to <paramref name="model"/> in this process.</summary>
-    internal static Switch? For(nn.Module model) => Preferring.TryGetValue(model, out _) ? OfProcess : null;
+    internal static Switch? For(nn.Module model) => IsPreferredBy(model) ? OfProcess : null;
 
     /// <summary>Returns the switch if this processor gains from it and it keeps float32's precision.</summary>
     internal static Switch? Find()

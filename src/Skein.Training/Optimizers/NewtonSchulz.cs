@@ -85,9 +85,22 @@ internal static class NewtonSchulz
     private static Tensor EvaluatePolynomial(Tensor gram)
     {
         Tensor sum = SumPowers(gram);
-        using Tensor diagonal = sum.diagonal(0, -2, -1);
-        diagonal.add_(A);
+        AddToDiagonal(sum, A);
         return sum;
+    }
+
+    private static unsafe void AddToDiagonal(Tensor square, float addend)
+    {
+        if (IsStack(square) || !FusedOptimizer.IsPlain(square, float32, square.numel()))
+        {
+            using Tensor diagonal = square.diagonal(0, -2, -1);
+            diagonal.add_(addend);
+            return;
+        }
+
+        // The two operators would take far longer to call than to compute.
+        var rows = new FloatRows(square);
+        for (int i = 0; i < rows.Width; i++) rows[i][i] += addend;
     }
 
     // B G + C G²

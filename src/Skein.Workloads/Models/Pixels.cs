@@ -1,17 +1,20 @@
 using System.Runtime.CompilerServices;
-using System.Runtime.InteropServices;
 using System.Runtime.Intrinsics;
+using Skein.Training;
 using TorchSharp;
 using static TorchSharp.torch;
 
 namespace Skein.Workloads.Images;
 
 /// <summary>Conversions of image bytes.</summary>
-internal static class Pixels
+internal static unsafe class Pixels
 {
+    // The bytes that a thread takes at a time.
+    private const int Chunk = 4096;
+
     /// <summary>
     /// Computes (pixels − <paramref name="offset"/>) · <paramref name="scale"/> in float32. On a CPU, LibTorch's conversion from bytes is
-    /// not vectorized, and sharing so little work among threads costs more than it saves.
+    /// not vectorized.
     /// </summary>
     public static Tensor ToFloat32(Tensor pixels, float offset = 0, float scale = 1)
     {
@@ -22,7 +25,15 @@ internal static class Pixels
         }
 
         Tensor values = empty_like(pixels, float32);
-        Convert(pixels.bytes, MemoryMarshal.Cast<byte, float>(values.bytes), offset, scale);
+        int length = (int)pixels.numel();
+        var source = (byte*)BorrowedTensor.Address(pixels);
+        var target = (float*)BorrowedTensor.Address(values);
+        FloatRows.Repeat((length + Chunk - 1) / Chunk, Chunk, chunk =>
+        {
+            int first = (int)chunk * Chunk;
+            int count = Math.Min(Chunk, length - first);
+            Convert(new(source + first, count), new(target + first, count), offset, scale);
+        });
         GC.KeepAlive(pixels);
         return values;
     }

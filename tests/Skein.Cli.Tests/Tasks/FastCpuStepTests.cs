@@ -26,6 +26,52 @@ public sealed class FastCpuStepTests : IDisposable
     }
 
     [Theory]
+    [InlineData("ddp", false)]
+    [InlineData("sharded", true)]
+    [InlineData("pipeline", false)]
+    [InlineData("tensor", false)]
+    [Trait("Duration", "Long")]
+    public async Task A_fused_llama_in_mixed_precision_has_the_losses_of_a_composed_one_in_float32(string strategy, bool recomputes)
+    {
+        JobSpec job = CreateLlamaJob(vocabulary: 300) with { BatchSize = 4, Optimizer = "adamw", Strategy = strategy };
+        JobSpec mixed = job with { Precision = "bf16-mixed", ActivationCheckpointing = recomputes };
+        TrainSummary exact = await TrainOnTwoRanksAsync(job with { Resolved = "fused-operators=False" });
+        TrainSummary composed = await TrainOnTwoRanksAsync(mixed with { Resolved = "fused-bf16=False" });
+
+        TrainSummary fused = await TrainOnTwoRanksAsync(mixed);
+
+        Assert.Equal(exact.LossHistory, fused.LossHistory, static (a, b) => Math.Abs(a - b) < 1e-3 * a);
+        Assert.NotEqual(composed.ParameterChecksum, fused.ParameterChecksum);
+    }
+
+    [Fact]
+    [Trait("Duration", "Long")]
+    public async Task A_new_fine_tune_prefers_oneDNN_where_its_products_are_large()
+    {
+        string llama = """
+            {"model_type": "llama", "hidden_size": 128, "intermediate_size": 128, "num_hidden_layers": 1, "num_attention_heads": 4,
+             "max_position_embeddings": 1024, "vocab_size": 300}
+            """;
+        JobSpec pretraining = CreateLlamaJob(vocabulary: 300) with { BatchSize = 1, MaxSteps = 1 };
+        await NewTaskTests.TrainAsync(pretraining with { Model = TaskSamples.Lines(directory.FullPath, "wide.json", [llama]) });
+        var job = new JobSpec { Workload = pretraining.Workload, Model = Run, Context = 128 };
+        string stored = Planned.Resolve(job).Resolved.Format()!.Replace("fine-tune-onednn=True,", "", StringComparison.Ordinal);
+
+        Assert.True(Prefers(job));
+        Assert.True(Prefers(job with { Context = 768 }));
+        Assert.False(Prefers(job with { Context = 512 }));
+        Assert.False(Prefers(job with { Context = 16 }));
+        Assert.False(Prefers(job with { Resolved = stored }));
+
+        static bool Prefers(JobSpec spec)
+        {
+            PreparedJob prepared = Planned.Resolve(spec);
+            using var model = prepared.Data.CreateModel(prepared.Model);
+            return Training.OneDnnMatmul.IsPreferredBy(model);
+        }
+    }
+
+    [Theory]
     [InlineData("ddp")]
     [InlineData("sharded", Traits = ["Duration", "Long"])]
     public Task A_fused_unet_has_the_losses_of_a_composed_one(string strategy)

@@ -81,9 +81,74 @@ public class FusedOperatorTests
     }
 
     [Fact]
+    public void SwiGlu_and_attention_under_autocast_only_round_their_results()
+    {
+        long[] heads = [2, 3, 80, 12];
+
+        AssertRounded(x => FusedSwiGlu.Apply(x[0], x[1]), x => nn.functional.silu(x[0]) * x[1], [[70, 48], [70, 48]]);
+        AssertRounded(
+            x => FusedAttention.Apply(x[0], x[1], x[2]),
+            x => nn.functional.scaled_dot_product_attention(x[0], x[1], x[2], is_casual: true),
+            [heads, heads, heads]);
+    }
+
+    [Fact]
+    public void Vectors_are_rounded_to_bfloat16_as_in_LibTorch()
+    {
+        using var scope = NewDisposeScope();
+        // Two ties, the largest number, and a NaN that would round to infinity.
+        float[] special = [1 + (1f / 256), 1 + (3f / 256), float.MaxValue, BitConverter.UInt32BitsToSingle(0x7F800001), -0.1f];
+        Tensor values = tensor(special).repeat(16);
+        Tensor rounded = empty(values.shape, bfloat16);
+        VectorRows source = new(values), target = new(rounded);
+
+        for (int i = 0; i < values.numel(); i += Vector<float>.Count) target.Store(i, source.Load(i));
+
+        Assert.Equal(values.to(bfloat16).to(float32).data<float>().ToArray(), rounded.to(float32).data<float>().ToArray());
+    }
+
+    [Theory]
+    [InlineData(false, ScalarType.BFloat16, false)]
+    [InlineData(true, ScalarType.BFloat16, true)]
+    [InlineData(true, ScalarType.Float16, false)]
+    public void Under_autocast_only_bfloat16_is_fused_and_never_by_Winograd(bool isMixed, ScalarType type, bool isFused)
+    {
+        using var scope = NewDisposeScope();
+        using FusedOperator.Scope fused = FusedOperator.Enable(isMixed ? Fusion.MixedBFloat16 : Fusion.Float32);
+        using var autocast = new Autocast(type);
+        Tensor heads = empty([1, 2, 80, 16], type);
+
+        Assert.Equal([isFused, isFused], [FusedAttention.Suits(heads), FusedSwiGlu.Suits(heads)]);
+        Assert.Equal(isFused, FusedRotary.Suits(heads.to(float32)));
+        Assert.False(WinogradConvolution.Suits(empty(3, 32, 30, 37), empty(32, 32, 3, 3)));
+    }
+
+    [Fact]
     public void The_exponential_has_the_stated_error()
     {
         for (float x = -50; x < 50; x += 0.0013f) Assert.Equal(1, VectorExponential.Compute(new Vector<float>(x))[0] / Math.Exp(x), 3e-7);
+    }
+
+    // Rounding to the nearest bfloat16 changes a number by at most 1/256.
+    private static void AssertRounded(Func<Tensor[], Tensor> fused, Func<Tensor[], Tensor> composed, long[][] shapes)
+    {
+        using var scope = NewDisposeScope();
+        using var generator = new Generator(1);
+        Tensor[] inputs = Array.ConvertAll(shapes, shape => randn(shape, generator: generator).to(bfloat16).requires_grad_());
+        Tensor[] exact = Array.ConvertAll(inputs, static input => input.detach().to(float64).requires_grad_());
+        Tensor expected = composed(exact);
+        Tensor gradient = randn(expected.shape, generator: generator).to(bfloat16);
+        Tensor[] truths = [expected, .. autograd.grad([expected], exact, [gradient.to(float64)])];
+
+        using var autocast = new Autocast(bfloat16);
+        Tensor actual = fused(inputs);
+        Tensor[] values = [actual, .. autograd.grad([actual], inputs, [gradient])];
+
+        foreach ((Tensor truth, Tensor value) in truths.Zip(values))
+        {
+            Assert.Equal(bfloat16, value.dtype);
+            Assert.True(value.to(float64).allclose(truth, rtol: 1.0 / 256, atol: 1e-5));
+        }
     }
 
     private static void AssertEqual(Func<Tensor[], Tensor> fused, Func<Tensor[], Tensor> composed, long[][] shapes)

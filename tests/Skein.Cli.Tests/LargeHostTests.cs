@@ -1,0 +1,74 @@
+using Skein.TestKit;
+using Skein.Training;
+
+namespace Skein.Cli.Tests;
+
+/// <summary>The notes and choices that depend on a host's processors, with described hosts.</summary>
+public sealed class LargeHostTests
+{
+    private static readonly CoreUsage Busy = new(Cores: 64, Threads: 64, Seconds: 600, StepSeconds: 0.5) { LargerBatch = 1536 };
+
+    [Fact]
+    public void A_busy_or_small_host_and_a_short_fit_get_no_note()
+    {
+        CoreUsage small = Busy with { StepSeconds = 0.004 };
+        CoreUsage[] quiet =
+        [
+            Busy, Busy with { Utilization = 0.3 }, Busy with { Threads = 32 },
+            small with { Cores = 16, Threads = 16 }, Busy with { Cores = 16, Threads = 1 }, small with { Seconds = 5 },
+            small with { Cores = 2, Threads = 2, Workers = 32 }, small with { Threads = 8 },
+        ];
+
+        Assert.All(quiet, static usage => Assert.Null(CoreAdvice.Judge(usage)));
+    }
+
+    [Fact]
+    public void Few_threads_get_the_number_for_each_worker()
+    {
+        CoreUsage usage = Busy with { Cores = 32, Threads = 2, Workers = 2 };
+
+        Notice notice = CoreAdvice.Judge(usage)!;
+
+        Assert.Equal("idle-cores", notice.Code);
+        MessageAssert.Names("4 of…64 cores…OMP_NUM_THREADS=32", notice.Text);
+        Assert.Null(CoreAdvice.Judge(usage with { Threads = 32 }));
+    }
+
+    [Fact]
+    public void Small_steps_get_a_larger_batch_if_the_data_has_one()
+    {
+        MessageAssert.Names("64 cores…4 ms…--batch-size 1536…smaller host", CoreAdvice.Judge(Busy with { StepSeconds = 0.004 })!.Text);
+        MessageAssert.Names("3%…FLOP/s…--batch-size 1536", CoreAdvice.Judge(Busy with { Utilization = 0.03 })!.Text);
+        Assert.DoesNotContain("--batch-size", CoreAdvice.Judge(Busy with { Utilization = 0.03, LargerBatch = null })!.Text);
+    }
+
+    [Fact]
+    public void A_long_fit_in_the_default_precision_names_the_processors_bfloat16_instructions()
+    {
+        const double Flops = 1e10;
+        var spec = new JobSpec { Workload = "digits", Epochs = 100 };
+        PreparedJob job = Planned.Resolve(spec);
+
+        Notice notice = BFloat16Advice.Judge(job, Flops, "AMX")!;
+
+        Assert.Equal(("fp32", "unused-bfloat16"), (job.Precision, notice.Code));
+        MessageAssert.Names("AMX…--precision bf16-mixed", notice.Text);
+        Assert.Null(BFloat16Advice.Judge(job, Flops, instructions: null));
+        Assert.Null(BFloat16Advice.Judge(job, flopsPerSample: null, "AMX"));
+        Assert.Null(BFloat16Advice.Judge(Planned.Resolve(spec with { MaxSteps = 3 }), Flops, "AMX"));
+        Assert.Null(BFloat16Advice.Judge(Planned.Resolve(spec with { Precision = "bf16-mixed" }), Flops, "AMX"));
+    }
+
+    [Fact]
+    public void Only_a_new_run_fuses_operators_in_mixed_precision()
+    {
+        var spec = new JobSpec { Workload = "digits", Precision = "bf16-mixed" };
+        PreparedJob job = Planned.Resolve(spec);
+        string recorded = job.Resolved.Format()!;
+        string earlier = string.Join(',', recorded.Split(',').Where(static value => value != "fused-bf16=True"));
+
+        Assert.Equal(Fusion.MixedBFloat16, job.Fusion);
+        Assert.Equal(Fusion.MixedBFloat16, Planned.Resolve(spec with { Resolved = recorded }).Fusion);
+        Assert.Equal(Fusion.Float32, Planned.Resolve(spec with { Resolved = earlier }).Fusion);
+    }
+}
