@@ -28,7 +28,8 @@ class Block(nn.Module):
         self.query, self.key, self.value, self.output = (nn.Linear(width, width, bias=False) for _ in range(4))
         self.gate, self.up = (nn.Linear(width, inner, bias=False) for _ in range(2))
         self.down = nn.Linear(inner, width, bias=False)
-        angles = torch.rand(context, 1, width // heads // 2)
+        frequencies = 1e4 ** -torch.linspace(0, 1, width // heads // 2 + 1)[:-1]
+        angles = torch.outer(torch.arange(context), frequencies)[:, None]
         self.cos, self.sin = angles.cos(), angles.sin()
 
     def rotate(self, heads: Tensor) -> Tensor:

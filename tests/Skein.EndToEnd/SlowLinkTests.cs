@@ -30,6 +30,20 @@ public sealed class SlowLinkTests : IDisposable
 
     [Fact]
     [Trait("Duration", "Long")]
+    public async Task The_automatic_strategy_doubles_the_batch_on_a_slow_link_and_a_resume_without_it_keeps_that()
+    {
+        string[] training = ["language-model", "--strategy", "auto", "--context", "8", "--checkpoint-every", "2"];
+        JsonElement first = await LaunchAsync(2, "8Mbit", [.. training, "--max-steps", "2"]);
+        string? replayed = await ReplayAsync();
+
+        JsonElement resumed = await LaunchAsync(2, "10Gbit", [.. training, "--max-steps", "3", "--resume"]);
+
+        Assert.Equal(first.Checksum(), replayed);
+        Assert.All([first, resumed], static job => Assert.Equal(2 * 48, job.GetProperty("global_batch_size").GetInt32()));
+    }
+
+    [Fact]
+    [Trait("Duration", "Long")]
     public async Task Three_ranks_that_overlap_their_buckets_are_replayed_bit_for_bit()
     {
         string text = Repository.PathOf("README.md");

@@ -38,6 +38,9 @@ internal sealed record PreparedJob : ValidatedJob
     /// <inheritdoc cref="PlanLayout.LargestMicroBatch"/>
     public int? LargestMicroBatch { get; init; }
 
+    /// <summary>The multiple of its recipe's batch that the link has given this run; null until the workers have agreed on it.</summary>
+    public int? BatchFactor { get; init; }
+
     /// <summary>The step at which training ends before its epochs do: that of the option or of the plan's budget; or null.</summary>
     public long? MaxSteps => NetworkPlan?.SampleBudget is null ? Spec.MaxSteps : Plan.Steps;
 
@@ -59,6 +62,6 @@ internal sealed record PreparedJob : ValidatedJob
     /// <summary>The trainer's mixed precision; null for none.</summary>
     public MixedPrecision? MixedPrecision { get; init; }
 
-    /// <summary>Returns a job with this data. One that was prepared before keeps its micro-batches.</summary>
+    /// <summary>Returns a job with this data. One that was prepared before keeps its batch and its micro-batches.</summary>
     public static PreparedJob Of(ValidatedJob job, TaskData data) => job is PreparedJob again ? again with { Data = data } : new(job, data);
 }

@@ -61,7 +61,9 @@ internal sealed class AutoTraining() : TrainStrategy(Auto)
                     $"--strategy auto ended exact, but took {Plural.Count(lossy, "step")} with a lossy method: see {RunFiles.Choices}");
             }
 
-            return summary with { ChosenStrategy = options };
+            TrainingPlan plan = worker.Options.Plan;
+            string[] recipe = plan.Choice!.IsEnlarged ? [.. plan.Arguments] : [];
+            return summary with { ChosenStrategy = string.Join(' ', [options, .. recipe]) };
         }
     }
 

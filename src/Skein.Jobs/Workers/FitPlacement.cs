@@ -69,6 +69,17 @@ internal static class FitPlacement
         return cost is { Fits: 1 } && options.Spec.MaxSteps < cost.Steps ? cost with { Steps = options.Spec.MaxSteps.Value } : cost;
     }
 
+    /// <summary>Returns the times of the median rank, with the memory of the smallest; null if none can be timed. Collective.</summary>
+    public static FitCost? MeasureMedianCost(PreparedJob options, ReadingGroup peers)
+    {
+        // All ranks take the trial steps, because each would otherwise compile the same code after waiting for the one that does.
+        bool hasRows = options.Data.Splits?.Train.Owned.Count != 0;
+        FitCost[] costs = [.. peers.Run(() => hasRows ? MeasureCost(options) : null).OfType<FitCost>()];
+        if (costs.Length == 0) return null;
+        FitCost median = costs.OrderBy(static one => one.DividedSeconds).ElementAt((costs.Length - 1) / 2);
+        return median with { FewestRanks = costs.Max(static one => one.FewestRanks) };
+    }
+
     // Rows that every rank has need not move.
     private static long CountDividedBytes(Worker worker) =>
         worker.Options.Data.Splits is { Train.Division: null } ? 0 : worker.Options.Data.CountRowBytes(SharedReading.Of(worker.Group));
@@ -115,13 +126,9 @@ internal static class FitPlacement
         fewest = Math.Max(fewest, fewestForFit);
         if (options.Network is not null && fewest == group.WorldSize) return fewest;
 
-        // All ranks take the trial steps, because each would otherwise compile the same code after waiting for the one that does.
-        bool hasRows = options.Data.Splits?.Train.Owned.Count != 0;
-        FitCost[] costs = [.. peers.Run(() => hasRows ? MeasureCost(options) : null).OfType<FitCost>()];
-        if (costs.Length == 0) return null;
-        FitCost cost = costs.OrderBy(static one => one.DividedSeconds).ElementAt((costs.Length - 1) / 2);
+        if (MeasureMedianCost(options, peers) is not { } cost) return null;
         var cluster = Cluster.Measure(group, workersPerHost);
-        fewest = Math.Clamp(costs.Max(static one => one.FewestRanks), fewest, group.WorldSize);
+        fewest = Math.Clamp(cost.FewestRanks, fewest, group.WorldSize);
         int chosen = cost.ChooseTeamSize(cluster, rowBytes, fewest);
         if (group.Rank == 0) CommunicationAdvice.NoteChoice(options, chosen, cost, cluster);
         worker.Timed.Record(chosen, group.WorldSize);

@@ -34,6 +34,9 @@ internal sealed class GenerationData(ValidatedJob options, ProcessGroupOptions p
         return Prepared;
     }
 
+    /// <summary>Makes later generations keep the batch that the link has given a job.</summary>
+    public void KeepBatch(PreparedJob job) => Options = job;
+
     /// <summary>Throws unless all ranks have the same data. Collective.</summary>
     public static void CompareRanks(Worker worker)
     {

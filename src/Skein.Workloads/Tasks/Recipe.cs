@@ -62,6 +62,21 @@ internal sealed record Recipe(Hyperparameters Settings, Func<long, long, double>
         return this with { Settings = Settings with { BatchSize = batch, WarmupSteps = warmup, WeightDecay = decay } };
     }
 
+    /// <summary>Returns one of Muon's recipes with a multiple of its batch, and so fewer steps for the same samples.</summary>
+    public Recipe Enlarge(int factor)
+    {
+        // The rule by which pretraining's rate follows its steps.
+        double rateFactor = Math.Pow(factor, 0.25);
+        Hyperparameters enlarged = Settings with
+        {
+            BatchSize = factor * Settings.BatchSize,
+            LearningRate = rateFactor * Settings.LearningRate,
+            // The weights shrink as much over the whole run.
+            WeightDecay = factor / rateFactor * Settings.WeightDecay,
+        };
+        return this with { Settings = enlarged };
+    }
+
     /// <summary>Holds the learning rate, and then lowers it linearly to 0.</summary>
     public static double Trapezoid(long step, long steps) => Math.Min(1, DecayLinearly(step, steps) / FallingShare);
 

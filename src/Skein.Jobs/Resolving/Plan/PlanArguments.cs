@@ -17,7 +17,7 @@ internal static class PlanArguments
         var values = new JobSpec
         {
             Optimizer = layout.ServerOptimizer is null ? plan.Optimizer : null,
-            LearningRate = hasTwoRates ? null : plan.LearningRate,
+            LearningRate = hasTwoRates && !plan.Choice!.IsEnlarged ? null : plan.LearningRate,
             BatchSize = plan.BatchSize,
             Epochs = plan.Epochs,
             WarmupSteps = plan.WarmupSteps,

@@ -38,7 +38,7 @@ internal sealed class PlanBuilder
         TrainingPlan plan = new PlanBuilder(applied, size, spec, layout).Derive();
         // The options of an elastic job are those for its most workers.
         TrainingPlan full = new PlanBuilder(applied, size, spec, layout with { ElasticShare = 1 }).Derive();
-        return plan with { Choice = choice, Arguments = PlanArguments.List(full, spec, layout) };
+        return plan with { Choice = choice, Arguments = PlanArguments.List(full with { Choice = choice }, spec, layout) };
     }
 
     private TrainingPlan Derive()
@@ -206,6 +206,7 @@ internal sealed class PlanBuilder
     {
         T ofRecipe = read(Recipe.Settings);
         sources[name] = NameSource(given is not null, Equals(ofRecipe, read(choice.Usual.Settings)));
+        if (sources[name] == Stored && choice.IsChosenForLink) sources[name] = "raised for the slow link";
         return given ?? ofRecipe;
     }
 

@@ -13,6 +13,12 @@ internal sealed record RecipeChoice(ModelRecipes Offered, Recipe Usual, Recipe R
     /// <summary>Whether the recipe is <see cref="ModelRecipes.Muon"/>.</summary>
     public bool IsMuon { get; private init; }
 
+    /// <summary>Whether the recipe differs from the usual one because this job has measured a slow link.</summary>
+    public bool IsChosenForLink { get; private init; }
+
+    /// <summary>Whether the recipe has a larger batch than the usual one, with a learning rate that no option would derive.</summary>
+    public bool IsEnlarged => Recipe.Settings.BatchSize > Usual.Settings.BatchSize;
+
     /// <summary>The option or strategy that has cost the job its preferred recipe, or null.</summary>
     public string? WhyClassic { get; init; }
 
@@ -36,12 +42,14 @@ internal sealed record RecipeChoice(ModelRecipes Offered, Recipe Usual, Recipe R
         }
 
         var stored = new StoredRecipe(job, values, takesMuon);
-        Recipe recipe = stored.Resolve(usual);
+        int factor = (job as PreparedJob)?.BatchFactor ?? 1;
+        Recipe recipe = stored.Resolve(usual.Enlarge(factor));
         bool needsFirstBatch = takesMuon || job.Spec.LrSchedule is RateSchedule.Linear or RateSchedule.Cosine;
         return new(offered, usual, recipe, stored)
         {
             FirstBatch = needsFirstBatch ? stored.ResolveFirstBatch(job, job.Spec.BatchSize ?? recipe.Settings.BatchSize) : null,
             IsMuon = takesMuon,
+            IsChosenForLink = factor > 1,
             WhyClassic = whyClassic,
             FollowsData = job.HasOwnData,
         };

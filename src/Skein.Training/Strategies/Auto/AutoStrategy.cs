@@ -116,8 +116,7 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
         if (inner is null) Use(Method);
         else AttachNested(inner, model, isChanged);
         if (!isChanged || WorldSize == 1) return;
-        bool isOneHost = Agreement.All(Group, !Group.UsesNetwork && MeasureLink is null);
-        if (isOneHost) return;
+        if (MeasureLink is null && !LinkSpeed.HasNetwork(Group)) return;
         chooser = new SyncChooser(Group, DescribeModel(model, WorldSize), MeasureLink ?? (() => LinkSpeed.Measure(Group)));
     }
 

@@ -16,6 +16,9 @@ internal sealed record LinkSpeed(double Latency, double BytesPerSecond)
     /// <summary>A rough estimate of the seconds that <see cref="Measure"/> takes on this link.</summary>
     public double MeasurementSeconds => (2 * ShortMessages * Latency) + (4 * Math.Max(ShortestTransfer, FirstBytes / BytesPerSecond));
 
+    /// <summary>Returns whether any rank of a group communicates over a network. Collective.</summary>
+    public static bool HasNetwork(ProcessGroup group) => !Agreement.All(group, !group.UsesNetwork);
+
     /// <summary>Measures the network of two or more ranks, in a fraction of a second. All get the same result. Collective.</summary>
     public static LinkSpeed Measure(ProcessGroup group)
     {

@@ -18,11 +18,11 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
     /// <summary>Where no method is near the floor, a lossier one must be this much faster than a more faithful one.</summary>
     public const double WorthwhileGain = 1.05;
 
+    /// <summary>A method within this factor of the floor is fast enough, so no lossier one is worth its risk.</summary>
+    public const double NearFloor = 1.1;
+
     // A stop takes effect after a round, and the save must still fit into the 30 s that schedulers usually grant after SIGTERM.
     private const double LongestRoundSeconds = 10;
-
-    // A method within this factor of the floor is fast enough, so no lossier one is worth its risk.
-    private const double NearFloor = 1.1;
 
     // The backward pass, which can hide transfers, is about this share of a step.
     private const double BackwardShare = 0.6;
