@@ -38,7 +38,7 @@ TUNING = None
 # Multiples of the recipe's samples.
 LENGTHS = [0.18, 0.25, 0.35, 0.5, 0.71, 1, 1.41, 2]
 # The first steps of a short command are not timed, because DDP rebuilds its buckets, and the lossy tools are still exact.
-WARM_STEPS, TIMED_STEPS = 6, 6
+WARM_STEPS = 6
 
 
 @dataclass(frozen=True)
@@ -136,7 +136,7 @@ class Benchmark:
     def time_peer(self, choice: Choice, ratio: int | None) -> dict[str, Any]:
         """Runs a short command on the link of a ratio, or on a fast one."""
         # Shorter steps need more repetitions, and local steps whole rounds.
-        steps = WARM_STEPS + TIMED_STEPS * (1 if choice.is_lossless and ratio else 8)
+        steps = WARM_STEPS + (4 if choice.is_lossless and ratio else 24)
 
         def measure() -> dict[str, Any]:
             megabits = self.find_megabits(ratio) if ratio else FAST_MEGABITS
@@ -169,7 +169,10 @@ class Benchmark:
         """Returns a choice's time on the tuning data, in multiples of exact training without communication."""
         run = self.train_peer(choice, 1, TUNING)
         traffic = 0.5 if choice.tool == "fp16" else run["sent"] / run["steps"] / self.count_exchanged_bytes()
-        cost: float = run["steps"] * (choice.batch_factor + ratio * traffic)
+        # One host computes as much as each of four does with a fourfold batch. The optimizer's time does not grow.
+        fourfold = self.time_peer(ONE_HOST, ratio=None)["step_seconds"] / self.time_peer(DDP, ratio=None)["step_seconds"]
+        computation = 1 + (choice.batch_factor - 1) * (fourfold - 1) / (HOSTS - 1)
+        cost: float = run["steps"] * (computation + ratio * traffic)
         return cost / self.find_steps(DDP, run["test_loss"], TUNING)
 
     def search(self, ratio: int) -> Choice:
