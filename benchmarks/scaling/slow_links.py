@@ -151,9 +151,9 @@ class Benchmark:
         computation: float = self.time_peer(DDP, ratio=None)["step_seconds"]
         return round(8 * self.count_exchanged_bytes() / (ratio * computation) / 1e6, 2)
 
-    def find_steps(self, choice: Choice, goal: float, seed: int | None) -> float:
+    def find_steps(self, choice: Choice, goal: float, seed: int | None, guessed_length: float = 0.71) -> float:
         """Returns the number of steps with which a choice ends at a test loss."""
-        index = LENGTHS.index(0.71)
+        index = min(range(1, len(LENGTHS) - 1), key=lambda index: abs(math.log(LENGTHS[index] / guessed_length)))
         first = self.train_peer(choice, LENGTHS[index], seed)
         direction = 1 if first["test_loss"] > goal else -1
         while True:
@@ -183,7 +183,11 @@ class Benchmark:
 
     def find_seconds(self, choice: Choice, ratio: int | None, goal: float, seed: int) -> float:
         short = self.time_peer(choice, ratio)
-        seconds: float = short["seconds"] + (self.find_steps(choice, goal, seed) - short["taken_steps"]) * short["step_seconds"]
+        steps = self.find_steps(DDP, goal, seed)
+        if choice not in (DDP, ONE_HOST):
+            exact_steps = self.find_steps(DDP, self.train_peer(choice, 1, TUNING)["test_loss"], TUNING)
+            steps = self.find_steps(choice, goal, seed, guessed_length=steps / exact_steps)
+        seconds: float = short["seconds"] + (steps - short["taken_steps"]) * short["step_seconds"]
         return round(seconds, 1)
 
     def compare(self, ratio: int, seed: int, best: Choice) -> dict[str, Any]:

@@ -176,7 +176,7 @@ public sealed class JobReplay
             throw new UsageException($"the run used --strategy {strategy.Name}, {reason}, so it cannot be reproduced bit for bit");
         }
 
-        if (options.Compression is { Rules: var rules } && rules.Specs.Any(static spec => spec.HasErrorFeedback)
+        if (options.Compression is { Rules: var rules } && CompressionSettings.HasResiduals(options)
             && options.Redundancy is null && !strategy.Traits.DividesState && generations.Any(static generation => generation.Lost > 0))
         {
             throw new UsageException(

@@ -1,4 +1,5 @@
 using Skein.Training.Compression;
+using Skein.Workloads.Tasks;
 using static TorchSharp.torch;
 
 namespace Skein.Jobs;
@@ -7,6 +8,7 @@ namespace Skein.Jobs;
 internal static class CompressionSettings
 {
     private const int NamesShown = 6;
+    private const string QsgdFeedback = "qsgd-feedback";
 
     /// <summary>Returns the compression that was asked for; null for none.</summary>
     /// <exception cref="UsageException">An option needs compression.</exception>
@@ -26,6 +28,22 @@ internal static class CompressionSettings
         };
         options.Validate();
         return options;
+    }
+
+    /// <summary>Chooses <see cref="PreparedJob.CorrectsQsgd"/>, and records it for a job that may use it.</summary>
+    public static bool ChooseQsgdFeedback(PreparedJob job, ResolvedGroup resolved)
+    {
+        bool hasQsgd = job.Compression?.Rules.Specs.Any(static method => method.Name == "qsgd") == true;
+        bool mayUseQsgd = job.Strategy is AutoTraining || (job.Strategy is DataParallelTraining && hasQsgd);
+        return mayUseQsgd && job.Plan.Optimizer == OptimizerChoice.MuonName && resolved.Choose(QsgdFeedback, true, earlier: false);
+    }
+
+    /// <summary>Returns whether a stored job's workers have kept errors of its <c>--compression</c> for later steps.</summary>
+    public static bool HasResiduals(ValidatedJob job)
+    {
+        if (job.Compression is not { } given) return false;
+        CompressionOptions used = given with { CorrectsQsgd = job.Resolved.FindStored(QsgdFeedback) == bool.TrueString };
+        return used.Rules.Specs.Any(used.FeedsBackError);
     }
 
     /// <summary>Names the options that the job's compression methods do not use.</summary>

@@ -147,7 +147,8 @@ internal static class JobResolver
         var choice = RecipeChoice.Choose(job, job.Resolved);
         PlanChecks.CheckRecipe(job, choice.Recipe.Settings);
         // The data has decided whether the job follows the strategy's stored values.
-        return Apply(choice, ReadStrategy(job));
+        job = Apply(choice, ReadStrategy(job));
+        return job with { CorrectsQsgd = CompressionSettings.ChooseQsgdFeedback(job, ofModel) };
     });
 
     /// <summary>Completes the plan with the loaded data. It keeps its recipe, unless only those data decide it.</summary>

@@ -59,6 +59,9 @@ internal sealed record PreparedJob : ValidatedJob
     /// <summary>The passes in which the network trains with fused operators.</summary>
     public Fusion Fusion { get; init; }
 
+    /// <summary>Whether data parallel adds error feedback to QSGD, unlike in earlier releases and with other optimizers.</summary>
+    public bool CorrectsQsgd { get; init; }
+
     /// <summary>The trainer's mixed precision; null for none.</summary>
     public MixedPrecision? MixedPrecision { get; init; }
 

@@ -31,7 +31,13 @@ internal sealed class AutoTraining() : TrainStrategy(Auto)
 
     public override Task<JoinedStrategy> JoinAsync(Worker worker, CancellationToken cancellationToken)
     {
-        var strategy = new AutoStrategy(worker.Group!) { Seed = worker.Options.Seed, RaisesAdamRate = RaisesAdamRate };
+        var strategy = new AutoStrategy(worker.Group!)
+        {
+            Seed = worker.Options.Seed,
+            RaisesAdamRate = RaisesAdamRate,
+            CorrectsQsgd = worker.Options.CorrectsQsgd,
+            Trial = worker.Trial,
+        };
         SyncMethod? shown = null;
         string? line = null;
         return Task.FromResult(new JoinedStrategy(worker, strategy) { Choice = DescribeChoice, Report = AddChoice });

@@ -43,7 +43,8 @@ internal sealed record BatchCosts(FitCost Step, LinkSpeed Link, int Ranks)
         }
     }
 
-    private double ComputeSeconds(int factor) => Step.RepeatedSeconds + (factor * Step.DividedSeconds / Ranks);
+    /// <summary>Returns the time of a step with a multiple of the batch, without any communication.</summary>
+    public double ComputeSeconds(int factor) => Step.RepeatedSeconds + (factor * Step.DividedSeconds / Ranks);
 
     private double PredictSlowdown(int factor)
     {

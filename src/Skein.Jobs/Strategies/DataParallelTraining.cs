@@ -30,7 +30,9 @@ internal sealed class DataParallelTraining(ValidatedJob asked, int backups) : Tr
     public override async Task<JoinedStrategy> JoinAsync(Worker worker, CancellationToken cancellationToken)
     {
         if (backups > 0) return new JoinedStrategy(worker, await BackupWorkers.CreateAsync(worker.Group!, backups));
-        var strategy = new DataParallel(worker.Group!, Options(worker.Options));
+        PreparedJob job = worker.Options;
+        CompressionOptions? compression = job.Compression is { } given ? given with { CorrectsQsgd = job.CorrectsQsgd } : null;
+        var strategy = new DataParallel(worker.Group!, Options(job) with { Compression = compression });
         return new JoinedStrategy(worker, strategy)
         {
             Choice = () => Choice(worker.Options, strategy),

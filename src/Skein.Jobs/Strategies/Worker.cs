@@ -1,4 +1,5 @@
 using Skein.Collectives;
+using Skein.Training;
 using Skein.Training.Data;
 using Skein.Training.Elastic;
 using Skein.Workloads;
@@ -61,6 +62,9 @@ internal sealed record Worker(PreparedJob Options, ProcessGroupOptions Place, Pr
 
     /// <summary>The latest choice of <see cref="FitWorkers"/> by timing, which outlives the generations of an elastic job.</summary>
     public TimedPlacement Timed { get; init; } = new();
+
+    /// <summary>The times from which this generation has chosen the batch; null if it has measured none.</summary>
+    public TrialTimes? Trial { get; init; }
 
     /// <summary>Set if only the job's first ranks fit a network. They are then the <see cref="Group"/> of its members.</summary>
     public NetworkTeam? Team { get; init; }

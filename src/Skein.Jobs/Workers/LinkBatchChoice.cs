@@ -1,7 +1,5 @@
-using Skein.Collectives;
 using Skein.Data;
 using Skein.Training;
-using Skein.Workloads.Scheduling;
 using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
@@ -16,16 +14,16 @@ internal static class LinkBatchChoice
     private static readonly string[] FixingOptions =
         ["--batch-size", "--elastic-batch", "--learning-rate", "--warmup-steps", "--decay-steps", SkipSettings.Option];
 
-    /// <summary>Returns the job with the batch that suits its link. Only the first generation of a new run measures. Collective.</summary>
-    public static PreparedJob Agree(Worker worker)
+    /// <summary>Returns the worker with the batch for its link. Only the first generation of a new run measures. Collective.</summary>
+    public static Worker Agree(Worker worker)
     {
         PreparedJob job = worker.Options;
-        if (job is not { Strategy: AutoTraining, NetworkPlan: not null }) return job;
-        if (worker.Group is not { WorldSize: > 1 } group) return job with { BatchFactor = job.BatchFactor ?? 1 };
-        ReadingGroup peers = SharedReading.Of(group);
-        int earlier = peers.Concat(job.BatchFactor ?? 0).Max();
-        int factor = earlier > 0 ? earlier : Choose(job, group, peers);
-        return Apply(job, factor);
+        if (job is not { Strategy: AutoTraining, NetworkPlan: not null }) return worker;
+        int earlier = SharedReading.Of(worker.Group).Concat(job.BatchFactor ?? 0).Max();
+        if (earlier > 0) return worker with { Options = Apply(job, earlier) };
+        if (Measure(worker) is not { } costs) return worker with { Options = Apply(job, factor: 1) };
+        int factor = costs.ChooseFactor(job.Plan.ScheduledSteps!.Value);
+        return worker with { Options = Apply(job, factor), Trial = new(costs.Link, costs.ComputeSeconds(factor)) };
     }
 
     /// <summary>Returns the job with a batch of so many times its recipe's.</summary>
@@ -46,12 +44,14 @@ internal static class LinkBatchChoice
         return suitsRecipe && canBeTimed && !repeatsRun && !FixingOptions.Any(job.Spec.Has);
     }
 
-    private static int Choose(PreparedJob job, ProcessGroup group, ReadingGroup peers)
+    private static BatchCosts? Measure(Worker worker)
     {
-        if (peers.Concat(MayChoose(job)).Contains(false)) return 1;
-        if (!LinkSpeed.HasNetwork(group)) return 1;
-        if (FitPlacement.MeasureMedianCost(job, peers) is not { } cost) return 1;
+        if (worker.Group is not { WorldSize: > 1 } group) return null;
+        ReadingGroup peers = SharedReading.Of(group);
+        if (peers.Concat(MayChoose(worker.Options)).Contains(false)) return null;
+        if (!LinkSpeed.HasNetwork(group)) return null;
+        if (FitPlacement.MeasureMedianCost(worker.Options, peers) is not { } cost) return null;
         var link = LinkSpeed.Measure(group);
-        return new BatchCosts(cost, link, group.WorldSize).ChooseFactor(job.Plan.ScheduledSteps!.Value);
+        return new(cost, link, group.WorldSize);
     }
 }

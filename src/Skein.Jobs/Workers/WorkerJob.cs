@@ -160,7 +160,7 @@ internal sealed class WorkerJob : IAsyncDisposable
             Timed = timed,
         };
         GenerationData.CompareRanks(worker);
-        worker = worker with { Options = LinkBatchChoice.Agree(worker) };
+        worker = LinkBatchChoice.Agree(worker);
         data.KeepBatch(worker.Options);
         worker = worker with { Options = MicroBatchChoice.Agree(worker) };
         if (supervisor.Log is not null) worker = worker with { Restarts = group!.GatherObjects(worker.Place.Restarts).Sum() };

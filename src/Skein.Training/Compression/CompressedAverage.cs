@@ -78,7 +78,7 @@ internal sealed class CompressedAverage
         options.Clock.GetElapsedTime(0, ticks) - earlierExchanges - allReduce.CommunicationTime,
         observations == 0 ? 0 : errors / observations);
 
-    private bool KeepsRest => Spec.HasErrorFeedback;
+    private bool KeepsRest => options.FeedsBackError(Spec);
 
     /// <summary>Goes on with another method between two steps. What has not been sent yet comes with the next average.</summary>
     public void Use(CompressionSpec spec)
@@ -190,7 +190,7 @@ internal sealed class CompressedAverage
             "powersgd" => new PowerSgdAllReduce(group, places, (int)Spec.Parameter, seed),
             "auto" => throw new NotSupportedException(
                 $"compression {Spec} cannot run directly: it must first be resolved to a concrete method"),
-            _ => new TwoPassAllReduce(group, Own(), length, Spec.HasErrorFeedback),
+            _ => new TwoPassAllReduce(group, Own(), length, KeepsRest),
         };
         made.Clock = options.Clock;
         return made;

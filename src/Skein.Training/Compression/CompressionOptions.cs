@@ -26,6 +26,12 @@ public sealed record CompressionOptions
     /// <summary>The seed for randomized compression methods.</summary>
     public long Seed { get; init; }
 
+    /// <summary>
+    /// Whether QSGD with 4 or more bits gets error feedback. Muon magnifies rounding noise, which then cancels in its momentum. With fewer
+    /// bits, the error can exceed the gradient, and would grow.
+    /// </summary>
+    internal bool CorrectsQsgd { get; init; }
+
     /// <summary>Measures how long exchanges take.</summary>
     internal TimeProvider Clock { get; init; } = TimeProvider.System;
 
@@ -39,6 +45,10 @@ public sealed record CompressionOptions
         Rules.Specs.Any(static spec => spec.IsSparse)
             ? (this with { Momentum = momentum }, 0)
             : (this, momentum);
+
+    /// <summary>Returns whether a method adds its error to the next gradient under these options.</summary>
+    internal bool FeedsBackError(CompressionSpec method) =>
+        method.HasErrorFeedback || (CorrectsQsgd && method is { Name: "qsgd", Parameter: >= 4 });
 
     /// <summary>Checks that all options are in range.</summary>
     /// <exception cref="ArgumentException">An option is out of range.</exception>

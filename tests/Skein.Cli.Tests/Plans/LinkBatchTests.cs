@@ -67,6 +67,20 @@ public sealed class LinkBatchTests
     public void Only_a_default_batch_of_a_new_run_with_Muon_follows_the_link(string options, bool follows) =>
         Assert.Equal(follows, LinkBatchChoice.MayChoose(Planned.Resolve(Job.WithOptions(options), Ranks)));
 
+    [Theory]
+    [InlineData("", true)]
+    [InlineData("--strategy ddp --compression qsgd:4", true)]
+    [InlineData("--strategy local-sgd --compression qsgd:4", false)]
+    [InlineData("--optimizer adamw", false)]
+    public void New_data_parallel_runs_with_Muon_feed_back_the_errors_of_QSGD(string options, bool corrects)
+    {
+        PreparedJob job = Planned.Resolve(Job.WithOptions(options), Ranks);
+        string earlier = job.Resolved.Format(static name => name != "qsgd-feedback");
+
+        Assert.Equal(corrects, job.CorrectsQsgd);
+        Assert.False(Planned.Resolve(job.Spec with { Resolved = earlier }, Ranks).CorrectsQsgd);
+    }
+
     private static PreparedJob Enlarge(JobSpec spec) => LinkBatchChoice.Apply(Planned.Resolve(spec, Ranks), factor: 4);
 
     private static object Describe(TrainingPlan plan) => (plan.Optimizer, plan.BatchSize, plan.LearningRate, plan.WeightDecay, plan.Steps);

@@ -101,6 +101,31 @@ public class CompressedAverageTests
         Assert.InRange(distance / Norm(expected), 0, 0.12);
     }
 
+    [Fact]
+    public async Task Corrected_QSGD_is_off_by_the_rounding_of_one_step_however_many_are_summed()
+    {
+        const int Steps = 100, Ranks = 2;
+        var options = new CompressionOptions { Rules = CompressionRules.Parse("qsgd:4"), CorrectsQsgd = true };
+        float[][] sums = await RankThreads.Run(Ranks, group =>
+        {
+            var average = new CompressedAverage(group, options.Rules.Common, options, places: [], Length, index: 0);
+            var sum = new float[Length];
+            for (int step = 0; step < Steps; step++)
+            {
+                float[] values = Gradients(group.Rank, 0);
+                average.Average(values);
+                average.Settle(true);
+                for (int i = 0; i < Length; i++) sum[i] += values[i];
+            }
+
+            return sum;
+        });
+
+        // Each pass rounds by less than a seventh of its largest value. Independent errors would add up to about ten times as much.
+        float largest = Enumerable.Range(0, Ranks).Max(static rank => Gradients(rank, 0).Max(Math.Abs));
+        Assert.All(MeanGradient(Ranks, 0).Zip(sums[0]), pair => Assert.Equal(Steps * pair.First, pair.Second, 2.5 * largest / 7));
+    }
+
     [Theory]
     [MemberData(nameof(Methods))]
     public async Task What_is_sent_and_what_is_kept_make_the_gradient(string method, int ranks)

@@ -209,6 +209,36 @@ public sealed class DistributedMuonTests
         }
     }
 
+    [Theory]
+    [InlineData(true, 0)]
+    [InlineData(false, 2)]
+    public void Compressing_replicas_on_a_network_send_no_result_until_dividing_has_proven_faster(bool repeats, int dividedSteps)
+    {
+        float[] alone = Train(null);
+
+        Ranks.Run(2, TransportKind.Tcp, group =>
+        {
+            var replicas = new ReplicaOrthogonalizer(group, _ => { }) { Compresses = true, PrefersRepeating = repeats };
+            Assert.Equal(alone, Train(replicas));
+            Assert.Equal(dividedSteps * (30 + 28) * sizeof(float) / 2, replicas.BytesSent);
+            Assert.Equal(replicas.BytesSent / 2, replicas.SteadyBytes);
+        }, static options => options with { StandsForCluster = true });
+
+        static float[] Train(ReplicaOrthogonalizer? orthogonalizer)
+        {
+            using DisposeScope scope = NewDisposeScope();
+            Parameter[] weights = [new(zeros(5, 6)), new(zeros(7, 4))];
+            using var optimizer = new Muon(weights, [], Rate);
+            for (int step = 0; step < 6; step++)
+            {
+                foreach (Parameter weight in weights) weight.grad = MuonTests.CreateValues(weight.shape, step);
+                optimizer.StepWith(orthogonalizer, null);
+            }
+
+            return [.. weights.SelectMany(static weight => weight.data<float>().ToArray())];
+        }
+    }
+
     // The four ranks have three matrices, so one of them sends nothing.
     [Theory]
     [InlineData(false, false)]

@@ -62,6 +62,12 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
     /// <summary>Whether local steps use <see cref="LocalAdamRate"/>. A rate that the user has chosen stays as it is.</summary>
     internal bool RaisesAdamRate { get; set; }
 
+    /// <inheritdoc cref="CompressionOptions.CorrectsQsgd"/>
+    internal bool CorrectsQsgd { get; init; }
+
+    /// <inheritdoc cref="SyncChooser.Trial"/>
+    internal TrialTimes? Trial { get; init; }
+
     /// <summary>Replaces the measurement of the link, also for ranks on one host.</summary>
     internal Func<LinkSpeed>? MeasureLink { get; init; }
 
@@ -117,7 +123,10 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
         else AttachNested(inner, model, isChanged);
         if (!isChanged || WorldSize == 1) return;
         if (MeasureLink is null && !LinkSpeed.HasNetwork(Group)) return;
-        chooser = new SyncChooser(Group, DescribeModel(model, WorldSize), MeasureLink ?? (() => LinkSpeed.Measure(Group)));
+        chooser = new SyncChooser(Group, DescribeModel(model, WorldSize), MeasureLink ?? (() => LinkSpeed.Measure(Group)))
+        {
+            Trial = Trial,
+        };
     }
 
     /// <inheritdoc/>
@@ -141,7 +150,12 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
         TimeSpan elapsed = step.Batch is null && lastStepEnd > 0 ? Stopwatch.GetElapsedTime(lastStepEnd) : Stopwatch.GetElapsedTime(start);
         lastStepEnd = Stopwatch.GetTimestamp();
         double loss = step.IsSum && outcome.Weight > 0 ? outcome.Loss / outcome.Weight : outcome.Loss;
-        if (inner is DataParallel parallel) chooser?.UsedRowBytes = parallel.UsedRowBytes;
+        if (inner is DataParallel parallel)
+        {
+            chooser?.UsedRowBytes = parallel.UsedRowBytes;
+            chooser?.ResultBytes = parallel.ResultBytes;
+        }
+
         chooser?.Add((elapsed - waited).TotalSeconds, waited.TotalSeconds, loss, endsRound: Method.IsLocal && ReplicasAreEqual);
         return outcome;
     }
@@ -252,7 +266,8 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
 
     private GroupStrategy CreateStrategy(SyncMethod method)
     {
-        CompressionOptions? compression = method.IsCompressed ? new() { Rules = new(method.Compression), Seed = Seed } : null;
+        CompressionOptions? compression =
+            method.IsCompressed ? new() { Rules = new(method.Compression), Seed = Seed, CorrectsQsgd = CorrectsQsgd } : null;
         if (method.IsLocal) return new LocalSgd(Group, new() { LocalSteps = method.LocalSteps, Compression = compression });
         var options = new DataParallelOptions { Compression = compression, SendsUsedRows = true };
         if (method.BucketBytes == 0) return new DataParallel(Group, options);

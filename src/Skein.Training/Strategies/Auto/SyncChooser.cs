@@ -7,6 +7,11 @@ namespace Skein.Training;
 /// <param name="HasPlainSgd">Whether the update is linear in the gradients, so that its mean over the ranks is the exact one.</param>
 internal readonly record struct FitTraits(string? Obstacle, bool HasPlainSgd);
 
+/// <summary>Measurements from before a fit; the same on all ranks.</summary>
+/// <param name="Link">The network.</param>
+/// <param name="ComputeSeconds">The time of a step without any communication.</param>
+internal sealed record TrialTimes(LinkSpeed Link, double ComputeSeconds);
+
 /// <summary>
 /// Chooses the method of an <see cref="AutoStrategy"/> from the link and the times of recent steps. It uses only values that the ranks have
 /// agreed on, so all choose alike. Every rank makes the same calls. Not thread-safe.
@@ -56,6 +61,12 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
     /// <summary>The latest <see cref="SyncCosts.UsedRowBytes"/>; the same on all ranks.</summary>
     public long UsedRowBytes { get; set; }
 
+    /// <summary>The latest <see cref="SyncCosts.ResultBytes"/>; the same on all ranks.</summary>
+    public long ResultBytes { get; set; }
+
+    /// <summary>The times from which the first method follows; null to measure the link, and assume the computation.</summary>
+    public TrialTimes? Trial { get; init; }
+
     /// <summary>Returns the longest interval that is expected to keep the quality, after a number of steps.</summary>
     public static int CountSafeLocalSteps(long steps, FitTraits fit)
     {
@@ -87,7 +98,8 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
         bool isAllowed = fit.Obstacle is null || !current.IsLocal;
         if (costs is null)
         {
-            costs = model with { Link = measureLink(), ComputeSeconds = AssumedComputeSeconds };
+            TrialTimes first = Trial ?? new(measureLink(), AssumedComputeSeconds);
+            costs = model with { Link = first.Link, ComputeSeconds = first.ComputeSeconds };
             stepsPerReview = FewestStepsPerReview;
             // A resumed run knows better than the assumption.
             if (!current.IsExact && isAllowed) return current;
@@ -119,6 +131,7 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
         if (current.IsLocal && drift.FindsHarm(group)) harmlessLocalSteps = current.LocalSteps / 2;
         if (Differ(compute, costs!.ComputeSeconds)) costs = costs with { ComputeSeconds = compute };
         if (Differ(UsedRowBytes, costs.UsedRowBytes)) costs = costs with { UsedRowBytes = UsedRowBytes };
+        costs = costs with { ResultBytes = ResultBytes };
 
         double slowdown = 1 + (wait / compute);
         bool isSurprising = slowdown > RealChange * EstimateSlowdown(current);

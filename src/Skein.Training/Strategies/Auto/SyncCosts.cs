@@ -44,6 +44,9 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
     /// <summary>The size of those rows, which are sent uncompressed after the backward pass.</summary>
     public long UsedRowBytes { get; init; }
 
+    /// <summary>The bytes of Muon's results that a rank sends after each exchange of gradients. Local steps send none.</summary>
+    public long ResultBytes { get; init; }
+
     /// <summary>The number of the default buckets; null to estimate it from the model's size.</summary>
     public int? DefaultBuckets { get; init; }
 
@@ -100,18 +103,20 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
         double hidden = BackwardShare * ComputeSeconds * (buckets - 1) / buckets;
         double last = PredictTransfer(method, LastGradientBytes, buckets: 1);
         double exposed = Math.Max(last, PredictTransfer(method, GradientBytes, buckets) - hidden);
-        return 1 + ((exposed + PredictUsedRows(method) + PredictOverhead(method)) / ComputeSeconds);
+        return 1 + ((exposed + PredictUsedRows(method) + PredictResults(method) + PredictOverhead(method)) / ComputeSeconds);
     }
 
     /// <summary>Returns the seconds that a method's transfers and codecs would add to the average step, if nothing were hidden.</summary>
     public double PredictWork(SyncMethod method)
     {
         double transfer = PredictTransfer(method, CountBytes(method), CountBuckets(method)) + PredictUsedRows(method);
-        return (transfer + PredictOverhead(method)) / method.LocalSteps;
+        return (transfer + PredictResults(method) + PredictOverhead(method)) / method.LocalSteps;
     }
 
     private double PredictUsedRows(SyncMethod method) =>
         method.IsLocal || UsedRowBytes == 0 ? 0 : PredictTransfer(SyncMethod.Exact, UsedRowBytes, buckets: 1);
+
+    private double PredictResults(SyncMethod method) => method.IsLocal ? 0 : ResultBytes / Link.BytesPerSecond;
 
     private long CountBytes(SyncMethod method) => method.IsLocal ? GradientBytes + EmbeddingBytes : GradientBytes;
 

@@ -87,6 +87,9 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
     /// <inheritdoc cref="EmbeddingRows.UsedBytes"/>
     internal long UsedRowBytes => embeddings?.UsedBytes ?? 0;
 
+    /// <inheritdoc cref="ReplicaOrthogonalizer.SteadyBytes"/>
+    internal long ResultBytes => orthogonalizer?.SteadyBytes ?? 0;
+
     /// <inheritdoc/>
     protected internal override TimeSpan GradientCopyTime => copyTime;
 

@@ -10,20 +10,21 @@ namespace Skein.Training;
 /// <summary>Sends Muon's results as <c>int8</c>, for replicas that compress their gradients, but cannot repeat each other's work.</summary>
 internal static class CompressedResults
 {
-    /// <summary>Returns whether some ranks' matrix products round differently, as on unequal processors. Collective.</summary>
+    /// <summary>Returns whether some ranks' float32 products round differently, as on unequal processors. Collective.</summary>
     /// <remarks>It tries fixed matrices instead of gradients, so that a resumed run decides like an uninterrupted one.</remarks>
-    public static bool AreNeeded(ProcessGroup group, MatrixUpdate[] updates, MuonKernels kernels)
+    public static bool AreNeeded(ProcessGroup group, MatrixUpdate[] updates, MuonKernels kernels, MatrixThreads threads)
     {
-        if (Array.Exists(updates, static update => update.Parameter.dtype != float32)) return false;
-        int hash = 0;
-        foreach (MatrixUpdate update in updates.DistinctBy(static update => update.Shape))
+        MatrixShape[] shapes = [.. updates.Select(static update => update.Shape).Distinct()];
+        var sums = new int[shapes.Length];
+        threads.ForEach(shapes, index =>
         {
-            using DisposeScope scope = NewDisposeScope();
-            Tensor matrix = HostStaging.ToDevice(CreateFixedValues(update.Shape.Length), update.Parameter.device);
-            Tensor result = HostStaging.ToHost(kernels.Orthogonalize(matrix, update.Shape));
-            hash = unchecked((31 * hash) + TensorPrimitives.Sum<int>(TensorMemory.Span<int>(result)));
-        }
+            Device device = Array.Find(updates, update => update.Shape == shapes[index])!.Parameter.device;
+            Tensor matrix = HostStaging.ToDevice(CreateFixedValues(shapes[index].Length), device);
+            Tensor result = HostStaging.ToHost(kernels.Orthogonalize(matrix, shapes[index]));
+            sums[index] = TensorPrimitives.Sum<int>(TensorMemory.Span<int>(result));
+        });
 
+        int hash = sums.Aggregate(0, static (earlier, sum) => unchecked((31 * earlier) + sum));
         Span<int> extremes = [hash, ~hash];
         group.AllReduce(extremes, ReduceOperation.Max);
         return extremes[0] != ~extremes[1];

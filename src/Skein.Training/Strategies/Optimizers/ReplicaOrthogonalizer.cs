@@ -12,7 +12,11 @@ namespace Skein.Training;
 /// Over a slow link, or from a GPU without NCCL, sending a result can take longer than computing it. But matrix products round differently
 /// with other processors or thread counts, which would let replicas drift apart. So one early step runs both ways, and from then on every
 /// rank repeats a stack only if repeating was faster and gave the same bits everywhere. The timing therefore never changes the result.
-/// Ranks that compress their gradients and round differently exchange <see cref="CompressedResults"/> instead.
+/// <para>
+/// For ranks that compress their gradients, those early results would take as long as dozens of steps. They compare their bits on fixed
+/// matrices. If these differ, they exchange <see cref="CompressedResults"/>. Otherwise CPUs on a network begin by repeating, and divide
+/// only if the link turns out to be fast enough.
+/// </para>
 /// </remarks>
 /// <param name="group">The replicas.</param>
 /// <param name="addWait">Receives the time spent in collectives.</param>
@@ -26,6 +30,7 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
     private MatrixShape[] shapesOfTrial = [];
     private TimeSpan fastest = TimeSpan.MaxValue;
     private long steps;
+    private bool beginsByRepeating;
 
     /// <summary>Whether the replicas compress their gradients.</summary>
     public bool Compresses { get; init; }
@@ -35,6 +40,9 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
 
     /// <summary>The size of those results without compression.</summary>
     public long UncompressedBytes { get; private set; }
+
+    /// <summary>The part of <see cref="BytesSent"/> in the last step; 0 until the ranks have decided what to divide.</summary>
+    public long SteadyBytes { get; private set; }
 
     /// <summary>Whether results are compressed; null until the first step has decided.</summary>
     internal bool? CompressesResults { get; set; }
@@ -50,11 +58,12 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
     public void Run(MatrixUpdate[] updates, MuonKernels kernels)
     {
         if (group.WorldSize == 1 || updates.Length == 0) return;
-        CompressesResults ??= Compresses && CompressedResults.AreNeeded(group, updates, kernels);
-        long start = Stopwatch.GetTimestamp();
         MatrixShape[] shapes = Array.ConvertAll(updates, static update => update.Shape);
         bool areOnCpu = Array.TrueForAll(updates, static update => update.Parameter.device_type == DeviceType.CPU);
         MatrixThreads threads = kernels.PlanThreads(shapes, areOnCpu, group.WorldSize);
+        if (CompressesResults is null) ChooseStart(updates, kernels, threads);
+        long sentBefore = BytesSent;
+        long start = Stopwatch.GetTimestamp();
         // Other shapes may get another plan, for which the trial has proven nothing.
         bool mayRepeat = shapes.AsSpan().SequenceEqual(shapesOfTrial);
         List<MatrixUpdate[]> divided = [];
@@ -75,9 +84,42 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
 
         TimeSpan elapsed = Stopwatch.GetElapsedTime(start);
         if (elapsed < fastest) fastest = elapsed;
+        if (steps >= TrialStep || CompressesResults is true) SteadyBytes = BytesSent - sentBefore;
         if (++steps != TrialStep || NcclDevice is not null || CompressesResults is true) return;
+        if (beginsByRepeating)
+        {
+            if (!IsRepeatingFaster(shapes)) repeated.Clear();
+            return;
+        }
+
         shapesOfTrial = shapes;
         TryRepeating(divided, kernels, threads);
+    }
+
+    private void ChooseStart(MatrixUpdate[] updates, MuonKernels kernels, MatrixThreads threads)
+    {
+        bool isProbed = Compresses && Array.TrueForAll(updates, static update => update.Parameter.dtype == float32);
+        CompressesResults = isProbed && CompressedResults.AreNeeded(group, updates, kernels, threads);
+        if (!isProbed || CompressesResults is true || !LinkSpeed.HasNetwork(group)) return;
+        // A GPU's stacks have other heights than the fixed matrices.
+        beginsByRepeating = Agreement.All(group, Array.TrueForAll(updates, static one => one.Parameter.device_type == DeviceType.CPU));
+        if (!beginsByRepeating) return;
+        shapesOfTrial = Array.ConvertAll(updates, static update => update.Shape);
+        foreach (MatrixUpdate update in updates) repeated[update.Parameter] = 1;
+    }
+
+    /// <summary>Compares the time of the steps so far with that of a share and an all-gather. Collective.</summary>
+    private bool IsRepeatingFaster(MatrixShape[] shapes)
+    {
+        long start = Stopwatch.GetTimestamp();
+        var link = LinkSpeed.Measure(group);
+        Span<double> repeating = [fastest.TotalSeconds];
+        group.AllReduce(repeating, ReduceOperation.Max);
+        addWait(Stopwatch.GetElapsedTime(start));
+        double othersShare = (group.WorldSize - 1.0) / group.WorldSize;
+        double sentBytes = othersShare * sizeof(float) * shapes.Sum(static shape => shape.Length);
+        double gathering = link.Latency + (sentBytes / link.BytesPerSecond);
+        return PrefersRepeating ?? othersShare * repeating[0] < gathering;
     }
 
     private static PlacedStack Allocate(MatrixUpdate[] stack)

@@ -26,6 +26,16 @@ public sealed class SyncChooserTests
     });
 
     [Fact]
+    public void The_results_of_Muon_count_for_every_method_but_local_steps()
+    {
+        var without = new SyncCosts(Cluster.Ranks, GradientBytes: 4_000_000, Slow, Cluster.Compute);
+        SyncCosts with = without with { ResultBytes = 560_000 };
+
+        Assert.All(without.ListMethods(mostLocalSteps: 2), method =>
+            Assert.Equal(method.IsLocal ? 0 : 1, with.PredictSlowdown(method) - without.PredictSlowdown(method), 9));
+    }
+
+    [Fact]
     public Task The_interval_grows_with_the_fit_until_the_link_is_hidden() => RunAsync(cluster =>
     {
         cluster.Link = Slow;
