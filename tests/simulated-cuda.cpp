@@ -7,6 +7,8 @@
 
 #include <atomic>
 #include <condition_variable>
+#include <cstdlib>
+#include <cstring>
 #include <deque>
 #include <functional>
 #include <mutex>
@@ -114,8 +116,11 @@ const char* cudaGetErrorString(cudaError_t) { return "error of the simulated run
 cudaError_t cudaDriverGetVersion(int* version) { return Return(version, CUDART_VERSION); }
 cudaError_t cudaGetDeviceProperties(cudaDeviceProp* properties, int) { return Return(properties, cudaDeviceProp{"Simulated GPU"}); }
 
-cudaError_t cudaDeviceGetAttribute(int* value, cudaDeviceAttr attribute, int) {
-  if (attribute == cudaDevAttrComputeCapabilityMajor) return Return(value, 8);
+cudaError_t cudaDeviceGetAttribute(int* value, cudaDeviceAttr attribute, int device) {
+  // One digit for each device, as in "87": its major compute capability.
+  static const char* majors = std::getenv("SIMULATED_GPU_CAPABILITIES");
+  bool isGiven = majors != nullptr && static_cast<size_t>(device) < std::strlen(majors);
+  if (attribute == cudaDevAttrComputeCapabilityMajor) return Return(value, isGiven ? majors[device] - '0' : 8);
   return attribute == cudaDevAttrComputeCapabilityMinor ? Return(value, 6) : cudaErrorNotSupported;
 }
 

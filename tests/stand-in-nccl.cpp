@@ -17,6 +17,7 @@
 #include <algorithm>
 #include <atomic>
 #include <cstdio>
+#include <cstdlib>
 #include <cstring>
 #include <ctime>
 #include <functional>
@@ -55,6 +56,13 @@ struct Shared {
   int devices[MostRanks];
   Mailbox boxes[MostRanks][MostRanks];  // by sender and receiver
 };
+
+// STAND_IN_NCCL_FAULT=DEVICE:FAULT does for a command's process what standInFault does.
+__attribute__((constructor)) void ReadFault() {
+  const char* given = std::getenv("STAND_IN_NCCL_FAULT");
+  int device, fault;
+  if (given != nullptr && std::sscanf(given, "%d:%d", &device, &fault) == 2) gpus[device].fault = fault;
+}
 
 void Require(bool condition, const char* rule) {
   if (condition) return;

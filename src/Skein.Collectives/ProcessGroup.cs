@@ -122,8 +122,8 @@ public sealed partial class ProcessGroup : IAsyncDisposable
         ? Algorithms.RelayedAllToAll.CountSentParts(WorldSize) / (WorldSize - 1.0)
         : 1;
 
-    /// <summary>The job's <see cref="ProcessGroupOptions.Backend"/>.</summary>
-    public CollectiveBackend Backend => job.Options.Backend;
+    /// <summary>The job's <see cref="ProcessGroupOptions.Backend"/>, or the one that <c>skein train</c> has chosen.</summary>
+    public CollectiveBackend Backend => job.Backend;
 
     /// <summary>Raised once when the group is disposed, before it leaves the job.</summary>
     internal event Action? Disposing;

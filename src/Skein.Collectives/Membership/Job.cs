@@ -17,6 +17,7 @@ internal sealed partial class Job : IAsyncDisposable
     private readonly LinkAcceptor acceptor = new();
     private readonly CancellationTokenSource failed = new();
     private JobFailure? failure;
+    private CollectiveBackend? chosenBackend;
 
     private Job(RankMembership member, Generation generation, FailureDetector? detector)
     {
@@ -47,6 +48,9 @@ internal sealed partial class Job : IAsyncDisposable
 
     /// <summary>Whether <see cref="ProcessGroup.KeepRings"/> has been called.</summary>
     public bool KeepsRings { get; set; }
+
+    /// <summary>The backend of the <see cref="Options"/>, unless all ranks have replaced it before their first tensor.</summary>
+    public CollectiveBackend Backend { get => chosenBackend ?? Options.Backend; set => chosenBackend = value; }
 
     /// <summary>Sets this membership's keys in the store apart from those of others.</summary>
     public string Name { get; }

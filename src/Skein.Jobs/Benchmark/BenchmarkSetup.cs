@@ -11,7 +11,7 @@ namespace Skein.Jobs.Benchmark;
 /// <param name="Backend">The value of <c>--backend</c>.</param>
 internal sealed record BenchmarkSetup(int Workers, int Gpus = 0, string Precision = "fp32", string Backend = BenchmarkSetup.Host)
 {
-    public const string Host = "host", Nccl = "nccl";
+    public const string Host = BackendSettings.Host, Nccl = BackendSettings.Nccl;
 
     public string Device => Gpus == 0 ? "cpu" : "cuda";
 

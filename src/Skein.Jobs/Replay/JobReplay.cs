@@ -129,7 +129,8 @@ public sealed class JobReplay
     internal static string ExplainDifference(JobSpec job, bool spansHosts) => job switch
     {
         { Device: "cuda", Deterministic: false } => "GPU kernels differ from run to run, unless the run is trained with --deterministic",
-        { Backend: "nccl" } => "NCCL sums in an order that depends on the GPUs and their links, unless the run uses --backend host",
+        _ when BackendSettings.HasUsedNccl(job) =>
+            "NCCL sums in an order that depends on the GPUs and their links, unless the run uses --backend host",
         _ when spansHosts =>
             "several hosts sum gradients in another order than one host, unless the run uses --transport tcp --algorithm ring",
         { Device: "cuda" } => "another kind of GPU, driver or LibTorch build rounds differently; otherwise compare their metrics.jsonl",

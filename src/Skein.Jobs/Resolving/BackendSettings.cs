@@ -1,17 +1,53 @@
 using Skein.Collectives;
 using Skein.Collectives.Rendezvous;
 using Skein.Training;
-using Skein.Training.LibTorch;
+using Skein.Workloads.Tasks;
 
 namespace Skein.Jobs;
 
-/// <summary>Reads <c>--backend</c>, and checks it against the job's other options.</summary>
+/// <summary>Reads <c>--backend</c> or chooses its default, and checks it against the job's other options.</summary>
 internal static class BackendSettings
 {
     public const string Variable = "SKEIN_BACKEND";
+    public const string Host = "host", Nccl = "nccl";
 
-    public static CollectiveBackend Read(JobSpec spec) =>
-        (spec.Backend ?? Environment.GetEnvironmentVariable(Variable)) == "nccl" ? CollectiveBackend.Nccl : CollectiveBackend.Host;
+    private const string Name = "backend";
+
+    /// <summary>Returns the backend with which the ranks meet. A default job gets NCCL only from its <see cref="GpuAgreement"/>.</summary>
+    public static CollectiveBackend Read(JobSpec spec) => FindGiven(spec) == Nccl ? CollectiveBackend.Nccl : CollectiveBackend.Host;
+
+    /// <summary>Returns the name of the backend that a job trains with.</summary>
+    public static string Describe(ValidatedJob job) => (job as PreparedJob)?.GpuBackend?.Value ?? FindGiven(job.Spec) ?? Host;
+
+    /// <summary>Returns whether the run of a <c>job.json</c> has used NCCL.</summary>
+    public static bool HasUsedNccl(JobSpec run) =>
+        run.Workers != 1 && (run.Backend ?? ResolvedValues.Parse(run.Resolved).GetValueOrDefault(Name)) == Nccl;
+
+    /// <summary>Returns and records the backend of a job on GPUs. One worker has none, and records the one that more would try.</summary>
+    public static GpuChoice? Choose(PreparedJob job, ResolvedGroup resolved)
+    {
+        string usual = resolved.Choose(Name, Nccl, earlier: Host);
+        string? obstacle = job.WorldSize == 1 ? null : FindDefaultObstacle(job);
+        GpuChoice choice = FindGiven(job.Spec) is { } given ? new(given, PlanBuilder.Option)
+            : usual != Nccl ? new(Host, PlanBuilder.Stored)
+            : obstacle is not null ? new(Host, obstacle)
+            : new(Nccl, PlanBuilder.Default);
+        resolved.Record(Name, choice.Value);
+        return job.WorldSize == 1 ? null : choice;
+    }
+
+    /// <summary>Returns the reason why this worker keeps its job from taking NCCL by default; null if there is none.</summary>
+    public static string? FindWorkerObstacle(PreparedJob job, ProcessGroupOptions place, int rank)
+    {
+        if (job.WorldSize == 1) return null;
+        if (job.GpuBackend?.Value != Nccl) return $"rank {rank} uses host memory";
+        if (!OperatingSystem.IsLinux()) return "NCCL needs Linux";
+        if (RankDevice.WorkersOnGpu > 1) return "the workers share a GPU";
+        bool tunesHostTraffic = place is not { Transport: TransportKind.Auto, Algorithm: AllReduceAlgorithm.Auto, Emulation: null };
+        if (tunesHostTraffic) return "NCCL would bypass the given transport, algorithm or emulated link";
+        bool limitsListeners = place.LocalWorldSize < place.WorldSize && place is not { Ports: null, AdvertisedHost: null };
+        return limitsListeners ? "NCCL would ignore --ports and --advertise" : null;
+    }
 
     /// <exception cref="UsageException">The job asks for NCCL, but cannot use it.</exception>
     public static void Check(ValidatedJob job)
@@ -41,15 +77,14 @@ internal static class BackendSettings
         }
     }
 
-    /// <summary>Names NCCL if the workers of a fit could use it, and the user has not chosen a backend.</summary>
-    public static void SuggestNccl(ValidatedJob job, ProcessGroup? group)
+    private static string? FindGiven(JobSpec spec) =>
+        spec.Backend ?? (Environment.GetEnvironmentVariable(Variable) is { Length: > 0 } given ? given : null);
+
+    // The host backend is the plain default of a job whose options NCCL does not support.
+    private static string? FindDefaultObstacle(PreparedJob job)
     {
-        bool isChosen = job.Spec.Backend is not null || Environment.GetEnvironmentVariable(Variable) is { Length: > 0 };
-        if (isChosen || group is not { WorldSize: > 1 } || FindConflict(job) is not null) return;
-        bool mayShareGpu = CudaProblem.CountGpus() < group.LocalWorldSize;
-        if (mayShareGpu || NcclBackend.Problem is not null) return;
-        NoticeLog.Raise(NoticeCode.UnusedNccl,
-            "the GPUs exchange their tensors through host memory: on a trusted network, pass --backend nccl to send them with NCCL");
+        if (LauncherEnvironment.ReadEncryption()) return "NCCL does not encrypt its traffic";
+        return FindConflict(job) is null ? job.GpuLimits.WhyNotNccl : PlanBuilder.Default;
     }
 
     /// <summary>Returns the setting that rules out NCCL, with its remedy; null if there is none.</summary>

@@ -142,8 +142,8 @@ internal static class JobResolver
             StacksMuon = ofModel.Choose("stacked-muon", true, earlier: false),
             ThreadsMuon = ofModel.Choose("threaded-muon", true, earlier: false),
             Fusion = ChooseFusion(job, ofModel),
-            MixedPrecision = PrecisionSettings.ChooseMixed(job, ofModel),
         };
+        job = GpuSettings.Choose(job);
         var choice = RecipeChoice.Choose(job, job.Resolved);
         PlanChecks.CheckRecipe(job, choice.Recipe.Settings);
         // The data has decided whether the job follows the strategy's stored values.
@@ -216,6 +216,7 @@ internal static class JobResolver
     private static PreparedJob Apply(RecipeChoice choice, PreparedJob job)
     {
         TrainingPlan plan = PlanBuilder.Build(choice.AddPatience(job.Data.Splits), job.Size, job.Spec, job.Layout);
+        plan = GpuSettings.AddTo(plan, job);
         return OptimizerChoice.MoveMomentum(job with { NetworkPlan = plan, Strategy = job.Strategy.Follow(job, plan) });
     }
 

@@ -5,16 +5,49 @@ using static TorchSharp.torch;
 
 namespace Skein.Jobs;
 
-/// <summary>Reads <c>--precision</c> and <c>--tf32</c>.</summary>
+/// <summary>Reads <c>--precision</c> or chooses its default, and reads <c>--tf32</c>.</summary>
 internal static class PrecisionSettings
 {
-    public const string MixedBFloat16 = "bf16-mixed", MixedFloat16 = "fp16-mixed";
+    public const string Float32 = "fp32", MixedBFloat16 = "bf16-mixed", MixedFloat16 = "fp16-mixed";
 
     /// <summary>The resolved value that holds the first loss scale of float16.</summary>
     public const string LossScaleName = "loss-scale";
 
+    private const string Name = "precision";
+
     /// <summary>Returns the precision's name. float16 is only usable as mixed precision, so <c>fp16</c> means that.</summary>
-    public static string Read(JobSpec spec) => spec.Precision == "fp16" ? MixedFloat16 : spec.Precision ?? "fp32";
+    public static string Read(JobSpec spec) => spec.Precision == "fp16" ? MixedFloat16 : spec.Precision ?? Float32;
+
+    /// <summary>Returns the precision of a job on GPUs, and records a default that depends on them.</summary>
+    public static GpuChoice Choose(PreparedJob job, ResolvedGroup resolved)
+    {
+        if (job.Spec.Precision is not null) return new(Read(job.Spec), PlanBuilder.Option);
+        if (!PrefersBFloat16(job)) return new(Float32, PlanBuilder.Default);
+        string usual = resolved.Choose(Name, MixedBFloat16, earlier: Float32);
+        GpuChoice choice = usual != MixedBFloat16 ? new(Float32, PlanBuilder.Stored)
+            : job.GpuLimits.WhyNotBFloat16 is { } obstacle ? new(Float32, obstacle)
+            : new(MixedBFloat16, PlanBuilder.Default);
+        resolved.Record(Name, choice.Value);
+        return choice;
+    }
+
+    /// <summary>Returns the reason why this worker keeps its job from taking bfloat16 by default; null if there is none.</summary>
+    public static string? FindWorkerObstacle(PreparedJob job, GpuCard? card, int rank)
+    {
+        if (job.Precision != MixedBFloat16) return $"rank {rank} trains in {job.Precision}";
+        return card is { HasBFloat16: false } ? $"the GPU of rank {rank} ({card}) has no bfloat16" : null;
+    }
+
+    /// <summary>Returns the default precision that a resumed run has recorded; null if there is none.</summary>
+    public static string? FindResumed(PreparedJob job) => job.Continued is null ? null : job.Resolved.FindStored(Name);
+
+    /// <summary>Reports that a run leaves its default precision. Mixed precision has float32 weights, so it loses nothing.</summary>
+    public static void ReportChange(PreparedJob job, string? earlier)
+    {
+        if (earlier is null || earlier == job.Precision || job.Spec.Precision is not null) return;
+        NoticeLog.Raise(NoticeCode.ChangedSettings,
+            $"the run has trained in {earlier}, but continues in {job.Precision}, the default for its present devices and options");
+    }
 
     /// <summary>Returns the trainer's setting for a precision; null if it is not mixed.</summary>
     public static MixedPrecision? MixedOf(string precision) => precision switch
@@ -45,7 +78,7 @@ internal static class PrecisionSettings
     {
         null or { HasBFloat16: true } => MixedBFloat16,
         { HasTensorCores: true } => MixedFloat16,
-        _ => "fp32",
+        _ => Float32,
     };
 
     /// <summary>Applies <c>--tf32</c> to this process, until the result is disposed.</summary>
@@ -60,7 +93,7 @@ internal static class PrecisionSettings
     }
 
     /// <summary>Reports a precision that does not suit the device. Call it after <see cref="AllowTf32(ValidatedJob)"/>.</summary>
-    public static void RaiseNotices(ValidatedJob asked)
+    public static void RaiseNotices(PreparedJob asked)
     {
         if (asked.Device == "cpu")
         {
@@ -68,7 +101,7 @@ internal static class PrecisionSettings
             return;
         }
 
-        GpuCard? card = DeviceChoice.FindCard(asked.Device);
+        GpuCard? card = asked.GpuLimits.OldestCard;
         bool canScaleLoss = FindObstacle(asked) is null;
         foreach (Notice notice in Judge(asked.Precision, backends.cuda.matmul.allow_tf32, card, canScaleLoss)) NoticeLog.Raise(notice);
     }
@@ -79,16 +112,16 @@ internal static class PrecisionSettings
         const string Unused = "matrix products run in float32, which leaves the GPU's tensor cores unused: pass --precision";
         if (card is null or { HasBFloat16: true })
         {
-            if (precision == "fp32" && !allowsTf32) yield return new(NoticeCode.UnusedTensorCores, $"{Unused} {MixedBFloat16} or --tf32");
+            if (precision == Float32 && !allowsTf32) yield return new(NoticeCode.UnusedTensorCores, $"{Unused} {MixedBFloat16} or --tf32");
             yield break;
         }
 
         if (allowsTf32) yield return new(NoticeCode.UnusedOption, $"--tf32 has no effect on this GPU ({card}): it needs 8.0 or later");
         bool gainsFromFloat16 = card.HasTensorCores && canScaleLoss;
-        if (precision == "fp32" && gainsFromFloat16) yield return new(NoticeCode.UnusedTensorCores, $"{Unused} {MixedFloat16}");
+        if (precision == Float32 && gainsFromFloat16) yield return new(NoticeCode.UnusedTensorCores, $"{Unused} {MixedFloat16}");
         if (precision is "bf16" or MixedBFloat16)
         {
-            string better = gainsFromFloat16 ? MixedFloat16 : "fp32";
+            string better = gainsFromFloat16 ? MixedFloat16 : Float32;
             yield return new(NoticeCode.EmulatedPrecision,
                 $"this GPU ({card}) only emulates bfloat16, which is slow and needs more memory for attention: pass --precision {better}");
         }
@@ -103,6 +136,11 @@ internal static class PrecisionSettings
         if (obstacle is null) return;
         throw new UsageException($"--precision {MixedFloat16} scales the loss, which does not work with {obstacle}: use {MixedBFloat16}");
     }
+
+    // --tf32 asks for float32 products, and bfloat16 is too coarse to imitate the rounding of 8-bit integers.
+    private static bool PrefersBFloat16(ValidatedJob job) =>
+        job is { Task.Traits.PrefersBFloat16: true, Spec: { Tf32: false, QuantizationAware: false } }
+        && job.StrategyKind.Accepts("--precision");
 
     /// <summary>Returns the setting that rules out loss scaling; null if there is none.</summary>
     private static string? FindObstacle(ValidatedJob asked)

@@ -1,6 +1,7 @@
 using System.Diagnostics.CodeAnalysis;
 using Skein.Training;
 using Skein.Workloads.Tasks;
+using static TorchSharp.torch;
 
 namespace Skein.Jobs;
 
@@ -64,6 +65,23 @@ internal sealed record PreparedJob : ValidatedJob
 
     /// <summary>The trainer's mixed precision; null for none.</summary>
     public MixedPrecision? MixedPrecision { get; init; }
+
+    /// <summary>What the workers have found out about their GPUs. It outlasts the generations of an elastic job.</summary>
+    public GpuLimits GpuLimits { get; init; } = new();
+
+    /// <summary>The precision of a network on GPUs; null for any other job.</summary>
+    public GpuChoice? GpuPrecision { get; init; }
+
+    /// <summary>The backend of a network on several GPUs; null for any other job.</summary>
+    public GpuChoice? GpuBackend { get; init; }
+
+    public override string Precision => GpuPrecision?.Value ?? base.Precision;
+
+    /// <summary>Whether mixed precision would hold a frozen LoRA base in the type of its products, unlike in earlier releases.</summary>
+    public bool RoundsBase { get; init; }
+
+    /// <summary>The type of the <see cref="RoundedBase"/>; null if there is none.</summary>
+    public ScalarType? RoundedBaseType => RoundsBase ? MixedPrecision?.Type : null;
 
     /// <summary>Returns a job with this data. One that was prepared before keeps its batch and its micro-batches.</summary>
     public static PreparedJob Of(ValidatedJob job, TaskData data) => job is PreparedJob again ? again with { Data = data } : new(job, data);

@@ -59,7 +59,7 @@ internal record ValidatedJob
     public required Redundancy? Redundancy { get; init; }
 
     /// <summary>The precision: <c>fp32</c>, <c>bf16</c>, <c>bf16-mixed</c> or <c>fp16-mixed</c>.</summary>
-    public string Precision => PrecisionSettings.Read(Spec);
+    public virtual string Precision => PrecisionSettings.Read(Spec);
 
     /// <summary>The adapters to train. Null: the whole model is trained.</summary>
     public LoraOptions? Lora { get; init; }

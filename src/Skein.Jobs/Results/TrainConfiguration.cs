@@ -49,7 +49,7 @@ internal sealed record TrainConfiguration
     public bool? ActivationCheckpointing { get; init; }
     public bool? OffloadOptimizer { get; init; }
     public string Device => asked.Device;
-    public string Backend => BackendSettings.Read(asked.Spec) == Collectives.CollectiveBackend.Nccl ? "nccl" : "host";
+    public string Backend => BackendSettings.Describe(asked);
     public int BucketBytes => asked.BucketBytes;
     public long Seed => asked.Seed;
     public JobSettings? Servers { get; init; }

@@ -26,11 +26,13 @@ internal sealed class GenerationData(ValidatedJob options, ProcessGroupOptions p
     public async Task<PreparedJob> EnterAsync(ProcessGroup? group, CancellationToken cancellationToken)
     {
         Options.Resolved.IsRecorded = false;
+        bool hasTrained = trained is not null;
         bool mayResume = isElastic || Options.Checkpoints.Resume || Options.Checkpoints.ResumeFrom is not null;
         if (mayResume && group is { WorldSize: > 1 }) AgreeOnResumedRun(group);
         if (!isElastic && place.LocalWorldSize < place.WorldSize) CompareOptions(group, hasJoiners: false);
         if (isElastic) await DivideAgainAsync(group!, cancellationToken);
         else if (Options is not PreparedJob) await LoadAsync(group!, cancellationToken);
+        Options = GpuAgreement.Agree(Prepared, place, group, hasTrained);
         return Prepared;
     }
 

@@ -108,7 +108,6 @@ internal sealed class NetworkFit : WorkerFit
         Trainer.Core.CallsCollectives = false;
         Trainer.Core.MemoryRemedy = capacity => MemoryAdvice.ForFullGpu(options, capacity);
         if (Recording.OwnedDirectory is not null) PrecisionSettings.RaiseNotices(options);
-        if (Recording.OwnedDirectory is not null) BackendSettings.SuggestNccl(options, worker.Group);
         Trainer.Core.Balancer.Mode = balance;
         if (worker.Fold is null) ChoiceLog.FollowIfReplaying(job.Strategy);
         job.Configure?.Invoke(Trainer);

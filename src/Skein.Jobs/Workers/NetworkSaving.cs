@@ -161,7 +161,7 @@ internal sealed class NetworkSaving(Worker worker, Trainer trainer, string? fold
         if (worker.Team is not { IsHelpedToScore: true }) whole.MoveToIfItFits(worker.Device);
         LoraSettings.Apply(Options.Lora, whole);
         Dictionary<string, Tensor> state = whole.state_dict();
-        foreach ((string name, Tensor value) in trainer.Strategy.StateOfRanks(worker.Model))
+        foreach ((string name, Tensor value) in RoundedBase.Restore(worker.Model, trainer.Strategy.StateOfRanks(worker.Model)))
         {
             using var noGradient = no_grad();
             state[name].copy_(value);

@@ -158,9 +158,11 @@ internal abstract class WorkerFit : IWorkerFit
         JoinedStrategy? job = null;
         try
         {
-            if (strategy.Traits.DividesModel) DeferredWeights.Move(model, worker.Device);
+            // The device gets a base only once that is rounded.
+            if (strategy.Traits.DividesModel || options.RoundedBaseType is not null) DeferredWeights.Move(model, worker.Device);
             else model.MoveTo(worker.Device);
             adapt?.Invoke(model);
+            if (!strategy.Traits.DividesModel) DeferredWeights.Load(model);
             worker = worker with { Model = model };
             job = await strategy.JoinAsync(worker, cancellationToken);
             if (worker.Fold is not null) return create(worker, job, null);

@@ -6,6 +6,7 @@ using Skein.Data;
 using Skein.Training;
 using Skein.Training.LibTorch;
 using Skein.Workloads.Language;
+using Skein.Workloads.Pretrained;
 using Skein.Workloads.Tasks;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
@@ -29,10 +30,11 @@ internal static class WorkerMemory
         if (ProcessTuning.IsOn && IsShortOfMemory(options)) NativePlatform.Current.UseHugePages();
     }
 
-    /// <summary>Applies <c>--activation-checkpointing</c>, and widens the pretrained weights that train beside LoRA adapters.</summary>
+    /// <summary>Applies <c>--activation-checkpointing</c>, and gives the pretrained weights under LoRA adapters their types.</summary>
     public static void Apply(ValidatedJob options, nn.Module model)
     {
         if (ProcessTuning.IsOn && IsShortOfMemory(options)) NativePages.ReturnLargeBlocks();
+        if (options is PreparedJob { RoundedBaseType: { } products }) PretrainedModel.RoundFrozen(model, products);
         if (model is Gpt && options.Precision != "bf16")
         {
             foreach (Parameter one in model.parameters().Where(static one => one.requires_grad)) DeferredWeights.CastOne(one, float32);
@@ -132,6 +134,7 @@ internal static class WorkerMemory
             Lora = job.Lora,
             IsBFloat16 = job.Precision == "bf16",
             AutocastType = PrecisionSettings.MixedOf(job.Precision)?.Type,
+            RoundsBase = job is PreparedJob { RoundsBase: true },
             IsOnGpu = job.Device != "cpu",
             OffloadsOptimizer = job.Spec.OffloadOptimizer,
             SavesCheckpoints = SavesCheckpoints(job),

@@ -5,7 +5,7 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>
-/// The default backend, and the reference for NCCL: the process group's own collectives. CPU tensors are used in place. Others are staged
+/// The basic backend, and the reference for NCCL: the process group's own collectives. CPU tensors are used in place. Others are staged
 /// through pinned memory, for which the host waits once in each call that sends.
 /// </summary>
 internal sealed class HostBackend(ProcessGroup group) : TensorBackend(group)

@@ -34,7 +34,9 @@ internal sealed class FrozenBase
         {
             using Tensor value = part.Value;
             long first = part.Placement.Slice.First;
-            if (names.Contains(part.Parameter)) own.Add(new PartHash(part.Parameter, first, Hash(value, Hash(part.Parameter), first)));
+            if (!names.Contains(part.Parameter)) continue;
+            WeightReader? readExact = RoundedBase.FindExact(model, part.Parameter);
+            own.Add(new PartHash(part.Parameter, first, Hash(value, readExact, Hash(part.Parameter), first)));
         }
 
         // Replicas hold the same parts, which count once.
@@ -64,7 +66,7 @@ internal sealed class FrozenBase
     private static ulong Hash(string text) => Fingerprint.Of(Encoding.UTF8.GetBytes(text));
 
     // A sum over elements and their positions, so that the hashes of shards add up to the hash of the whole.
-    private static ulong Hash(Tensor values, ulong seed, long first)
+    private static ulong Hash(Tensor values, WeightReader? readExact, ulong seed, long first)
     {
         const ulong Odd = 0x9E3779B185EBCA87;
         using Tensor flat = values.reshape(-1);
@@ -72,7 +74,9 @@ internal sealed class FrozenBase
         for (long start = 0; start < flat.numel(); start += PieceElements)
         {
             using DisposeScope scope = NewDisposeScope();
-            Tensor piece = HostStaging.ToHost(flat.narrow(0, start, Math.Min(PieceElements, flat.numel() - start))).to(float32);
+            long count = Math.Min(PieceElements, flat.numel() - start);
+            Tensor stored = readExact?.Invoke(first + start, count) ?? HostStaging.ToHost(flat.narrow(0, start, count));
+            Tensor piece = stored.to(float32).contiguous();
             foreach (uint bits in MemoryMarshal.Cast<byte, uint>(piece.bytes))
             {
                 ulong mixed = (position ^ bits) * Odd;

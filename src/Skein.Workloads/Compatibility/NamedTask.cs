@@ -13,6 +13,7 @@ internal sealed class NamedTask(Workload? workload = null) : LearningTask
         HasOwnSplit = true,
         HasFixedDefaults = workload?.InspectData is null,
         DividesData = workload?.Language?.TextFile is not null,
+        PrefersBFloat16 = workload?.Name == LanguageModel.Workload.Name || workload?.Name == FashionMnist.Workload.Name,
     };
 
     public override Workload? Check(TaskOptions options) => workload;

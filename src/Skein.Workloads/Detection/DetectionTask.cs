@@ -26,6 +26,7 @@ internal sealed class DetectionTask : LearningTask
         Partition = "images",
         DividesData = true,
         DraftsSchema = true,
+        PrefersBFloat16 = true,
         PreprocessingKind = ImagePreprocessing.Kind,
     };
 

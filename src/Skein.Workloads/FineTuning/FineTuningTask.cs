@@ -75,6 +75,7 @@ internal abstract class FineTuningTask : LearningTask
     protected static TaskTraits TraitsOf(string summary) => new(FineTuningWorkload.Name, summary)
     {
         HasLargeModels = true,
+        PrefersBFloat16 = true,
         DividesData = true,
         Files = [PretrainedModel.ConfigFile, GenerationConfig.Name, AdapterWriter.FolderName, .. PretrainedTokenizer.Files],
     };

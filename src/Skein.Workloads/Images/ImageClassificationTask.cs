@@ -29,6 +29,7 @@ internal sealed class ImageClassificationTask : LearningTask
         ],
         Partition = "images",
         HasCostlySamples = true,
+        PrefersBFloat16 = true,
         PreprocessingKind = ImagePreprocessing.Kind,
         ExportedInput = ExportedInput.Image,
     };

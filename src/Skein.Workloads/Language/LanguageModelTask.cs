@@ -18,6 +18,7 @@ internal sealed class LanguageModelTask : LearningTask
             ExportedInput = ExportedInput.Tokens,
             PredictsFiles = false,
             HasFixedDefaults = true,
+            PrefersBFloat16 = true,
             Files = [TokenizerFile],
         };
 

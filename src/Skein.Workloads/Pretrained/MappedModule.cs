@@ -30,6 +30,10 @@ internal sealed record MappedModule(string Own, string Stored, long[] Shape, boo
     /// <summary>True for an encoder's last two layers, which a folder may lack.</summary>
     public bool IsHead => Own.Split('.')[^1] is "pooler" or "classifier";
 
+    /// <summary>True for a linear layer of a block.</summary>
+    public bool IsHiddenMatrix =>
+        Shape.Length == 2 && (Own.Contains(".attention.", StringComparison.Ordinal) || Own.Contains(".mlp.", StringComparison.Ordinal));
+
     /// <summary>The module around this one, or this one, that peft takes for a classifier's head and always saves; or null.</summary>
     public string? PeftHead => Stored.Split('.')[0] is var root && root.EndsWith("classifier", StringComparison.Ordinal) ? root : null;
 

@@ -71,9 +71,6 @@ internal sealed class MemoryFootprint(PretrainedModel model, int tokens)
     private static bool IsTrained(MappedModule module, LoraOptions? lora) =>
         lora is null || lora.Trainable.Any(pattern => Matches(module, pattern));
 
-    private static bool IsHiddenMatrix(MappedModule module) => module.Shape.Length == 2
-        && (module.Own.Contains(".attention.", StringComparison.Ordinal) || module.Own.Contains(".mlp.", StringComparison.Ordinal));
-
     private static bool IsAdapted(MappedModule module, LoraOptions? lora) => lora is not null && module.Shape.Length == 2
         && (lora.Targets.Count == 0 || lora.Targets.Any(pattern => Matches(module, pattern)));
 
@@ -87,15 +84,19 @@ internal sealed class MemoryFootprint(PretrainedModel model, int tokens)
             FrozenBytes: frozen.Sum(module => (double)module.Elements * BytesOfFrozen(module, use)),
             Trained: trained.Sum(module => module.Elements / ranks),
             Adapters: modules.Where(module => IsAdapted(module, use.Lora)).Sum(module => (double)use.Lora!.Rank * module.Shape.Sum()),
-            Hidden: trained.Where(IsHiddenMatrix).Sum(module => module.Elements / ranks),
-            Recast: frozen.Where(module => IsHiddenMatrix(module) && FindFrozenType(module) != use.AutocastType)
+            Hidden: trained.Where(static module => module.IsHiddenMatrix).Sum(module => module.Elements / ranks),
+            Recast: frozen.Where(module => module.IsHiddenMatrix && FindFrozenType(module, use) != use.AutocastType)
                 .Sum(static module => module.Elements));
     }
 
-    private ScalarType FindFrozenType(MappedModule module) => shape.Encoder is null ? model.Weights.DtypeOf(module) : ScalarType.Float32;
+    private ScalarType FindFrozenType(MappedModule module, MemoryUse use)
+    {
+        if (module.IsHiddenMatrix && use is { RoundsBase: true, AutocastType: { } products }) return products;
+        return shape.Encoder is null ? model.Weights.DtypeOf(module) : ScalarType.Float32;
+    }
 
     private int BytesOfFrozen(MappedModule module, MemoryUse use) =>
-        use.IsBFloat16 || FindFrozenType(module) != ScalarType.Float32 ? sizeof(ushort) : sizeof(float);
+        use.IsBFloat16 || FindFrozenType(module, use) != ScalarType.Float32 ? sizeof(ushort) : sizeof(float);
 
     // Half-precision weights meet float32 activations one block at a time.
     private double EstimateWidening(MappedModule[][] layers, MemoryUse use)

@@ -75,7 +75,8 @@ internal sealed class ModelWriter
     public IEnumerable<(string Name, Tensor Value)> State()
     {
         if (options.State is null) DeferredWeights.Load(Model);
-        foreach ((string name, Tensor value) in options.State ?? Model.state_dict().Select(static entry => (entry.Key, entry.Value)))
+        IEnumerable<(string, Tensor)> state = options.State ?? Model.state_dict().Select(static entry => (entry.Key, entry.Value));
+        foreach ((string name, Tensor value) in RoundedBase.Restore(Model, state))
         {
             // Freed blocks of other sizes would otherwise stay resident, until the save has doubled the process.
             if (value.numel() >= LargeTensor) NativePages.TrimHeap();

@@ -254,6 +254,12 @@ public sealed class PretrainedModel
     /// <summary>Returns the pretrained model that created a module; null for any other module.</summary>
     internal static PretrainedModel? SourceOf(nn.Module module) => Sources.TryGetValue(module, out PretrainedModel? source) ? source : null;
 
+    /// <summary>Applies <see cref="StoredWeights.RoundFrozen"/> to a module, if that has come from a folder's weights.</summary>
+    internal static void RoundFrozen(nn.Module module, ScalarType type)
+    {
+        if (SourceOf(module) is { weights: { } stored } source) stored.RoundFrozen(module, source.Modules(source.Config.Shape), type);
+    }
+
     /// <inheritdoc cref="PretrainedFamily.MapModules"/>
     internal IReadOnlyList<MappedModule> Modules(GptConfiguration shape) => [.. Config.Family.MapModules(shape)];
 

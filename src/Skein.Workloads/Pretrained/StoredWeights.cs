@@ -92,6 +92,21 @@ internal sealed class StoredWeights
         }
     }
 
+    /// <summary>Gives the hidden matrices that are frozen and still deferred another type, as a <see cref="RoundedBase"/>.</summary>
+    public void RoundFrozen(nn.Module model, IReadOnlyList<MappedModule> modules, ScalarType type)
+    {
+        Dictionary<string, Parameter> parameters = model.named_parameters().ToDictionary();
+        foreach (MappedModule module in modules.Where(static module => module.IsHiddenMatrix))
+        {
+            string name = $"{module.Own}.weight";
+            Parameter weight = parameters[name];
+            // A weight that has been loaded may have other values than the file.
+            if (weight.requires_grad || weight.dtype == type || !DeferredWeights.IsDeferred(weight)) continue;
+            SafeTensorsEntry entry = entries[$"{module.Stored}.weight"];
+            RoundedBase.Round(model, name, weight, type, (start, count) => Read(module, entry, start, count));
+        }
+    }
+
     /// <summary>Enumerates the stored parameters under Skein's names. Each is valid until the next.</summary>
     /// <exception cref="InvalidDataException">Tied weights are stored with different values, or a value is NaN or infinite.</exception>
     public IEnumerable<(string Name, Tensor Value)> State(IReadOnlyList<MappedModule> modules)

@@ -21,6 +21,7 @@ internal sealed class SegmentationTask : LearningTask
         Partition = "slices",
         DividesData = true,
         DraftsSchema = true,
+        PrefersBFloat16 = true,
         PreprocessingKind = ImagePreprocessing.Kind,
         SuggestedOutput = "masks",
     };

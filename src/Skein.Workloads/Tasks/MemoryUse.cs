@@ -37,6 +37,9 @@ internal sealed record MemoryUse(int Samples, int MicroBatches, int OptimizerSta
     /// <summary>The type of autocast in the forward pass; null without mixed precision.</summary>
     public ScalarType? AutocastType { get; init; }
 
+    /// <summary>Whether mixed precision would hold frozen matrices in the <see cref="AutocastType"/>.</summary>
+    public bool RoundsBase { get; init; }
+
     public bool IsMixed => AutocastType is not null;
 
     /// <summary>Whether the estimate is of a GPU's tensors, rather than of a whole process.</summary>

@@ -8,6 +8,8 @@ internal static class PlanText
     {
         string rounds = plan.Rounds is { } count ? $" per round; {Plural.Count(count, "round")} of {plan.Strategy}" : "";
         string values = $"{plan.Optimizer} at {DescribeRate(plan)}; {DescribeBatch(plan)}; {DescribeLength(plan)}{rounds}";
+        if (plan.Precision is { } precision) values += $"; {precision}";
+        if (plan.Backend is { } backend) values += $"; {backend} backend";
         string[] reasons =
         [
             .. from source in plan.Sources

@@ -45,6 +45,14 @@ public sealed record TrainingPlan
     /// <summary>The norm to which gradients are clipped; null for no clipping.</summary>
     public double? MaxGradientNorm { get; init; }
 
+    /// <summary>The precision on GPUs, as in <see cref="JobSpec.Precision"/>; null on CPUs.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public string? Precision { get; init; }
+
+    /// <summary>The backend between several workers on GPUs, as in <see cref="JobSpec.Backend"/>; otherwise null.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public string? Backend { get; init; }
+
     /// <summary>The most rounds of a federation; otherwise null.</summary>
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public int? Rounds { get; init; }

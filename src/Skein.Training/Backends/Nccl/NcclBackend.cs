@@ -10,7 +10,7 @@ namespace Skein.Training;
 /// <remarks>
 /// <para>
 /// NCCL is not a <c>Transport</c>: transports carry bytes between host buffers, whereas NCCL replaces the copy to the host, the collective
-/// and the copy back. <c>HostBackend</c> is the default and the reference. This class calls NCCL's C API from C#, with no native code of
+/// and the copy back. <c>HostBackend</c> is the reference and the fallback. This class calls NCCL's C API from C#, with no native code of
 /// Skein's own. The process group broadcasts NCCL's unique ID, and carries losses, flags and agreement checks. Three waits order a step:
 /// </para>
 /// <list type="number">
@@ -43,33 +43,20 @@ namespace Skein.Training;
 /// </para>
 /// <para>
 /// With one stream, the axes of a mesh do not communicate at the same time. Skein neither authenticates nor encrypts NCCL's traffic, so the
-/// backend is opt-in, and refused for encrypted jobs. NCCL starts a thread for each call of a nonblocking communicator. That cost is
-/// unmeasured; <c>NCCL_COMM_BLOCKING=1</c> avoids it, but gives up the safe abort.
+/// backend is refused for encrypted jobs. NCCL starts a thread for each call of a nonblocking communicator. That cost is unmeasured;
+/// <c>NCCL_COMM_BLOCKING=1</c> avoids it, but gives up the safe abort.
 /// </para>
 /// </remarks>
-internal sealed class NcclBackend : TensorBackend
+internal sealed class NcclBackend(ProcessGroup group, NcclQueue queue) : TensorBackend(group)
 {
     private static readonly ConditionalWeakTable<ProcessGroup, NcclBackend> Opened = [];
 
-    private readonly NcclQueue queue;
-    private readonly nint communicator;
     private readonly HashSet<TensorCallKind> tested = [];
+    private nint communicator;
 
     // A hash of the collectives so far. NCCL itself does not compare the ranks' calls.
     private long history;
     private NcclTransfer? lastCollective;
-
-    private NcclBackend(ProcessGroup group, Device device) : base(group)
-    {
-        Nccl.UniqueId id = AgreeOnId(group, device);
-        queue = NcclQueue.Acquire(group.Job, device.index);
-        group.Disposing += () =>
-        {
-            if (communicator != 0) queue.Disconnect(communicator);
-            queue.Dispose();
-        };
-        communicator = queue.Connect(group, id);
-    }
 
     public override bool MatchesByOrder => true;
 
@@ -80,11 +67,13 @@ internal sealed class NcclBackend : TensorBackend
     public static string? Problem =>
         HostSystem.Refusal("NCCL", "run the job there") ?? CudaRuntime.Library.Problem ?? Nccl.Library.Problem;
 
+    private int Gpu => queue.Device;
+
     /// <inheritdoc cref="TensorBackend.Of"/>
     /// <exception cref="InvalidOperationException">A rank cannot use NCCL, or the self-test has failed. Thrown on all ranks.</exception>
     public static NcclBackend Open(ProcessGroup group, Device device, ReadOnlySpan<TensorCallKind> uses)
     {
-        NcclBackend backend = Opened.GetValue(group, _ => new NcclBackend(group, device));
+        NcclBackend backend = Opened.GetValue(group, _ => Create(group, device));
         foreach (TensorCallKind kind in (TensorCallKind[])[TensorCallKind.AllReduce, .. uses])
         {
             if (!backend.tested.Contains(kind)) NcclSelfTest.Run(backend, device, kind, ScalarType.Float32);
@@ -96,7 +85,7 @@ internal sealed class NcclBackend : TensorBackend
 
     /// <summary>Returns the GPU of a group's communicator; null if the group has none.</summary>
     public static Device? FindDevice(ProcessGroup group) =>
-        Opened.TryGetValue(group, out NcclBackend? backend) ? new Device(DeviceType.CUDA, backend.queue.Device) : null;
+        Opened.TryGetValue(group, out NcclBackend? backend) ? new Device(DeviceType.CUDA, backend.Gpu) : null;
 
     /// <summary>
     /// Returns once the NCCL calls so far have succeeded on all ranks of a mesh's groups. Call it before their results change anything that
@@ -109,6 +98,38 @@ internal sealed class NcclBackend : TensorBackend
         {
             if (Opened.TryGetValue(groups[i], out NcclBackend? backend)) backend.Confirm();
         }
+    }
+
+    /// <summary>Returns the ID of a new communicator. Collective.</summary>
+    /// <exception cref="InvalidOperationException">A rank cannot use NCCL. Thrown on all ranks.</exception>
+    public static unsafe Nccl.UniqueId AgreeOnId(ProcessGroup group, Device device)
+    {
+        Nccl.UniqueId id = default;
+        string? own = device.type != DeviceType.CUDA ? $"its model is on {device}; move the model to a GPU"
+            : Problem is { } missing ? $"{missing}; install it"
+            : group.Rank == 0 && Nccl.GetUniqueId(&id) is not Nccl.Success and var error ? $"{Nccl.Describe(error)}; set NCCL_DEBUG=WARN"
+            : null;
+        foreach ((int rank, string? problem) in group.Members.Zip(group.GatherObjects(own)))
+        {
+            if (problem is null) continue;
+            throw new InvalidOperationException($"rank {rank} cannot use NCCL: {problem}, or use the host backend");
+        }
+
+        group.Broadcast<byte>(id);
+        return id;
+    }
+
+    /// <summary>Creates the communicator, with the other ranks but without the process group.</summary>
+    public void Connect(Nccl.UniqueId id) => communicator = queue.Connect(Group, id);
+
+    /// <summary>Blocks the host until the calls so far have succeeded on this rank.</summary>
+    public void ConfirmLocally() => queue.Confirm(lastCollective!);
+
+    /// <summary>Frees the communicator, and disposes the queue.</summary>
+    public void Close()
+    {
+        if (communicator != 0) queue.Disconnect(communicator);
+        queue.Dispose();
     }
 
     public override ITransfer Start(in TensorCall call, [CallerFilePath] string file = "", [CallerLineNumber] int line = 0)
@@ -154,21 +175,13 @@ internal sealed class NcclBackend : TensorBackend
         return transfer;
     }
 
-    private static unsafe Nccl.UniqueId AgreeOnId(ProcessGroup group, Device device)
+    private static NcclBackend Create(ProcessGroup group, Device device)
     {
-        Nccl.UniqueId id = default;
-        string? own = device.type != DeviceType.CUDA ? $"its model is on {device}; move the model to a GPU"
-            : Problem is { } missing ? $"{missing}; install it"
-            : group.Rank == 0 && Nccl.GetUniqueId(&id) is not Nccl.Success and var error ? $"{Nccl.Describe(error)}; set NCCL_DEBUG=WARN"
-            : null;
-        foreach ((int rank, string? problem) in group.Members.Zip(group.GatherObjects(own)))
-        {
-            if (problem is null) continue;
-            throw new InvalidOperationException($"rank {rank} cannot use NCCL: {problem}, or use the host backend");
-        }
-
-        group.Broadcast<byte>(id);
-        return id;
+        Nccl.UniqueId id = AgreeOnId(group, device);
+        var backend = new NcclBackend(group, NcclQueue.Acquire(group.Job, device.index));
+        group.Disposing += backend.Close;
+        backend.Connect(id);
+        return backend;
     }
 
     private static int TypeOf(ScalarType type) => type switch
@@ -188,7 +201,7 @@ internal sealed class NcclBackend : TensorBackend
 
     private void Confirm()
     {
-        queue.Confirm(lastCollective!);
+        ConfirmLocally();
         Span<long> extremes = [history, ~history];
         Group.AllReduce(extremes, ReduceOperation.Max);
         if (extremes[0] == ~extremes[1]) return;

@@ -15,6 +15,7 @@ internal sealed class NcclQueue : IDisposable
     private static readonly TimeSpan WatchInterval = TimeSpan.FromMilliseconds(100), Grace = TimeSpan.FromSeconds(2);
 
     private readonly Job job;
+    private readonly TimeSpan? trialTimeout;
     private readonly CudaStream stream;
     private readonly CudaEvent inputsReady;
     private readonly Thread watchdog;
@@ -28,14 +29,16 @@ internal sealed class NcclQueue : IDisposable
     private volatile bool isAborted;
     private bool isStuck;
     private int users;
+    private SkeinException? trialFailure;
 
     // Guards the queue and its events against the watchdog. The abort does not need it.
     private readonly Lock gate = new();
     private readonly Queue<NcclTransfer> pending = new();
 
-    private NcclQueue(Job job, int device)
+    private NcclQueue(Job job, int device, TimeSpan? trialTimeout)
     {
         this.job = job;
+        this.trialTimeout = trialTimeout;
         stream = CudaStream.Rent(device);
         inputsReady = new CudaEvent(device);
         abort = new(() => InBackground(AbortAll));
@@ -50,14 +53,28 @@ internal sealed class NcclQueue : IDisposable
 
     public int Device => stream.Device;
 
-    private bool EndsWell => !job.Failed.IsCancellationRequested && !job.IsLeavingAfterError;
+    private TimeSpan Timeout => trialTimeout ?? job.Options.Timeout;
+
+    private bool EndsWell => !job.Failed.IsCancellationRequested && !job.IsLeavingAfterError && Volatile.Read(ref trialFailure) is null;
 
     /// <summary>Returns the queue of a job, which lives until every caller has disposed it.</summary>
     public static NcclQueue Acquire(Job job, int device)
     {
-        NcclQueue queue = Queues.GetValue(job, _ => new NcclQueue(job, device));
+        NcclQueue queue = Queues.GetValue(job, _ => new NcclQueue(job, device, trialTimeout: null));
         queue.users++;
         return queue;
+    }
+
+    /// <summary>Creates the queue of an <see cref="NcclTrial"/>, whose failures do not fail the job.</summary>
+    public static NcclQueue CreateForTrial(Job job, int device, TimeSpan timeout) => new(job, device, timeout) { users = 1 };
+
+    /// <summary>Fails the job, or only the trial, which aborts all calls. Returns the first failure. Thread-safe.</summary>
+    public SkeinException Fail(Exception error)
+    {
+        if (trialTimeout is null) return job.Fail(error);
+        Interlocked.CompareExchange(ref trialFailure, error as SkeinException ?? new JobAbortedException(error.Message), null);
+        StartAbort();
+        return trialFailure;
     }
 
     /// <summary>Creates a communicator. Collective.</summary>
@@ -89,7 +106,7 @@ internal sealed class NcclQueue : IDisposable
             // A nonblocking communicator may enqueue its kernel later, and the event must come after that kernel.
             int result = Call(call);
             for (SpinWait spin = default; result == Nccl.InProgress; spin.SpinOnce(sleep1Threshold: 1000)) result = Call(_ => State());
-            if (result != Nccl.Success) throw job.Fail(ErrorOf(transfer, result));
+            if (result != Nccl.Success) throw Fail(ErrorOf(transfer, result));
         }
         finally
         {
@@ -105,7 +122,7 @@ internal sealed class NcclQueue : IDisposable
     {
         Drain();
         // The watchdog polls only while a call is unfinished, and would miss an error whose kernel has ended.
-        if (Call(_ => State()) is not Nccl.Success and var state) throw job.Fail(ErrorOf(last, state));
+        if (Call(_ => State()) is not Nccl.Success and var state) throw Fail(ErrorOf(last, state));
     }
 
     /// <summary>Frees a communicator. After an error it is aborted, which does not wait for unmatched calls.</summary>
@@ -131,27 +148,33 @@ internal sealed class NcclQueue : IDisposable
         catch (InvalidOperationException error)
         {
             // After a device error, every CUDA call fails. The group must still be disposed.
-            job.Fail(error);
+            Fail(error);
         }
     }
 
     public void Dispose()
     {
         if (--users > 0) return;
-        Queues.Remove(job);
+        if (trialTimeout is null) Queues.Remove(job);
         closed.Set();
         onFailure.Dispose();
-        if (!WaitForAbort(abort.Value) || !watchdog.Join(job.Options.Timeout)) return;
+        if (!WaitForAbort(abort.Value) || !watchdog.Join(Timeout)) return;
         while (pending.TryDequeue(out NcclTransfer? transfer)) transfer.Retire();
         inputsReady.Dispose();
         stream.Return();
         closed.Dispose();
     }
 
-    private int Call(Func<nint, int> call)
+    private void ThrowIfFailed()
     {
         job.ThrowIfFailed();
-        while (!calling.TryEnter(WatchInterval)) job.ThrowIfFailed();
+        if (Volatile.Read(ref trialFailure) is { } failure) throw failure;
+    }
+
+    private int Call(Func<nint, int> call)
+    {
+        ThrowIfFailed();
+        while (!calling.TryEnter(WatchInterval)) ThrowIfFailed();
         try
         {
             if (!isAborted) return call(stream.Handle);
@@ -161,7 +184,7 @@ internal sealed class NcclQueue : IDisposable
             calling.Exit();
         }
 
-        throw job.Fail(new JobAbortedException($"rank {job.Rank} has aborted its NCCL communicators{job.ReasonOf(job.Rank)}"));
+        throw Fail(new JobAbortedException($"rank {job.Rank} has aborted its NCCL communicators{job.ReasonOf(job.Rank)}"));
     }
 
     private int State() => communicators.Select(Nccl.CommState).FirstOrDefault(static state => state != Nccl.Success);
@@ -207,7 +230,7 @@ internal sealed class NcclQueue : IDisposable
         {
             while (!closed.Wait(WatchInterval))
             {
-                job.ThrowIfFailed();
+                ThrowIfFailed();
                 if (FirstUnfinished() is not { } transfer) continue;
                 if (transfer != oldest.Transfer) oldest = (transfer, Stopwatch.GetTimestamp());
                 Check(transfer, Stopwatch.GetElapsedTime(oldest.Since));
@@ -216,7 +239,7 @@ internal sealed class NcclQueue : IDisposable
         catch (Exception error) when (error is SkeinException or InvalidOperationException)
         {
             // In this order: a thread that the abort releases must find that the job has failed.
-            job.Fail(error);
+            Fail(error);
             StartAbort();
         }
     }
@@ -231,7 +254,7 @@ internal sealed class NcclQueue : IDisposable
         }
 
         if (waited > Grace && Departure(transfer) is { } departure) throw departure;
-        if (waited <= job.Options.Timeout) return;
+        if (waited <= Timeout) return;
         throw new CollectiveTimeoutException(
             $"rank {job.Rank} waited {waited.TotalSeconds:F0} s for rank {RankList.Format(transfer.Peers)} in {transfer}; "
             + transfer.TimeoutRemedy);
@@ -244,7 +267,7 @@ internal sealed class NcclQueue : IDisposable
         long start = Stopwatch.GetTimestamp();
         while (!isStuck && !aborting.Wait(WatchInterval))
         {
-            isStuck = Stopwatch.GetElapsedTime(start) > (EndsWell ? job.Options.Timeout : 5 * Grace);
+            isStuck = Stopwatch.GetElapsedTime(start) > (EndsWell ? Timeout : 5 * Grace);
         }
 
         return !isStuck;
@@ -259,7 +282,7 @@ internal sealed class NcclQueue : IDisposable
         }
         catch (InvalidOperationException error)
         {
-            job.Fail(error);
+            Fail(error);
         }
 
         call();

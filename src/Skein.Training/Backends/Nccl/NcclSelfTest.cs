@@ -18,15 +18,23 @@ internal static class NcclSelfTest
         ProcessGroup group = nccl.Group;
         nccl.IsTesting = true;
         using var testing = new OnDispose(() => nccl.IsTesting = false);
-        double[] expected = Result(new HostBackend(group), CPU, kind, type), actual = Result(nccl, device, kind, type);
-        int index = expected.AsSpan().CommonPrefixLength(actual);
-        string? own = index == expected.Length ? null
-            : $"{kind} of {type} gave {actual[index]} at element {index} on rank {group.Job.Rank}, but host staging gave {expected[index]}";
-        if (group.GatherObjects(own).OfType<string>().FirstOrDefault() is not { } difference) return;
-        throw new InvalidOperationException($"the NCCL self-test failed: {difference}; try NCCL_P2P_DISABLE=1, or use the host backend");
+        double[] expected = Compute(new HostBackend(group), CPU, kind, type);
+        double[] actual = Compute(nccl, device, kind, type);
+        string? local = FindDifference(expected, actual, $"{kind} of {type}", group.Job.Rank);
+        if (group.GatherObjects(local).OfType<string>().FirstOrDefault() is { } difference) throw new InvalidOperationException(difference);
     }
 
-    private static double[] Result(TensorBackend backend, Device device, TensorCallKind kind, ScalarType type)
+    /// <summary>Describes the first wrong element of a call's result, with a remedy; returns null if there is none.</summary>
+    public static string? FindDifference(double[] expected, double[] actual, string call, int rank)
+    {
+        int index = expected.AsSpan().CommonPrefixLength(actual);
+        if (index == expected.Length) return null;
+        return $"the NCCL self-test failed: {call} gave {actual[index]} at element {index} on rank {rank}, but host staging gave "
+            + $"{expected[index]}; try NCCL_P2P_DISABLE=1, or use the host backend";
+    }
+
+    /// <summary>Returns the result of one kind of call on known values. Collective, through the backend alone.</summary>
+    public static double[] Compute(TensorBackend backend, Device device, TensorCallKind kind, ScalarType type)
     {
         using DisposeScope scope = NewDisposeScope();
         (int rank, int ranks) = (backend.Group.Rank, backend.Group.WorldSize);
