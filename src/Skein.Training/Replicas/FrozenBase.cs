@@ -18,25 +18,38 @@ internal sealed class FrozenBase
 
     private readonly IReadOnlySet<string> names;
     private readonly long[] fingerprint;
+    private readonly Dictionary<string, PartHash> rounded;
 
-    private FrozenBase(IReadOnlySet<string> names, long[] fingerprint) => (this.names, this.fingerprint) = (names, fingerprint);
+    private FrozenBase(IReadOnlySet<string> names, long[] fingerprint, Dictionary<string, PartHash> rounded)
+    {
+        this.names = names;
+        this.fingerprint = fingerprint;
+        this.rounded = rounded;
+    }
 
     /// <summary>Returns the base of an attached model; null if the model has no adapters. Collective.</summary>
     /// <param name="model">The whole model.</param>
     /// <param name="holders">Returns this rank's parts of it.</param>
     /// <param name="groups">The groups whose ranks hold the other parts.</param>
-    public static FrozenBase? Of(nn.Module model, Func<IReadOnlyList<ParameterHolder>> holders, IReadOnlyList<ProcessGroup> groups)
+    /// <param name="earlier">The result for the same model and strategy, if it was attached before.</param>
+    public static FrozenBase? Of(
+        nn.Module model, Func<IReadOnlyList<ParameterHolder>> holders, IReadOnlyList<ProcessGroup> groups, FrozenBase? earlier)
     {
         if (!Lora.IsApplied(model)) return null;
         IReadOnlySet<string> names = Lora.BaseNames(model);
         var own = new List<PartHash>();
+        // The files of a RoundedBase are read only once, because they may be gone when the trained model is evaluated.
+        Dictionary<string, PartHash> rounded = earlier?.rounded ?? [];
         foreach (StateTensor part in holders().SelectMany(static holder => holder.Parts("model", holder.Parameter)))
         {
             using Tensor value = part.Value;
             long first = part.Placement.Slice.First;
             if (!names.Contains(part.Parameter)) continue;
             WeightReader? readExact = RoundedBase.FindExact(model, part.Parameter);
-            own.Add(new PartHash(part.Parameter, first, Hash(value, readExact, Hash(part.Parameter), first)));
+            PartHash hash = rounded.GetValueOrDefault(part.Parameter)
+                ?? new(part.Parameter, first, Hash(value, readExact, Hash(part.Parameter), first));
+            if (readExact is not null) rounded[part.Parameter] = hash;
+            own.Add(hash);
         }
 
         // Replicas hold the same parts, which count once.
@@ -44,7 +57,7 @@ internal sealed class FrozenBase
             .DistinctBy(static part => (part.Name, part.First)).Aggregate(0UL, static (sum, part) => sum + part.Hash);
         string scales =
             string.Join(' ', Lora.Adapters(model).Select(static one => one.Adapter.Scale.ToString(CultureInfo.InvariantCulture)));
-        return new FrozenBase(names, [(long)values, (long)Hash(scales)]);
+        return new FrozenBase(names, [(long)values, (long)Hash(scales)], rounded);
     }
 
     /// <summary>Returns whether the parameter of that name belongs to the base.</summary>

@@ -137,7 +137,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         // A custom training loop runs its first forward pass before any step has seeded the GPU.
         DeviceGenerator.FollowCpu();
         changeCheck = new ModelChangeCheck(model, isServed: this is IServedModel);
-        FrozenBase = FrozenBase.Of(model, () => Layout.Holders(model), Others.Groups);
+        FrozenBase = FrozenBase.Of(model, () => Layout.Holders(model), Others.Groups, FrozenBase);
         probe = FrozenBase is null ? null : new AdapterProbe(model);
         StepCheck.OnAttach();
     }

@@ -19,6 +19,12 @@ public sealed class DefaultGpuStepTests : IDisposable
     // Above 256, Muon may multiply in bfloat16.
     private const int Width = 288;
 
+    private static readonly string[] OfLanguageAndImages =
+    [
+        "LanguageModelTask", "PretrainingTask", "LanguageFineTuningTask", "TextClassificationTask", "ImageClassificationTask",
+        "DetectionTask", "SegmentationTask",
+    ];
+
     private readonly TemporaryDirectory directory = new("skein-gpu-steps-");
 
     public static TheoryData<string, string> Jobs =>
@@ -49,7 +55,6 @@ public sealed class DefaultGpuStepTests : IDisposable
             Workers = 2,
             Strategy = strategy,
             Device = "cuda",
-            Backend = "nccl",
             MaxSteps = 3,
         };
         Dictionary<string, string> variables = new() { ["SIMULATED_GPU_LOG"] = directory.PathOf("log") };
@@ -67,7 +72,8 @@ public sealed class DefaultGpuStepTests : IDisposable
             Assert.InRange(waits.Length, 1, 2);
             Assert.All(waits, static wait => Assert.Matches(@"^wait (download \[(1, 1)?\]|runtime)$", wait));
             Assert.InRange(launches, 1, 299);
-            Assert.DoesNotContain(step, static line => line.Contains("BFloat16") || line.Contains("hardshrink"));
+            Assert.DoesNotContain(step, static line => line.Contains("hardshrink"));
+            Assert.Equal(OfLanguageAndImages.Contains(task), step.Any(static line => line.Contains("BFloat16")));
         }
     }
 

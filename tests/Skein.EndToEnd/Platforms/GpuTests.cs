@@ -128,23 +128,32 @@ public sealed class GpuTests : IDisposable
     public async Task The_plan_for_gpus_has_the_peak_of_its_run()
     {
         SkipUnlessSimulated();
-        Assert.InRange(await ComparePlanWithPeakAsync("{texts} --model {llama3} --lora 2", "--epochs 1"), 0.8, 1.2);
+        (_, double planned, long peak) = await PlanAndTrainAsync("{texts} --model {llama3} --lora 2", "--epochs 1");
+        Assert.InRange(planned / peak, 0.8, 1.2);
     }
 
     [Theory]
     [InlineData("fp32")]
     [InlineData("bf16")]
     [InlineData("fp16")]
-    public async Task The_plan_has_the_peak_of_a_stored_base_in_each_mixed_precision(string stored)
+    public async Task Each_precision_trains_a_stored_base_as_the_cpu_does_within_the_planned_memory(string stored)
     {
         SkipUnlessSimulated();
         await JsonAsync("train {texts} --task language-model --model-size 3M --context 16 --batch-size 1 --max-steps 1 --run-dir {first}");
         await JsonAsync($"export {{first}} --format huggingface --dtype {stored} --output {{base}}");
+        const string Job = "{texts} --model {base} --lora 2 --batch-size 1";
+        JsonElement onCpu = await TrainAsync($"{Job} --max-steps 2");
+        long parameters = onCpu.GetProperty("parameter_count").GetInt64();
 
-        foreach (string precision in (string[])["bf16-mixed", "fp16-mixed"])
+        foreach (string precision in (string[])["fp32", "fp16-mixed", "bf16-mixed", "bf16"])
         {
-            string job = $"{{texts}} --model {{base}} --lora 2 --batch-size 1 --precision {precision}";
-            Assert.InRange(await ComparePlanWithPeakAsync(job, "--max-steps 2"), 0.8, 1.25);
+            (JsonElement summary, double planned, long peak) = await PlanAndTrainAsync($"{Job} --precision {precision}", "--max-steps 2");
+            TestContext.Current.TestOutputHelper!.WriteLine($"{stored} in {precision}: planned {planned:N0} bytes, peak {peak:N0}");
+            Assert.InRange(planned / peak, 0.8, 1.25);
+            double tolerance = precision == "fp32" ? Tolerance : 10 * Tolerance;
+            Assert.Equal(onCpu.Losses(), summary.Losses(), (cpu, gpu) => Math.Abs(cpu - gpu) < tolerance * cpu);
+            // A second copy in 16 bits, or the only one in 32, would take four bytes for each parameter.
+            if (precision != "fp32") Assert.InRange((double)peak / parameters, 2, 3.9);
         }
     }
 
@@ -209,11 +218,11 @@ public sealed class GpuTests : IDisposable
     [Theory]
     [InlineData("{penguins} --target species", "Float")]
     [InlineData("{penguins} --task anomaly --tf32", "Float")]
-    [InlineData("{images} --precision bf16-mixed", "BFloat16")]
+    [InlineData("{images}", "BFloat16")]
     [InlineData("{images} --task detection --image-size 32", null, 299)]
     [InlineData("{topics} --target topic --model {bert} --precision bf16", "BFloat16")]
-    [InlineData("{texts} --model {llama3}", "Float")]
-    [InlineData("{texts} --model {llama3} --lora 2 --precision bf16-mixed --gradient-accumulation 2", "BFloat16")]
+    [InlineData("{texts} --model {llama3} --precision fp32", "Float")]
+    [InlineData("{texts} --model {llama3} --lora 2 --gradient-accumulation 2", "BFloat16")]
     [InlineData("{texts} --model {llama3} --lora 2 --precision bf16 --packing", "BFloat16")]
     public async Task Step_waits_twice_and_multiplies_in_the_chosen_precision(string job, string? products, int mostLaunches = 7)
     {
@@ -230,11 +239,10 @@ public sealed class GpuTests : IDisposable
             products is null ? [] : [products],
             step.Where(static line => Regex.IsMatch(line, "::(add)?mm ")).Select(static line => line.Split()[^1]).Distinct());
         Assert.Equal(
-            !job.Contains("bf16") && !job.Contains("--tf32"),
+            products == "Float" && !job.Contains("--tf32"),
             notices.EnumerateArray().Any(static notice => notice.GetProperty("code").GetString() == "unused-tensor-cores"));
     }
 
-    // Not fp16-mixed: the simulation runs CPU kernels, whose softmax cannot widen float16.
     [Theory]
     [InlineData("--precision fp32", "baddbmm Float")]
     [InlineData("--precision bf16-mixed", "baddbmm BFloat16")]
@@ -314,8 +322,8 @@ public sealed class GpuTests : IDisposable
 
     private static double LossOf(JsonElement summary) => summary.GetProperty("test_loss").GetDouble();
 
-    /// <summary>Returns the memory that <c>skein plan</c> predicts for a job on a simulated GPU, divided by the peak of its run.</summary>
-    private async Task<double> ComparePlanWithPeakAsync(string job, string length)
+    /// <summary>Trains on a simulated GPU. Also returns the bytes that <c>skein plan</c> predicts, and those at the peak.</summary>
+    private async Task<(JsonElement Summary, double Planned, long Peak)> PlanAndTrainAsync(string job, string length)
     {
         await using var planning = SkeinProcess.Start(Expand($"plan {job} --device cuda --json --memory 1GiB"));
         double planned = (await TrainingResult.OfAsync(planning)).GetProperty("plans")[0].GetProperty("memory_bytes").GetDouble();
@@ -323,8 +331,8 @@ public sealed class GpuTests : IDisposable
         string peaks = PathOf($"peaks-{++count}");
         await using var training = SkeinProcess.Start(
             [("SIMULATED_GPU_PEAKS", peaks)], Expand($"train {job} {length} --device cuda --json --run-dir {{run-{count}}}"));
-        await TrainingResult.OfAsync(training);
-        return planned / long.Parse(File.ReadLines(peaks).Last().Split()[1], provider: null);
+        JsonElement summary = await TrainingResult.OfAsync(training);
+        return (summary, planned, long.Parse(File.ReadLines(peaks).Last().Split()[1], provider: null));
     }
 
     /// <summary>Trains on GPUs for two steps, then resumes from the checkpoint for two more.</summary>

@@ -20,27 +20,17 @@ public sealed class NcclCommandTests : IDisposable
 
     [Fact]
     [Trait("Smoke", "Gpu")]
-    public async Task Backend_nccl_has_the_loss_of_host_staging_and_keeps_gradients_off_the_transport()
+    public async Task Default_backend_has_the_loss_of_host_staging_and_keeps_gradients_off_the_transport()
     {
-        JsonElement host = await TrainAsync("host"), nccl = await TrainAsync("nccl");
+        JsonElement host = await TrainAsync("host", "--backend", "host"), nccl = await TrainAsync("nccl");
         Assert.Equal(host.GetProperty("test_loss").GetDouble(), nccl.GetProperty("test_loss").GetDouble(), 1e-4);
         Assert.Equal("cuda", host.GetProperty("device").GetString());
         string name = Assert.IsType<string>(host.GetProperty("device_name").GetString());
         Assert.Contains($"on 2 workers, using cuda ({name}).", Jobs.TrainSummary.Read(Path.Combine(folder, "host"))!.ForPeople());
         Assert.InRange(nccl.GetProperty("bytes_sent_per_worker").GetDouble(), 1, host.GetProperty("bytes_sent_per_worker").GetDouble() / 5);
 
-        Task<JsonElement> TrainAsync(string backend) => JsonAsync(
-            "train", "digits", "--max-steps", "20", "--backend", backend, "--run-dir", Path.Combine(folder, backend));
-    }
-
-    [Theory]
-    [InlineData("--strategy sharded", true)]
-    [InlineData("--backend host", false)]
-    [InlineData("--compression fp16", false)]
-    public async Task A_note_names_nccl_where_it_would_work_and_no_backend_is_chosen(string options, bool isNamed)
-    {
-        JsonElement result = await JsonAsync(["train", "digits", "--max-steps", "1", "--run-dir", folder, .. options.Split(' ')]);
-        Assert.Equal(isNamed, result.GetProperty("notices").GetRawText().Contains("unused-nccl", StringComparison.Ordinal));
+        Task<JsonElement> TrainAsync(string run, params string[] options) =>
+            JsonAsync(["train", "digits", "--max-steps", "20", "--run-dir", Path.Combine(folder, run), .. options]);
     }
 
     // It kills and freezes real processes, and restarts one in an elastic job.
