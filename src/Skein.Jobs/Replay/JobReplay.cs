@@ -102,7 +102,9 @@ public sealed class JobReplay
                 Messages.Inform($"{steps}: {Plural.Count(segment.Workers, "worker")}");
                 // The thread count and the transport's algorithms both decide the order of floating-point sums.
                 Dictionary<string, string> environment = new() { ["OMP_NUM_THREADS"] = threads.ToString(CultureInfo.InvariantCulture) };
-                if (segment.Transport is "tcp" or "shm") environment["SKEIN_TRANSPORT"] = segment.Transport;
+                // A given transport would rule out NCCL as the default.
+                bool defaultsToNccl = job.Backend is null && BackendSettings.HasUsedNccl(job);
+                if (segment.Transport is "tcp" or "shm" && !defaultsToNccl) environment["SKEIN_TRANSPORT"] = segment.Transport;
                 environment[ChoiceLog.FollowVariable] = Path.GetFullPath(run);
                 if (dataVersion is not null) environment[JobResolver.DataVersionVariable] = $"{dataVersion}";
                 JobOutput output = segment == segments[^1] ? JobOutput.All : JobOutput.Progress;

@@ -45,7 +45,7 @@ internal static class BackendSettings
         if (RankDevice.WorkersOnGpu > 1) return "the workers share a GPU";
         bool tunesHostTraffic = place is not { Transport: TransportKind.Auto, Algorithm: AllReduceAlgorithm.Auto, Emulation: null };
         if (tunesHostTraffic) return "NCCL would bypass the given transport, algorithm or emulated link";
-        bool limitsListeners = place.LocalWorldSize < place.WorldSize && place is not { Ports: null, AdvertisedHost: null };
+        bool limitsListeners = place.LocalWorldSize < place.WorldSize && Array.Exists(["SKEIN_PORTS", "SKEIN_ADVERTISE"], IsSet);
         return limitsListeners ? "NCCL would ignore --ports and --advertise" : null;
     }
 
@@ -70,15 +70,17 @@ internal static class BackendSettings
         }
 
         string[] options = ["--transport", "--algorithm"], variables = ["SKEIN_EMULATE_BANDWIDTH", "SKEIN_EMULATE_LATENCY"];
-        IEnumerable<string> emulated = variables.Where(static name => Environment.GetEnvironmentVariable(name) is { Length: > 0 });
+        IEnumerable<string> emulated = variables.Where(IsSet);
         foreach (string setting in options.Where(spec.Has).Concat(emulated))
         {
             NoticeLog.Raise(NoticeCode.UnusedOption, $"{setting} has no effect on the tensors that --backend nccl sends");
         }
     }
 
+    private static bool IsSet(string variable) => Environment.GetEnvironmentVariable(variable) is { Length: > 0 };
+
     private static string? FindGiven(JobSpec spec) =>
-        spec.Backend ?? (Environment.GetEnvironmentVariable(Variable) is { Length: > 0 } given ? given : null);
+        spec.Backend ?? (IsSet(Variable) ? Environment.GetEnvironmentVariable(Variable) : null);
 
     // The host backend is the plain default of a job whose options NCCL does not support.
     private static string? FindDefaultObstacle(PreparedJob job)

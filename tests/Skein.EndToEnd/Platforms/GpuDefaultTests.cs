@@ -106,6 +106,19 @@ public sealed class GpuDefaultTests : IDisposable
         Assert.Equal(whole.Checksum(), disturbed.Checksum());
     }
 
+    // The stand-in adds three numbers in another order than the host backend.
+    [Fact]
+    public async Task Replay_keeps_the_default_backend_of_its_run()
+    {
+        JsonElement run = await TrainAsync(["digits"], "--elastic 3:3 --device cuda --max-steps 3");
+
+        await using var process = SkeinProcess.Start("replay", PathOf("run"), "--json");
+        JsonElement replay = await TrainingResult.OfAsync(process);
+
+        Assert.Equal(("fp32", "nccl"), ReadChoices(replay));
+        Assert.Equal(run.Checksum(), replay.Checksum());
+    }
+
     [Theory]
     [InlineData("--workers 1")]
     [InlineData("--workers 2 --strategy sharded")]
