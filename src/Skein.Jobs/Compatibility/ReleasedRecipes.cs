@@ -13,7 +13,7 @@ internal static class ReleasedRecipes
         // Their values were chosen for the classic optimizer.
         "--learning-rate", "--lr-schedule", "--warmup-steps",
         // Muon's recipes are tuned for a few large steps of the whole model, which leave pruning no time to recover.
-        "--functions", "--sparsity", "--quantization-aware", "--lora",
+        "--sparsity", "--lora",
     ];
 
     // The other methods send most of a gradient only after many steps, and some of Muon's recipes have just 40.

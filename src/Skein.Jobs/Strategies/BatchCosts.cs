@@ -13,7 +13,8 @@ namespace Skein.Jobs;
 /// <param name="Ranks">The number of ranks, 2 or more.</param>
 internal sealed record BatchCosts(FitCost Step, LinkSpeed Link, int Ranks)
 {
-    private const double FewestSteps = 50;
+    // The Llama needed about 40, and the CNN about 65.
+    private const double FewestSteps = 60;
 
     // The recipes of longer fits have larger batches, so those fits need a part of their steps.
     private const double LeastShareOfSteps = 1.0 / 7;
@@ -24,31 +25,32 @@ internal sealed record BatchCosts(FitCost Step, LinkSpeed Link, int Ranks)
     /// <summary>Returns the factor, a power of two, for a fit of so many steps. It is 1 unless the link is the reason for more.</summary>
     public int ChooseFactor(long steps)
     {
-        double neededShare = Math.Max(LeastShareOfSteps, FewestSteps / steps);
+        SyncCosts usual = DescribeStep(factor: 1);
+        if (usual.PredictSlowdown(usual.Choose(mostLocalSteps: 1)) <= SyncCosts.NearFloor) return 1;
+
         // Up to this, a rank's share is at most a batch that its memory is known to hold.
         int largest = Math.Min(LargestFactor, Ranks / Step.FewestRanks);
         int factor = 1;
-        while (2 * factor <= largest && PredictSlowdown(factor) > SyncCosts.NearFloor)
+        while (2 * factor <= largest && SyncCosts.WorthwhileGain * PredictTime(2 * factor, steps) <= PredictTime(factor, steps))
         {
-            if (SyncCosts.WorthwhileGain * PredictTime(2 * factor) > PredictTime(factor)) break;
             factor *= 2;
         }
 
         return factor;
-
-        double PredictTime(int times)
-        {
-            double shareOfSteps = neededShare + ((1 - neededShare) / times);
-            return shareOfSteps * ComputeSeconds(times) * PredictSlowdown(times);
-        }
     }
 
     /// <summary>Returns the time of a step with a multiple of the batch, without any communication.</summary>
     public double ComputeSeconds(int factor) => Step.RepeatedSeconds + (factor * Step.DividedSeconds / Ranks);
 
-    private double PredictSlowdown(int factor)
+    // For each step of the recipe. A trial is too rough to tell how much of an exchange the backward pass would hide.
+    private double PredictTime(int factor, long steps)
     {
-        var costs = new SyncCosts(Ranks, (long)Step.Bytes / NetworkCost.RingPasses, Link, ComputeSeconds(factor));
-        return costs.PredictSlowdown(costs.Choose(mostLocalSteps: 1));
+        double neededShare = Math.Max(LeastShareOfSteps, FewestSteps / steps);
+        double shareOfSteps = neededShare + ((1 - neededShare) / factor);
+        SyncCosts costs = DescribeStep(factor);
+        double exchange = costs.ListMethods(mostLocalSteps: 1).Min(costs.PredictWork);
+        return shareOfSteps * (costs.ComputeSeconds + exchange);
     }
+
+    private SyncCosts DescribeStep(int factor) => new(Ranks, (long)Step.Bytes / NetworkCost.RingPasses, Link, ComputeSeconds(factor));
 }

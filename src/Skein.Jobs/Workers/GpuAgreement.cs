@@ -1,4 +1,6 @@
+using System.Net;
 using Skein.Collectives;
+using Skein.Core.Platform;
 using Skein.Training;
 
 namespace Skein.Jobs;
@@ -7,6 +9,7 @@ namespace Skein.Jobs;
 internal static class GpuAgreement
 {
     private const string FailedCheck = "NCCL has failed its check";
+    private const string InterfaceVariable = "NCCL_SOCKET_IFNAME";
 
     /// <summary>Returns the job with a precision that all ranks share, and gives the group its backend. Collective.</summary>
     /// <param name="job">This rank's job.</param>
@@ -27,6 +30,7 @@ internal static class GpuAgreement
         if (isOnGpu)
         {
             bool triesNccl = limits.WhyNotNccl is null && group is { WorldSize: > 1, Backend: CollectiveBackend.Host };
+            if (triesNccl) KeepNcclOnLoopback(place);
             if (triesNccl && !TryEnableNccl(job, group!)) limits = limits with { WhyNotNccl = FailedCheck };
             job = JobResolver.Replan(GpuSettings.Choose(job with { GpuLimits = limits }));
         }
@@ -47,6 +51,16 @@ internal static class GpuAgreement
         ranks.Select(static rank => rank.WhyNotBFloat16).OfType<string>().FirstOrDefault(),
         ranks.Select(static rank => rank.WhyNotNccl).OfType<string>().FirstOrDefault(),
         ranks.Select(static rank => rank.OldestCard).MinBy(static card => card?.Capability));
+
+    // NCCL authenticates nobody, and would listen on the network. No other host can join a job that meets on loopback.
+    private static void KeepNcclOnLoopback(ProcessGroupOptions place)
+    {
+        bool isLoopback = IPAddress.TryParse(place.MasterAddress, out IPAddress? address)
+            ? IPAddress.IsLoopback(address)
+            : place.MasterAddress == "localhost";
+        if (!isLoopback || Environment.GetEnvironmentVariable(InterfaceVariable) is { Length: > 0 }) return;
+        SystemProcesses.Current.SetNativeVariable(InterfaceVariable, "lo");
+    }
 
     private static bool TryEnableNccl(PreparedJob job, ProcessGroup group)
     {
