@@ -43,10 +43,33 @@ public sealed class LargeHostTests
     }
 
     [Fact]
+    public void The_usage_follows_from_the_time_without_communication()
+    {
+        PreparedJob job = Planned.Resolve(new() { Workload = "language-model", BatchSize = 10 }).WithSamples(40);
+        var report = new TrainingReport
+        {
+            Steps = 50,
+            Epochs = 1,
+            Samples = 500,
+            TrainLoss = 1,
+            LossHistory = [],
+            WallTime = TimeSpan.FromSeconds(30),
+            ComputeTime = TimeSpan.FromSeconds(25),
+            CommunicationTime = TimeSpan.FromSeconds(5),
+        };
+        var devices = new DeviceUsage(FlopsPerSample: 1e9, Peak: 2e11, Gpu: null);
+
+        CoreUsage usage = CoreAdvice.Measure(job, report, devices);
+
+        Assert.Equal((0.5, 0.1, 40), (usage.StepSeconds, usage.Utilization!.Value, usage.LargerBatch!.Value));
+        Assert.Null(CoreAdvice.Measure(job.WithSamples(39), report, devices).LargerBatch);
+    }
+
+    [Fact]
     public void A_long_fit_in_the_default_precision_names_the_processors_bfloat16_instructions()
     {
         const double Flops = 1e10;
-        var spec = new JobSpec { Workload = "digits", Epochs = 100 };
+        var spec = new JobSpec { Workload = "fashion-mnist" };
         PreparedJob job = Planned.Resolve(spec);
 
         Notice notice = BFloat16Advice.Judge(job, Flops, "AMX")!;
@@ -55,7 +78,7 @@ public sealed class LargeHostTests
         MessageAssert.Names("AMX…--precision bf16-mixed", notice.Text);
         Assert.Null(BFloat16Advice.Judge(job, Flops, instructions: null));
         Assert.Null(BFloat16Advice.Judge(job, flopsPerSample: null, "AMX"));
-        Assert.Null(BFloat16Advice.Judge(Planned.Resolve(spec with { MaxSteps = 3 }), Flops, "AMX"));
+        Assert.Null(BFloat16Advice.Judge(Planned.Resolve(spec with { MaxSteps = 2 }), Flops, "AMX"));
         Assert.Null(BFloat16Advice.Judge(Planned.Resolve(spec with { Precision = "bf16-mixed" }), Flops, "AMX"));
     }
 

@@ -11,7 +11,7 @@ internal static class BFloat16Advice
     // A multiplication and an addition for each weight, in the forward pass and for each of two gradients.
     private const int FlopsPerWeight = 6;
 
-    /// <summary>Raises a note before a new fit on a CPU, if the job has left the precision to the default.</summary>
+    /// <summary>Raises a note before a new fit in float32 on a CPU.</summary>
     /// <param name="job">The job.</param>
     /// <param name="flopsPerSample">The result of <see cref="DeviceUsage.CountFlops"/>, which is null for a fine-tune.</param>
     public static void NoteUnused(PreparedJob job, double? flopsPerSample)
@@ -22,7 +22,7 @@ internal static class BFloat16Advice
     /// <summary>Returns the note for a processor with the named instructions; null if it has none, or the job would not gain.</summary>
     public static Notice? Judge(PreparedJob job, double? flopsPerSample, string? instructions)
     {
-        if (instructions is null || job is not { Device: "cpu", Spec.Precision: null, Resumed: null }) return null;
+        if (instructions is null || job is not { Device: "cpu", Precision: "fp32", Resumed: null }) return null;
         // Neither is known for the small networks of tables, whose conversions would cost more than their products save.
         double? ofSample = flopsPerSample ?? (FlopsPerWeight * job.Size.Parameters * job.Size.TokensPerSample);
         bool isLong = ofSample * job.Plan.BatchSize * job.Plan.Steps >= FewestFlops;

@@ -47,19 +47,24 @@ internal static class CoreAdvice
     public static void NoteIdleCores(PreparedJob job, TrainingReport report, DeviceUsage devices)
     {
         if (job.Device != "cpu" || report.Samples == 0) return;
+        if (Judge(Measure(job, report, devices)) is { } notice) NoticeLog.Raise(notice);
+    }
+
+    /// <summary>Returns this worker's usage of its cores in a fit that has trained on some samples.</summary>
+    public static CoreUsage Measure(PreparedJob job, TrainingReport report, DeviceUsage devices)
+    {
         int workers = WorkerMemory.LocalWorkers(job);
         double seconds = report.ComputeTime.TotalSeconds;
         double steps = (double)report.Samples / job.Plan.BatchSize;
         // Other networks, 16-bit products and the parts of a divided model may stay far below the peak on busy cores.
         bool nearsPeak = job is { Workload.Language: not null, Precision: "fp32", Strategy.Traits.DividesModel: false };
         long largerBatch = (long)BatchFactor * job.Plan.BatchSize;
-        var usage = new CoreUsage(CoreShare.Of(workers), ProcessTuning.CountThreads(workers), seconds, seconds / steps)
+        return new(CoreShare.Of(workers), ProcessTuning.CountThreads(workers), seconds, seconds / steps)
         {
             Workers = workers,
             Utilization = nearsPeak ? report.Samples / seconds * devices.FlopsPerSample / devices.Peak : null,
             LargerBatch = largerBatch <= job.Size.Samples ? (int)largerBatch : null,
         };
-        if (Judge(usage) is { } notice) NoticeLog.Raise(notice);
     }
 
     /// <summary>Returns a note if most of a large host was idle; otherwise null.</summary>

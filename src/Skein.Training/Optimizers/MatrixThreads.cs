@@ -18,8 +18,8 @@ internal readonly record struct MatrixThreads(long LargestCost)
     // Each thread holds about five copies of its matrix.
     private const long MostElements = 1 << 20;
 
-    // The calls for one matrix take at least as long as products of this cost.
-    private const long CostOfCalls = 4_000_000;
+    // The calls for one matrix take at least as long as products of this cost. Symmetric products take several for each block.
+    private const long CostOfCalls = 4_000_000, CostOfCallsInBlocks = 30_000_000;
 
     /// <summary>Leaves the costliest matrices to the whole team, until single threads finish the others sooner than it would.</summary>
     /// <param name="shapes">The matrices.</param>
@@ -28,14 +28,14 @@ internal readonly record struct MatrixThreads(long LargestCost)
     public static MatrixThreads Plan(IEnumerable<MatrixShape> shapes, int threads, int ranks)
     {
         if (threads == 1) return default;
-        long[] costs = [.. shapes.Where(IsSmall).Select(static shape => shape.Cost).OrderDescending()];
-        while (costs.Length > 0)
+        MatrixShape[] left = [.. shapes.Where(IsSmall).OrderByDescending(static shape => shape.Cost)];
+        while (left.Length > 0)
         {
-            long largest = costs[0];
+            long[] costs = Array.ConvertAll(left, static shape => shape.Cost);
             long onSingleThreads = Deal(costs, threads * ranks).Loads.Max();
-            long onTeams = ((costs.Sum() / threads) + (costs.Length * CostOfCalls)) / ranks;
-            if (onSingleThreads <= onTeams) return new(largest);
-            costs = Array.FindAll(costs, cost => cost < largest);
+            long onTeams = ((costs.Sum() / threads) + left.Sum(EstimateCalls)) / ranks;
+            if (onSingleThreads <= onTeams) return new(costs[0]);
+            left = Array.FindAll(left, shape => shape.Cost < costs[0]);
         }
 
         return default;
@@ -61,6 +61,8 @@ internal readonly record struct MatrixThreads(long LargestCost)
     }
 
     private static bool IsSmall(MatrixShape shape) => shape.Length <= MostElements;
+
+    private static long EstimateCalls(MatrixShape shape) => shape.Shorter < SymmetricProduct.FewestRows ? CostOfCalls : CostOfCallsInBlocks;
 
     /// <summary>Gives each of the descending costs to the thread with the least work so far.</summary>
     private static (int[] Owners, long[] Loads) Deal(long[] costs, int threads)

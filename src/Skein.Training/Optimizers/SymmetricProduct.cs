@@ -6,9 +6,10 @@ namespace Skein.Training.Optimizers;
 /// <summary>Multiplies two matrices whose product is symmetric, by computing its lower blocks and mirroring them.</summary>
 internal static class SymmetricProduct
 {
+    public const int FewestRows = 192;
+
     // Smaller blocks would save more multiplications, but MKL would pack the right factor more often.
     private const int Block = 128;
-    private const int FewestRows = 192;
 
     public static bool Suits(Tensor left) => FusedOperator.Accepts(left) && left.size(0) >= FewestRows;
 

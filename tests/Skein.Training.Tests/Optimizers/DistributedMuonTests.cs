@@ -35,6 +35,21 @@ public sealed class DistributedMuonTests
     public async Task Exact_strategies_equal_one_process(string kind, int ranks) =>
         Strategies.AssertSame(await TrainAloneAsync(), await Usual.RunRanks(kind, ranks));
 
+    [Theory]
+    [InlineData("ddp")]
+    [InlineData("zero3")]
+    public async Task Ranks_whose_threads_take_whole_matrices_equal_one_process(string kind)
+    {
+        Strategies.AssertSame(await TrainAloneAsync(), await (Usual with { Optimizer = CreateOnTwoThreads }).RunRanks(kind, 2));
+
+        // A fit calls this on its own thread, which ends with it.
+        static Muon CreateOnTwoThreads(IReadOnlyList<Parameter> parameters)
+        {
+            _ = LibTorch.IntraOpThreads.Use(2);
+            return new((OptimizedParameters)parameters, Rate, new MuonOptions { WeightDecay = 0.1, GivesThreadsMatrices = true });
+        }
+    }
+
     [Fact]
     public async Task A_pipeline_of_sharded_stages_equals_one_process() => Strategies.AssertSame(
         await TrainAloneAsync(),
