@@ -58,7 +58,7 @@ public sealed class FastCpuStepTests : IDisposable
         string stored = Planned.Resolve(job).Resolved.Format()!.Replace("fine-tune-onednn=True,", "", StringComparison.Ordinal);
 
         Assert.True(Prefers(job));
-        Assert.True(Prefers(job with { Context = 768 }));
+        Assert.True(Prefers(job with { Context = 1024 }));
         Assert.False(Prefers(job with { Context = 512 }));
         Assert.False(Prefers(job with { Context = 16 }));
         Assert.False(Prefers(job with { Resolved = stored }));

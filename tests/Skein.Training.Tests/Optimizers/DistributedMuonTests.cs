@@ -3,6 +3,7 @@ using Skein.Core;
 using Skein.TestKit;
 using Skein.Training.Checkpointing;
 using Skein.Training.Data;
+using Skein.Training.LibTorch;
 using Skein.Training.Optimizers;
 using TorchSharp;
 using TorchSharp.Modules;
@@ -45,7 +46,7 @@ public sealed class DistributedMuonTests
         // A fit calls this on its own thread, which ends with it.
         static Muon CreateOnTwoThreads(IReadOnlyList<Parameter> parameters)
         {
-            _ = LibTorch.IntraOpThreads.Use(2);
+            _ = IntraOpThreads.Use(2);
             return new((OptimizedParameters)parameters, Rate, new MuonOptions { WeightDecay = 0.1, GivesThreadsMatrices = true });
         }
     }
