@@ -75,6 +75,7 @@
     - href: reference/collectives.md
     - href: reference/support-matrix.md
     - href: reference/security.md
+    - href: reference/privacy.md
 - name: Project
   items:
     - href: benchmarks.md

@@ -25,7 +25,6 @@ public sealed partial class DeviceClient : IDisposable
     private readonly RunFollower runs;
     private ScoringMember? scoring;
     private PersonalTerms? personal;
-    private string? unitOfRounds;
 
     /// <summary>Locks the device's state directory and loads its privacy account. It does not connect yet.</summary>
     /// <exception cref="FederatedException">The directory is in use or damaged, or the address or a file is invalid.</exception>
@@ -55,7 +54,10 @@ public sealed partial class DeviceClient : IDisposable
     /// <summary>The client's number; null before enrolment.</summary>
     public int? Client => state.Identity.Client;
 
-    /// <summary>The ε that the device has spent; null unless it has a <see cref="DevicePolicy.MaximumEpsilon"/>.</summary>
+    /// <summary>
+    /// The ε that the device has spent in all its trainings with the current kind of differential privacy. If the coordinator adds the
+    /// noise, it is the coordinator's figure, once the training has ended. Null in a training without differential privacy.
+    /// </summary>
     public double? Epsilon => policy.Epsilon;
 
     internal JobSchema Schema { get; }
@@ -63,8 +65,11 @@ public sealed partial class DeviceClient : IDisposable
     /// <inheritdoc cref="RunFollower.Entered"/>
     internal int? EnteredRun => runs.Entered;
 
-    /// <summary>The data that <see cref="Epsilon"/>, or else the latest round, protects; null without differential privacy.</summary>
-    internal string? Unit => policy.Unit ?? unitOfRounds;
+    /// <inheritdoc cref="PolicyGuard.Spending"/>
+    internal Spending? Spending => policy.Spending;
+
+    /// <summary>The coordinator's statement about the final model; null without differential privacy, or from an earlier release.</summary>
+    internal PrivacyStatement? Statement { get; private set; }
 
     /// <summary>Answers the coordinator's queries about held-out rows; null if the device takes no part in them.</summary>
     internal IHeldOutScorer? Scorer { get; init; }
@@ -225,6 +230,8 @@ public sealed partial class DeviceClient : IDisposable
                 }
 
                 Settings = [.. finished.Settings];
+                Statement = finished.HasPrivacyStatement ? PrivacyStatements.Parse(finished.PrivacyStatement) : null;
+                if (Statement is not null) policy.Record(Statement);
                 trainer.Finish(last);
                 Evaluation? evaluation =
                     isPrivate ? null : await EvaluateFinalAsync(trainer, Scored ?? last, cancellationToken).ConfigureAwait(false);
@@ -237,12 +244,6 @@ public sealed partial class DeviceClient : IDisposable
             policy.Approve(task.Training);
             if (task.Training.IsRefit) Scorer?.BeginRefit();
             isPrivate = task.Training.Protection is not null;
-            unitOfRounds = task.Training.Protection switch
-            {
-                null or { Sum: not null, Noise: null, Steps: null } => null,
-                { Steps: null } => PrivacyUnit.Site,
-                _ => PrivacyUnit.Of(PrivacyScope.Samples, options.HasGroups),
-            };
             using var training = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken);
             Task<bool> work = TakePartAsync(task.Training, trainer, training.Token, cancellationToken);
             await coordinator.AttendAsync(work, training).ConfigureAwait(false);

@@ -26,6 +26,9 @@ public sealed record FederationInfo(string? Description, IReadOnlyList<string> C
     /// <summary>Whether an edge device without test data does.</summary>
     internal bool EdgeHoldsOut { get; private init; }
 
+    /// <summary>Whether the coordinator has warned that the noise of differential privacy will drown the model.</summary>
+    internal bool DrownsModel { get; private init; }
+
     /// <summary>
     /// Asks the coordinator, with the device's credentials or the enrolment token. An enrolled device records the call in its
     /// <c>sent.jsonl</c>, and no other file is changed. A coordinator of an older release gives an empty result.
@@ -56,5 +59,6 @@ public sealed record FederationInfo(string? Description, IReadOnlyList<string> C
         OnlyScores = reply.OnlyScores,
         SiteHoldsOut = reply.SiteHoldsOut,
         EdgeHoldsOut = reply.EdgeHoldsOut,
+        DrownsModel = reply.DrownsModel,
     };
 }

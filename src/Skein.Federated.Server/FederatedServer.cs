@@ -281,6 +281,7 @@ public sealed partial class FederatedServer : IAsyncDisposable
                 .ConfigureAwait(false);
             var model = new ModelSlot(preparation?.Plan, options.Run);
             if (given is not null) await FillAsync(model, given, store).ConfigureAwait(false);
+            if (options.NoiseWarning is { } warning) NoticeLog.Raise(warning);
             X509Certificate2 certificate = await ServerCertificate.LoadAsync(store, options.Listen.Address).ConfigureAwait(false);
             chain ??= [certificate];
             host = await CoordinatorHost.StartAsync(certificate, chain, store, model, options, cancellationToken).ConfigureAwait(false);

@@ -269,6 +269,16 @@ public sealed record FederatedServerOptions
     /// <summary>The noise of one query that would cost all that <see cref="CreatePrivacy"/> has charged for scores; or null.</summary>
     internal StatisticsNoise? ScoreNoise { get; init; }
 
+    /// <summary>The warning that the noise will drown the model, which is raised before any device can connect; or null.</summary>
+    internal Notice? NoiseWarning { get; init; }
+
+    /// <summary>The entries of <see cref="PrivacyStatement.NotCovered"/> that only the job knows.</summary>
+    internal IReadOnlyList<string> PrivacyExclusions { get; init; } = [];
+
+    /// <summary>Returns the statement of a model after these rounds; null without differential privacy.</summary>
+    internal PrivacyStatement? CreateStatement(IReadOnlyList<RoundPrivacy> rounds) =>
+        PrivacyStatements.Create(rounds, SecureAggregation, PrivacyExclusions);
+
     /// <summary>Creates the coordinator's side of the column statistics, with this run's protection.</summary>
     internal StatisticsSurvey CreateSurvey(StatisticsPlan plan) => new(plan, CreatePrivacy?.Invoke().NoiseOfStatistics(SecureAggregation));
 

@@ -80,10 +80,10 @@ public sealed class CompactScoreTests : IDisposable
     [InlineData(1)]
     public async Task A_run_that_ends_at_its_budget_gets_the_score_that_it_has_paid_for(int? publishEvery)
     {
-        PrivacySettings privacy = new() { Scope = PrivacyScope.Samples, NoiseMultiplier = 2, TargetEpsilon = 3, DeviceSamples = 200 };
-        CoordinatorJob job = JobOf(Three, sites: 1) with { Privacy = privacy, Rounds = 100, PublishEvery = publishEvery };
+        PrivacySettings privacy = new() { Scope = PrivacyScope.Samples, NoiseMultiplier = 2, TargetEpsilon = 3, DeviceSamples = 800 };
+        CoordinatorJob job = JobOf(Three, sites: 1) with { Privacy = privacy, BatchSize = 400, Rounds = 100, PublishEvery = publishEvery };
         Task<FederatedResult> server = await federation.StartAsync(job);
-        await federation.AwaitDevicesAsync((federation.Device("site", Write(0, 200)) with { TestData = Write(2000, 1000) }).RunAsync());
+        await federation.AwaitDevicesAsync((federation.Device("site", Write(0, 800)) with { TestData = Write(2000, 1000) }).RunAsync());
         TrainSummary summary = (await server).Summary;
 
         Assert.InRange(summary.Rounds!.Value, 1, 10);

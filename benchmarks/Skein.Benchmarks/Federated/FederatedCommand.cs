@@ -14,5 +14,6 @@ internal static class FederatedCommand
         CoordinatorBenchmark.Command(),
         CoordinatorChaos.Command(),
         FleetBenchmark.Command(),
+        PrivateStepBenchmark.Command(),
     };
 }

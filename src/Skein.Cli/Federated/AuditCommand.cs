@@ -28,7 +28,11 @@ internal static class AuditCommand
         string summary = Path.Combine(directory, RunFiles.Summary);
         bool hasResult = File.Exists(summary);
         string? model = hasResult ? CheckSummary(summary, entries) : entries is [.., var end] ? end.Model : null;
-        if (!hasResult)
+        if (hasResult)
+        {
+            StatementAudit.Check(directory, entries);
+        }
+        else
         {
             NoticeLog.Raise(NoticeCode.UnfinishedRun,
                 $"{summary} does not exist, so the last round and model are not checked: audit the finished run directory");
@@ -44,14 +48,18 @@ internal static class AuditCommand
                 + "version of Skein that wrote it accounted --privacy updates at half its sensitivity");
         }
 
+        double? ofServer = privacy is null ? null : StatementAudit.ComputeServerEpsilon(entries);
+        string server = ofServer > privacy?.Epsilon ? $" ({ofServer:0.####} against the server)" : "";
         string cost = noiseIsSeeded ? "epsilon not confirmed"
             : privacy is null ? "no differential privacy"
-            : $"epsilon {privacy.Epsilon:0.####} per {privacy.Unit} at delta {privacy.Delta}, recomputed from their sampling and noise";
+            : $"epsilon {privacy.Epsilon:0.####} per {privacy.Unit}{server} at delta {privacy.Delta}, recomputed from their sampling and "
+                + "noise";
         parsed.PrintWithNotices(
             new
             {
                 Rounds = entries.Count,
                 privacy?.Epsilon,
+                EpsilonAgainstServer = ofServer,
                 PrivacyUnit = privacy?.Unit,
                 privacy?.Delta,
                 model,

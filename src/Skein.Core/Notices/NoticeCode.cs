@@ -130,7 +130,7 @@ internal enum NoticeCode
     [Warning(IsOperational = true, IsPublishable = true)] AssumedSampleCount,
     [Warning(IsOperational = true, IsPublishable = true)] OutsideGuarantee,
     [Warning(IsOperational = true, IsPublishable = true)] LargeDelta,
-    [Warning(IsOperational = true, IsPublishable = true)] LargeNoise,
+    [Warning(IsPublishable = true)] LargeNoise,
     [Warning(IsOperational = true, IsPublishable = true)] BudgetSpent,
     [Warning(IsOperational = true, IsPublishable = true)] UnfinishedRun,
     [Warning(IsOperational = true, IsPublishable = true)] UnderstatedEpsilon,

@@ -1,5 +1,3 @@
-using System.Text.Json;
-using System.Text.Json.Serialization;
 using Microsoft.Extensions.Logging;
 using Skein.Federated.Devices.Protocol;
 using Skein.Federated.Privacy;
@@ -9,20 +7,20 @@ using Skein.Federated.Privacy.SecureAggregation;
 namespace Skein.Federated.Devices;
 
 /// <summary>Enforces a <see cref="DevicePolicy"/> on the coordinator's tasks, and keeps the device's own privacy account on disk.</summary>
-internal sealed partial class PolicyGuard
+internal sealed class PolicyGuard
 {
     private const string FileName = "privacy.json";
-    private const double DefaultDelta = 1e-5;
 
     // With a smaller norm, the noise could underflow in single precision.
     private const double SmallestClip = 1e-12;
 
-    private readonly RenyiAccountant accountant = new();
+    // Under a maximum, each task asks for the total, and an accountant keeps its integrals.
+    private readonly Dictionary<(PrivacyScope, string), RenyiAccountant> accountants = [];
     private readonly string path;
     private readonly bool knowsMembers, hasGroups;
     private readonly SentRecord? sent;
     private Action? checkRowPrivacy;
-    private Account account;
+    private PrivacyAccount account;
     private int? run;
 
     /// <summary>Loads the device's account, and discards an undelivered update that was made under another policy.</summary>
@@ -34,9 +32,8 @@ internal sealed partial class PolicyGuard
         Sites = new KnownSites(options);
         hasGroups = options.HasGroups;
         checkRowPrivacy = options.CheckRowPrivacy;
-        account = Load(path, accountant);
+        account = PrivacyAccount.Load(path);
         if (options.Run is { } joined) JoinRun(joined);
-        Measure();
         DevicePolicy asked = options.Policy, stored = account.Policy;
         DevicePolicy policy = asked with
         {
@@ -50,20 +47,18 @@ internal sealed partial class PolicyGuard
         {
             options.Logger.LogWarning(
                 "this device's maximum epsilon changes from {Before} to {After}; {Spent} is spent", before, policy.MaximumEpsilon,
-                Unit is null ? "nothing" : $"{Epsilon:0.####} per {Unit}");
+                Spending is { } spent ? $"{spent.Epsilon:0.####} per {spent.Unit}" : "nothing");
         }
 
         state.Forget();
         Save(account with { Policy = policy });
-        Measure();
     }
 
-    /// <summary>The ε that the device has spent since it got a maximum; null without one.</summary>
-    /// <remarks>Stored rather than computed, so that another thread can read it while the device runs.</remarks>
-    public double? Epsilon { get; private set; }
+    /// <inheritdoc cref="DeviceClient.Epsilon"/>
+    public double? Epsilon => Spending?.Epsilon ?? (account.Policy.MaximumEpsilon is null ? null : 0);
 
-    /// <summary>The unit of <see cref="Epsilon"/>; null before anything is spent.</summary>
-    public string? Unit => account.Spent.FirstOrDefault()?.Unit;
+    /// <summary>The total that covers the current training; null if none does. Another thread may read it while the device runs.</summary>
+    public Spending? Spending => account.Measure(Run);
 
     public bool RequiresSecureAggregation => account.Policy.RequiresSecureAggregation;
 
@@ -71,7 +66,7 @@ internal sealed partial class PolicyGuard
 
     public KnownSites Sites { get; }
 
-    private double Delta => account.Policy.Delta ?? DefaultDelta;
+    private int Run => run ?? 0;
 
     private string UnitOfSamples => PrivacyUnit.Of(PrivacyScope.Samples, hasGroups);
 
@@ -79,7 +74,7 @@ internal sealed partial class PolicyGuard
     /// <exception cref="FederatedException">The stored account is damaged.</exception>
     public static FederatedClientOptions AddStoredBudget(FederatedClientOptions options)
     {
-        DevicePolicy stored = Load(Path.Combine(options.StateDirectory, FileName), new()).Policy;
+        DevicePolicy stored = PrivacyAccount.Load(Path.Combine(options.StateDirectory, FileName)).Policy;
         return options with { Policy = options.Policy with { MaximumEpsilon = options.Policy.MaximumEpsilon ?? stored.MaximumEpsilon } };
     }
 
@@ -116,26 +111,37 @@ internal sealed partial class PolicyGuard
             checkRowPrivacy = null;
         }
 
-        if (RequiresNoise) ApproveNoise(task, policy);
+        (Release? release, double clip) = FindRelease(task);
+        bool givesGuarantee = release?.IsValid() == true && clip is >= SmallestClip and < FixedPointSum.Limit;
+        if (RequiresNoise && !givesGuarantee) throw RefuseMissingNoise(task, release, clip);
+        if (RequiresNoise) CheckNoise(task, release!, policy);
 
+        PrivacyAccount next = givesGuarantee ? account.Add(release!, Run) : account with { ExactRun = Run };
         // Only an approved task fixes the unit, so that a refused device can come back with another.
-        if (task.Protection?.Steps is not null && run is { } number && account.Training?.Run != number)
-        {
-            Save(account with { Training = new(number, UnitOfSamples) });
-        }
+        if (task.Protection?.Steps is not null && run is { } number) next = next with { Training = new(number, UnitOfSamples) };
+        if (next != account) Save(next);
+        if (givesGuarantee) accountants.GetValueOrDefault(release!.Kind)?.Spend(release.ToMechanism(), release.Steps);
     }
 
-    private void ApproveNoise(TrainingTask task, DevicePolicy policy)
+    /// <summary>Records the coordinator's figure for the training, if the device's own noise has not covered its part.</summary>
+    public void Record(PrivacyStatement statement)
     {
-        Release release = ReleaseOf(task);
+        if (account.ExactRun == Run) Save(account.Add(new StatedCost(Run, statement.Unit, statement.Epsilon, statement.Delta)));
+    }
+
+    private void CheckNoise(TrainingTask task, Release release, DevicePolicy policy)
+    {
         // Costs under different definitions of neighbouring data do not add up.
-        foreach (PrivacyScope? required in (PrivacyScope?[])[policy.Scope, account.Spent.FirstOrDefault()?.Scope])
+        Release? limited = account.FirstLimited;
+        foreach (PrivacyScope? required in (PrivacyScope?[])[policy.Scope, limited?.Scope])
         {
             if (required is not { } scope || scope == release.Scope) continue;
-            throw Refusal(task, $"it has privacy for {Name(release.Scope)}, and this device's policy or account is for {Name(scope)}");
+            throw Refusal(
+                task, $"it has privacy for {PrivacyAccount.NameScope(release.Scope)}, and this device's policy or account is for "
+                + PrivacyAccount.NameScope(scope));
         }
 
-        if (Unit is { } unit && unit != release.Unit)
+        if (limited?.Unit is { } unit && unit != release.Unit)
         {
             throw Refusal(
                 task, $"it would protect each {release.Unit}, but this device's epsilon of {Epsilon:0.####} was spent per {unit}: "
@@ -149,28 +155,23 @@ internal sealed partial class PolicyGuard
                 + HintFor(release));
         }
 
-        if (policy.MaximumEpsilon is { } maximum) Spend(task, release, maximum);
+        if (policy.MaximumEpsilon is { } maximum) CheckBudget(task, release, maximum);
     }
 
-    private void Spend(TrainingTask task, Release release, double maximum)
+    private void CheckBudget(TrainingTask task, Release release, double maximum)
     {
-        double epsilon = accountant.CostWith(release.ToMechanism(), release.Steps, Delta).Epsilon;
-        if (!(epsilon <= maximum))
+        if (!accountants.TryGetValue(release.Kind, out RenyiAccountant? accountant))
         {
-            throw Refusal(
-                task, $"it would raise this device's epsilon from {Epsilon:0.####} to {epsilon:0.####} per {release.Unit} at delta "
-                + $"{Delta}, above its maximum of {maximum}{HintFor(release)}");
+            accountants[release.Kind] = accountant = account.CreateAccountant(release);
         }
 
-        // The noise varies with the size of a secure sum, so an entry for each change would grow with the rounds.
-        ILookup<bool, Release> isAlike = account.Spent.ToLookup(earlier => earlier with { Steps = release.Steps } == release);
-        long steps = release.Steps + isAlike[true].Sum(static earlier => earlier.Steps);
-        Save(account with { Spent = [.. isAlike[false], release with { Steps = steps }] });
-        accountant.Spend(release.ToMechanism(), release.Steps);
-        Measure();
+        double delta = account.Delta;
+        double epsilon = accountant.CostWith(release.ToMechanism(), release.Steps, delta).Epsilon;
+        if (epsilon <= maximum) return;
+        throw Refusal(
+            task, $"it would raise this device's epsilon from {accountant.CostAt(delta).Epsilon:0.####} to {epsilon:0.####} per "
+            + $"{release.Unit} at delta {delta}, above its maximum of {maximum}{HintFor(release)}");
     }
-
-    private void Measure() => Epsilon = account.Policy.MaximumEpsilon is null ? null : accountant.CostAt(Delta).Epsilon;
 
     private static void CheckSum(TrainingTask task, DevicePolicy policy)
     {
@@ -188,94 +189,37 @@ internal sealed partial class PolicyGuard
     }
 
     /// <summary>Returns the protection that the device can vouch for. Client sampling does not count: the coordinator sees it.</summary>
-    private Release ReleaseOf(TrainingTask task)
+    private (Release? Release, double Clip) FindRelease(TrainingTask task) => task.Protection switch
     {
-        (Release release, double clip) = task.Protection switch
-        {
-            { Steps: { } steps } => (
-                new Release(PrivacyScope.Samples, steps.SamplingRate, steps.Multiplier, steps.Count) { IsByGroup = hasGroups }, steps.Clip),
-            { Noise: { IsLocal: true } noise } => (
-                new Release(PrivacyScope.Updates, 1, noise.Multiplier, RoundPrivacy.AccountedSteps(PrivacyScope.Updates, 1)), noise.Clip),
-            // Members that only the coordinator vouches for may be its own, and add no noise.
-            { Noise: { } noise, Sum: { } sum } => (
-                new Release(
-                    PrivacyScope.Clients, 1, noise.Multiplier * (knowsMembers ? 1 : Math.Sqrt(UpdateNoise.Surplus / SizeOf(sum))), 1),
-                noise.Clip),
-            _ => throw Refusal(
-                task, "the device would add no noise: start the server with --privacy samples, --privacy updates, or --privacy clients "
-                + "and --secure-aggregation"),
-        };
-        return release.IsValid() && clip is >= SmallestClip and < FixedPointSum.Limit
-            ? release
-            : throw Refusal(
-                task, $"a noise multiplier of {release.NoiseMultiplier:0.####}, a sampling rate of {release.SamplingRate}, {release.Steps} "
-                + $"steps and a clipping norm of {clip} give no guarantee{HintFor(release)}");
-    }
+        { Steps: { } steps } => (
+            new Release(PrivacyScope.Samples, steps.SamplingRate, steps.Multiplier, steps.Count) { IsByGroup = hasGroups }, steps.Clip),
+        { Noise: { IsLocal: true } noise } => (
+            new Release(PrivacyScope.Updates, 1, noise.Multiplier, RoundPrivacy.AccountedSteps(PrivacyScope.Updates, 1)), noise.Clip),
+        // Members that only the coordinator vouches for may be its own, and add no noise.
+        { Noise: { } noise, Sum: { } sum } => (
+            new Release(PrivacyScope.Clients, 1, noise.Multiplier * (knowsMembers ? 1 : Math.Sqrt(UpdateNoise.Surplus / SizeOf(sum))), 1),
+            noise.Clip),
+        _ => (null, 0),
+    };
+
+    private FederatedException RefuseMissingNoise(TrainingTask task, Release? release, double clip) => Refusal(task, release is null
+        ? "the device would add no noise: start the server with --privacy samples, --privacy updates, or --privacy clients and "
+            + "--secure-aggregation"
+        : $"a noise multiplier of {release.NoiseMultiplier:0.####}, a sampling rate of {release.SamplingRate}, {release.Steps} steps and a "
+            + $"clipping norm of {clip} give no guarantee{HintFor(release)}");
 
     private string HintFor(Release release) => release.Scope == PrivacyScope.Clients && !knowsMembers
         ? " (without a list of members, only this device's share of the noise counts)"
         : "";
 
-    private static Account Load(string path, RenyiAccountant accountant)
+    private void Save(PrivacyAccount next)
     {
-        if (!File.Exists(path)) return new Account(new DevicePolicy(), []);
-        try
-        {
-            Account? stored = JsonSerializer.Deserialize(File.ReadAllBytes(path), AccountJson.Default.Account);
-            if (stored is not { Policy: not null, Spent: not null } || !stored.Spent.All(static release => release?.IsValid() == true))
-            {
-                throw new JsonException("a field is missing or out of range");
-            }
-
-            foreach (Release release in stored.Spent) accountant.Spend(release.ToMechanism(), release.Steps);
-            return stored;
-        }
-        catch (Exception error) when (error is JsonException or ArgumentException)
-        {
-            throw new FederatedException(
-                $"the device's privacy account {path} is damaged ({error.Message}): restore it from a backup; deleting it forgets the "
-                + "epsilon that was spent", error);
-        }
-    }
-
-    private void Save(Account next)
-    {
-        DeviceFiles.Write(path, file => JsonSerializer.Serialize(file, next, AccountJson.Default.Account), ownerOnly: true);
+        next.Save(path);
         account = next;
     }
 
     private static int SizeOf(SecureSum sum) => sum.Members.DistinctBy(static member => member.Client).Count();
 
-    private static string Name(PrivacyScope scope) => JsonSerializer.Serialize(scope, AccountJson.Default.PrivacyScope);
-
     private static FederatedException Refusal(TrainingTask task, string reason) =>
         new($"this device's policy refuses {(task.Round < 0 ? "the statistics of its rows" : $"round {task.Round}")}: {reason}");
-
-    /// <summary>The content of <c>privacy.json</c>.</summary>
-    private sealed record Account(DevicePolicy Policy, Release[] Spent)
-    {
-        /// <summary>The latest training with the privacy of samples; null for none.</summary>
-        [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
-        public TrainingUnit? Training { get; init; }
-    }
-
-    private sealed record TrainingUnit(int Run, string Unit);
-
-    /// <summary>Steps of a sampled Gaussian mechanism of sensitivity 1.</summary>
-    private sealed record Release(PrivacyScope Scope, double SamplingRate, double NoiseMultiplier, long Steps)
-    {
-        [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingDefault)]
-        public bool IsByGroup { get; init; }
-
-        [JsonIgnore]
-        public string Unit => PrivacyUnit.Of(Scope, IsByGroup);
-
-        public bool IsValid() =>
-            SamplingRate is > 0 and <= 1 && NoiseMultiplier is >= SampledGaussian.LeastNoise and < double.PositiveInfinity && Steps > 0;
-
-        public SampledGaussian ToMechanism() => new(SamplingRate, NoiseMultiplier);
-    }
-
-    [JsonSerializable(typeof(Account))]
-    private sealed partial class AccountJson : JsonSerializerContext;
 }

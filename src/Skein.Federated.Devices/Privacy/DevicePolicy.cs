@@ -41,8 +41,8 @@ public sealed record DevicePolicy
     public double? MinimumNoiseMultiplier { get; init => field = Positive(value, "minimum noise multiplier"); }
 
     /// <summary>
-    /// The device's own privacy budget: the maximum total ε, above 0, of everything that it sends from now on. The device tracks the ε
-    /// spent, and saves it with the limit in its state directory. Null uses the saved limit, if any.
+    /// The device's own privacy budget: the maximum total ε, above 0, including what it has already spent. The device always tracks that
+    /// total, and saves it with the limit in its state directory. Null uses the saved limit, if any.
     /// </summary>
     public double? MaximumEpsilon { get; init => field = Positive(value, "maximum epsilon"); }
 

@@ -77,6 +77,7 @@ internal sealed partial class FederationService
         {
             var finished = new Finished { Model = view.Model, Settings = { view.Scoring?.Settings ?? [] } };
             finished.IsWithheld = view.Objection is not null;
+            if (view.Statement is { } statement) finished.PrivacyStatement = statement;
             if (view.Scoring is { RefitEnd: not null }) finished.ScoredModel = view.Scoring.Model;
             return new TaskReply { Finished = finished };
         }

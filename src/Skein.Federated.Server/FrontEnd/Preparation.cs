@@ -32,6 +32,7 @@ internal sealed class Preparation(IGrainFactory grains, CoordinatorStore store, 
             CountsGroups = options.CountsGroups,
             SiteHoldsOut = options is { HoldsOut: true, ScoreNoise: not null },
             EdgeHoldsOut = options is { HoldsOut: true, HasGroupColumn: false },
+            DrownsModel = options.NoiseWarning is not null,
         };
         if (options.Description is { } description) reply.Description = description;
         if (request.HasModel && model.Plan is null && request.Model != model.Value.Signature.Digest)

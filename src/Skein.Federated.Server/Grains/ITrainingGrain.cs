@@ -97,6 +97,9 @@ internal sealed record TrainingView(long Version, string Model, OpenRound? Open,
     /// <inheritdoc cref="Review.Objection"/>
     public string? Objection { get; init; }
 
+    /// <summary>The final model's <see cref="PrivacyStatement"/> as JSON; null before the end, and without differential privacy.</summary>
+    public string? Statement { get; init; }
+
     /// <inheritdoc cref="TrainingState.Scoring"/>
     public ScoringState? Scoring { get; init; }
 }

@@ -63,6 +63,7 @@ internal sealed partial class TrainingGrain(
         NextRound = IsTrained ? null : NextRound,
         Published = published,
         Objection = state.Review?.Objection,
+        Statement = IsFinished ? FindStatement() : null,
         Scoring = state.Scoring,
     };
 

@@ -54,7 +54,7 @@ internal sealed record Review(int Count, int Round, bool IsFinal, string? Object
 }
 
 /// <summary>A model that may be published. The module is valid only during the call that receives it.</summary>
-internal sealed record Candidate(nn.Module<Tensor, Tensor> Module, HeldOutSums? HeldOut, bool HasOwnData);
+internal sealed record Candidate(nn.Module<Tensor, Tensor> Module, HeldOutSums? HeldOut, bool HasOwnData, PrivacyStatement? Statement);
 
 /// <summary>Test metrics, and the 95% intervals of some of them.</summary>
 internal sealed record CandidateScore(Dictionary<string, double> Metrics, Dictionary<string, double[]> Intervals);

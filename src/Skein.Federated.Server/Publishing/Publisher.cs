@@ -30,7 +30,8 @@ internal sealed class Publisher(IGrainFactory grains, CoordinatorStore store, Mo
         float[] parameters = await store.ReadVectorAsync(hash);
         slot.Value.Global.Write(parameters);
         HeldOutSums? heldOut = state.Scoring is { } scoring ? await HeldOutSums.ReadAsync(scoring, store) : null;
-        var candidate = new Candidate(slot.Value.Global.Module, heldOut, await grains.GetGrain<IPopulationGrain>(0).HasOwnDataAsync());
+        bool hasOwnData = await grains.GetGrain<IPopulationGrain>(0).HasOwnDataAsync();
+        var candidate = new Candidate(slot.Value.Global.Module, heldOut, hasOwnData, options.CreateStatement(state.Spent));
         CandidateScore score = await Task.Run(() => Score(candidate, state));
         if (isServed && score.Metrics.Count == 0) return null;
 

@@ -51,6 +51,9 @@ internal sealed partial class ClientModel : IDisposable
     /// <summary>Replaces the optimizer that a round names; null to use that one.</summary>
     public LocalOptimizer? CreateOptimizer { get; set; }
 
+    /// <summary>Called after each step with that step's share of the local training; may be null.</summary>
+    public Action<double>? Advanced { get; set; }
+
     /// <summary>Copies the parameters and statistics into <paramref name="vector"/>.</summary>
     public void Read(Span<float> vector)
     {
@@ -130,6 +133,7 @@ internal sealed partial class ClientModel : IDisposable
                 if (statistics is not null) Statistics.RestoreUndefined(statistics);
                 start += batch.Length;
                 seen += batch.Length;
+                Advanced?.Invoke((double)batch.Length / order.Length / plan.Epochs);
             }
         }
 

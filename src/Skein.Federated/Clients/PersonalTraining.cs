@@ -11,6 +11,9 @@ internal sealed record PersonalTraining(int HeadLength, int Statistics, float Pr
     /// <summary>Runs a round's local training from some parameters. The update is valid until the next call.</summary>
     public delegate ClientUpdate Training(float[] begin, FederatedStrategy strategy);
 
+    /// <summary>The number of local trainings in a round. Without a head, the personal model is a second one.</summary>
+    public int Trainings => HeadLength > 0 ? 1 : 2;
+
     /// <summary>Returns the model that a client uses: the global one, which ends with the client's parameters if it has any.</summary>
     public static float[] Combine(ReadOnlySpan<float> global, ReadOnlySpan<float> personal) => [.. global[..^personal.Length], .. personal];
 

@@ -15,6 +15,18 @@ internal sealed partial class ClientModel
     // Bounds the memory of a large group's backward pass.
     private const int MostRowsInPass = 64;
 
+    private BatchedClipping? batched;
+
+    /// <summary>
+    /// Whether DP-SGD uses <see cref="BatchedClipping"/>. Set it only if the loss is a mean of the rows' own losses. It stays false for a
+    /// model that needs a pass for each unit.
+    /// </summary>
+    public bool ClipsInBatches
+    {
+        get => batched is not null;
+        set => batched = value ? BatchedClipping.TryCreate(model, parameters, loss) : null;
+    }
+
     /// <summary>Runs a client's local training like <see cref="Train"/>, with Poisson sampling, per-sample clipping and noise.</summary>
     /// <param name="client">The client's number.</param>
     /// <param name="begin">The initial parameters.</param>
@@ -41,34 +53,51 @@ internal sealed partial class ClientModel
         float[] sum = new float[Length];
         GradientTerm? term = strategy.TermOf(client);
         long[][] units = ListUnits(samples, groups);
+        List<long[]> drawn = [];
         double losses = 0;
-        int drawn = 0;
+        long seen = 0;
         Write(begin);
         using optim.Optimizer optimizer = NewOptimizer(plan);
         buffers.EnterTraining();
         for (int taken = 0; taken < round.Steps; taken++)
         {
             cancellationToken.ThrowIfCancellationRequested();
-            sum.AsSpan().Clear();
+            drawn.Clear();
             foreach (long[] unit in units)
             {
                 if (!source.NextIsBelow(round.SamplingRate)) continue;
-                losses += ComputeGradient(data, unit);
-                drawn += unit.Length;
-                Clipping.ToNormOrZero(gradient, round.Clip);
-                TensorPrimitives.Add(sum, gradient, sum);
+                drawn.Add(unit);
+                seen += unit.Length;
             }
 
+            losses += SumClipped(sum, data, drawn, round.Clip);
             noise.AddTo(sum, round.NoiseMultiplier * round.Clip);
             TensorPrimitives.Multiply(sum, (float)(1 / batchSize), gradient);
             AdjustGradients(client, global, term, strategy);
             using DisposeScope scope = NewDisposeScope();
             if (plan.MaxGradientNorm is { } norm) nn.utils.clip_grad_norm_(parameters, norm);
             optimizer.step();
+            Advanced?.Invoke(1.0 / round.Steps);
         }
 
         Clipping.ToSumRange(ChangeSince(begin));
-        return (new ClientUpdate(client, samples.Count, (int)round.Steps, plan.LearningRate, local), losses, drawn);
+        return (new ClientUpdate(client, samples.Count, (int)round.Steps, plan.LearningRate, local), losses, seen);
+    }
+
+    /// <summary>Computes the sum of the units' clipped gradients, and returns the total loss of their samples.</summary>
+    public double SumClipped(Span<float> sum, Dataset<(Tensor Features, Tensor Labels)> data, List<long[]> units, double clip)
+    {
+        sum.Clear();
+        List<long[]> alone = batched is null ? units : [];
+        double losses = batched?.AddTo(sum, data, units, clip, rest: alone) ?? 0;
+        foreach (long[] unit in alone)
+        {
+            losses += ComputeGradient(data, unit);
+            Clipping.ToNormOrZero(gradient, clip);
+            TensorPrimitives.Add(sum, gradient, sum);
+        }
+
+        return losses;
     }
 
     private static long[][] ListUnits(IReadOnlyList<int> samples, int[]? groups)

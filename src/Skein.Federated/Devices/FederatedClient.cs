@@ -1,6 +1,5 @@
 using Microsoft.Extensions.Logging;
 using Skein.Federated.Devices;
-using Skein.Federated.Privacy;
 using Skein.Training;
 using Skein.Training.Data;
 using static TorchSharp.torch;
@@ -70,10 +69,7 @@ public sealed class FederatedClient : IDisposable
     /// <summary>The client's number; null before enrolment.</summary>
     public int? Client => device?.Client;
 
-    /// <summary>
-    /// The privacy budget ε that this device has spent, as tracked on the device; null unless <see cref="DevicePolicy.MaximumEpsilon"/>
-    /// is set.
-    /// </summary>
+    /// <inheritdoc cref="DeviceClient.Epsilon"/>
     public double? Epsilon => device?.Epsilon;
 
     /// <summary>
@@ -97,8 +93,17 @@ public sealed class FederatedClient : IDisposable
     /// <summary>The group of each training sample, which DP-SGD samples and clips as a whole; null for none.</summary>
     internal int[]? Groups { get; init; }
 
-    /// <inheritdoc cref="DeviceClient.Unit"/>
-    internal string? PrivacyUnit => device?.Unit;
+    /// <inheritdoc cref="ClientModel.ClipsInBatches"/>
+    internal bool ClipsInBatches { init => global.ClipsInBatches = value; }
+
+    /// <summary>Called after each local step with the round and that step's share of it; may be null.</summary>
+    internal Action<int, double>? Advanced { get; init; }
+
+    /// <inheritdoc cref="DeviceClient.Spending"/>
+    internal Spending? Spending => device?.Spending;
+
+    /// <inheritdoc cref="DeviceClient.Statement"/>
+    internal PrivacyStatement? Statement => device?.Statement;
 
     /// <summary>The rows on which it helps to choose the best round, if it has <see cref="CountHeldOut"/>.</summary>
     internal Dataset<(Tensor Features, Tensor Labels)>? ValidationData { get; init; }
@@ -187,6 +192,7 @@ public sealed class FederatedClient : IDisposable
             TestData = TestData,
             TestSamples = TestSamples,
             Groups = Groups,
+            Advanced = Advanced,
             FinalMetrics = FinalMetrics is null ? null : () => FinalMetrics(Model),
             ValidationData = ValidationData,
             ValidationLoss = ValidationLoss,

@@ -20,6 +20,9 @@ internal sealed class TorchTrainer(
     /// <inheritdoc cref="FederatedClient.Groups"/>
     public int[]? Groups { get; init; }
 
+    /// <inheritdoc cref="FederatedClient.Advanced"/>
+    public Action<int, double>? Advanced { get; init; }
+
     public Func<IReadOnlyDictionary<string, double>>? FinalMetrics { get; init; }
 
     public Dataset<(Tensor Features, Tensor Labels)>? ValidationData { get; init; }
@@ -132,9 +135,10 @@ internal sealed class TorchTrainer(
     private ClientUpdate TrainRound(LocalRound round, float[] shared, PersonalTraining.Training train)
     {
         var strategy = new GivenTerm(round.Term);
-        if (Personal is null) return train(shared, strategy);
-        var training = new PersonalTraining(InitialHead.Length, global.Statistics.Length, Personal.Terms.Proximity);
-        (ClientUpdate update, float[] personal) = training.Train(shared, Personal.Read(round), strategy, train);
+        PersonalTraining? training = Personal is null ? null : new(InitialHead.Length, global.Statistics.Length, Personal.Terms.Proximity);
+        global.Advanced = share => Advanced?.Invoke(round.Round, share / (training?.Trainings ?? 1));
+        if (training is null) return train(shared, strategy);
+        (ClientUpdate update, float[] personal) = training.Train(shared, Personal!.Read(round), strategy, train);
         Personal.Write(round, personal);
         return update;
     }

@@ -8,8 +8,9 @@ namespace Skein.Federated.Privacy;
 /// </summary>
 /// <remarks>
 /// Each step selects every sample independently with the same probability, clips its gradient, and adds noise to the sum. That takes one
-/// backward pass per sample. The sum is divided by the expected batch size of an average client and all clients are weighted equally, so
-/// no update depends on a client's sample count. ε is that of a client that participates in every round.
+/// backward pass per sample, except in a job that trains a table's built-in model. The sum is divided by the expected batch size of an
+/// average client and all clients are weighted equally, so no update depends on a client's sample count. ε is that of a client that
+/// participates in every round.
 /// </remarks>
 public sealed class SamplePrivacy : DifferentialPrivacy
 {

@@ -220,13 +220,18 @@ public sealed partial class FederatedSimulation : IDisposable
     /// <summary>The group of each sample, which DP-SGD samples and clips as a whole; null for none. Each must lie at one client.</summary>
     internal int[]? Groups { get; init; }
 
+    /// <inheritdoc cref="ClientModel.ClipsInBatches"/>
+    internal bool ClipsInBatches { get; init; }
+
+    /// <summary>Called after each local step with the round and that step's share of it, by several threads at once; may be null.</summary>
+    internal Action<int, double>? Advanced { get; init; }
+
     private int ClientsAsked => (int)Math.Min(clients.Count, Math.Ceiling(ClientsPerRound * OverSelection));
 
     // Personal layers end the vector, so the statistics stay on the clients with them.
     private int SharedStatistics => Strategy.HasPersonalHead ? 0 : global.Statistics.Length;
 
-    private WorkerThreads Threads => threads ??= new WorkerThreads(
-        [.. Enumerable.Range(0, Workers).Select(_ => new ClientModel(createModel(), loss) { CreateOptimizer = CreateOptimizer })]);
+    private WorkerThreads Threads => threads ??= new WorkerThreads([.. Enumerable.Range(0, Workers).Select(_ => CreateWorkerModel())]);
 
     /// <summary>Returns the number of clients that a round selects: the total times the fraction, rounded, and at least 1.</summary>
     public static int ClientsOf(int clients, double fraction) => Math.Clamp((int)Math.Round(fraction * clients), 1, clients);
@@ -297,6 +302,7 @@ public sealed partial class FederatedSimulation : IDisposable
         void Train(ClientModel model, int index)
         {
             (int client, float[] begin, int staleness) = arrivals[index];
+            model.Advanced = share => Advanced?.Invoke(round, share / arrivals.Count / (personal?.Trainings ?? 1));
             ClientUpdate update = TrainClient(client, begin, Learn);
             double weight = Profiles?.Invoke(client).Weight ?? 1;
             double capped = Math.Min(CountOf(client), MaxClientWeight ?? int.MaxValue);
@@ -382,6 +388,9 @@ public sealed partial class FederatedSimulation : IDisposable
         if (Compression is not null) uplink = new VectorCompression(Compression, Seed, Compression.HasErrorFeedback, SharedStatistics);
         if (ModelCompression is not null) downlink = new VectorCompression(ModelCompression, ~Seed, keepsRest: false, SharedStatistics);
     }
+
+    private ClientModel CreateWorkerModel() =>
+        new(createModel(), loss) { CreateOptimizer = CreateOptimizer, ClipsInBatches = ClipsInBatches };
 
     private ClientUpdate TrainClient(int client, float[] begin, PersonalTraining.Training train)
     {

@@ -2,6 +2,7 @@ using System.Net;
 using Skein.Collectives.Rendezvous;
 using Skein.Data;
 using Skein.Federated;
+using Skein.Federated.Devices;
 using Skein.Federated.Server;
 using Skein.Training.Checkpointing;
 using Skein.Workloads;
@@ -102,6 +103,9 @@ public sealed record CoordinatorJob : FederatedJob
     public Action<FederatedServer>? Started { get; init; }
 
     internal override FederationSize DeclaredSize => new(Clients ?? CountImpliedClients(), Privacy.DeviceSamples);
+
+    /// <summary>The number of devices that the options promise.</summary>
+    internal int ExpectedClients => DeclaredSize.Clients ?? MinimumClients;
 
     /// <summary>Whether the specification has the resolved values of the training in <see cref="State"/>.</summary>
     private bool FollowsState { get; init; }
@@ -294,7 +298,12 @@ public sealed record CoordinatorJob : FederatedJob
 
         LocalTraining local = Resolve(task);
         var shape = new RunShape(Rounds, Fraction, strategy.Configure(local), task.Plan is not null);
-        if (ChooseCompactTarget(task, strategy) is { } target) shape = shape with { ScoreSums = target.Width == 2 ? 2 : 1 };
+        if (ChooseCompactTarget(task, strategy) is { } target)
+        {
+            double heldOut = (double)(Privacy.DeviceSamples ?? 0) / CompactQuery.HeldOutOneIn;
+            shape = AddScore(shape, target, sums: target.Width == 2 ? 2 : 1, ExpectedClients, heldOut);
+        }
+
         var options = new FederatedServerOptions
         {
             Rounds = task.Learner?.MostRounds(stopsEarly: true) ?? Rounds,
@@ -309,6 +318,7 @@ public sealed record CoordinatorJob : FederatedJob
             OverSelection = OverSelection,
             CreatePrivacy = Usage.Of(() => Privacy.CreateForDevices(shape, Clients)),
             ChangesBudget = ChangesBudget,
+            PrivacyExclusions = PrivacyExclusions.List(this, task, clients),
             SamplesPerClient = Privacy.DeviceSamples,
             ThreatModel = Privacy.ThreatModel,
             Compression = UpdateCodec,

@@ -39,7 +39,8 @@ internal sealed partial class CoordinatorRun
         try
         {
             string folder = Path.Combine(scratch.FullName, ModelFolder.Name);
-            ModelFolder.Write(folder, Describe(candidate.HeldOut, candidate.HasOwnData, reports: []), candidate.Module);
+            ModelDescription description = Describe(candidate.HeldOut, candidate.HasOwnData, reports: []);
+            ModelFolder.Write(folder, description with { PrivacyStatement = candidate.Statement }, candidate.Module);
             return ModelPackage.Pack(InitialModel.Open(folder));
         }
         finally

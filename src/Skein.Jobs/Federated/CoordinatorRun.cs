@@ -50,6 +50,7 @@ internal sealed partial class CoordinatorRun(CoordinatorJob job, FederatedTask t
         }
 
         options = options with { Publishing = PlanPublishing(options.Local) };
+        options = options with { NoiseWarning = FindNoiseWarning(options) };
         data = await task.LoadPublicAsync(cancellationToken);
         if (data is not null) options = options with { TestData = data.Test, SkipsTestDataForOwnData = true };
         try
@@ -162,6 +163,7 @@ internal sealed partial class CoordinatorRun(CoordinatorJob job, FederatedTask t
         var outcome = new FederatedOutcome(summary, description, server.Model)
         {
             Privacy = privacy,
+            Statement = options.CreateStatement([.. all.Select(static round => round.Privacy).OfType<RoundPrivacy>()]),
             IsWithheld = job.PublishEvery is not null && server.Objection is not null,
             HasPersonalModels = strategy.Personalization is not null,
             HasPersonalHead = strategy.HasPersonalHead,
@@ -174,6 +176,12 @@ internal sealed partial class CoordinatorRun(CoordinatorJob job, FederatedTask t
         }
 
         return await run.ConcludeAsync(outcome);
+    }
+
+    private Notice? FindNoiseWarning(FederatedServerOptions options)
+    {
+        var shape = new RunShape(job.Rounds, job.Fraction, options.CreateStrategy().Configure(options.Local));
+        return new NoiseWarning(job, task, job.Size with { Clients = job.ExpectedClients }, shape).Find();
     }
 
     private void AdoptCountsGroups(bool countsGroups)

@@ -20,6 +20,9 @@ public abstract record FederatedJob
     // Server momentum (fedavgm:0.7) helped on three of four tables, but cost the fourth 0.04 of AUC.
     internal const string DefaultStrategy = "fedavg";
 
+    // The share of the rows that a private score can expect in the rarer of two classes, or in a regression's sum of squared errors.
+    private const double ShareInSmallestSum = 0.4;
+
     private readonly string? givenStrategy;
 
     private protected FederatedJob()
@@ -329,6 +332,25 @@ public abstract record FederatedJob
     {
         if (OnlyScores || strategy.Personalization is not null || !task.ScoresCompactly) return null;
         return Usage.Of(() => OpenFederation().Choose("compact-score", true, earlier: false)) ? Schema!.ToTarget() : null;
+    }
+
+    /// <summary>Adds the noisy sums of a threshold or a score to a run, with the public sizes that decide whether they are paid.</summary>
+    /// <param name="run">The rounds.</param>
+    /// <param name="target">What is scored.</param>
+    /// <param name="sums">The number of sums.</param>
+    /// <param name="clients">The number of clients.</param>
+    /// <param name="samples">The samples of each client that enter the sums.</param>
+    private protected RunShape AddScore(RunShape run, Target target, int sums, int clients, double samples)
+    {
+        run = run with { ScoreSums = sums };
+        if (Privacy.Scope is null) return run;
+        bool protectsSamples = Privacy.Scope == PrivacyScope.Samples;
+
+        // A stored training's noise follows from this choice, which earlier releases made only for a declared number of whole clients.
+        bool isAlwaysSized = !protectsSamples && this is not CoordinatorJob { Clients: null };
+        if (!isAlwaysSized && !Usage.Of(() => OpenFederation().Choose("sized-score", true, earlier: false))) return run;
+        double units = protectsSamples ? samples * (target.Width > 2 ? 1 : ShareInSmallestSum) : 1;
+        return run with { Scored = (clients, units) };
     }
 
     private static CompressionSpec? CodecOf(string option, string? text, params string[] known)

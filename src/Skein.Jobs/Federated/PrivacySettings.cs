@@ -14,8 +14,6 @@ public sealed record PrivacySettings
     // The part of a budget that column statistics get, and their noise relative to a given noise multiplier.
     private const int StatisticsShare = 10, StatisticsFactor = 5;
 
-    // With fewer devices for each standard deviation of the noise, a score would only waste budget and rows.
-    private const int FewestPerDeviation = 20;
     private const double DefaultDelta = 1e-5, DefaultClip = 1;
 
     /// <summary>The unit that differential privacy protects; null for no differential privacy.</summary>
@@ -131,7 +129,7 @@ public sealed record PrivacySettings
     internal DifferentialPrivacy? CreateForSimulation(RunShape run, int clients, double samples)
     {
         if (Scope is null) return null;
-        RunNoise noise = NoiseFor(run, samples, clients);
+        RunNoise noise = NoiseFor(run, samples);
         RandomBytes? random = NoiseSeed is { } seed ? new Random((int)(seed % int.MaxValue)).NextBytes : null;
         if (Clip is { } norm) return Create(noise, norm, population: null, random);
         AdaptiveNorm.NoiseForUpdates(noise.Training, run.Fraction * clients);
@@ -158,9 +156,17 @@ public sealed record PrivacySettings
             throw new UsageException("--privacy samples needs a sample count per device: pass --device-samples");
         }
 
-        RunNoise noise = NoiseFor(run, DeviceSamples ?? 0, devices);
+        RunNoise noise = NoiseFor(run, DeviceSamples ?? 0);
         return () => Create(noise, norm, devices, random: null);
     }
+
+    /// <summary>Returns the accountant's sampling rate, and its steps in one round.</summary>
+    internal (double SamplingRate, int Steps) PlanRound(RunShape run, double samples) => Scope switch
+    {
+        PrivacyScope.Clients => (run.Fraction, 1),
+        PrivacyScope.Updates => (1, 1),
+        _ => SamplePrivacy.Plan(run.Local, samples),
+    };
 
     private static double? ParseClip(string? text) => text switch
     {
@@ -193,12 +199,12 @@ public sealed record PrivacySettings
         ?? PrivacyAccountant.NoiseFor(static () => new RenyiAccountant(), 1, StatisticsShare * StatisticsNoise.Queries, Delta, Budget);
 
     /// <summary>Returns the noise of one release that costs as much as all sums of the score; null if the run cannot afford any.</summary>
-    private StatisticsNoise? ChooseScoreNoise(RunShape run, double? statistics, int? devices)
+    private StatisticsNoise? ChooseScoreNoise(RunShape run, double? statistics)
     {
         if (run.ScoreSums == 0) return null;
         double multiplier = (statistics ?? ChooseStatisticsNoise()) / Math.Sqrt(run.ScoreSums * StatisticsNoise.Queries);
         var noise = new StatisticsNoise(Scope!.Value, Math.Max(SampledGaussian.LeastNoise, multiplier), SecureAggregation);
-        bool drowns = Scope != PrivacyScope.Samples && devices < FewestPerDeviation * noise.DeviationOfSum(devices ?? 1);
+        bool drowns = run.Scored is { } scored && NoiseRule.DrownsScore(noise, scored.Clients, scored.UnitsPerClient);
 
         // A given noise multiplier may leave too little of a given budget. The rounds must get at least as much as the score.
         RenyiAccountant spent = CreateAccountant(statistics, noise);
@@ -214,17 +220,12 @@ public sealed record PrivacySettings
         return accountant;
     }
 
-    private RunNoise NoiseFor(RunShape run, double samples, int? devices)
+    private RunNoise NoiseFor(RunShape run, double samples)
     {
         double? statistics = run.HasStatistics ? ChooseStatisticsNoise() : null;
-        StatisticsNoise? score = ChooseScoreNoise(run, statistics, devices);
+        StatisticsNoise? score = ChooseScoreNoise(run, statistics);
         if (NoiseMultiplier is { } given) return new(given, statistics, score);
-        (double rate, int steps) = Scope switch
-        {
-            PrivacyScope.Clients => (run.Fraction, 1),
-            PrivacyScope.Updates => (1, 1),
-            _ => SamplePrivacy.Plan(run.Local, samples),
-        };
+        (double rate, int steps) = PlanRound(run, samples);
         // Two clipped updates can be 2 × clip apart.
         double sensitivity = Scope == PrivacyScope.Updates ? 2 : 1;
         double least = PrivacyAccountant.NoiseFor(() => CreateAccountant(statistics, score), rate, (long)run.Rounds * steps, Delta, Budget);
@@ -240,4 +241,8 @@ public sealed record PrivacySettings
 /// <param name="Local">The local training, as the strategy has configured it.</param>
 /// <param name="HasStatistics">Whether column statistics precede the rounds.</param>
 /// <param name="ScoreSums">The number of noisy sums for a threshold and a score.</param>
-internal sealed record RunShape(int Rounds, double Fraction, LocalTraining Local, bool HasStatistics = false, int ScoreSums = 0);
+internal sealed record RunShape(int Rounds, double Fraction, LocalTraining Local, bool HasStatistics = false, int ScoreSums = 0)
+{
+    /// <summary>The sizes by which <see cref="NoiseRule.DrownsScore"/> judges those sums; null to pay for them in any case.</summary>
+    public (int Clients, double UnitsPerClient)? Scored { get; init; }
+}

@@ -89,7 +89,7 @@ internal static class PrivacyWarnings
         {
             yield return new(NoticeCode.LargeNoise,
                 $"the noise has a standard deviation of {deviation:0.#} per parameter, so noisy values are clamped to "
-                + $"±{FixedPointSum.Limit} and the model is unlikely to learn: lower --clip or --rounds, or raise --target-epsilon");
+                + $"±{FixedPointSum.Limit}: lower --clip below {LoudNoise / privacy.NoiseMultiplier:G2}");
         }
 
         if (protection.Scope != PrivacyScope.Clients) yield break;

@@ -158,9 +158,13 @@ public sealed record SimulationJob : FederatedJob
         FederatedStrategy strategy = StrategyFor(clients);
         double samples = Privacy.DeviceSamples ?? AssumedSamples ?? Math.Max(1, data.UnitsPerClient);
         var shape = new RunShape(Rounds, Fraction, strategy.Configure(local), task.Plan is not null);
-        bool tunesThreshold = Privacy.Scope is not null && Threshold is null && ChooseCompactTarget(task, strategy) is { Width: 2 };
-        if (tunesThreshold) shape = shape with { ScoreSums = 1 };
+        if (Privacy.Scope is not null && Threshold is null && ChooseCompactTarget(task, strategy) is { Width: 2 } target)
+        {
+            shape = AddScore(shape, target, sums: 1, clients, samples);
+        }
+
         DifferentialPrivacy? privacy = Usage.Of(() => Privacy.CreateForSimulation(shape, clients, samples));
+        Notice? drowning = new NoiseWarning(this, task, new(clients, samples), shape).Find();
         data.Prepare(privacy, Privacy.SecureAggregation);
         if (SchemaNote is not null) NoticeLog.Raise(SchemaNote);
         if (task.Learner is not null) return await new TreeSimulation(this, task, data).RunAsync(claim, cancellationToken);
@@ -170,6 +174,7 @@ public sealed record SimulationJob : FederatedJob
         var configuration = SimulateConfiguration.Of(this, task, simulation.Local, data);
         using var run = FederatedRun.BeginSimulation(this, claim, configuration);
         ReportUnused(task, local);
+        if (drowning is not null) NoticeLog.Raise(drowning);
         run.ShowPlan(task);
         FederatedPlan.WarnOfSmallDevices(this, task, Size);
         return await new SimulationRun(this, task, data, simulation, run).RunAsync(refit, cancellationToken);
@@ -184,6 +189,8 @@ public sealed record SimulationJob : FederatedJob
             Privacy = privacy,
             SamplesPerClient = samples,
             Groups = privacy is null ? null : data.Groups.Train,
+            ClipsInBatches = ChooseBatchedClipping(task),
+            Advanced = new RoundProgress().Advance,
             ThreatModel = Privacy.ThreatModel,
             SecureAggregation = Privacy.SecureAggregation,
             Seed = Seed,
@@ -195,6 +202,10 @@ public sealed record SimulationJob : FederatedJob
             ModelCompression = ModelCodec,
         };
     }
+
+    // It rounds differently, and a stored run with seeded noise repeats its bits.
+    private bool ChooseBatchedClipping(FederatedTask task) => Privacy.Scope == PrivacyScope.Samples && task.HasLossOfRows
+        && Usage.Of(() => OpenFederation().Choose("batched-clipping", true, earlier: false));
 
     private (FederatedTask Task, ClientSplit Split, LocalTraining Local) Resolve()
     {

@@ -2,6 +2,7 @@ using System.Diagnostics;
 using Skein.Core.Runs;
 using Skein.Federated;
 using Skein.Federated.Devices;
+using Skein.Federated.Privacy;
 using Skein.Training;
 using Skein.Training.Compression;
 using Skein.Workloads;
@@ -15,6 +16,7 @@ internal sealed class SimulationRun(
 {
     private static readonly TimeSpan ProgressInterval = TimeSpan.FromSeconds(2);
 
+    private readonly List<RoundPrivacy> spent = [];
     private BestRound best = new();
     private (double Loss, float[] Parameters)? kept;
 
@@ -34,6 +36,8 @@ internal sealed class SimulationRun(
 
         FederatedOutcome outcome = data.Score(trained, simulation.Model, simulation.Privacy?.Round);
         outcome = outcome with { HasPersonalModels = simulation.HasPersonalModels, HasPersonalHead = simulation.Strategy.HasPersonalHead };
+        string[] exclusions = PrivacyExclusions.List(job, task, data.Clients.Count);
+        outcome = outcome with { Statement = PrivacyStatements.Create(spent, simulation.SecureAggregation, exclusions) };
         Comparison? comparison = null;
         FederatedResult result = await run.ConcludeAsync(outcome with { Model = (refit ?? simulation).Model, AfterSaving = ExtendAsync });
         bool showsAccuracies = simulation.Privacy is null && (job.Schema is null || simulation.HasPersonalModels);
@@ -109,6 +113,7 @@ internal sealed class SimulationRun(
             EvaluationReport evaluation = await simulation.EvaluateAsync(data.Samples.Test, cancellationToken);
             ledger.Add(round.ForLedger(ParameterChecksum.Of(simulation.Model), simulation.SecureAggregation));
             rounds.Add(round);
+            if (round.Privacy is not null) spent.Add(round.Privacy);
             evaluations.Add(evaluation);
             ClientEvaluation? served =
                 await simulation.EvaluateClientsAsync(round.Members, data.Samples.Test, data.TestClients, cancellationToken);

@@ -40,8 +40,22 @@ internal static class SummaryText
         .. QualityText.DescribePrivately(run),
         run.DecisionThreshold is { } threshold ? $"threshold {threshold:G4}" : null,
         Wrap($"{Plural.Count(run.Rounds ?? 0, "round")} of {run.Strategy}; {privacy}"),
+        Wrap(run.PrivacyStatement?.Text),
+        .. RepeatNoiseWarning(run.Notices),
         .. NextSteps.Describe(run, job),
     ]);
+
+    /// <summary>Returns the lines on privacy at the end of a site's output; empty without differential privacy.</summary>
+    public static string WritePrivacy(DeviceResult site) => Join(
+    [
+        site.PrivacyStatement is { } statement ? Wrap(Notice.Printable(statement.Text)) : null,
+        Wrap(site.SpendingText),
+        .. RepeatNoiseWarning(site.Notices),
+    ]);
+
+    // It was printed before the first round, and has scrolled away.
+    private static IEnumerable<string?> RepeatNoiseWarning(IEnumerable<Notice> notices) =>
+        notices.Where(static notice => notice.Kind == NoticeCode.LargeNoise).Select(static notice => Wrap(notice.ToString()));
 
     // A line that does not apply is null.
     private static string Join(string?[] lines) => string.Join('\n', lines.OfType<string>());

@@ -322,6 +322,10 @@ public sealed record TrainSummary
     /// <summary>The noise multiplier of differential privacy.</summary>
     public double? NoiseMultiplier { get; init; }
 
+    /// <summary>The guarantee of the model, as in its <c>model.json</c>; null without differential privacy.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public PrivacyStatement? PrivacyStatement { get; init; }
+
     /// <summary>The accuracy for the worst tenth of the clients.</summary>
     public double? WorstDecileAccuracy { get; init; }
 

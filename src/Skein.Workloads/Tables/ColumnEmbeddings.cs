@@ -1,4 +1,5 @@
 using Skein.Data.Preprocessing;
+using Skein.Training;
 using Skein.Workloads.Models;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
@@ -11,7 +12,7 @@ namespace Skein.Workloads.Tables;
 /// tabular deep learning"), categories get learned embeddings, and text and sequences a <see cref="TokenConvolution"/> or, if the
 /// encoder asks for it, an <see cref="NgramEmbedding"/>.
 /// </summary>
-internal sealed class ColumnEmbeddings : nn.Module<Tensor, Tensor>
+internal sealed class ColumnEmbeddings : nn.Module<Tensor, Tensor>, IRowwiseModel
 {
     private const int CategoryDimension = 4;
     private const double CategoryDeviation = 0.3;
@@ -66,6 +67,10 @@ internal sealed class ColumnEmbeddings : nn.Module<Tensor, Tensor>
     /// <summary>The length of the vector that stands for a row.</summary>
     public int Width { get; }
 
+    public Parameter? Vector => scale;
+
+    public Tensor? VectorCopies { get; set; }
+
     /// <summary>Returns the size of this layer, and its <see cref="Width"/>.</summary>
     public static (NetworkSize Size, double Width) SizeOf(TablePreprocessor preprocessor)
     {
@@ -93,7 +98,7 @@ internal sealed class ColumnEmbeddings : nn.Module<Tensor, Tensor>
         }
 
         if (categories is not null) parts.Add(categories.call(layout.CategoriesOf(input)).flatten(1));
-        if (scale is not null) parts = [cat(parts, 1) * ((scale * ScaleRate) + InitialScale)];
+        if (scale is not null) parts = [cat(parts, 1) * (((VectorCopies ?? scale) * ScaleRate) + InitialScale)];
         for (int i = 0; i < tokens.Count; i++) parts.Add(tokens[i].call(tokens[i] is NgramEmbedding ? input : layout.TokensOf(input, i)));
         return cat(parts, 1);
     }

@@ -16,7 +16,7 @@ namespace Skein.Workloads.Tables;
 /// extreme outliers and a federation's numbers are clipped smoothly. Where text leads, the model trains by SGD with momentum for six epochs
 /// or about 120 steps, whichever is more.
 /// </remarks>
-internal sealed class LinearModel : nn.Module<Tensor, Tensor>, IFullPrecisionInput
+internal sealed class LinearModel : nn.Module<Tensor, Tensor>, IFullPrecisionInput, IRowwiseModel
 {
     private readonly FeatureLayout layout;
     private readonly bool isSkewed;
@@ -61,6 +61,10 @@ internal sealed class LinearModel : nn.Module<Tensor, Tensor>, IFullPrecisionInp
 
     public bool ReadsNgrams { get; }
 
+    public Parameter Vector => bias;
+
+    public Tensor? VectorCopies { get; set; }
+
     public static NetworkSize SizeOf(TablePreprocessor preprocessor, bool readsNgrams = true)
     {
         double outputs = preprocessor.Target.Width;
@@ -81,7 +85,7 @@ internal sealed class LinearModel : nn.Module<Tensor, Tensor>, IFullPrecisionInp
 
     public override Tensor forward(Tensor input)
     {
-        Tensor sum = bias;
+        Tensor sum = VectorCopies ?? bias;
         if (numbers is not null) sum += Scale(numbers.call(input.narrow(1, 0, layout.Numbers).to(bias.dtype)), layout.Numbers);
         if (categories is not null) sum += Scale(categories.call(layout.CategoriesOf(input)).sum(1), layout.Categories);
         for (int i = 0; i < tokens.Count; i++)

@@ -12,7 +12,7 @@ namespace Skein.Workloads.Tables;
 /// has neither dropout nor batch norm, so any number of workers computes the same losses. Without blocks, the output layer reads the
 /// embeddings directly.
 /// </summary>
-internal sealed class TableMlp : nn.Module<Tensor, Tensor>, ILayeredModel, IFullPrecisionInput
+internal sealed class TableMlp : nn.Module<Tensor, Tensor>, ILayeredModel, IFullPrecisionInput, IRowwiseModel
 {
     private readonly ModuleList<nn.Module<Tensor, Tensor>> layers;
 
@@ -35,6 +35,12 @@ internal sealed class TableMlp : nn.Module<Tensor, Tensor>, ILayeredModel, IFull
         new TensorParallelRule("down", TensorParallelKind.Row) { Optional = true });
 
     public ModuleList<nn.Module<Tensor, Tensor>> Layers => layers;
+
+    Parameter? IRowwiseModel.Vector => Columns.Vector;
+
+    Tensor? IRowwiseModel.VectorCopies { get => Columns.VectorCopies; set => Columns.VectorCopies = value; }
+
+    private ColumnEmbeddings Columns => (ColumnEmbeddings)layers[0];
 
     public static NetworkSize SizeOf(TablePreprocessor preprocessor, int width, int blocks)
     {

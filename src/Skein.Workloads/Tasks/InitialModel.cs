@@ -21,7 +21,7 @@ internal sealed record InitialModel(string Folder, ModelDescription Description)
     {
         folder = Path.TrimEndingDirectorySeparator(Path.GetFullPath(folder));
         // The model that is trained from it inherits the description.
-        return new(folder, ModelDescription.Read(folder) with { HasUntrainedHead = false, CheckpointStep = null });
+        return new(folder, ModelDescription.Read(folder) with { HasUntrainedHead = false, CheckpointStep = null, PrivacyStatement = null });
     }
 
     /// <summary>Returns the options that a model with a target column fixes.</summary>

@@ -51,6 +51,10 @@ public sealed record ModelDescription
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public IReadOnlyDictionary<string, ActivationRange>? ActivationRanges { get; init; }
 
+    /// <summary>The guarantee of a model that a federation has trained with differential privacy; null for other models.</summary>
+    [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
+    public PrivacyStatement? PrivacyStatement { get; init; }
+
     /// <summary>The <c>kind</c> of <see cref="Preprocessing"/>, or null.</summary>
     [JsonIgnore]
     public string? PreprocessingKind => Preprocessing?["kind"] is JsonValue kind && kind.TryGetValue(out string? name) ? name : null;

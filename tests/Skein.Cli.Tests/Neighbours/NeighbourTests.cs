@@ -1,9 +1,11 @@
+using System.Numerics.Tensors;
 using Skein.Data;
 using Skein.Data.Schemas;
 using Skein.Data.Tests.Images;
 using Skein.Federated;
 using Skein.Federated.Privacy;
 using Skein.TestKit;
+using Skein.Workloads;
 using Skein.Workloads.Tasks;
 
 namespace Skein.Cli.Tests.Neighbours;
@@ -168,6 +170,35 @@ public sealed class NeighbourTests : IDisposable
 
         Assert.Equal(10, summary.Clients);
         Assert.True(double.IsFinite(summary.TestLoss));
+    }
+
+    [Theory]
+    [Trait("Duration", "Long")]
+    [InlineData("mlp", null)]
+    [InlineData("mlp", "patient")]
+    [InlineData("linear", "patient")]
+    public async Task One_unit_moves_a_batched_step_by_the_clipping_norm(string model, string? group)
+    {
+        const double Clip = 0.01;
+        string data = federation.Site("all", HospitalFederation.ListVisits(0, 10)).Data!;
+        DataSchema schema = HospitalFederation.Schema;
+        schema = schema with { Columns = [schema.Columns[0] with { Minimum = 1e6, Maximum = 3e6 }, schema.Columns[1]] };
+        SimulationJob job = CreateJob(schema, data, federation.Site("test", HospitalFederation.ListVisits(1, 2)).Data!);
+
+        // One step on all units, whose sum is divided by 10. The statistics drown, so the schema scales the columns.
+        job = job with { Model = model, GroupColumn = group, Clients = 1, Rounds = 1, LocalEpochs = 1, BatchSize = 10 };
+        job = job with { Optimizer = "sgd", LearningRate = 10 };
+        job = job with { Privacy = job.Privacy with { Clip = Clip, StatisticsNoiseMultiplier = 1e4 } };
+        float[] without = await TrainAsync();
+        File.AppendAllLines(data, Enumerable.Repeat("odd,street,note,1e30,ward9,yes", group is null ? 1 : HospitalFederation.Visits));
+
+        Assert.Equal(Clip, TensorPrimitives.Distance(await TrainAsync(), without), 1e-3 * Clip);
+
+        async Task<float[]> TrainAsync()
+        {
+            using TrainedModel trained = TrainedModel.Load((await job.RunAsync()).Summary.RunDirectory);
+            return [.. trained.Module.parameters().SelectMany(static parameter => parameter.data<float>().ToArray())];
+        }
     }
 
     private static void RemoveRows(string table, int count) =>

@@ -74,6 +74,51 @@ public sealed class DevicePolicyTests : IDisposable
     }
 
     [Fact]
+    public void A_device_without_a_limit_keeps_an_account_that_a_later_limit_bounds()
+    {
+        Assert.True(Accepts(new DevicePolicy(), Steps(2)));
+        for (int round = 0; round < 9; round++) Assert.True(Accepts(new DevicePolicy(), Local(10)));
+        double exact = ExactGaussian.Epsilon(Math.Sqrt(9) * 2 / 10);
+
+        Assert.InRange(Measure(run: 0)!.Epsilon, exact, 1.15 * exact);
+        Assert.Null(Measure(run: 1));
+        Assert.False(Accepts(new DevicePolicy { MaximumEpsilon = exact }, Local(10)));
+        Assert.True(Accepts(new DevicePolicy { MaximumEpsilon = 2 * exact }, Local(10)));
+        Assert.False(Accepts(new DevicePolicy(), Steps(10)));
+    }
+
+    [Fact]
+    public void One_answer_without_noise_leaves_only_the_coordinators_figure()
+    {
+        foreach (Protection? protection in (Protection?[])[Local(10), Sum(3), Local(10)]) Accepts(new DevicePolicy(), protection);
+        Assert.Null(Measure(run: 0));
+
+        foreach (int run in (int[])[0, 1, 1])
+        {
+            using var state = new DeviceState(folder);
+            var guard = new PolicyGuard(Options(new DevicePolicy()) with { Run = run }, state);
+            guard.Approve(new TrainingTask { Round = 1, Protection = new() });
+            guard.Record(PrivacyStatements.Create([new(PrivacyScope.Clients, 1, 1, 1, 1, Delta: 1e-6, Epsilon: 3)], isSecure: false, [])!);
+        }
+
+        Assert.Equal(new Spending(6, "site", 2e-6, Scope: null), Measure(run: 1));
+    }
+
+    [Fact]
+    public void The_account_of_an_earlier_release_keeps_its_limit_and_its_kind()
+    {
+        File.WriteAllText(
+            Path.Combine(folder, "privacy.json"),
+            """{"Policy":{"MaximumEpsilon":3},"Spent":[{"Scope":"updates","SamplingRate":1,"NoiseMultiplier":10,"Steps":36}]}""");
+        double exact = ExactGaussian.Epsilon(0.6);
+
+        Assert.InRange(Measure(run: 4)!.Epsilon, exact, 1.15 * exact);
+        Assert.False(Accepts(new DevicePolicy(), Steps(10)));
+        Assert.False(Accepts(new DevicePolicy(), Local(2)));
+        Assert.True(Accepts(new DevicePolicy(), Local(10)));
+    }
+
+    [Fact]
     public void A_training_keeps_the_unit_of_its_first_approved_round()
     {
         using var state = new DeviceState(folder);
@@ -126,6 +171,12 @@ public sealed class DevicePolicyTests : IDisposable
         Exception? refusal = Record.Exception(() => guard.Approve(new TrainingTask { Round = 1, Protection = protection }));
         if (refusal is not null) Assert.IsType<FederatedException>(refusal);
         return refusal is null;
+    }
+
+    private Spending? Measure(int run)
+    {
+        using var state = new DeviceState(folder);
+        return new PolicyGuard(Options(new DevicePolicy()) with { Run = run }, state).Spending;
     }
 
     private FederatedClientOptions Options(DevicePolicy policy) =>

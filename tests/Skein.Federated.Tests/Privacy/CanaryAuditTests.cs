@@ -1,5 +1,11 @@
 using MathNet.Numerics.Distributions;
+using Skein.Data.Prediction;
+using Skein.Data.Preprocessing;
 using Skein.Federated.Privacy;
+using Skein.Federated.Privacy.Noise;
+using Skein.Training.Data;
+using Skein.Workloads.Tables;
+using static TorchSharp.torch;
 
 namespace Skein.Federated.Tests.Privacy;
 
@@ -26,11 +32,45 @@ public sealed class CanaryAuditTests
         Assert.InRange(found, 1.1 * broken.Epsilon, 10);
     }
 
-    /// <summary>Returns an ε that the training cannot have kept, with a confidence of 95 %.</summary>
-    private static double Attack(ClientPrivacy privacy)
+    [Fact]
+    public void The_same_holds_for_rows_that_are_clipped_in_batches()
+    {
+        var privacy = new SamplePrivacy(1, Delta);
+        privacy.Begin(new(1, Canaries, 1), Canaries);
+
+        Assert.InRange(AttackRows(privacy.Round!, new Random(1).NextBytes), 0.3, privacy.Epsilon);
+        Assert.InRange(AttackRows(privacy.Round!, static bytes => bytes.Fill(0xFF)), 1.1 * privacy.Epsilon, 10);
+    }
+
+    // Each row has a category of its own, and a target whose gradient would be twenty times the clipping norm.
+    private static double AttackRows(RoundPrivacy round, RandomBytes random)
+    {
+        bool[] isIn = TossCoins();
+        var column = new CategoryEncoder { Name = "id", Values = [.. Enumerable.Range(0, Canaries).Select(static id => $"{id}")] };
+        nn.Module<Tensor, Tensor> network = TableModels.Create(new TablePreprocessor([column], new Target("y")), "linear");
+        using var model = new ClientModel(network, TableModels.Loss) { ClipsInBatches = true };
+        using var data = new InMemoryDataset(arange(1, Canaries + 1, float32).unsqueeze(1), full(Canaries, 10f));
+        var initial = new float[model.Length];
+        int[] rows = [.. Enumerable.Range(0, Canaries).Where(canary => isIn[canary])];
+
+        (ClientUpdate update, _, _) = model.TrainPrivately(
+            0, initial, initial, data, rows, groups: null, new(1, Canaries, 1), new FedAvg(), round, batchSize: 1, random, default);
+
+        // The bias takes half of each squared norm. The categories' weights end the vector.
+        float[] weights = update.Change.ToArray()[^Canaries..];
+        Assert.True(model.ClipsInBatches);
+        return Refute(Enumerable.Range(0, Canaries).Count(canary => weights[canary] > Math.Sqrt(0.5) / 2 == isIn[canary]));
+    }
+
+    private static bool[] TossCoins()
     {
         var coins = new Random(2);
-        bool[] isIn = [.. Enumerable.Range(0, Canaries).Select(_ => coins.Next(2) == 1)];
+        return [.. Enumerable.Range(0, Canaries).Select(_ => coins.Next(2) == 1)];
+    }
+
+    private static double Attack(ClientPrivacy privacy)
+    {
+        bool[] isIn = TossCoins();
         privacy.Draw(Canaries, 1);
         var sum = new ProtectedSum(privacy);
         for (int canary = 0; canary < Canaries; canary++)
@@ -44,8 +84,12 @@ public sealed class CanaryAuditTests
 
         float[] model = new float[Canaries];
         sum.Complete(new FedAvg(), model);
-        int right = Enumerable.Range(0, Canaries).Count(canary => model[canary] * Canaries > 0.5 == isIn[canary]);
+        return Refute(Enumerable.Range(0, Canaries).Count(canary => model[canary] * Canaries > 0.5 == isIn[canary]));
+    }
 
+    /// <summary>Returns an ε that the training cannot have kept, with a confidence of 95 %.</summary>
+    private static double Refute(int right)
+    {
         double refuted = 0, possible = 20;
         while (possible - refuted > 1e-3)
         {

@@ -1,3 +1,5 @@
+using System.Numerics.Tensors;
+
 namespace Skein.Federated.Privacy.Noise;
 
 /// <summary>
@@ -11,6 +13,7 @@ namespace Skein.Federated.Privacy.Noise;
 public sealed class GaussianNoise(RandomBytes? random = null)
 {
     private const double TwoTo53 = 1L << 53, TwoTo64 = 2048 * TwoTo53;
+    private const int PairsInBlock = 256;
 
     private readonly RandomSource source = new(random);
 
@@ -25,13 +28,39 @@ public sealed class GaussianNoise(RandomBytes? random = null)
                 nameof(standardDeviation), $"the noise's standard deviation is {standardDeviation}: it must be finite and 0 or more");
         }
 
-        for (int i = 0; i < values.Length; i += 2)
+        for (int start = 0; start < values.Length; start += 2 * PairsInBlock)
+        {
+            AddToBlock(values.Slice(start, Math.Min(2 * PairsInBlock, values.Length - start)), standardDeviation);
+        }
+    }
+
+    // DP-SGD draws a value for each parameter in each step, so the logarithms and sines are computed as vectors.
+    private void AddToBlock(Span<float> values, double standardDeviation)
+    {
+        int pairs = (values.Length + 1) / 2;
+        Span<double> scratch = stackalloc double[3 * pairs];
+        Span<double> radii = scratch[..pairs];
+        Span<double> sines = scratch[pairs..^pairs];
+        Span<double> cosines = scratch[^pairs..];
+        for (int pair = 0; pair < pairs; pair++)
         {
             // Above 0, so that it has a logarithm, and with steps so fine that no outcome of up to nine deviations is missing.
-            double radius = standardDeviation * Math.Sqrt(-2 * Math.Log((source.NextWord() + 1.0) / TwoTo64));
-            (double sine, double cosine) = Math.SinCos(2 * Math.PI * (source.NextWord() >> 11) / TwoTo53);
-            values[i] = (float)(values[i] + (radius * cosine));
-            if (i + 1 < values.Length) values[i + 1] = (float)(values[i + 1] + (radius * sine));
+            radii[pair] = (source.NextWord() + 1.0) / TwoTo64;
+            sines[pair] = 2 * Math.PI * (source.NextWord() >> 11) / TwoTo53;
         }
+
+        TensorPrimitives.Log<double>(radii, radii);
+        TensorPrimitives.Multiply(radii, -2, radii);
+        TensorPrimitives.Sqrt<double>(radii, radii);
+        TensorPrimitives.Cos<double>(sines, cosines);
+        TensorPrimitives.Sin<double>(sines, sines);
+        for (int i = 0; i < values.Length; i += 2)
+        {
+            double radius = standardDeviation * radii[i / 2];
+            values[i] = (float)(values[i] + (radius * cosines[i / 2]));
+            if (i + 1 < values.Length) values[i + 1] = (float)(values[i + 1] + (radius * sines[i / 2]));
+        }
+
+        scratch.Clear();
     }
 }

@@ -15,9 +15,6 @@ internal static class TableRecipes
     private const int GradientRounds = 100;
     private const double NetworkServerRate = 0.01, LinearServerRate = 0.015;
 
-    // Below this signal-to-noise ratio, a network gains too little for hundreds of times the traffic of a linear model.
-    private const double NetworkSignal = 2500;
-
     // A network's rate falls only slowly with the signal, since Adam already divides by the noise.
     private const double SignalExponent = 1 / 6.0;
 
@@ -32,10 +29,13 @@ internal static class TableRecipes
 
     /// <summary>Returns the default model. It is needed to read the data, so only declared sizes count.</summary>
     public static string ChooseModel(FederatedJob job, FederatedTask task) =>
-        job.Privacy.Scope is not null && EstimateSignal(job, job.DeclaredSize) < NetworkSignal ? task.SmallModel! : task.Model;
+        job.Privacy.Scope is not null && EstimateSignal(job, job.DeclaredSize) < NoiseRule.NetworkSignal ? task.SmallModel! : task.Model;
 
     public static SizedRecipe Create(FederatedJob job, string model, bool isLinear) =>
         job.Privacy.Scope == PrivacyScope.Samples ? CreateForPrivateSamples(job, model) : CreateForGradients(job, model, isLinear);
+
+    /// <summary>Returns the expected batch size of DP-SGD for a linear model.</summary>
+    public static int ChoosePrivateBatch(FederationSize size) => (int)Math.Max(1, Math.Ceiling((size.Samples ?? 1) / PrivateStepsPerEpoch));
 
     /// <summary>
     /// Each client sends one gradient, and the server keeps Adam's state (Reddi et al. 2021, "Adaptive federated optimization"). Adam
@@ -45,7 +45,7 @@ internal static class TableRecipes
     {
         bool isPrivate = job.Privacy.Scope is not null;
         double rate = isLinear ? LinearServerRate : NetworkServerRate;
-        if (isPrivate && !isLinear) rate *= Math.Min(1, Math.Pow(EstimateSignal(job, job.Size) / NetworkSignal, SignalExponent));
+        if (isPrivate && !isLinear) rate *= Math.Min(1, Math.Pow(EstimateSignal(job, job.Size) / NoiseRule.NetworkSignal, SignalExponent));
         // The noise of the steps adds up with the square root of their number. Only a linear model bears a higher rate in a short run.
         int fewestRounds = isLinear ? FederationDefaults.Usual.Rounds : GradientRounds;
         rate *= Math.Sqrt((double)GradientRounds / Math.Max(fewestRounds, CountRounds(job)));
@@ -60,7 +60,8 @@ internal static class TableRecipes
     /// <summary>DP-SGD with large batches. The less noise there is, the further its steps may lead in all.</summary>
     private static SizedRecipe CreateForPrivateSamples(FederatedJob job, string model)
     {
-        (_, double steps) = PlanNoisySteps(job, job.Size);
+        RunShape run = PlanRun(job, job.Size);
+        double steps = (double)run.Rounds * job.Privacy.PlanRound(run, job.Size.Samples ?? 1).Steps;
         double rate = PrivateDistance * Math.Sqrt(EstimateSignal(job, job.Size)) / steps / (job.Privacy.Clip ?? 1);
         double most = job.Schema!.ToTarget().IsClassification ? MostClassifierRate : MostRegressionRate;
         rate = AdjustRate(job, double.MinNumber(rate, most));
@@ -74,23 +75,11 @@ internal static class TableRecipes
 
     private static int CountRounds(FederatedJob job) => job.Spec.Rounds ?? ChooseRounds(job.Privacy);
 
-    private static int ChoosePrivateBatch(FederationSize size) =>
-        (int)Math.Max(1, Math.Ceiling((size.Samples ?? 1) / PrivateStepsPerEpoch));
+    private static double EstimateSignal(FederatedJob job, FederationSize size) =>
+        NoiseRule.EstimateSignal(job.Privacy, size, PlanRun(job, size));
 
-    private static double EstimateSignal(FederatedJob job, FederationSize size)
-    {
-        (double samplingRate, double steps) = PlanNoisySteps(job, size);
-        return size.EstimateSignal(job.Privacy, job.Fraction, samplingRate, steps);
-    }
-
-    private static (double SamplingRate, double Steps) PlanNoisySteps(FederatedJob job, FederationSize size)
-    {
-        double rounds = CountRounds(job);
-        if (job.Privacy.Scope != PrivacyScope.Samples) return (job.Privacy.Scope == PrivacyScope.Clients ? job.Fraction : 1, rounds);
-        var local = new LocalTraining(job.LocalEpochs ?? 1, job.BatchSize ?? ChoosePrivateBatch(size), LearningRate: 1);
-        (double samplingRate, int steps) = SamplePrivacy.Plan(local, size.Samples ?? 1);
-        return (samplingRate, rounds * steps);
-    }
+    private static RunShape PlanRun(FederatedJob job, FederationSize size) =>
+        new(CountRounds(job), job.Fraction, new(job.LocalEpochs ?? 1, job.BatchSize ?? ChoosePrivateBatch(size), LearningRate: 1));
 
     // Rounded, so that every platform stores the same value.
     private static double AdjustRate(FederatedJob job, double rate) =>

@@ -1,5 +1,8 @@
 using System.Text.Json.Serialization;
 using Skein.Data.Prediction;
+using Skein.Federated;
+using Skein.Federated.Devices;
+using Skein.Federated.Privacy;
 
 namespace Skein.Jobs;
 
@@ -8,7 +11,7 @@ namespace Skein.Jobs;
 /// <param name="Samples">The number of its training samples.</param>
 /// <param name="Rounds">The number of rounds that accepted its update.</param>
 /// <param name="ParameterChecksum">The checksum of the final global model.</param>
-/// <param name="Epsilon">The ε that the device has spent; null unless its policy has a maximum.</param>
+/// <param name="Epsilon">The ε that the device has spent in all its trainings with this kind of differential privacy, or null.</param>
 /// <param name="RunDirectory">The absolute path of the run directory.</param>
 /// <param name="ModelDirectory">
 /// The absolute path of the model folder, which holds the personal model if there is one; empty if the run only scored a model.
@@ -20,6 +23,15 @@ public sealed record DeviceResult(
     /// The data that differential privacy protects at this device: a <c>row</c>, a <c>group</c> or the <c>site</c>. Null without any.
     /// </summary>
     public string? PrivacyUnit { get; init; }
+
+    /// <summary>The δ at which <see cref="Epsilon"/> holds; null without differential privacy.</summary>
+    public double? Delta { get; init; }
+
+    /// <summary>Whether <see cref="Epsilon"/> is the coordinator's figure, because the device has added no noise of its own.</summary>
+    public bool TrustsCoordinator { get; init; }
+
+    /// <summary>The coordinator's statement about the shared model; null without privacy, or from an earlier release.</summary>
+    public PrivacyStatement? PrivacyStatement { get; init; }
 
     /// <summary>The device's notes and warnings.</summary>
     public IReadOnlyList<Notice> Notices { get; init; } = [];
@@ -44,6 +56,10 @@ public sealed record DeviceResult(
 
     /// <summary>The table of the compared models for a terminal, or null.</summary>
     internal string? ComparisonText { get; private init; }
+
+    /// <summary>The device's privacy account in plain words, or null.</summary>
+    [JsonInclude]
+    internal string? SpendingText { get; private init; }
 
     /// <summary>The totals of the site's record of messages; null if it has none.</summary>
     [JsonInclude]
@@ -81,6 +97,26 @@ public sealed record DeviceResult(
     internal TaskScore? Score { get; private init; }
 
     private TaskScore? OwnScore { get; init; }
+
+    internal DeviceResult With(Spending? spent, FederatedClientOptions options)
+    {
+        if (spent is null) return this with { Epsilon = options.Policy.MaximumEpsilon is null ? null : 0 };
+        string source = spent.Scope switch
+        {
+            null => "by the coordinator's word: the site has added no noise of its own",
+            PrivacyScope.Clients when options.Members is null => "by its own account, in which only its own noise counts without --members",
+            _ => "by its own account",
+        };
+        return this with
+        {
+            Epsilon = spent.Epsilon,
+            PrivacyUnit = spent.Unit,
+            Delta = spent.Delta,
+            TrustsCoordinator = spent.Scope is null,
+            SpendingText = $"In all its trainings with this kind of privacy, this site has spent epsilon {spent.Epsilon:0.####} per "
+                + $"{spent.Unit} at delta {spent.Delta}, {source}.",
+        };
+    }
 
     internal DeviceResult With(TaskScore score) => this with { Score = score, TestMetrics = score.Metrics };
 

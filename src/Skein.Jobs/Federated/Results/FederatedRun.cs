@@ -77,6 +77,7 @@ internal sealed class FederatedRun : IDisposable
             PrivacyUnit = outcome.Privacy?.Unit,
             Delta = outcome.Privacy?.Delta,
             NoiseMultiplier = outcome.Privacy?.NoiseMultiplier,
+            PrivacyStatement = outcome.Statement,
             ModelDirectory = SaveModel(outcome),
         };
         if (outcome.Sites is { } sites)
@@ -98,7 +99,11 @@ internal sealed class FederatedRun : IDisposable
 
     private string SaveModel(FederatedOutcome outcome)
     {
-        ModelDescription description = outcome.Description with { HasUntrainedHead = outcome.HasPersonalHead };
+        ModelDescription description = outcome.Description with
+        {
+            HasUntrainedHead = outcome.HasPersonalHead,
+            PrivacyStatement = outcome.Statement,
+        };
         if (!outcome.IsWithheld) return Results.WriteModel(description, outcome.Model);
         string folder = Path.Combine(FullPath, PublishedFolder.WithheldName);
         ModelFolder.Write(folder, description, outcome.Model);
@@ -128,6 +133,9 @@ internal sealed record FederatedOutcome(TrainSummary Summary, ModelDescription D
 {
     /// <summary>The differential privacy after the last round; null for none.</summary>
     public RoundPrivacy? Privacy { get; init; }
+
+    /// <summary>The model's guarantee; null without differential privacy.</summary>
+    public PrivacyStatement? Statement { get; init; }
 
     /// <summary>Whether the score is known to come from separate test data.</summary>
     public bool HasTestData { get; init; }

@@ -31,7 +31,7 @@ internal sealed class PublishedResults(RunDirectory directory, JsonObject? confi
         "test_loss", "test_accuracy", "test_rmse", "accuracy_history", "elapsed_seconds", "wall_seconds", "compute_seconds",
         "communication_seconds", "bytes_sent_per_worker", "peak_rss_bytes", "test_data", "model_directory", "task", "test_metrics",
         "test_rows", "test_charts", "trainable_parameters", "test_intervals", "test_residuals", "column_importance", "decision_threshold",
-        "privacy_unit", "test_unit", "training_plan",
+        "privacy_unit", "test_unit", "training_plan", "privacy_statement",
     ];
 
     // Public unless the noise is to hide who participated.
@@ -103,9 +103,11 @@ internal sealed class PublishedResults(RunDirectory directory, JsonObject? confi
             fields["noise_is_seeded"] = privacy.NoiseIsSeeded;
             // The warning about delta quotes the number of samples.
             bool isCountPrivate = summary.Notices.Any(static notice => notice.Kind == NoticeCode.ExactSampleCount);
-            fields["notices"] = JsonSerializer.SerializeToNode(
-                summary.Notices.Where(notice => notice.IsPublishable && !(isCountPrivate && notice.Kind == NoticeCode.LargeDelta)),
-                TrainSummary.Json);
+            Notice[] published =
+                [.. summary.Notices.Where(notice => notice.IsPublishable && !(isCountPrivate && notice.Kind == NoticeCode.LargeDelta))];
+            fields["notices"] = JsonSerializer.SerializeToNode(published, TrainSummary.Json);
+            string[] warnings = published.Where(static notice => !notice.IsOperational).Texts(NoticeLevel.Warning);
+            fields["warnings"] = JsonSerializer.SerializeToNode(warnings);
             result = fields;
         }
 

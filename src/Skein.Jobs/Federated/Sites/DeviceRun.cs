@@ -32,6 +32,8 @@ internal sealed class DeviceRun(DeviceJob job, FederatedTask task, DeviceData da
             TestData = data.Test,
             TestSamples = data.TestSamples,
             Groups = data.Groups.Train,
+            ClipsInBatches = task.HasLossOfRows,
+            Advanced = new RoundProgress().Advance,
             FinalMetrics = data.Calibration is { } heldOut
                 ? model => task.Calibration!.Count(model, heldOut, data.Groups.Validation)
                 : null,
@@ -46,11 +48,14 @@ internal sealed class DeviceRun(DeviceJob job, FederatedTask task, DeviceData da
         client.Model.eval();
         using nn.Module<Tensor, Tensor>? personal = client.HasPersonalModel ? CopyModel() : null;
         client.LoadSharedModel();
-        ModelDescription description = Describe(client.Model) with { HasUntrainedHead = client.HasPersonalHead };
+        ModelDescription description = Describe(client.Model) with
+        {
+            HasUntrainedHead = client.HasPersonalHead,
+            PrivacyStatement = client.Statement,
+        };
         var outcome = new SiteOutcome(client.Client!.Value, rounds, description)
         {
-            Epsilon = client.Epsilon,
-            Unit = client.PrivacyUnit,
+            Spending = client.Spending,
             Personal = personal is null ? null : new(task, client, data with { Model = personal, Description = Describe(personal) }),
         };
         if (data.All is null) return await ConcludeAsync(outcome, cancellationToken);
@@ -120,9 +125,10 @@ internal sealed class DeviceRun(DeviceJob job, FederatedTask task, DeviceData da
 
         int samples = data.Samples?.Count ?? data.Train.Count;
         var result = new DeviceResult(
-            outcome.Client, samples, outcome.Rounds, ParameterChecksum.Of(saved), outcome.Epsilon, directory.FullPath, folder);
+            outcome.Client, samples, outcome.Rounds, ParameterChecksum.Of(saved), Epsilon: null, directory.FullPath, folder);
+        result = result.With(outcome.Spending, job.Options) with { PrivacyStatement = outcome.Description.PrivacyStatement };
         SiteHistory.AddModel(job.Options.StateDirectory, result.ParameterChecksum);
-        result = result with { PrivacyUnit = outcome.Unit, Sent = SentSummary.Read(job.Options.StateDirectory) };
+        result = result with { Sent = SentSummary.Read(job.Options.StateDirectory) };
         bool isJudged = job.Compare || !shared.Description.HasUntrainedHead;
         if (outcome.Personal is { } personal) result = await personal.JudgeAsync(result, job, shared, cancellationToken);
         else if (isJudged) result = await task.JudgeAsync(result, job, shared, cancellationToken);
@@ -152,10 +158,8 @@ internal sealed class DeviceRun(DeviceJob job, FederatedTask task, DeviceData da
 /// <param name="Description">The calibrated description.</param>
 internal sealed record SiteOutcome(int Client, int Rounds, ModelDescription Description)
 {
-    public double? Epsilon { get; init; }
-
-    /// <inheritdoc cref="DeviceResult.PrivacyUnit"/>
-    public string? Unit { get; init; }
+    /// <summary>The site's privacy account; null if that does not cover the training.</summary>
+    public Spending? Spending { get; init; }
 
     /// <summary>Null if the site has no personal model.</summary>
     public PersonalOutcome? Personal { get; init; }

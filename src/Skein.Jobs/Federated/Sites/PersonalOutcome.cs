@@ -17,7 +17,7 @@ internal sealed class PersonalOutcome(FederatedTask task, FederatedClient client
         ModelFolder.Write(Path.Combine(run, ModelFolder.Name), personal.Description, personal.Model);
         PublishedResults.RemovePersonalModels(run);
         ModelFolder.Write(Path.Combine(run, PublishedResults.SharedFolder), shared.Description, shared.Model);
-        if (client.PrivacyUnit is null) return;
+        if (client.Statement is null && client.Spending is null) return;
         NoticeLog.Raise(NoticeCode.OutsideGuarantee,
             $"epsilon does not cover the personal model in {ModelFolder.Name}/: pass on only {PublishedResults.SharedFolder}/");
     }

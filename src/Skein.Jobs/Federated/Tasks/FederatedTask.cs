@@ -55,6 +55,9 @@ internal abstract class FederatedTask
     /// <summary>Maps outputs and labels to the mean loss over the batch.</summary>
     public abstract Func<Tensor, Tensor, Tensor> Loss { get; }
 
+    /// <summary>Whether <see cref="Loss"/> is known to be the mean of losses that each depend on one row, as that of a table is.</summary>
+    public bool HasLossOfRows => SmallModel is not null;
+
     /// <summary>The loss on validation rows that chooses the round; null for <see cref="Loss"/>.</summary>
     public virtual Func<Tensor, Tensor, Tensor>? ValidationLoss => null;
 
@@ -141,6 +144,13 @@ internal abstract class FederatedTask
     /// <summary>Builds the model, with parameters that depend only on the seed.</summary>
     public abstract nn.Module<Tensor, Tensor> CreateModel(ModelDescription? agreed, long seed);
 
+    /// <summary>Returns the number of trainable parameters that the public settings alone give the model.</summary>
+    public long CountParameters()
+    {
+        using nn.Module model = CreateModel(DescribeWithoutData(), seed: 0);
+        return model.parameters().Where(static parameter => parameter.requires_grad).Sum(static parameter => parameter.numel());
+    }
+
     /// <summary>Returns the content of <c>model.json</c>.</summary>
     /// <param name="agreed">The result of <see cref="Agree"/>.</param>
     /// <param name="data">Shows the input's shape, if nothing was agreed.</param>
@@ -186,6 +196,9 @@ internal abstract class FederatedTask
 
     /// <summary>Completes the user's LoRA options with this task's defaults.</summary>
     public virtual LoraOptions Configure(LoraOptions lora) => lora;
+
+    /// <summary>Returns what <see cref="Agree"/> would without any rows, but changes nothing.</summary>
+    protected virtual ModelDescription? DescribeWithoutData() => null;
 
     /// <summary>Creates a model and adds the adapters. A frozen base must be the coordinator's, so it takes their seed.</summary>
     /// <exception cref="UsageException">The adapters do not fit the model.</exception>

@@ -372,6 +372,13 @@ internal sealed class SchemaFederation : FederatedTask
         MaxGradientNorm = Privacy is null ? recipe.MaxGradientNorm : null,
     };
 
+    protected override ModelDescription DescribeWithoutData()
+    {
+        if (inherited is not null || Plan is null) return inherited ?? recipe.Describe(null);
+        PooledStatistics none = SimulatedStatistics.Compute(Plan, []);
+        return recipe.Describe(ColumnPooling.FitScales(Schema, none, mayBeSkewed: false, growsTrees: false, MinimumGroups));
+    }
+
     /// <exception cref="UsageException">The job has a pretrained image model whose weights some party would lack.</exception>
     private void CheckWeights(FederatedJob job)
     {

@@ -5,7 +5,7 @@ import { maskCards, maskClassCards } from './masks.js';
 import { mistakesCard } from './mistakes.js';
 import { barsNode, cardNode, htmlNode, numberText, percentText, tableNode } from './nodes.js';
 import { classifierCards, residualCards } from './quality.js';
-import { sentCards, unitOfEpsilon } from './sent.js';
+import { privacyCards, sentCards, unitOfEpsilon } from './sent.js';
 
 /**
  * What a run achieved, for the person who owns the problem. Any field of the summary may be absent.
@@ -19,7 +19,7 @@ import { sentCards, unitOfEpsilon } from './sent.js';
  *   epsilon?: number, decision_threshold?: number, column_importance?: Importance, candidates?: Candidate[], task?: string, baseline?: string,
  *   units?: Record<string, string>, guessing_loss?: number,
  *   own_metrics?: Metrics | Metrics[], personal_metrics?: Metrics, shared_metrics?: Metrics, has_personal_head?: boolean,
- *   refitted?: boolean, privacy_unit?: string, sent?: import('./sent.js').Sent,
+ *   refitted?: boolean, privacy_unit?: string, privacy_statement?: { text: string }, spending_text?: string, sent?: import('./sent.js').Sent,
  *   unseen_test_metrics?: Metrics, test_unit?: string, task_charts?: { detection?: import('./detection.js').DetectionCharts,
  *   mistakes?: import('./mistakes.js').Mistakes, segmentation?: import('./masks.js').MaskCharts,
  *   forecast?: import('./forecast.js').ForecastChart },
@@ -75,7 +75,8 @@ export function resultView(app) {
       // Other runs cause refreshes too, which must not take the reader's focus or selection.
       const runs = app.selected, content = JSON.stringify(runs.map(run => run.detail.result));
       if (content !== shown) element.replaceChildren(...(runs.length > 1 ? [resultComparison(runs)] : resultCards(runs[0])));
-      if (content !== shown && runs.length === 1) element.append(...sentCards(runs[0].detail.result ?? {}));
+      const only = content !== shown && runs.length === 1 ? runs[0].detail.result : undefined;
+      if (only) element.append(...privacyCards(only), ...sentCards(only));
       shown = content;
     },
     close() {},

@@ -21,6 +21,15 @@ const sentTitles = {
 export const unitOfEpsilon = result => result.privacy_unit ?? (result.privacy === 'samples' ? 'row' : 'site');
 
 /**
+ * Returns the card of a private model's guarantee and of a site's own account, or none for any other run.
+ * @param {{ privacy_statement?: { text: string }, spending_text?: string }} result
+ */
+export function privacyCards({ privacy_statement: statement, spending_text: spending }) {
+  const texts = [statement?.text, spending].flatMap(text => (text ? [htmlNode('p', '', text)] : []));
+  return texts.length === 0 ? [] : [cardNode('Privacy', '', ...texts)];
+}
+
+/**
  * Returns the card of the messages that left a site, or none for any other run.
  * @param {{ sent?: Sent, epsilon?: number, privacy_unit?: string }} result
  */

@@ -1,0 +1,106 @@
+using Skein.Federated;
+using Skein.Federated.Privacy;
+
+namespace Skein.Jobs;
+
+/// <summary>Warns that the noise will drown a job's model, with the options that would pass the <see cref="NoiseRule"/>.</summary>
+/// <param name="job">The job.</param>
+/// <param name="task">What it trains.</param>
+/// <param name="size">Its public sizes.</param>
+/// <param name="run">Its rounds.</param>
+internal sealed class NoiseWarning(FederatedJob job, FederatedTask task, FederationSize size, RunShape run)
+{
+    // A remedy must clear the rule by this factor.
+    private const double Margin = 2;
+
+    // Above it, the guarantee is weak.
+    private const int LargestEpsilon = 10;
+
+    // No recipe has smaller batches, except at a site of fewer rows than their square.
+    private const int SmallestBatch = 16;
+
+    private static readonly int[] RoundNumbers =
+        [.. from power in Enumerable.Range(0, 8) from digit in (int[])[1, 2, 3, 5] select digit * (int)Math.Pow(10, power)];
+
+    private readonly PrivacySettings privacy = job.Privacy;
+
+    /// <summary>Returns null if the model will stand out from the noise. It builds a model, so LibTorch must be loaded.</summary>
+    public Notice? Find()
+    {
+        if (privacy.Scope is null) return null;
+        double least = NoiseRule.FindLeastSignal(task.CountParameters());
+        if (NoiseRule.EstimateSignal(privacy, size, run) >= least) return null;
+        string?[] offers = [OfferSamples(least), OfferClients(least), OfferSmallModel(), OfferEpsilon(least)];
+        string[] remedies = [.. offers.OfType<string>()];
+        string advice = remedies is [] ? $"No epsilon up to {LargestEpsilon} is enough" : $"Instead, {string.Join("; or ", remedies)}";
+        if (job is CoordinatorJob { Clients: null }) advice += $". If there are more than {size.Clients} sites, state that with --clients";
+        if (job is CoordinatorJob) advice += ". To change an option, restart the server with --new-run";
+        return new(NoticeCode.LargeNoise, $"the noise will probably drown the model, {DescribeNeed(least)}. {advice}");
+    }
+
+    private string DescribeNeed(double least)
+    {
+        int clients = size.Clients ?? 1;
+        if (privacy.Scope == PrivacyScope.Samples)
+        {
+            string samples = FindRoundNumber(count => Clears(least, privacy, size with { Samples = count })) is { } enough
+                ? $"about {enough:N0}"
+                : "far more";
+            return $"because with {Plural.Count(clients, "site")}, each needs {samples} {NameSamples()}";
+        }
+
+        string sites = FindRoundNumber(count => Clears(least, privacy, size with { Clients = count })) is { } needed
+            ? $"about {needed:N0}"
+            : "far more";
+        return $"because protecting whole sites takes {sites} of them, and this run has {clients:N0}";
+    }
+
+    private string? OfferSamples(double least)
+    {
+        if (privacy.Scope == PrivacyScope.Samples) return null;
+        PrivacySettings ofSamples = privacy with { Scope = PrivacyScope.Samples };
+        string protect = $"protect single {NameSamples()} with --privacy samples";
+        if (privacy.Clip is null) protect += " --clip 1";
+        if (job.Augment is not (null or "none")) protect += " --augment none";
+        if (job is { Sized: not null, GivenStrategy: not null }) protect += $" --strategy {FederatedJob.DefaultStrategy}";
+        if (privacy.DeviceSamples is { } declared) return Clears(least, ofSamples, size with { Samples = declared }) ? protect : null;
+        return FindRoundNumber(count => Clears(least, ofSamples, size with { Samples = count })) is { } fewest
+            ? $"{protect} --device-samples {fewest} if each site has that many (their usual number is better)"
+            : null;
+    }
+
+    private string? OfferClients(double least) =>
+        privacy.Scope == PrivacyScope.Updates && Clears(least, privacy with { Scope = PrivacyScope.Clients }, size)
+            ? "add the noise once for all sites with --privacy clients, which trusts the server more"
+            : null;
+
+    private string? OfferSmallModel()
+    {
+        if (task.SmallModel is not { } small || small == task.Model || job.Spec.InitFrom is not null || job.Lora is not null) return null;
+        double least = NoiseRule.FindLeastSignal(SchemaFederation.Of(job with { Model = small }).CountParameters());
+        return Clears(least, privacy, size) ? $"train a smaller model with --model {small}" : null;
+    }
+
+    private string? OfferEpsilon(double least)
+    {
+        PrivacySettings ofBudget = privacy with { NoiseMultiplier = null };
+        string replaced = privacy.NoiseMultiplier is null ? "" : " in place of --noise-multiplier";
+        return Enumerable.Range(1, LargestEpsilon)
+            .Where(epsilon => Clears(least, ofBudget with { TargetEpsilon = epsilon }, size))
+            .Select(epsilon => $"accept a weaker guarantee with --target-epsilon {epsilon}{replaced}")
+            .FirstOrDefault();
+    }
+
+    // Other options may select another recipe, so this assumes the one with the least signal for a given noise multiplier.
+    private bool Clears(double least, PrivacySettings changed, FederationSize sized)
+    {
+        int batch = job.BatchSize ?? Math.Min(SmallestBatch, TableRecipes.ChoosePrivateBatch(sized));
+        int rounds = job.Spec.Rounds ?? Math.Min(run.Rounds, FederationDefaults.Usual.Rounds);
+        var weakest = new RunShape(rounds, run.Fraction, new LocalTraining(job.LocalEpochs ?? 1, batch, LearningRate: 1));
+        return NoiseRule.EstimateSignal(changed, sized, weakest) >= Margin * least;
+    }
+
+    private string NameSamples() => job.GroupColumn is not null ? "groups" : job.Schema is { Image: null } ? "rows" : "samples";
+
+    private static int? FindRoundNumber(Func<int, bool> isEnough) => RoundNumbers.Where(isEnough).Cast<int?>().FirstOrDefault();
+}
