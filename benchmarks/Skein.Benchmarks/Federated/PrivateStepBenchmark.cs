@@ -10,6 +10,7 @@ using Skein.Training;
 using Skein.Training.Data;
 using Skein.Workloads.Tables;
 using static TorchSharp.torch;
+using Tensor = TorchSharp.torch.Tensor;
 
 namespace Skein.Benchmarks.Federated;
 

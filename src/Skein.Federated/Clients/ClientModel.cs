@@ -202,6 +202,12 @@ internal sealed partial class ClientModel : IDisposable
 
     public void Dispose() => model.Dispose();
 
+    /// <summary>Identifies a parameter, whichever object wraps it.</summary>
+    public static unsafe nint AddressOf(Tensor tensor)
+    {
+        fixed (byte* start = tensor.bytes) return (nint)start;
+    }
+
     private optim.Optimizer NewOptimizer(LocalTraining plan) =>
         CreateOptimizer?.Invoke(parameters, plan.LearningRate) ?? LocalOptimizers.Create(plan, model, parameters);
 
@@ -259,11 +265,6 @@ internal sealed partial class ClientModel : IDisposable
 
         // Layers that share a parameter have it under two names, and one memory.
         return [.. trained.DistinctBy(static entry => AddressOf(entry.parameter))];
-    }
-
-    private static unsafe nint AddressOf(Tensor tensor)
-    {
-        fixed (byte* start = tensor.bytes) return (nint)start;
     }
 
     private static Span<float> ValuesOf(Tensor tensor) => MemoryMarshal.Cast<byte, float>(tensor.bytes);

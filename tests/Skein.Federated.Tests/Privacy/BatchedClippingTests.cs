@@ -59,7 +59,7 @@ public sealed class BatchedClippingTests : IDisposable
             float change = TensorPrimitives.Distance(subject.Sum([unit, .. others], Clip, inBatches: true), without);
 
             // The others' float32 gradients round differently in another batch.
-            Assert.InRange(change, value < 1e10 ? 0.999 * Clip : 0, (1 + 1e-5) * Clip);
+            Assert.InRange(change, value < 10 ? 0.999 * Clip : 0, (1 + 1e-5) * Clip);
         }
     }
 

@@ -53,18 +53,21 @@ internal sealed class BatchedClipping
     {
         if (model is not IRowwiseModel rowwise) return null;
         TappedLayer[] layers = [.. model.modules().Select(TappedLayer.Of).OfType<TappedLayer>()];
-        Parameter[] known = [.. layers.SelectMany(static layer => layer.Parameters).Append(rowwise.Vector).OfType<Parameter>()];
-        Dictionary<Parameter, Range> placeOf = new(ReferenceEqualityComparer.Instance);
+        IEnumerable<Parameter> parameters = layers.SelectMany(static layer => layer.Parameters).Append(rowwise.Vector).OfType<Parameter>();
+        nint[] known = [.. parameters.Select(ClientModel.AddressOf)];
+
+        // An embedding wraps its weights in a new object each time.
+        Dictionary<nint, Range> placeOf = [];
         int start = 0;
         foreach (Parameter parameter in trained)
         {
             int end = start + (int)parameter.numel();
-            placeOf[parameter] = start..end;
+            placeOf[ClientModel.AddressOf(parameter)] = start..end;
             start = end;
         }
 
         bool knowsAll = known.Length == trained.Length && known.All(placeOf.ContainsKey);
-        return knowsAll ? new(model, loss, layers, [.. known.Select(parameter => placeOf[parameter])]) : null;
+        return knowsAll ? new(model, loss, layers, [.. known.Select(address => placeOf[address])]) : null;
     }
 
     /// <summary>Adds the clipped gradient of each unit's mean loss to a sum, and returns the total loss of their rows.</summary>

@@ -10,11 +10,13 @@ internal sealed class TappedLayer
 {
     private readonly nn.Module<Tensor, Tensor> layer;
     private readonly List<(Tensor Input, Tensor Output)> calls = [];
+    private readonly long weightCount;
     private double[]? table;
 
     private TappedLayer(nn.Module<Tensor, Tensor> layer, Parameter weight, Parameter? bias)
     {
         this.layer = layer;
+        weightCount = weight.numel();
         Parameters = bias is null ? [weight] : [weight, bias];
     }
 
@@ -53,7 +55,7 @@ internal sealed class TappedLayer
         Tensor input = calls[0].Input;
         yield return layer switch
         {
-            Embedding => new EmbeddingGradients(ofOutput, input, table ??= new double[Parameters[0].numel()]),
+            Embedding => new EmbeddingGradients(ofOutput, input, table ??= new double[weightCount]),
             Conv1d convolution => OuterProducts.OfVectors(ofOutput.bmm(CutWindows(convolution, input)).flatten(1)),
             _ => new OuterProducts(ofOutput, input),
         };
