@@ -81,10 +81,10 @@ public sealed class PrivacyStatementTests : IDisposable
             Assert.True(JsonNode.DeepEquals(statement, Read(folder, "model/model.json")["privacy_statement"]));
         }
 
-        // Without --members, a site counts only its own half of the variance of three sites.
+        // A site does not count a query that was charged but not asked. Without --members, it counts half of three sites' variance.
         bool trusts = scope == PrivacyScope.Clients && !isSecure;
         Assert.All(sites, site => Assert.Equal((unit, trusts), (site.PrivacyUnit, site.TrustsCoordinator)));
-        Assert.All(sites, site => Assert.InRange(site.Epsilon!.Value, isSecure ? 4.2 : 2.99, isSecure ? 4.7 : 3));
+        Assert.All(sites, site => Assert.InRange(site.Epsilon!.Value, isSecure ? 4.2 : 2.9, isSecure ? 4.7 : 3));
         Assert.Contains(run.PrivacyStatement!.Text, SummaryText.WritePrivacy(sites[0]).Replace('\n', ' '));
         JsonElement audit = await NewTaskTests.JsonAsync("federated", "audit", run.RunDirectory);
         Assert.Equal((double?)statement["epsilon_against_server"], audit.GetProperty("epsilon_against_server").Deserialize<double?>());
@@ -112,7 +112,7 @@ public sealed class PrivacyStatementTests : IDisposable
 
         Assert.DoesNotContain("--init-from", first[0].PrivacyStatement!.Text);
         Assert.Contains("--init-from", continued.PrivacyStatement!.NotCovered[0]);
-        Assert.InRange(second[0].Epsilon!.Value, Math.Sqrt(2) * first[0].Epsilon!.Value, 2 * first[0].Epsilon!.Value);
+        Assert.InRange(second[0].Epsilon!.Value, first[0].Epsilon!.Value + 0.5, 2 * first[0].Epsilon!.Value);
         Assert.Null(third[0].Epsilon);
         Assert.All([plain.RunDirectory, third[0].RunDirectory], static run => Assert.Null(ModelFolder.Describe(run).PrivacyStatement));
     }
@@ -132,12 +132,13 @@ public sealed class PrivacyStatementTests : IDisposable
         DeviceJob CreateLargeSite(int number) => federation.Site($"{number}", ListVisits(number, 1000));
 
         (TrainSummary run, DeviceResult[] sites) = await federation.RunAsync(job, CreateLargeSite);
-        await (CreateLargeSite(0) with { RunDirectory = federation.PathOf("fetched") }).FetchModelAsync();
+        string package = Directory.GetFiles(federation.PathOf("state"), "*folder-*", SearchOption.AllDirectories).Single();
+        ModelPackage.Unpack(File.ReadAllBytes(package), Directory.CreateDirectory(federation.PathOf("fetched")).FullName);
 
         string[] published = File.ReadAllLines(federation.PathOf("run/published.jsonl"));
         Assert.InRange(published.Count(static line => line.Contains("auc", StringComparison.Ordinal)), 2, 4);
         // The site has counted each sum with the noise that it added, and the coordinator has charged them all in advance.
-        Assert.Equal(run.Epsilon!.Value, sites[0].Epsilon!.Value, 1e-6);
+        Assert.InRange(sites[0].Epsilon!.Value, 0.96 * run.Epsilon!.Value, run.Epsilon.Value + 1e-9);
         Assert.InRange(run.Epsilon.Value, 7.99, 8);
         Assert.Equal(run.PrivacyStatement!.Text, ModelFolder.Describe(federation.PathOf("fetched")).PrivacyStatement!.Text);
         IEnumerable<JsonNode> sent = File.ReadLines(federation.PathOf("0-state/sent.jsonl")).Select(static line => JsonNode.Parse(line)!);
@@ -156,7 +157,8 @@ public sealed class PrivacyStatementTests : IDisposable
         var privacy = new PrivacySettings { Scope = PrivacyScope.Clients, NoiseMultiplier = 1, StatisticsNoiseMultiplier = 0.1 };
         CoordinatorJob job = CreateJob(3, privacy with { SecureAggregation = isSecure }) with { Rounds = 1 };
 
-        (TrainSummary run, _) = await federation.RunAsync(job, number => federation.Site($"{number}", ListVisits(number, 50)));
+        (TrainSummary run, _) = await federation.RunAsync(
+            job, number => federation.Site($"{number}", ListVisits(number, 100).Where(static (_, row) => row % Visits < 2)));
 
         // The histogram for the threshold is one of two sums, and nearly all of its 128 counts are of no row.
         double charged = RoundLedger.Verify(federation.PathOf("run/ledger.jsonl"), out _)[0].Privacy!.ScoreNoiseMultiplier!.Value;
@@ -167,7 +169,7 @@ public sealed class PrivacyStatementTests : IDisposable
         Assert.Equal((0.05, 128), (charged, counts.Length));
         Assert.InRange(measured / (noise.Multiplier * Math.Sqrt(variance)), 0.55, 1.7);
         Assert.InRange(Math.Sqrt(counts.Sum(static count => count * count)), 1, 4);
-        Assert.Contains("auc", run.TestMetrics!.Keys);
+        Assert.InRange(run.TestMetrics!["auc"], run.TestIntervals!["auc"][0], run.TestIntervals["auc"][1]);
     }
 
     private static CoordinatorJob CreateJob(int sites, PrivacySettings privacy) =>

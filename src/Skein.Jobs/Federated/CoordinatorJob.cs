@@ -16,8 +16,8 @@ public sealed record CoordinatorJob : FederatedJob
 {
     private static readonly LibraryBoundary Boundary = JobBoundary.Create(static () =>
     [
-        .. OptionProperty.ListOf<CoordinatorJob>(),
         .. OptionProperty.ListOf<PrivacySettings>("Privacy."),
+        .. OptionProperty.ListOf<CoordinatorJob>(),
     ]);
 
     /// <summary>Creates a job with the default settings.</summary>

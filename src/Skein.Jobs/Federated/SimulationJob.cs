@@ -12,8 +12,8 @@ public sealed record SimulationJob : FederatedJob
 {
     private static readonly LibraryBoundary Boundary = JobBoundary.Create(static () =>
     [
-        .. OptionProperty.ListOf<SimulationJob>(),
         .. OptionProperty.ListOf<PrivacySettings>("Privacy."),
+        .. OptionProperty.ListOf<SimulationJob>(),
         .. OptionProperty.ListOf<TableOptions>("TableOptions."),
     ]);
 

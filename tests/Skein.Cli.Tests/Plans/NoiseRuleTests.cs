@@ -28,7 +28,7 @@ public sealed partial class NoiseRuleTests : IDisposable
 
     [Theory]
     [InlineData(PrivacyScope.Clients, 2, null, 3, "linear", "--privacy samples --device-samples 50")]
-    [InlineData(PrivacyScope.Clients, 25, null, 3, "linear", "--target-epsilon 10")]
+    [InlineData(PrivacyScope.Clients, 25, null, 3, "linear", "--target-epsilon 9")]
     [InlineData(PrivacyScope.Clients, 200, null, 3, "linear", null)]
     [InlineData(PrivacyScope.Clients, 100, null, 3, "mlp", "--model linear")]
     [InlineData(PrivacyScope.Updates, 200, null, 3, "linear", "--privacy clients")]

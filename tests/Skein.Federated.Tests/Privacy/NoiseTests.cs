@@ -9,6 +9,24 @@ namespace Skein.Federated.Tests.Privacy;
 /// </summary>
 public sealed class NoiseTests
 {
+    [Fact]
+    public void Seeded_noise_is_the_Box_Muller_transform_of_its_words()
+    {
+        var noise = new GaussianNoise(new Random(1).NextBytes);
+        var words = new RandomSource(new Random(1).NextBytes);
+        foreach (int length in (int[])[3, 1025, 600])
+        {
+            float[] values = [.. Enumerable.Repeat(1f, length)];
+            noise.AddTo(values, 2);
+            foreach (float[] pair in values.Chunk(2))
+            {
+                double radius = 2 * Math.Sqrt(-2 * Math.Log((words.NextWord() + 1.0) / Math.Pow(2, 64)));
+                (double sine, double cosine) = Math.SinCos(2 * Math.PI * (words.NextWord() >> 11) / Math.Pow(2, 53));
+                Assert.Equal(((float[])[(float)(1 + (radius * cosine)), (float)(1 + (radius * sine))])[..pair.Length], pair);
+            }
+        }
+    }
+
     private const double Confidence = 0.999;
 
     [Fact]

@@ -1,4 +1,5 @@
 using System.Numerics.Tensors;
+using System.Runtime.InteropServices;
 
 namespace Skein.Federated.Privacy.Noise;
 
@@ -16,6 +17,7 @@ public sealed class GaussianNoise(RandomBytes? random = null)
     private const int PairsInBlock = 256;
 
     private readonly RandomSource source = new(random);
+    private readonly double[] scratch = new double[5 * PairsInBlock];
 
     /// <summary>Adds noise to each value, independently.</summary>
     /// <param name="values">The values to protect.</param>
@@ -32,35 +34,41 @@ public sealed class GaussianNoise(RandomBytes? random = null)
         {
             AddToBlock(values.Slice(start, Math.Min(2 * PairsInBlock, values.Length - start)), standardDeviation);
         }
+
+        // It holds the last block's noise.
+        scratch.AsSpan().Clear();
     }
 
     // DP-SGD draws a value for each parameter in each step, so the logarithms and sines are computed as vectors.
     private void AddToBlock(Span<float> values, double standardDeviation)
     {
         int pairs = (values.Length + 1) / 2;
-        Span<double> scratch = stackalloc double[3 * pairs];
-        Span<double> radii = scratch[..pairs];
-        Span<double> sines = scratch[pairs..^pairs];
-        Span<double> cosines = scratch[^pairs..];
+        Span<double> radii = scratch.AsSpan(0, pairs);
+        Span<double> sines = scratch.AsSpan(PairsInBlock, pairs);
+        Span<double> cosines = scratch.AsSpan(2 * PairsInBlock, pairs);
+        Span<ulong> words = MemoryMarshal.Cast<double, ulong>(scratch.AsSpan(3 * PairsInBlock, 2 * pairs));
+        source.NextWords(words);
         for (int pair = 0; pair < pairs; pair++)
         {
             // Above 0, so that it has a logarithm, and with steps so fine that no outcome of up to nine deviations is missing.
-            radii[pair] = (source.NextWord() + 1.0) / TwoTo64;
-            sines[pair] = 2 * Math.PI * (source.NextWord() >> 11) / TwoTo53;
+            radii[pair] = (words[2 * pair] + 1.0) / TwoTo64;
+            sines[pair] = 2 * Math.PI * (long)(words[(2 * pair) + 1] >> 11) / TwoTo53;
         }
 
         TensorPrimitives.Log<double>(radii, radii);
         TensorPrimitives.Multiply(radii, -2, radii);
         TensorPrimitives.Sqrt<double>(radii, radii);
+        TensorPrimitives.Multiply(radii, standardDeviation, radii);
         TensorPrimitives.Cos<double>(sines, cosines);
         TensorPrimitives.Sin<double>(sines, sines);
-        for (int i = 0; i < values.Length; i += 2)
+        Span<double> sums = scratch.AsSpan(3 * PairsInBlock, 2 * pairs);
+        TensorPrimitives.ConvertTruncating<float, double>(values, sums);
+        for (int pair = 0; pair < pairs; pair++)
         {
-            double radius = standardDeviation * radii[i / 2];
-            values[i] = (float)(values[i] + (radius * cosines[i / 2]));
-            if (i + 1 < values.Length) values[i + 1] = (float)(values[i + 1] + (radius * sines[i / 2]));
+            sums[2 * pair] += radii[pair] * cosines[pair];
+            sums[(2 * pair) + 1] += radii[pair] * sines[pair];
         }
 
-        scratch.Clear();
+        TensorPrimitives.ConvertTruncating<double, float>(sums[..values.Length], values);
     }
 }

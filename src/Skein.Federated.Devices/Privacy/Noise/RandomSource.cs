@@ -1,5 +1,6 @@
 using System.Buffers.Binary;
 using System.ComponentModel;
+using System.Runtime.InteropServices;
 using System.Security.Cryptography;
 
 namespace Skein.Federated.Privacy.Noise;
@@ -27,17 +28,26 @@ public sealed class RandomSource(RandomBytes? bytes)
     /// <summary>Returns 64 random bits.</summary>
     public ulong NextWord()
     {
-        if (used == fetched.Length)
-        {
-            Fill(fetched);
-            used = 0;
-        }
-
+        Refill();
         ulong word = BinaryPrimitives.ReadUInt64LittleEndian(fetched.AsSpan(used));
         // What was drawn tells what the noise was.
         fetched.AsSpan(used, sizeof(ulong)).Clear();
         used += sizeof(ulong);
         return word;
+    }
+
+    /// <summary>Fills memory with the words that <see cref="NextWord"/> would return one by one.</summary>
+    internal void NextWords(Span<ulong> words)
+    {
+        for (Span<byte> rest = MemoryMarshal.AsBytes(words); !rest.IsEmpty;)
+        {
+            Refill();
+            Span<byte> taken = fetched.AsSpan(used, Math.Min(rest.Length, fetched.Length - used));
+            taken.CopyTo(rest);
+            taken.Clear();
+            used += taken.Length;
+            rest = rest[taken.Length..];
+        }
     }
 
     /// <summary>Returns a number from 0 to below the bound, each with exactly the same probability.</summary>
@@ -51,5 +61,12 @@ public sealed class RandomSource(RandomBytes? bytes)
             number &= UInt128.MaxValue >> spare;
             if (number < bound) return number;
         }
+    }
+
+    private void Refill()
+    {
+        if (used < fetched.Length) return;
+        Fill(fetched);
+        used = 0;
     }
 }
