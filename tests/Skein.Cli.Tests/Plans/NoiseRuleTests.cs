@@ -27,14 +27,14 @@ public sealed partial class NoiseRuleTests : IDisposable
     public void Dispose() => federation.Dispose();
 
     [Theory]
-    [InlineData(PrivacyScope.Clients, 2, null, 3, "linear", "--privacy samples --device-samples 50")]
-    [InlineData(PrivacyScope.Clients, 25, null, 3, "linear", "--target-epsilon 9")]
+    [InlineData(PrivacyScope.Clients, 2, null, 3, "linear", "--privacy samples --device-samples 200")]
+    [InlineData(PrivacyScope.Clients, 60, null, 3, "linear", "--target-epsilon 10")]
     [InlineData(PrivacyScope.Clients, 200, null, 3, "linear", null)]
-    [InlineData(PrivacyScope.Clients, 100, null, 3, "mlp", "--model linear")]
+    [InlineData(PrivacyScope.Clients, 200, null, 3, "mlp", "--model linear")]
     [InlineData(PrivacyScope.Updates, 200, null, 3, "linear", "--privacy clients")]
     [InlineData(PrivacyScope.Samples, 2, 400, 3, "linear", null)]
     [InlineData(PrivacyScope.Samples, 2, 400, 0.1, "linear", "--target-epsilon 1")]
-    [InlineData(PrivacyScope.Samples, 2, 5, 3, "linear", "each needs about 50 rows. No epsilon up to 10 is enough")]
+    [InlineData(PrivacyScope.Samples, 2, 5, 3, "linear", "each needs about 200 rows. No epsilon up to 10 is enough")]
     public void Every_scope_is_warned_with_its_own_remedy(
         PrivacyScope scope, int clients, int? samples, double epsilon, string model, string? advice)
     {
