@@ -54,7 +54,8 @@ public sealed class CanaryAuditTests
         int[] rows = [.. Enumerable.Range(0, Canaries).Where(canary => isIn[canary])];
 
         (ClientUpdate update, _, _) = model.TrainPrivately(
-            0, initial, initial, data, rows, groups: null, new(1, Canaries, 1), new FedAvg(), round, batchSize: 1, random, default);
+            0, initial, initial, data, rows, groups: null, new(1, Canaries, 1), new FedAvg(), round, batchSize: 1, random,
+            TestContext.Current.CancellationToken);
 
         // The bias takes half of each squared norm. The categories' weights end the vector.
         float[] weights = update.Change.ToArray()[^Canaries..];

@@ -114,6 +114,7 @@ public sealed class DashboardPageTests : IDisposable
             {"target":"<b>fraud","test_rows":100,"validation":{"kind":"group","group_column":"customer"},"warnings":["<b>few rows"],
             "test_metrics":{"accuracy":0.9,"average_precision":0.25},"baseline_metrics":{"accuracy":0.95,"average_precision":0.05},
             "initial_metrics":{"average_precision":0.125},"test_intervals":{"average_precision":[0.04,0.5]},"decision_threshold":0.17,
+            "privacy_statement":{"text":"<b>each row"},"spending_text":"epsilon 3",
             "column_importance":{"measure":"log_loss","rows":100,"columns":[{"name":"<b>a","importance":2},{"name":"b","importance":-1}]},
             "candidates":[{"model":"linear","weight":0},{"model":"trees","weight":1,"validation_metrics":{"average_precision":0.3}}],
             "test_charts":{"labels":["0","1"],"confusion":[[88,7],[3,2]],"omitted_classes":0,"positive_label":"1",
@@ -131,6 +132,7 @@ public sealed class DashboardPageTests : IDisposable
         Assert.Equal(["0.17 (in use)", "9", "25.0 %", "40.0 %", "0.300"], await page.Locator(".in-use td").AllTextContentsAsync());
         Assert.Equal(["<b>a", "2", "b", "-1"], await page.Locator(".importance span").AllTextContentsAsync());
         Assert.Equal(["<b>few rows"], await page.Locator(".warnings p").AllTextContentsAsync());
+        Assert.Equal(["<b>each row", "epsilon 3"], await page.Locator(".card:has(h2:text-is('Privacy')) p").AllTextContentsAsync());
         Assert.Equal(["trees", "linear"], await page.Locator(".card:has-text('blend') td:first-child").AllTextContentsAsync());
         await page.EvaluateAsync(new BundledAxeScriptProvider().GetScript());
         await CheckViewAsync(page, "dark result", "{}");

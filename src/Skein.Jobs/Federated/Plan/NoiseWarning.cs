@@ -33,7 +33,7 @@ internal sealed class NoiseWarning(FederatedJob job, FederatedTask task, Federat
         string?[] offers = [OfferSamples(least), OfferClients(least), OfferSmallModel(), OfferEpsilon(least)];
         string[] remedies = [.. offers.OfType<string>()];
         string advice = remedies is [] ? $"No epsilon up to {LargestEpsilon} is enough" : $"Instead, {string.Join("; or ", remedies)}";
-        if (job is CoordinatorJob { Clients: null }) advice += $". If there are more than {size.Clients} sites, state that with --clients";
+        if (job is CoordinatorJob { Clients: null }) advice += ". If there are more sites, state their number with --clients";
         if (job is CoordinatorJob) advice += ". To change an option, restart the server with --new-run";
         return new(NoticeCode.LargeNoise, $"the noise will probably drown the model, {DescribeNeed(least)}. {advice}");
     }

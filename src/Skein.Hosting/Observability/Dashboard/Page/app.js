@@ -202,7 +202,8 @@ async function open() {
   app.selected = known.map((name, at) => ({ name, color: lineColor(at), detail: details[at] }));
   // Until a view is chosen, a finished model of the user's data opens with its result, and any other run with its curves.
   const isSite = details.every(detail => detail.result?.client != null);
-  const hasResults = isSite || details.every(detail => detail.result?.test_metrics), view = app.state.view ?? (hasResults ? 'result' : 'curves');
+  const hasResults = isSite || details.every(({ result }) => result?.test_metrics ?? result?.privacy_statement);
+  const view = app.state.view ?? (hasResults ? 'result' : 'curves');
   const [, , create] = views.find(([name]) => name === view);
   for (const tab of tabs.children) tab.setAttribute('aria-current', String(tab.dataset.view === view));
   // A site records no steps; its coordinator has the curves.
