@@ -49,7 +49,7 @@ internal sealed partial class ClientModel
         RandomBytes? random, CancellationToken cancellationToken)
     {
         var source = new RandomSource(random);
-        var noise = new GaussianNoise(source.Fill);
+        var noise = new GaussianNoise(random);
         float[] sum = new float[Length];
         GradientTerm? term = strategy.TermOf(client);
         long[][] units = ListUnits(samples, groups);

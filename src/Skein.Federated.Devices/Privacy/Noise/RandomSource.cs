@@ -16,8 +16,11 @@ public delegate void RandomBytes(Span<byte> destination);
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class RandomSource(RandomBytes? bytes)
 {
-    private readonly byte[] fetched = new byte[4096];
-    private int used = 4096;
+    // Each call of the system's generator is slow. A seeded one may serve several sources, so its results depend on the size.
+    private const int SystemBuffer = 32768, SeededBuffer = 4096;
+
+    private readonly byte[] fetched = new byte[bytes is null ? SystemBuffer : SeededBuffer];
+    private int used = int.MaxValue;
 
     /// <summary>The source of the bytes.</summary>
     public RandomBytes Fill { get; } = bytes ?? RandomNumberGenerator.Fill;
