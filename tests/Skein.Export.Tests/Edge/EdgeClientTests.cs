@@ -73,8 +73,8 @@ public sealed class EdgeClientTests : IDisposable
 
         Assert.Equal(
             [
-                "identity.json", "member", "model-origin.json", "model.onnx", "package.zip", "records.jsonl", "rest-1", "rest-2", "rest-3",
-                "update",
+                "identity.json", "member", "model-origin.json", "model.onnx", "package.zip", "privacy.json", "records.jsonl", "rest-1",
+                "rest-2", "rest-3", "update",
             ],
             cutFiles.Order(StringComparer.Ordinal));
         Assert.Empty(Directory.GetFiles(connection.StateDirectory, "*.tmp"));
