@@ -3,7 +3,7 @@ using Skein.Workloads.Scheduling;
 
 namespace Skein.Cli.Tests;
 
-/// <summary>The batch of <c>--strategy auto</c>. The recipe of Fashion-MNIST's CNN has 157 steps of 384 images at a rate of 0.018.</summary>
+/// <summary>The batch of <c>--strategy auto</c>. Fashion-MNIST's CNN has 157 steps of 384 images at a rate of 0.018.</summary>
 public sealed class LinkBatchTests
 {
     private const int Ranks = 4;
@@ -39,7 +39,19 @@ public sealed class LinkBatchTests
         Assert.Equal((1536, 1, 40L), (plan.BatchSize, plan.Epochs, plan.Steps));
         Assert.Equal(0.018 * Math.Sqrt(2), plan.LearningRate, 12);
         Assert.Equal("raised for the slow link", plan.Sources["batch_size"]);
-        TrainingPlan byHand = Planned.Resolve((Job with { Strategy = "ddp" }).WithOptions(string.Join(' ', plan.Arguments)), Ranks).Plan;
+    }
+
+    [Theory]
+    [InlineData("fashion-mnist", 40L)]
+    [InlineData("language-model", 75L)]
+    public void The_options_of_the_plan_repeat_it_without_the_link(string workload, long steps)
+    {
+        JobSpec job = Job with { Workload = workload };
+        TrainingPlan plan = Enlarge(job).Plan;
+
+        TrainingPlan byHand = Planned.Resolve((job with { Strategy = "ddp" }).WithOptions(string.Join(' ', plan.Arguments)), Ranks).Plan;
+
+        Assert.Equal(steps, plan.Steps);
         Assert.Equal(Describe(plan), Describe(byHand));
     }
 
