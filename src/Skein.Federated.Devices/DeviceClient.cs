@@ -241,11 +241,11 @@ public sealed partial class DeviceClient : IDisposable
             }
 
             RefuseUncoveredStatistics(task.Training, trainer.Signature);
-            policy.Approve(task.Training);
+            Release? cost = policy.Check(task.Training);
             if (task.Training.IsRefit) Scorer?.BeginRefit();
             isPrivate = task.Training.Protection is not null;
             using var training = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken);
-            Task<bool> work = TakePartAsync(task.Training, trainer, training.Token, cancellationToken);
+            Task<bool> work = TakePartAsync(task.Training, cost, trainer, training.Token, cancellationToken);
             await coordinator.AttendAsync(work, training).ConfigureAwait(false);
             if (await work.ConfigureAwait(false)) accepted++;
             else request.LeftRound = task.Training.Round;
@@ -255,7 +255,7 @@ public sealed partial class DeviceClient : IDisposable
     /// <summary>Does the device's part in a round. The token <c>finished</c> stops the training, but not a delivery.</summary>
     /// <returns>Whether its update counts.</returns>
     private async Task<bool> TakePartAsync(
-        TrainingTask task, ILocalTrainer trainer, CancellationToken finished, CancellationToken cancellationToken)
+        TrainingTask task, Release? cost, ILocalTrainer trainer, CancellationToken finished, CancellationToken cancellationToken)
     {
         (ClientUpdate, Update)? trained;
         try
@@ -269,6 +269,8 @@ public sealed partial class DeviceClient : IDisposable
         }
 
         if (trained is null) return false;
+        // Only now, so that a device which is stopped during its training has spent nothing.
+        policy.Charge(cost);
         (ClientUpdate update, Update message) = trained.Value;
         if (task.HasMaxWeight) update = update with { Samples = Math.Min(update.Samples, task.MaxWeight) };
         UpdateNoise? noise = task.Protection?.Noise is { } asked ? new UpdateNoise(asked.Clip, asked.Multiplier, asked.IsLocal) : null;

@@ -93,9 +93,13 @@ internal sealed class PolicyGuard
         run = number;
     }
 
-    /// <summary>Checks a task against the policy, and records its cost on disk before the device trains for it.</summary>
+    /// <summary>Checks a task against the policy, and records its cost on disk.</summary>
     /// <exception cref="FederatedException">The task offers less protection than the policy requires.</exception>
-    public void Approve(TrainingTask task)
+    public void Approve(TrainingTask task) => Charge(Check(task));
+
+    /// <summary>Checks a task, and returns the cost to <see cref="Charge"/> before its result leaves; null if it has no noise.</summary>
+    /// <exception cref="FederatedException">The task offers less protection than the policy requires.</exception>
+    public Release? Check(TrainingTask task)
     {
         sent?.Protection = task.Protection ?? new();
         DevicePolicy policy = account.Policy;
@@ -116,11 +120,19 @@ internal sealed class PolicyGuard
         if (RequiresNoise && !givesGuarantee) throw RefuseMissingNoise(task, release, clip);
         if (RequiresNoise) CheckNoise(task, release!, policy);
 
-        PrivacyAccount next = givesGuarantee ? account.Add(release!, Run) : account with { ExactRun = Run };
+        PrivacyAccount next = givesGuarantee ? account : account with { ExactRun = Run };
         // Only an approved task fixes the unit, so that a refused device can come back with another.
         if (task.Protection?.Steps is not null && run is { } number) next = next with { Training = new(number, UnitOfSamples) };
         if (next != account) Save(next);
-        if (givesGuarantee) accountants.GetValueOrDefault(release!.Kind)?.Spend(release.ToMechanism(), release.Steps);
+        return givesGuarantee ? release : null;
+    }
+
+    /// <summary>Records a checked task's cost on disk.</summary>
+    public void Charge(Release? cost)
+    {
+        if (cost is null) return;
+        Save(account.Add(cost, Run));
+        accountants.GetValueOrDefault(cost.Kind)?.Spend(cost.ToMechanism(), cost.Steps);
     }
 
     /// <summary>Records the coordinator's figure for the training, if the device's own noise has not covered its part.</summary>
@@ -170,7 +182,8 @@ internal sealed class PolicyGuard
         if (epsilon <= maximum) return;
         throw Refusal(
             task, $"it would raise this device's epsilon from {accountant.CostAt(delta).Epsilon:0.####} to {epsilon:0.####} per "
-            + $"{release.Unit} at delta {delta}, above its maximum of {maximum}{HintFor(release)}");
+            + $"{release.Unit} at delta {delta}, above its maximum of {maximum}{HintFor(release)}; to take part, raise --max-epsilon, or "
+            + "have the coordinator lower --target-epsilon");
     }
 
     private static void CheckSum(TrainingTask task, DevicePolicy policy)

@@ -27,7 +27,7 @@ public sealed partial class NoiseRuleTests : IDisposable
     public void Dispose() => federation.Dispose();
 
     [Theory]
-    [InlineData(PrivacyScope.Clients, 2, null, 3, "linear", "--privacy samples --device-samples 200")]
+    [InlineData(PrivacyScope.Clients, 2, null, 3, "linear", "the sites' usual number of rows, if that is at least 200")]
     [InlineData(PrivacyScope.Clients, 60, null, 3, "linear", "--target-epsilon 10")]
     [InlineData(PrivacyScope.Clients, 200, null, 3, "linear", null)]
     [InlineData(PrivacyScope.Clients, 200, null, 3, "mlp", "--model linear")]
@@ -72,7 +72,7 @@ public sealed partial class NoiseRuleTests : IDisposable
         (_, string[] output, string[] errors) = await InProcess.RunAsync(command);
         JsonElement drowned = ReadSummary();
         int warned = Array.FindIndex(errors, static line => line.Contains("drown the model", StringComparison.Ordinal));
-        string[] advised = await InProcess.SucceedsAsync([.. command, .. Advice().Match(errors[warned]).Value.Split(' ')]);
+        string[] advised = await InProcess.SucceedsAsync([.. command, .. Advice().Match(errors[warned]).Value.Split(' '), "500"]);
 
         Assert.InRange(warned, 0, Array.FindIndex(errors, static line => line.StartsWith("round 1/", StringComparison.Ordinal)));
         Assert.Contains(errors[warned], string.Join(' ', output));
@@ -152,6 +152,6 @@ public sealed partial class NoiseRuleTests : IDisposable
         return TaskSamples.Lines(federation.PathOf(""), $"rows-{seed}.csv", lines);
     }
 
-    [GeneratedRegex(@"--privacy samples --device-samples \d+")]
+    [GeneratedRegex(@"--privacy samples --device-samples(?= N,)")]
     private static partial Regex Advice();
 }

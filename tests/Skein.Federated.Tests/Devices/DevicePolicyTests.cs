@@ -88,6 +88,18 @@ public sealed class DevicePolicyTests : IDisposable
     }
 
     [Fact]
+    public void A_round_that_was_checked_but_never_answered_costs_nothing()
+    {
+        using (var state = new DeviceState(folder))
+        {
+            var guard = new PolicyGuard(Options(new DevicePolicy()), state);
+            Assert.NotNull(guard.Check(new TrainingTask { Round = 1, Protection = Local(10) }));
+        }
+
+        Assert.Null(Measure(run: 0));
+    }
+
+    [Fact]
     public void One_answer_without_noise_leaves_only_the_coordinators_figure()
     {
         foreach (Protection? protection in (Protection?[])[Local(10), Sum(3), Local(10)]) Accepts(new DevicePolicy(), protection);

@@ -65,7 +65,7 @@ internal sealed class NoiseWarning(FederatedJob job, FederatedTask task, Federat
         if (job is { Sized: not null, GivenStrategy: not null }) protect += $" --strategy {FederatedJob.DefaultStrategy}";
         if (privacy.DeviceSamples is { } declared) return Clears(least, ofSamples, size with { Samples = declared }) ? protect : null;
         return FindRoundNumber(count => Clears(least, ofSamples, size with { Samples = count })) is { } fewest
-            ? $"{protect} --device-samples {fewest} if each site has that many (their usual number is better)"
+            ? $"{protect} --device-samples N, where N is the sites' usual number of {NameSamples()}, if that is at least {fewest:N0}"
             : null;
     }
 
