@@ -143,11 +143,11 @@ def fit(task: Task, recipe: Recipe, options: argparse.Namespace) -> list[dict[st
     return metrics
 
 
-@torch.no_grad()
 def score(task: Task) -> float:
     total = torch.zeros(1, dtype=torch.float64)
     for batch in take_share(torch.arange(task.test.samples)).split(task.recipe.batch):
-        total += task.model(*task.test.gather(batch)) * len(batch)
+        with torch.no_grad():
+            total += task.model(*task.test.gather(batch)) * len(batch)
     distributed.all_reduce(total)
     return float(total) / task.test.samples
 

@@ -146,7 +146,7 @@ internal static class ClientCommand
         return parsed.Print(result,
             $"client {result.Client} took part in {result.Rounds} rounds with {result.Samples} samples; the final model is "
                 + $"{result.ParameterChecksum[..12]},{personal} saved in {result.ModelDirectory}"
-                + (SummaryText.WritePrivacy(result) is [_, ..] privacy ? $"\n{privacy}" : "")
+                + (result.DescribePrivacy() is [_, ..] privacy ? $"\n{privacy}" : "")
                 + (result.ComparisonText is { } table ? $"\n{table}" : ""));
     }
 

@@ -14,6 +14,8 @@ internal static class ReleasedRecipes
         "--learning-rate", "--lr-schedule", "--warmup-steps",
         // Muon's recipes are tuned for a few large steps of the whole model, which leave pruning no time to recover.
         "--sparsity", "--lora",
+        // After Muon's steps, a detector's int8 export was further from its model.
+        "--quantization-aware",
     ];
 
     // The other methods send most of a gradient only after many steps, and some of Muon's recipes have just 40.

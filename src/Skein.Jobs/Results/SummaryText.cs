@@ -46,11 +46,11 @@ internal static class SummaryText
     ]);
 
     /// <summary>Returns the lines on privacy at the end of a site's output; empty without differential privacy.</summary>
-    public static string WritePrivacy(DeviceResult site) => Join(
+    public static string WritePrivacy(PrivacyStatement? statement, string? spending, IEnumerable<Notice> notices) => Join(
     [
-        site.PrivacyStatement is { } statement ? Wrap(Notice.Printable(statement.Text)) : null,
-        Wrap(site.SpendingText),
-        .. RepeatNoiseWarning(site.Notices),
+        statement is null ? null : Wrap(Notice.Printable(statement.Text)),
+        Wrap(spending),
+        .. RepeatNoiseWarning(notices),
     ]);
 
     // It was printed before the first round, and has scrolled away.

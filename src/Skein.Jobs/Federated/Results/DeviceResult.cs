@@ -98,6 +98,9 @@ public sealed record DeviceResult(
 
     private TaskScore? OwnScore { get; init; }
 
+    /// <inheritdoc cref="SummaryText.WritePrivacy"/>
+    internal string DescribePrivacy() => SummaryText.WritePrivacy(PrivacyStatement, SpendingText, Notices);
+
     internal DeviceResult With(Spending? spent, FederatedClientOptions options)
     {
         if (spent is null) return this with { Epsilon = options.Policy.MaximumEpsilon is null ? null : 0 };
