@@ -85,7 +85,7 @@ public sealed class PrivacyStatementTests : IDisposable
         bool trusts = scope == PrivacyScope.Clients && !isSecure;
         Assert.All(sites, site => Assert.Equal((unit, trusts), (site.PrivacyUnit, site.TrustsCoordinator)));
         Assert.All(sites, site => Assert.InRange(site.Epsilon!.Value, isSecure ? 4.2 : 2.9, isSecure ? 4.7 : 3));
-        Assert.Contains(run.PrivacyStatement!.Text, SummaryText.WritePrivacy(sites[0]).Replace('\n', ' '));
+        Assert.Contains(run.PrivacyStatement!.Text, sites[0].DescribePrivacy().Replace('\n', ' '));
         JsonElement audit = await NewTaskTests.JsonAsync("federated", "audit", run.RunDirectory);
         Assert.Equal((double?)statement["epsilon_against_server"], audit.GetProperty("epsilon_against_server").Deserialize<double?>());
         Assert.Equal(trusts, statement["epsilon_against_server"] is null);
