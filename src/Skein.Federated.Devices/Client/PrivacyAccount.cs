@@ -123,8 +123,7 @@ internal sealed record Release(PrivacyScope Scope, double SamplingRate, double N
     public string Unit => PrivacyUnit.Of(Scope, IsByGroup);
 
     /// <summary>The definition of neighbouring data.</summary>
-    [JsonIgnore]
-    public (PrivacyScope Scope, string Unit) Kind => (Scope, Unit);
+    internal (PrivacyScope Scope, string Unit) Kind => (Scope, Unit);
 
     public bool IsValid() =>
         SamplingRate is > 0 and <= 1 && NoiseMultiplier is >= SampledGaussian.LeastNoise and < double.PositiveInfinity && Steps > 0;

@@ -42,16 +42,16 @@ public sealed class LinkBatchTests
     }
 
     [Theory]
-    [InlineData("fashion-mnist", 40L)]
-    [InlineData("language-model", 75L)]
-    public void The_options_of_the_plan_repeat_it_without_the_link(string workload, long steps)
+    [InlineData("fashion-mnist", null)]
+    [InlineData("language-model", 300L * 48)]
+    public void The_options_of_the_plan_repeat_it_without_the_link(string workload, long? budget)
     {
         JobSpec job = Job with { Workload = workload };
         TrainingPlan plan = Enlarge(job).Plan;
 
         TrainingPlan byHand = Planned.Resolve((job with { Strategy = "ddp" }).WithOptions(string.Join(' ', plan.Arguments)), Ranks).Plan;
 
-        Assert.Equal(steps, plan.Steps);
+        Assert.All([plan, byHand], one => Assert.Equal(budget, one.SampleBudget));
         Assert.Equal(Describe(plan), Describe(byHand));
     }
 
