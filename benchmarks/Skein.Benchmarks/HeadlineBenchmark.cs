@@ -2,7 +2,7 @@ using System.CommandLine;
 
 namespace Skein.Benchmarks;
 
-/// <summary>Reruns the two headline comparisons, and prints their tables as <c>docs/benchmarks.md</c> shows them.</summary>
+/// <summary>Reruns the comparisons with Open MPI and PyTorch, and prints their tables as <c>benchmarks/README.md</c> does.</summary>
 internal static class HeadlineBenchmark
 {
     public static Command Command()

@@ -15,7 +15,7 @@ namespace Skein.Training.Compression;
 /// </remarks>
 internal sealed class CompressionChoice
 {
-    // From the most faithful on; docs/benchmarks.md has the accuracy of each but powersgd:4.
+    // From the most faithful on; benchmarks/README.md has the accuracy of each but powersgd:4.
     private static readonly CompressionSpec[] Candidates =
         [.. new[] { "none", "fp16", "int8", "qsgd:4", "powersgd:4", "topk:0.01" }.Select(CompressionSpec.Parse)];
 
