@@ -1,6 +1,6 @@
 namespace Skein.Checkout;
 
-/// <summary>Divides the tests into the parts that CONTRIBUTING.md describes.</summary>
+/// <summary>Divides the tests into the parts that docs/contributing/testing.md describes.</summary>
 internal static class TestParts
 {
     public const string Quick = "quick", All = "all", Gpu = "gpu";
