@@ -31,6 +31,7 @@ public sealed record JobRunner
     /// Receives the job's messages, those of launched workers included: notes as information, and problems as warnings. The event of a
     /// <see cref="Notice"/> has the fields <c>Code</c> and <c>Text</c>, and an id that is named after the code.
     /// </summary>
+    /// <remarks>The number of a notice's event id is the same in every release.</remarks>
     public ILogger Logger { get => Host.Logger; init => Host = Host with { Logger = value }; }
 
     /// <summary>
@@ -109,6 +110,10 @@ public sealed record JobRunner
     /// <see cref="ExitCodes.Interrupted"/>, or <see cref="ExitCodes.Saved"/> if its launched workers saved a checkpoint.
     /// </returns>
     /// <exception cref="UsageException">The specification or its data is invalid. No file has changed.</exception>
+    /// <remarks>
+    /// A federated job also runs in this process. For a workload that only this program has registered, <c>Command</c> may name the program
+    /// itself, to get processes instead of threads.
+    /// </remarks>
     public Task<JobResult> RunAsync(JobSpec spec, CancellationToken cancellationToken = default)
     {
         ArgumentNullException.ThrowIfNull(spec);

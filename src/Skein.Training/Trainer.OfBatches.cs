@@ -15,6 +15,20 @@ namespace Skein.Training;
 /// The loss function runs the model, so this class does not support strategies that must run it themselves: <see cref="PipelineParallel"/>,
 /// and <see cref="TensorParallel"/> with a sharded head. Use <see cref="Trainer"/> for those, and for any model that maps one tensor to
 /// another.
+/// <para>
+/// An existing optimizer works with a sharding strategy, which rebinds its parameter groups to this rank's shards. Micro-batch gradients
+/// accumulate in FP32, even for half-precision models.
+/// </para>
+/// <para>
+/// Between fits, you may assign new values to parameters: rank 0's values are used, also for FP32 master weights. You may replace a
+/// parameter only if the ranks hold the whole model and the optimizer came from a factory. Distinct parameters that share memory are
+/// refused. Plain SGD applies sparse gradients without making them dense.
+/// </para>
+/// <para>
+/// Step losses are global, except with <c>LocalSgd</c>, <c>Gossip</c>, <c>GossipPush</c> and parameter servers other than <c>bsp</c>, where
+/// each rank reports its own. <c>epochs</c> counts per call, so a fit that starts mid-epoch also ends mid-epoch. Schedulers advance to
+/// match <c>Position</c>, also after <c>Restore</c>.
+/// </para>
 /// </remarks>
 public class Trainer<TBatch>
 {

@@ -9,6 +9,15 @@ using static TorchSharp.torch;
 namespace Skein.Workloads;
 
 /// <summary>A dataset with suitable models and default hyperparameters. Immutable and thread-safe.</summary>
+/// <remarks>
+/// Federated training needs an <c>InMemoryDataset</c>. It uses the workload's objective, <c>Evaluate</c>, learning rate, weight decay and
+/// gradient clipping, and a note names the settings that it does not use. A weight decay that was chosen for AdamW applies there only with
+/// <c>--optimizer adamw</c>. Edge devices need a mean loss, not a <c>LossSum</c>.
+/// <para>
+/// <c>Evaluate</c> needs in-memory datasets and the whole model on one worker. <c>skein export</c> traces and verifies the model on the
+/// test split.
+/// </para>
+/// </remarks>
 public sealed record Workload
 {
     private static readonly Lock Registration = new();

@@ -16,6 +16,19 @@ namespace Skein.Jobs;
 /// bool isFraud = model.Predict&lt;bool&gt;(claim);
 /// </code>
 /// </example>
+/// <remarks>
+/// The current culture has no effect on how rows are read. Equal values, such as <c>7.5m</c> and <c>7.50m</c>, are one category. A
+/// dictionary declares no types, so its strings can be numbers. A string such as <c>NA</c> or <c>null</c> is text in training. In
+/// predictions it is missing, unless the model knows it as a category. In predictions, an enum also matches a column that held its
+/// integers, but a model that was trained on names refuses integers. A federated simulation reports left-out columns in its <c>Notices</c>.
+/// <para>
+/// Under a launcher, the ranks compare hashes of their rows, and then each prepares its share. With <c>LocalData</c>, a rank passes its own
+/// rows or its host's.
+/// </para>
+/// <para>
+/// Exceptions and notices name properties, as in <c>set SkipBadRows</c>. The run's files and the workers' console output name flags.
+/// </para>
+/// </remarks>
 public static class TableTraining
 {
     private static readonly string[] FileOptions =

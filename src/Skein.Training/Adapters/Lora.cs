@@ -11,6 +11,11 @@ namespace Skein.Training;
 /// <remarks>
 /// Adapters run in forward hooks, so the model must invoke an adapted layer with <c>call</c>. A trainer refuses by name a layer whose
 /// weight is used in any other way, such as through <c>forward</c>.
+/// <para>
+/// The ranks compare hashes of the base model, and refuse different weights. A checkpoint stores the base's fingerprint, so it resumes only
+/// with the same base and alpha. ZeRO 3 still shards the base, and gathers it in each step. A federation's coordinator sends the LoRA
+/// settings to its clients.
+/// </para>
 /// </remarks>
 public static class Lora
 {

@@ -4,6 +4,9 @@ namespace Skein.Training;
 /// Extends a trainer's loop (<see cref="Trainer{TBatch}.Callbacks"/>). Implement only the methods that you need. They are called on the
 /// training thread of every rank, in list order; an exception ends the fit.
 /// </summary>
+/// <remarks>
+/// An elastic job starts a new fit for each set of ranks. In a resumed program, fits that had already finished call no callbacks.
+/// </remarks>
 public interface ITrainerCallback
 {
     /// <summary>Called before a fit's first step, once the optimizer exists and any checkpoint has been restored.</summary>

@@ -7,6 +7,7 @@ namespace Skein.Training.Checkpointing;
 /// Reads and writes the <c>safetensors</c> format, as one file or as shards listed in <c>model.safetensors.index.json</c>. Tensors keep
 /// their dtype and may be of any size; one at a time is in memory. A header or shard index may have at most 100 MB.
 /// </summary>
+/// <remarks>The supported dtypes are float64, float32, float16, bfloat16, the signed integers, uint8 and bool.</remarks>
 public static class SafeTensors
 {
     /// <summary>

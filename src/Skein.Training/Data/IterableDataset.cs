@@ -57,6 +57,7 @@ public sealed class IterableDataset<TBatch>
     /// By default the trainer verifies this by a checksum of the batches' tensors, and refuses to resume if it differs, or with the same
     /// world size warns; set this for batches that are randomly augmented. Must be the same on every rank.
     /// </summary>
+    /// <remarks>The checksum covers the batches' sizes, and their tensors: alone, or in tuples, arrays or dictionaries.</remarks>
     public bool IsRoundRobin { get; init; }
 
     /// <summary>
@@ -64,6 +65,10 @@ public sealed class IterableDataset<TBatch>
     /// fit then skips nothing, on any number of ranks. Such a stream is not prefetched, so that a fit that stops has trained on every batch
     /// that it took. Default false. Must be the same on every rank.
     /// </summary>
+    /// <remarks>
+    /// There are two exceptions: the batches that <c>UnevenEnds.Drop</c> discards and, under ZeRO stage 3, a first step in which some rank
+    /// had no batch.
+    /// </remarks>
     public bool IsLive { get; init; }
 
     internal Func<TBatch, int> SizeOf { get; }

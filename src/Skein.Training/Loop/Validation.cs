@@ -8,6 +8,11 @@ namespace Skein.Training;
 /// </summary>
 /// <typeparam name="TBatch">The trainer's batch type.</typeparam>
 /// <param name="Data">The validation dataset, the same on every rank.</param>
+/// <remarks>
+/// The count for <c>Patience</c> restarts with each fit and with <c>Restore</c>, but survives checkpoints and elastic recovery.
+/// <c>LocalSgd</c>, <c>Gossip</c> and <c>GossipPush</c> evaluate the mean of the ranks' models. A binary loss with <c>pos_weight</c>
+/// reports no accuracy.
+/// </remarks>
 public sealed record Validation<TBatch>(Dataset<TBatch> Data)
 {
     /// <summary>

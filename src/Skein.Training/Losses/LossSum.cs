@@ -9,6 +9,10 @@ namespace Skein.Training;
 /// </summary>
 /// <param name="Sum">The sum of the loss terms as a differentiable scalar; 0 if there are no terms.</param>
 /// <param name="Weight">The sum of their weights, such as the number of tokens that count, 0 or more and finite.</param>
+/// <remarks>
+/// If a step's weights total zero, for example because every label is ignored, the step changes nothing and reports a loss of 0. With a
+/// plain mean loss, such a batch is an error.
+/// </remarks>
 public readonly record struct LossSum(Tensor Sum, double Weight)
 {
     /// <summary>The other numbers that are to be told of these samples, in evaluations only.</summary>

@@ -8,6 +8,9 @@ namespace Skein.Training;
 /// <remarks>
 /// Terms are matched by name, so a batch may omit some, but not all. A term whose weight is 0 in a global batch has a gradient of zero.
 /// With micro-batches, each step first runs the loss function without gradients to find the weights, which costs one more forward pass.
+/// <para>
+/// Parameter servers and backup workers refuse a loss of several terms.
+/// </para>
 /// </remarks>
 public sealed class LossTerms
 {

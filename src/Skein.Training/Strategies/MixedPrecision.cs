@@ -17,6 +17,10 @@ public sealed record MixedPrecision
     /// float16 with dynamic loss scaling, like PyTorch's <c>GradScaler</c>: a step whose gradients overflow on any rank is skipped on all
     /// ranks, and halves the scale. It needs a strategy that synchronizes uncompressed gradients in every step.
     /// </summary>
+    /// <remarks>
+    /// Gradients are unscaled before clipping. The scale is checkpointed and logged as <c>loss_scale</c>, and a run's summary counts
+    /// <c>skipped_steps</c>. A loss that is itself NaN or infinite still ends the run.
+    /// </remarks>
     public static MixedPrecision Float16 { get; } = new(ScalarType.Float16);
 
     /// <summary>The type in which matrix products and convolutions run.</summary>

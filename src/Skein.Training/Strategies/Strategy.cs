@@ -103,6 +103,10 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     /// Whether the parameters and optimizer state reflect only completed steps. It becomes false if a step throws after modifying them;
     /// training can then continue only from a checkpoint, with a new strategy.
     /// </summary>
+    /// <remarks>
+    /// <c>DataParallel</c> and <c>ShardedDataParallel</c> communicate before the update, but <c>LocalSgd</c> and <c>Gossip</c> can fail
+    /// after it. A parameter server may have applied a gradient even though its reply was lost.
+    /// </remarks>
     public bool IsConsistent { get; private set; } = true;
 
     /// <summary>
@@ -220,6 +224,10 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     /// <remarks>
     /// A mean loss with weight n makes the gradient n times too small, which this method cannot detect, because it never sees the loss.
     /// <c>DistributedLoop</c> takes the mean loss, and weights it itself.
+    /// <para>
+    /// Only this method communicates, unless <c>DataParallelOptions.Overlap</c> reduces buckets during the backward pass. The first step
+    /// warns if the ranks' weights differ, as they do after only one rank has loaded a file.
+    /// </para>
     /// </remarks>
     /// <param name="optimizer">The attached optimizer, or one created from <see cref="OptimizedParameters"/>.</param>
     /// <param name="weight">The weight of this rank's gradients, 0 or more.</param>

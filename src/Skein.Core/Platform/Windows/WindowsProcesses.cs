@@ -39,7 +39,8 @@ internal sealed partial class WindowsProcesses : SystemProcesses
 
     public override ProcessTree? StartSweeper(string variable, string value) => null;
 
-    // A process that crashes exits with the status of its exception.
+    // A process that crashes exits with the status of its exception. One that taskkill /F or the Task Manager kills exits with 1, which
+    // an elastic job counts as a crash.
     public override int ExitCodeOf(Process process) => (uint)process.ExitCode switch
     {
         uint.MaxValue => SignalExit + (int)ProcessSignal.Kill,     // Stop-Process and Process.Kill

@@ -14,6 +14,10 @@ namespace Skein.Training.Optimizers;
 /// Under data parallelism and ZeRO, the ranks divide the orthogonalization. Tensor parallelism, parameter servers and backup workers refuse
 /// this optimizer. All parameters form one group with AdamW's options, because TorchSharp's <c>OneCycleLR</c> never anneals a second one.
 /// The <c>state_dict</c> holds those options, but not the matrices' own settings. Not thread-safe.
+/// <para>
+/// It also orthogonalizes LoRA adapters. The defaults equal <c>torch.optim.Muon</c> with <c>adjust_lr_fn="match_rms_adamw"</c> and no
+/// weight decay. <c>skein train</c> uses a momentum of 0.9 and a <c>Beta2</c> of 0.95 instead.
+/// </para>
 /// </remarks>
 public sealed class Muon : OptimizerHelper, optim.IBetas
 {

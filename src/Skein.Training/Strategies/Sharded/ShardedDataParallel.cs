@@ -22,6 +22,10 @@ namespace Skein.Training;
 /// form separate units. Stages 2 and 3 reduce and free a unit's gradients as soon as its backward pass ends. Stage 3 always gathers a unit
 /// to the same address, so tensors saved by autograd stay valid, and prefetches the next unit if cores are idle. Nested units stay gathered
 /// until the outermost ends. A unit whose output is something other than tensors stays gathered until the backward pass ends.</para>
+/// <para>
+/// Within a unit, parameters that started frozen must be unfrozen together, and those that started trainable must be frozen together. In a
+/// custom loop, the model's and the optimizer's <c>zero_grad</c> both work, and <c>Step</c> clears the gradients that it used.
+/// </para>
 /// </remarks>
 public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, IDeclaresTraits
 {

@@ -28,6 +28,9 @@ namespace Skein.Training;
 /// <para>A restarted rank rejoins the first fit at rank 0's step, with rank 0's model and half of its x and w, and with a fresh optimizer.
 /// It replaces any earlier process of that rank, even a hung one. With a Redis store, a rank that is too late to rejoin waits until the
 /// timeout.</para>
+/// <para>
+/// Freeze parameters before the first fit.
+/// </para>
 /// </remarks>
 public sealed partial class GossipPush : Strategy
 {
