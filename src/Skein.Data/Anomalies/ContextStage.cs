@@ -4,6 +4,11 @@ using Skein.Data.Preprocessing;
 namespace Skein.Data.Anomalies;
 
 /// <summary>Chooses the <see cref="DetectorContext"/> from the group and time columns, or keeps that of an initial model.</summary>
+/// <remarks>
+/// Whole machines are held out, and get no level of their own, if they average fewer than 20 rows. The same holds with <c>--window</c> if
+/// the time column is each machine's own age. A cycle needs dates or Unix times. An ignored group or time column serves only the split and
+/// the windows. In new data without the group column, every machine counts as unseen.
+/// </remarks>
 internal sealed class ContextStage : DecisionStage
 {
     private const int RowsPerMachine = 20;

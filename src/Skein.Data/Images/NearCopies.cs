@@ -9,6 +9,8 @@ namespace Skein.Data.Images;
 /// all look alike, so no fixed distance would do. An image has a near-copy if a training image is much closer to it than the nearest tenth
 /// of the sample is. The limits were chosen on CIFAR-10, MNIST, photos of clothes, and clips and edited copies as positive cases. More
 /// training images give closer neighbors by chance, so the limit then shrinks as that distance does in about eight dimensions.
+/// <para>Images are compared at 8×8 pixels, so mirrored and rotated copies are not found. Different products on a plain background can
+/// count as near-copies, so the warning names a pair to look at.</para>
 /// </remarks>
 /// <param name="Compared">The number of held-out images in the sample.</param>
 /// <param name="Pairs">Those that have a near-copy, each with the nearest one.</param>

@@ -6,6 +6,11 @@ namespace Skein.Data.Prediction;
 /// Divides held-out rows into five parts, so that each is scored with a choice that only the other four have made. A choice scored on the
 /// rows that made it looks better than it is on new ones.
 /// </summary>
+/// <remarks>
+/// Without test data, the held-out rows choose a network's epoch and the threshold, so these two choices are cross-fitted. The saved
+/// model's choices use all held-out rows. On those rows, <c>skein evaluate</c>, <c>skein export</c>, <c>test_loss</c> and the report's
+/// table of thresholds can therefore look better than the summary. Trees stop early, and a blend chooses its weights, on training rows.
+/// </remarks>
 /// <param name="blocks">The <see cref="RowKeys.Blocks"/> of this rank's rows, which keep dependent rows in one part; or null.</param>
 /// <param name="owners">The ranks that each have consecutive rows. All of them construct it.</param>
 internal sealed class CrossFit(byte[]? blocks, ReadingGroup owners)

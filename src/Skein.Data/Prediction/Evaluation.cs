@@ -3,6 +3,11 @@ using System.Runtime.InteropServices;
 namespace Skein.Data.Prediction;
 
 /// <summary>Compares predictions with the truth, batch by batch and in bounded memory. Not thread-safe.</summary>
+/// <remarks>
+/// A label that the model lacks counts as a wrong prediction. A job's <c>--metric</c> chooses the epoch, the number of trees and a blend's
+/// weights, and cannot change on resuming. <c>f1</c> and <c>accuracy</c> also choose the default threshold, and compare models at their
+/// best thresholds. The default is the loss, including the trees' class weights, because it is steadier on few rows.
+/// </remarks>
 public sealed class Evaluation
 {
     /// <summary>The fewest positive rows for <see cref="TuneThreshold"/>.</summary>

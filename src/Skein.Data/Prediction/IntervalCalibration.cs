@@ -6,6 +6,12 @@ namespace Skein.Data.Prediction;
 /// Gives a regression's predictions their intervals, by split conformal prediction with normalized errors (Lei et al. 2018,
 /// "Distribution-free predictive inference for regression"). The usual error is a piecewise-linear function of the prediction.
 /// </summary>
+/// <remarks>
+/// From 100 held-out rows, the width follows the errors at similar predictions. With 100 rows, the coverage of a 90% interval varies by
+/// about 3 points, whereas <c>--folds</c> calibrates on all rows. A federation calibrates one width on its validation rows. Both ends stop
+/// at 0 if no held-out target was negative, so a negative prediction then lies below its interval. An export keeps the calibration of its
+/// unquantized model.
+/// </remarks>
 /// <param name="Rows">The number of held-out rows.</param>
 /// <param name="Knots">Strictly ascending predictions.</param>
 /// <param name="Scales">The mean absolute error around each knot, above 0.</param>

@@ -1,6 +1,11 @@
 namespace Skein.Data.Prediction;
 
 /// <summary>Finds the types with which keys are written. On a share, its methods are collective.</summary>
+/// <remarks>
+/// Long numbers become <c>DECIMAL(38,s)</c>. Times of day, durations, other dates than ISO 8601 and numbers with a decimal comma keep their
+/// text. Recommended items take the history's type if it fits the whole catalog, and otherwise the catalog's. Copied times keep their
+/// nanoseconds, or microseconds from Spark's INT96. CSV and JSON Lines spell stored times as <c>14:35:07</c>, and durations in seconds.
+/// </remarks>
 internal static class KeyTypes
 {
     private const int CatalogChunk = 8192;

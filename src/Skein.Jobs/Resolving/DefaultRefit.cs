@@ -7,6 +7,10 @@ namespace Skein.Jobs;
 /// Applies <see cref="JobSpec.Refit"/> where the split would keep frequent inputs from the saved model. The choice follows from the data
 /// and the options, so all ranks make the same one, as does a run that resumes with the same options.
 /// </summary>
+/// <remarks>
+/// Studies, federations, asynchronous workers, <c>--validation-split</c> and <c>--validation-metrics</c> get a note instead of the refit. A
+/// run that resumes therefore cannot add or remove these options.
+/// </remarks>
 internal static class DefaultRefit
 {
     private const string Reason =

@@ -12,6 +12,10 @@ namespace Skein.Jobs;
 /// Teams train them side by side, and all ranks receive their predictions. These give the run's metrics and threshold, and the folds' early
 /// stopping says how long to train on all rows. It outlives an elastic job's generations, so a lost worker costs only its own fold.
 /// </summary>
+/// <remarks>
+/// Each fold fits its own preprocessing. Federations take no folds. In a refit, the held-out rows give the score and the threshold, and a
+/// tenth of the other rows decides early stopping. With test data, the saved model itself is scored.
+/// </remarks>
 /// <param name="control">The job's requests to save and stop.</param>
 /// <param name="cancellationToken">The job's token.</param>
 internal sealed class CrossValidation(FitControl control, CancellationToken cancellationToken) : IDisposable

@@ -11,6 +11,11 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Anomalies;
 
 /// <summary>Learns what the rows of a table without labels look like, and scores how strange a new one is.</summary>
+/// <remarks>
+/// Searching the stored rows doubles the time of a prediction. A federation does not lower its threshold to flag outliers. A device's
+/// threshold comes from a held-out quarter of its rows. The server's comes from the devices' histograms of those scores, through secure
+/// aggregation where that is on. A simulation uses held-out rows, or with differential privacy the public <c>--test-data</c>.
+/// </remarks>
 internal sealed class AnomalyTask : DetectorTask
 {
     public const string Model = "density";

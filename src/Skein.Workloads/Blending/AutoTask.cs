@@ -11,6 +11,12 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Blending;
 
 /// <summary>Predicts one column of a table from the others, with a blend of linear, tree and network models.</summary>
+/// <remarks>
+/// The candidate <c>linear</c> is ridge or logistic regression with the penalty that validates best. <c>least-squares</c> is ridge
+/// regression on the untransformed numbers alone, so it extrapolates linearly. <c>tf-idf</c> needs a text column, and <c>deep-trees</c> is
+/// left out for text alone. The workers fit the members side by side. Resuming repeats only the unfinished fits, and with
+/// <c>--init-from</c> each candidate continues from its earlier models.
+/// </remarks>
 internal sealed class AutoTask : TableLearnerTask
 {
     private const string Model = "auto", TimeLimit = "--time-limit";

@@ -8,6 +8,10 @@ namespace Skein.Workloads.FineTuning;
 /// Trains a tokenizer on a sample of a job's training files. The result depends only on their text, so a job gets the same one on any
 /// ranks, and when it resumes. The files are read at most once, and not at all if a cache has the results.
 /// </summary>
+/// <remarks>
+/// The tokenizer is a byte-level BPE without a normalizer. Its uniform sample has 4 to 32 MiB, by the size of the vocabulary. The sample
+/// excludes test and validation files, but not the passages that are held out later.
+/// </remarks>
 internal sealed class TokenizerTraining
 {
     /// <summary>The special tokens, with the ids 0, 1 and 2.</summary>

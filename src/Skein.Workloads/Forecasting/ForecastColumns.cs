@@ -8,6 +8,11 @@ using Skein.Workloads.Trees;
 namespace Skein.Workloads.Forecasting;
 
 /// <summary>Stores a plan's columns in a model, and removes the provisional ones on which its forecasts do not depend.</summary>
+/// <remarks>
+/// A further column stays an input if it passes the <c>ColumnScreening</c> and the trained model uses it. Of any other, the model stores
+/// only the name. <c>--init-from</c> keeps the initial model's columns. A column counts as known in advance if <c>--known-columns</c> names
+/// it, or if the training data ends with a horizon of rows that have it but no target.
+/// </remarks>
 internal static class ForecastColumns
 {
     /// <summary>Returns the preprocessing of a table of the trees' features, with the plan.</summary>

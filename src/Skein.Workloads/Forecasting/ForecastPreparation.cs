@@ -13,6 +13,10 @@ namespace Skein.Workloads.Forecasting;
 /// Reads a job's series and fits their plan, in which nothing depends on a target of the test span. The ranks do it together, and each
 /// keeps its own series.
 /// </summary>
+/// <remarks>
+/// The test span is the latest 20% of the rows, or <c>--test-data</c> that continues the series. The 15% before it decide early stopping.
+/// Months such as <c>Jan-19</c> and quarters such as <c>Q1 2010</c> are read and written as their first day.
+/// </remarks>
 internal sealed class ForecastPreparation
 {
     private const int FewestTimes = 8, FewestWarmUp = 8, MostCategories = 255, Months = 12;

@@ -8,6 +8,11 @@ namespace Skein.Workloads.Recommending;
 /// Implicit alternating least squares. Each rank holds the interactions and the vectors of its own users, and the vectors of all items.
 /// The items' vectors and the <see cref="AlsSetting"/> are the whole state.
 /// </summary>
+/// <remarks>
+/// A pair counts 1 + confidence · log2(1 + weight / median weight) times. The <c>AlsSearch</c> needs at least about 3,000 pairs. After a
+/// split by time is scored, the model trains three more steps on all rows. An evaluation or <c>--init-from</c> then holds out only later
+/// interactions. With 64 factors, a rank needs about 300 bytes for each of its users, and 20 to 28 for each interaction.
+/// </remarks>
 internal sealed class AlsLearner : ILearner
 {
     private const int DefaultIterations = 10, FinalSteps = 3;

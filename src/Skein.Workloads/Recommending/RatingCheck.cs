@@ -1,6 +1,7 @@
 namespace Skein.Workloads.Recommending;
 
 /// <summary>Warns if the weights of interactions look like ratings, because a low one still counts in an item's favour.</summary>
+/// <remarks>Ratings are whole or half points on a scale that ends at 4 to 10, unless most of them are low, as quantities are.</remarks>
 internal static class RatingCheck
 {
     private const int ShortestScale = 4, LongestScale = 10;

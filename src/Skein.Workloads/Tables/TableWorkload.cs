@@ -5,6 +5,11 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Tables;
 
 /// <summary>Creates the workload that learns to predict one column of a table from the others.</summary>
+/// <remarks>
+/// The default epochs and batch size depend on the number of rows, and not on the number of workers. A strategy whose workers never
+/// synchronize cannot stop early, so it trains all epochs. A skewed target is learned with the Tweedie loss, and is never predicted below
+/// zero.
+/// </remarks>
 public static class TableWorkload
 {
     private const int SmallestBatch = 96, UsualSteps = 2000, TokenSteps = 600, FewestEpochs = 10, MostEpochs = 200;

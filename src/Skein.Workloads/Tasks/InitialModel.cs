@@ -5,6 +5,10 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Tasks;
 
 /// <summary>The trained model that <c>--init-from</c> names.</summary>
+/// <remarks>
+/// An option that contradicts the model is refused, and its <c>--group-column</c> and <c>--time-column</c> are the defaults. Trees keep
+/// their objective, class weights and <c>monotone_constraints</c>.
+/// </remarks>
 /// <param name="Folder">The absolute path of its model folder.</param>
 /// <param name="Description">The content of its <c>model.json</c>.</param>
 internal sealed record InitialModel(string Folder, ModelDescription Description)

@@ -21,6 +21,10 @@ internal enum StepUnit
 }
 
 /// <summary>The distance between the rows of a series, and its calendar. Immutable.</summary>
+/// <remarks>
+/// Business days, month ends, and the first or last business days of months keep their calendar. Seasons follow the local clock. When
+/// daylight saving time ends, the repeated hour counts once, and forecasts keep the last offset from UTC.
+/// </remarks>
 internal sealed record Frequency(double Step, StepUnit Unit)
 {
     private const double Hour = SeriesTime.Hour, Day = SeriesTime.Day, Week = 7 * Day, Year = 365.25 * Day;

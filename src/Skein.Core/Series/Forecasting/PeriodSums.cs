@@ -1,6 +1,10 @@
 namespace Skein.Data.Series;
 
 /// <summary>Implements <c>--frequency</c>: turns transactions into one row for each series and period. Immutable.</summary>
+/// <remarks>
+/// A period is named by its start. To append empty periods, a user adds a row with a target of 0. The other columns of an empty period get
+/// the median of the previous five periods.
+/// </remarks>
 /// <param name="period">Hour, day, week (from Monday) or month, in lower case.</param>
 /// <param name="perPeriod">The value of <c>--per-period</c>, or null. For a count, the reader gives each row a target of 1.</param>
 internal sealed class PeriodSums(string period, string? perPeriod = null)

@@ -1,6 +1,15 @@
 namespace Skein.Data.Preprocessing;
 
 /// <summary>A column that may be a time or a repeated identifier.</summary>
+/// <remarks>
+/// <para>An identifier with 100 or more values must explain 5% of the target's variance. An input with under 1,000 names of varied length,
+/// such as towns, must explain 20%. An identifier with 30 values must explain half, and 8 values are enough if the rows of each are stored
+/// together.</para>
+/// <para>Scattered integers, such as 73, 8120 and 940551, neither count up from 0 nor have a fixed width, so they may be amounts. They must
+/// explain half of the variance if a value occurs less than twice on average, and 20% if most cells lie in the lowest fifth of the range.
+/// They are not tested if most cells are 0 and there are under 1,000 values. These exceptions apply only to inputs of the type
+/// <c>number</c>.</para>
+/// </remarks>
 /// <param name="Profile">The column.</param>
 /// <param name="Rows">The number of the table's rows.</param>
 /// <param name="IsIgnored">Whether the user has left it out, as one does with an identifier.</param>

@@ -1,6 +1,10 @@
 namespace Skein.Data.Preprocessing;
 
 /// <summary>Judges from a column's values whether it holds the times of the rows.</summary>
+/// <remarks>
+/// A time is a date, a period, a number like 20240131, or a Unix time. A count from 0 is a time if it rises through the table, or evenly
+/// covers over 366 repeated integers. Row numbers do not count, nor do unordered dates that span 20 years, as dates of birth do.
+/// </remarks>
 /// <param name="column">The column.</param>
 /// <param name="rows">The number of rows in which it has a value.</param>
 /// <param name="isNumbering">Whether it has repeated values that could name something, such as days.</param>

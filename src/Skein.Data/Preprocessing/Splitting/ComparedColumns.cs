@@ -1,6 +1,9 @@
 namespace Skein.Data.Preprocessing;
 
 /// <summary>The inputs in which two rows must agree to be duplicates, and whether chance alone would make rows agree in them.</summary>
+/// <remarks>
+/// Equal rows stay on one side of a split, unless their inputs are only a few categories, or the copies make up a tenth of the table.
+/// </remarks>
 internal sealed class ComparedColumns
 {
     public const string ByChance =

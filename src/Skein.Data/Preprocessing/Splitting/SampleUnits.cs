@@ -1,6 +1,13 @@
 namespace Skein.Data.Preprocessing;
 
 /// <summary>The samples that must stay on one side of a split, in the form that <see cref="HoldOut.Roles"/> takes.</summary>
+/// <remarks>
+/// <para>Images are copies if their pixels are equal at the model's size, or in a streamed set if their files are identical. The views of
+/// one sample of a shard, such as <c>7.left.png</c> and <c>7.right.png</c>, stay together, as do Roboflow's versions of a photo in
+/// detection. A fine-tune's examples are copies if their tokens are equal, and passages of text if they differ only in whitespace.</para>
+/// <para>Groups that share a copy stay together. If that would join too many groups, other data than tables leaves the copies out of
+/// training.</para>
+/// </remarks>
 /// <param name="Related">Keeps copies together, and the views of one object.</param>
 /// <param name="Grouped">Also keeps the declared groups together; null if there are none.</param>
 /// <param name="Copies">The number of samples that are copies of an earlier one.</param>

@@ -11,6 +11,13 @@ internal sealed record SplitSides<T>(T[] Training, T[] Validation, T[] Test)
 }
 
 /// <summary>Chooses the files of each split, by their names and by <c>--test-data</c>. It opens none, and calls no other rank.</summary>
+/// <remarks>
+/// <para><c>--validation-split</c> replaces the validation files, except those of a table without a test split. A split without labels is
+/// left out, with a note. If the images or the corpus of <c>--test-data</c> have splits of their own, only the test split is scored.
+/// <c>skein evaluate</c> does the same for images.</para>
+/// <para>If a federation's folder of tables has an entry named <c>train</c>, only the entries of the three splits are read. Under
+/// differential privacy no round is chosen, so a validation split beside a test split is left out.</para>
+/// </remarks>
 /// <param name="RoleOf">Returns the split that a file's name stands for: null for none, or left out if it lies beside the splits.</param>
 /// <param name="Describe">Names one or more files for a message, as a singular.</param>
 /// <param name="Notify">Takes the findings.</param>

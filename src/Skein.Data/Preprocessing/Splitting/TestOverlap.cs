@@ -1,6 +1,7 @@
 namespace Skein.Data.Preprocessing;
 
 /// <summary>Finds the test rows whose inputs or groups also occur in the training data. Both keep all their rows.</summary>
+/// <remarks>An anomaly detector gets only the warning, and no second score.</remarks>
 internal static class TestOverlap
 {
     /// <summary>Returns whether the split of a table will look for an overlap, and so needs the hashes of all rows.</summary>

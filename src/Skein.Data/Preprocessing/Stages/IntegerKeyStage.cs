@@ -7,6 +7,11 @@ namespace Skein.Data.Preprocessing;
 /// Finds the columns of repeated integers that are keys, such as stores or users, in a sample of the training rows. Rows with the same key
 /// have similar targets, but rows with neighboring keys do not. A clear key becomes a category, and a doubtful one gets a note.
 /// </summary>
+/// <remarks>
+/// The test applies to columns of over 16 distinct values, in classification and regression without windows or federations. A clear key
+/// counts upwards or has a fixed width, and stays a number under <c>--group-column</c>. A federation's schema must be drafted with
+/// <c>--column NAME:category</c> for such keys.
+/// </remarks>
 internal sealed class IntegerKeyStage : StatisticStage<IRowStatistic>
 {
     // The piecewise-linear encoding of a number tells fewer values apart anyway.

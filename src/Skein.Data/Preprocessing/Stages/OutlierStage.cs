@@ -3,6 +3,11 @@ using System.Globalization;
 namespace Skein.Data.Preprocessing;
 
 /// <summary>Gives a regression's target limits from its training rows, and names the outliers among all rows.</summary>
+/// <remarks>
+/// Outliers are up to 20 targets that hold three quarters of the variance and break the trend of the tail, or that lie beyond a tenfold
+/// gap. Federations and BERT models use only the test for a gap. Training clamps the outliers if they are at most 1% of the rows, and the
+/// metrics count them fully. Without outliers, a note says if a few rows hold half of the variance.
+/// </remarks>
 internal sealed class OutlierStage : StatisticStage<TargetExtremes>
 {
     private const int MostPlaces = 3, FewestRows = 200;

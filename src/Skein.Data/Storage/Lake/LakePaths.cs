@@ -7,6 +7,9 @@ namespace Skein.Data;
 /// Recognizes a table's own files among the absolute paths in its log, whose writer may have used another scheme, endpoint or link. Such
 /// files are then read through the user's URL, so a log never chooses a host.
 /// </summary>
+/// <remarks>
+/// Such schemes include <c>s3a://</c> and <c>wasbs://</c>. On OneLake, the log must use names or GUIDs as the user's path does.
+/// </remarks>
 internal static partial class LakePaths
 {
     /// <summary>Shortens a path or URL that leads into the table, and returns any other one as it is.</summary>

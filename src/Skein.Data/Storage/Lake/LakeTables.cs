@@ -7,6 +7,10 @@ namespace Skein.Data;
 /// Finds the Delta Lake, Iceberg or Hudi table that a path reaches into. Their folders keep the files of removed rows, so only a table's
 /// log can say which files to read.
 /// </summary>
+/// <remarks>
+/// <c>_delta_log</c>, <c>metadata/*.metadata.json</c> or <c>.hoodie</c> marks a table. Only the columns of a Delta Lake table's schema are
+/// read, and partition values always come from its log. Under <c>--local-data</c>, the version is recorded only if the hosts agree.
+/// </remarks>
 internal static partial class LakeTables
 {
     private const string Delta = "Delta Lake";

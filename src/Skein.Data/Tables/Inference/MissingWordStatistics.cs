@@ -3,6 +3,10 @@ using Skein.Data.Csv;
 namespace Skein.Data;
 
 /// <summary>Records which words such as NA a column has, as values or as missing cells.</summary>
+/// <remarks>
+/// A bare word is missing without a note if its column quotes its text in the first 200 rows, as R does. In prediction, such words are
+/// missing in every format, unless the model knows them.
+/// </remarks>
 internal sealed class MissingWordStatistics : IMergeable
 {
     private const int LongestCode = 4;

@@ -3,6 +3,11 @@ using Skein.Data.Csv;
 namespace Skein.Data;
 
 /// <summary>Decides whether a column of cells such as <c>1248 CC</c> holds numbers, and how to read them.</summary>
+/// <remarks>
+/// A column needs one currency, or one unit and varied values. Among over 20 distinct values, 5% of the cells may lack that unit. Plain
+/// numbers among those cells are read. Letter case counts only in units such as <c>mW</c> and <c>Gb</c>. Only commands and jobs read units,
+/// and <c>skein data convert</c> keeps the text.
+/// </remarks>
 /// <param name="column">The statistics of the cells as they are written.</param>
 /// <param name="main">Their most frequent unit.</param>
 /// <param name="statedMark">The value of <c>--decimal</c>.</param>

@@ -7,6 +7,12 @@ namespace Skein.Data;
 /// Settles the notation that one of a table's files leaves open, from the table's first files. So all ranks and passes agree without
 /// communicating. Those files are opened once, and only until one has the answer. Thread-safe.
 /// </summary>
+/// <remarks>
+/// The evidence is the table's first MiB, with at most 256 KiB of each file. Under <c>--local-data</c>, each host has its own. A
+/// comma-separated file that proves a decimal point in any column needs no other file. A file that proves another mark keeps it, and a note
+/// names two files that disagree. A CSV file of under 20 rows takes its separator, header and row of units from the first 32 files, if it
+/// starts as they do.
+/// </remarks>
 internal sealed class TableEvidence : ITableLayout
 {
     private const int TableBytes = 1 << 20;

@@ -9,6 +9,11 @@ namespace Skein.Data.Records;
 internal sealed record KeptType(string Column, string Type);
 
 /// <summary>The input's columns that a map copies to its output, each with one type for all files.</summary>
+/// <remarks>
+/// Columns of Parquet and Arrow keep their values and types, including binary and nested ones. Dictionary and large types become plain
+/// ones, and a lake table's structs become JSON text. A column of CSV, JSON or Excel stays text if it has <c>007</c>, a currency or a JSON
+/// list. Numbers such as <c>1.250,5</c> become float64, and dates become timestamps in the order of <c>DayFirst</c>.
+/// </remarks>
 internal static class KeptColumns
 {
     /// <summary>Returns the columns to read and write. Collective. Columns without a schema take a pass over the table.</summary>

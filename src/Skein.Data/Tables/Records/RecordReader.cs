@@ -5,6 +5,13 @@ using Skein.Data.Csv;
 namespace Skein.Data.Records;
 
 /// <summary>Creates a program's records from a table's rows, with compiled code that boxes no common type. Thread-safe.</summary>
+/// <remarks>
+/// <para>A floating-point member takes the nearest value, and a <c>decimal</c> takes 15 digits of a stored float. A <c>DateTime</c> with a
+/// time zone is in UTC. A member with a private setter or a backing field is filled if the table has its column. Otherwise a warning names
+/// it.</para>
+/// <para>A map reads cells with a unit into numeric members, in the main unit of the column's first 1,000 values. Any other text makes a
+/// bad row. It reads <c>20150102</c>, <c>201501022100</c> and <c>20150102210000</c> into members that are dates.</para>
+/// </remarks>
 internal sealed class RecordReader<T>
 {
     private readonly List<ColumnSpec> columns = [];

@@ -3,6 +3,9 @@ using Apache.Arrow.Types;
 namespace Skein.Data.Records;
 
 /// <summary>Rewrites a finished part after other rows have changed the type of a kept column, without calling the function.</summary>
+/// <remarks>
+/// The map is refused if a part lacks the cells' spelling, as from float64 to text, or if the new type comes from decimal commas.
+/// </remarks>
 internal static class RetypedPart
 {
     /// <summary>Returns whether stored values still show the input's text, from which the column is written.</summary>

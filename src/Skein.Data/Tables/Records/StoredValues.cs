@@ -9,6 +9,10 @@ namespace Skein.Data.Records;
 internal sealed class UnstorableValueException(string message) : Exception(message);
 
 /// <summary>Converts one member's values to those that Parquet stores. Thread-safe.</summary>
+/// <remarks>
+/// A list of integers or floating-point numbers keeps the type of its elements, and any other list of numbers becomes float64. NaN and null
+/// stay distinct, although training takes both as missing. The <c>Kind</c> of a <c>DateTime</c> is not stored.
+/// </remarks>
 internal sealed class StoredValues(string column, Rounding rounding)
 {
     /// <summary>The decimal places of a stored decimal. Spark gives the same precision and scale to a program's decimals.</summary>

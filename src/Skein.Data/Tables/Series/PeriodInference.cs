@@ -6,6 +6,11 @@ namespace Skein.Data;
 /// Finds the calendar of times that do not name their unit, such as 202452, 20244 and 2024123123. They sort like numbers, but a forecast
 /// must know where they roll over.
 /// </summary>
+/// <remarks>
+/// A year may be followed by a month, an ISO week, a quarter, a day or an hour. Quarters, half-years and years of 13 periods are recognized
+/// only if the data crosses a new year. <c>--column NAME:number</c> keeps plain numbers. A separate column of periods gets its unit from
+/// <c>month</c>, <c>quarter</c> or <c>week</c> in its name, then from its values, and defaults to months.
+/// </remarks>
 internal static class PeriodInference
 {
     /// <summary>Returns the notation that fits all cells of a column, or else the given one. Collective on a share.</summary>

@@ -7,6 +7,10 @@ namespace Skein.Data;
 /// The columns that a <see cref="SeriesWindow"/> adds after a table's own. They are computed when they are first read, and then stay in
 /// memory, because the rows of a series may be anywhere in the files. Thread-safe.
 /// </summary>
+/// <remarks>
+/// The statistics take 32 bytes for each number. The latest rows are held out, or whole groups if each series has its own clock, such as
+/// the cycles of an engine.
+/// </remarks>
 internal sealed class WindowColumns
 {
     private readonly Table table;

@@ -7,6 +7,11 @@ namespace Skein.Data;
 /// Writes CSV, TSV, Parquet or JSON Lines by extension, with bounded memory. The file appears only when it is complete and on disk; after
 /// an error or a crash, an existing file is unchanged. Text formats are compressed if the name ends in <c>.gz</c>.
 /// </summary>
+/// <remarks>
+/// In a converted table, declared strings and JSON strings stay strings, except dates and vectors. Decimals of over 15 digits keep their
+/// type, unless all fit int64. Times are written as <c>14:35:07</c>. In Parquet, they get their declared type, or else times of day if all
+/// fit, or else durations.
+/// </remarks>
 public static class TableWriter
 {
     private const string Extensions = ".csv, .tsv, .parquet or .jsonl";

@@ -9,6 +9,9 @@ namespace Skein.Jobs;
 /// Ends a map's rank after SIGTERM with the exit code on which a scheduler requeues the job. The finished parts are all of a map's state,
 /// so it is saved at any moment. The ranks still stop together if they can, so that none takes another for lost.
 /// </summary>
+/// <remarks>
+/// The ranks exit with 75 within three seconds. A program that handles the signal itself sets <c>JobRunner.HandleSignals</c> to false.
+/// </remarks>
 internal sealed class MapTermination : IDisposable
 {
     // The program's function cannot be interrupted, and may take any time for a row.

@@ -5,6 +5,7 @@ using Skein.Data.Records;
 namespace Skein.Jobs;
 
 /// <summary>The warnings of a map, which a program sees even without a logger.</summary>
+/// <remarks>Without a logger, they go to standard error, as do the notes on cells that may be misread.</remarks>
 internal static class MapWarnings
 {
     public static void WarnOfReuse(string output, long rows)

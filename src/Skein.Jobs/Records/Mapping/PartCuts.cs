@@ -3,6 +3,9 @@ using Skein.Data;
 namespace Skein.Jobs;
 
 /// <summary>Cuts the lines that no finished part covers into new parts, regardless of the files' borders.</summary>
+/// <remarks>
+/// Each thread gets about 25 parts, of at most 32 MiB of input. Files of every format are divided, and small ones are joined.
+/// </remarks>
 internal sealed class PartCuts(MapManifest manifest)
 {
     // A failure interrupts one part on each worker, which is then 4 % of the rows.

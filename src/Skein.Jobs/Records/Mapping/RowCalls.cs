@@ -8,6 +8,10 @@ namespace Skein.Jobs;
 internal sealed class EarlyFailureException(string place, Exception cause) : Exception(place, cause);
 
 /// <summary>The calls of an asynchronous function for one part. They start ahead of their turn, and are returned in order.</summary>
+/// <remarks>
+/// Calls overlap only within one part, so a table of few rows needs more workers for more concurrency. When the map fails or is cancelled,
+/// the calls' token is cancelled, and the map waits up to a second for them.
+/// </remarks>
 internal sealed class RowCalls<TRow, TResult>(
     IEnumerable<MapBatch> batches, Func<TRow, CancellationToken, Task<IEnumerable<TResult>>> function, RecordReader<TRow> reader,
     int limit, CancellationToken token) : IDisposable

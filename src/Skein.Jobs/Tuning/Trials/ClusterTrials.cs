@@ -7,6 +7,11 @@ using Skein.Hosting.Clusters;
 namespace Skein.Jobs.Tuning;
 
 /// <summary>Submits trials to a cluster. A job outlives a killed tuner, so a resumed study follows it rather than repeat it.</summary>
+/// <remarks>
+/// The journal stays on the tuner's machine. Studies can share a cluster, <c>--trial-dir</c> and <c>--checkpoint-dir</c>. On SSH hosts, the
+/// trials are in <c>study-ID/trial-N</c> below the study's path. A trial takes all hosts, or with <c>--nodes</c> the least busy group.
+/// Without shared storage, a promoted trial returns to its hosts, but after the study resumes it may restart from step 0 elsewhere.
+/// </remarks>
 internal sealed class ClusterTrials(JobTuner tuner, Study study, JobSpec spec, TuningMetric metric, StudyData data)
     : JobTrials(tuner, study, spec, metric, data)
 {

@@ -8,6 +8,11 @@ using Skein.Workloads.Tasks;
 namespace Skein.Jobs.Tuning;
 
 /// <summary>Evaluates trials as <c>skein train</c> jobs, one job per rung. Subclasses decide where a job runs.</summary>
+/// <remarks>
+/// Models learn at different speeds, so only trials of the same <c>--model</c> compete for promotion, and the best of each is trained to
+/// the end. A promoted trial ends with exactly the weights of an uninterrupted run. Parameter servers with <c>--balance</c> cannot pause,
+/// so their studies default to <c>--scheduler none</c>. Ctrl-C and SIGTERM stop the trials with a checkpoint.
+/// </remarks>
 internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, TuningMetric metric, StudyData data)
     : TrialRunner(metric.Name, metric.Maximizes)
 {

@@ -5,6 +5,10 @@ using Skein.Hosting;
 namespace Skein.Jobs.Tuning;
 
 /// <summary>Runs trials as child processes that share this machine's cores.</summary>
+/// <remarks>
+/// <c>OMP_NUM_THREADS</c> overrides the division of the cores. The trials of a killed tuner are killed too, and resume from their last rung
+/// or <c>--checkpoint-every</c>.
+/// </remarks>
 internal sealed class LocalTrials(JobTuner tuner, Study study, JobSpec spec, TuningMetric metric, StudyData data)
     : JobTrials(tuner, study, spec, metric, data)
 {

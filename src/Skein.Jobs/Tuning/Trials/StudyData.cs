@@ -9,6 +9,10 @@ using Skein.Workloads.Language;
 namespace Skein.Jobs.Tuning;
 
 /// <summary>Detects changes to the files that a study's trials read, which would make their values incomparable. Thread-safe.</summary>
+/// <remarks>
+/// A change of the data or of a pretrained model refuses a resume, and stops a running study. Data that a cluster reads from S3, or that
+/// only its nodes see, cannot be checked, so a resume warns.
+/// </remarks>
 internal sealed class StudyData
 {
     private const string Model = "model";

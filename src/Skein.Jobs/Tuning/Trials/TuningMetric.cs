@@ -5,6 +5,10 @@ using Skein.Workloads.Tasks;
 namespace Skein.Jobs.Tuning;
 
 /// <summary>The entry of <see cref="TrainSummary.ValidationMetrics"/> by which a study compares its trials.</summary>
+/// <remarks>
+/// The validation loss ignores the trees' class weights and objective, so a study can search both. A workload without a validation split
+/// holds out a tenth of its training samples, at most 10,000.
+/// </remarks>
 internal sealed record TuningMetric(string Name, bool Maximizes)
 {
     private static readonly TaskMetric[] Known =

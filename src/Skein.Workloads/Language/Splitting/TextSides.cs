@@ -4,6 +4,10 @@ using Skein.Data.Preprocessing;
 namespace Skein.Workloads.Language;
 
 /// <summary>The split of plain text. A side that was not asked for is null.</summary>
+/// <remarks>
+/// By default, no more text is held out than is scored. The passages of each side are joined in their order, and cut into windows. The
+/// <c>language-model</c> workload with <c>--text</c> holds out the end of its text instead.
+/// </remarks>
 internal sealed record TextSides(TextSelection Training, TextSelection? Validation, TextSelection? Test)
 {
     // The splitter sees only a sample of a long corpus's passages, so that its memory follows the held-out text.
