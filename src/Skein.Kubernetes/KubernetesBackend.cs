@@ -13,6 +13,30 @@ namespace Skein.Kubernetes;
 /// Runs jobs on Kubernetes 1.31 or later as indexed Jobs, with one pod per node. Pass it to a <see cref="ClusterRunner"/>. It reads the
 /// kubeconfig at the first request, so <see cref="Describe"/> needs no cluster. Thread-safe.
 /// </summary>
+/// <remarks>
+/// <para>
+/// Deleting the Job removes its Service and Secret. A detached job stays for seven days after it ends. Before Skein deletes a job, it
+/// copies the output to <c>~/.local/state/skein/jobs/NAME.log</c>. The tool's image has <c>skein</c> and LibTorch in <c>/opt/skein</c>.
+/// </para>
+/// <para>
+/// The pods pass the restricted Pod Security level, and get no API token. They must reach each other on all TCP ports, or on 29500 and
+/// those of <c>--ports</c>. Shared memory counts towards their memory. On EKS, the service account's IAM role gives access to S3.
+/// Unencrypted GPU jobs get a memory volume at <c>/dev/shm</c> for NCCL, unless they mount their own.
+/// </para>
+/// <para>
+/// Pods opt out of Istio and Linkerd, unless the template sets the label <c>sidecar.istio.io/inject</c> or the annotation
+/// <c>linkerd.io/inject</c>. If a webhook adds a container anyway, the job still ends with its <c>skein</c> container, but a detached job
+/// needs <c>skein jobs cancel</c> to remove its pods. List your own sidecars under <c>initContainers</c>, with
+/// <c>restartPolicy: Always</c>.
+/// </para>
+/// <para>
+/// Kubernetes waits 10 seconds before it replaces a pod, and doubles that delay with each loss of the same pod, up to 10 minutes. Evictions
+/// count too. The delay cannot be configured, but submitting the job again resets it. In an elastic job, a failed pod is replaced, and only
+/// the first pod's failures count as retries, or every pod's if the job needs all. The eviction of an elastic job's pod makes the job save
+/// and resume only if it is the first pod, or if too few workers would remain. A job fails if pods are missing for <c>--wait-for-nodes</c>
+/// seconds.
+/// </para>
+/// </remarks>
 /// <param name="options">The cluster and the pods.</param>
 public sealed class KubernetesBackend(KubernetesOptions options) : IClusterBackend, IDiscardsLogs, IDisposable
 {

@@ -11,6 +11,33 @@ namespace Skein.Training.Checkpointing;
 /// Opens checkpoint storage in Azure Blob Storage or Azure Data Lake Storage. Throttled, failed and stalled requests are retried until a
 /// time limit, and interrupted downloads resume. Every failure of the storage is an <see cref="IOException"/>. Thread-safe.
 /// </summary>
+/// <remarks>
+/// <para>
+/// Besides <c>az://</c>, <c>abfss://</c> and <c>https://</c>, it accepts <c>wasbs://CONTAINER@ACCOUNT.blob.core.windows.net/PATH</c>, and
+/// <c>abfs://</c> and <c>wasb://</c> with TLS. Hosts may end in <c>core.usgovcloudapi.net</c> or <c>core.chinacloudapi.cn</c>. A Fabric
+/// workspace's private link has the host <c>ID.zXY.dfs.fabric.microsoft.com</c>, where ID is its GUID without hyphens, and XY the first two
+/// characters. <c>ACCOUNT-secondary</c> reads the secondary region with the credentials of ACCOUNT, unless a custom endpoint replaces it.
+/// All forms use the Blob endpoint, which a private network must therefore reach. A URL cannot carry a key or signature.
+/// </para>
+/// <para>
+/// The first setting that applies decides the credentials. A variable that ends in <c>_ACCOUNT_CONTAINER</c>, with <c>_</c> for hyphens,
+/// applies to that container, and one that ends in <c>_ACCOUNT</c> to that account. <c>AZURE_STORAGE_CONNECTION_STRING</c> applies to its
+/// own account, which is also that of <c>az://</c>. <c>AZURE_STORAGE_KEY</c> (or <c>AZURE_STORAGE_ACCOUNT_KEY</c>) and then
+/// <c>AZURE_STORAGE_SAS_TOKEN</c> apply to <c>AZURE_STORAGE_ACCOUNT</c> (or <c>AZURE_STORAGE_ACCOUNT_NAME</c>), or to any account if that
+/// is unset. Other accounts use <c>DefaultAzureCredential</c>. If nobody is signed in or the identity is refused, a container with public
+/// access at the container level is read anonymously.
+/// </para>
+/// <para>
+/// OneLake takes an identity or a signature. The signature is in <c>AZURE_STORAGE_SAS_TOKEN_ONELAKE_WORKSPACE</c>, with <c>_</c> for spaces
+/// and punctuation, or in <c>AZURE_STORAGE_SAS_TOKEN_ONELAKE</c>. <c>AZURE_STORAGE_SAS_TOKEN</c> applies to it only if the default account
+/// is <c>onelake</c>. Any signature must allow listing.
+/// </para>
+/// <para>
+/// Credentials go only to Azure's domains, or to the endpoint in a connection string or in <c>AZURE_STORAGE_SERVICE_ENDPOINT</c>, which
+/// applies to the default account. An identity signs in to the endpoint's cloud, unless <c>AZURE_AUTHORITY_HOST</c> is set. With this
+/// package, a program's jobs accept Azure URLs, as does <c>Table.Open</c> after <c>S3Data.Register()</c>.
+/// </para>
+/// </remarks>
 public static class AzureStorage
 {
     // Shared for each cloud, because a credential remembers which of its sources works.

@@ -11,6 +11,12 @@ namespace Skein.Training.Checkpointing;
 /// Stores checkpoints in Amazon S3 or in an S3-compatible service with strongly consistent listings. Throttled, failed and stalled requests
 /// are retried until a time limit, and interrupted downloads resume. Every failure is an <see cref="IOException"/>. Thread-safe.
 /// </summary>
+/// <remarks>
+/// Credentials and the region come from the AWS SDK's usual sources: variables, profiles with or without <c>role_arn</c> or single sign-on,
+/// a web identity token, or the machine's role. <c>AWS_ENDPOINT_URL</c> selects an S3-compatible service. The default time limit is
+/// <c>SKEIN_TIMEOUT_SECONDS</c>. After a longer outage, a job's save logs a warning and training continues, but a load fails. After a
+/// crash, the next job waits about 20 seconds for the prefix's lock to expire. For other storage, derive from <c>CheckpointStorage</c>.
+/// </remarks>
 public sealed partial class S3Storage : CheckpointStorage
 {
     private readonly S3Bucket bucket;

@@ -17,6 +17,9 @@ internal sealed record BenchResult(
     double? CoreRoundTripSeconds);
 
 /// <summary>The output of <c>skein bench</c>.</summary>
+/// <remarks>
+/// <c>path</c> names the variant of <c>direct</c> that ran. Without <c>--iterations</c>, timing starts after the JIT's warm-up.
+/// </remarks>
 internal sealed record BenchReport(
     string Collective,
     int WorldSize,

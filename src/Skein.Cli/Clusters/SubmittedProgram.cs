@@ -11,6 +11,12 @@ using Skein.Training.Checkpointing;
 namespace Skein.Cli.Clusters;
 
 /// <summary>Parses what <c>skein submit</c> is to run, once, so that back ends get values and mistakes show before any wait.</summary>
+/// <remarks>
+/// No shell interprets the program's arguments. <c>-n</c> sets the ranks, so the program takes no <c>--workers</c>. If the program is
+/// <c>skein launch</c>, its options go to the nodes' launchers. <c>--run-dir</c> may stand on either command, and makes a trainer save on
+/// SIGTERM. A <c>--config</c> file is read on this machine, and flags override it. If it exists only on the nodes, its <c>run_dir</c> and
+/// <c>grace</c> must also be passed as flags.
+/// </remarks>
 internal static class SubmittedProgram
 {
     // These mean the same to skein submit, launch and train.

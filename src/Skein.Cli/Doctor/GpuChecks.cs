@@ -8,6 +8,21 @@ using Skein.Training.LibTorch;
 namespace Skein.Cli.Doctor;
 
 /// <summary>Trains on this machine's GPUs with both backends, in one process for each GPU, and judges the results.</summary>
+/// <remarks>
+/// <para>
+/// <c>gpu-devices</c> lists the GPUs, their compute capabilities and the driver's CUDA version. <c>gpu-training</c> needs losses and update
+/// sizes within 0.1% of one CPU process. <c>gpu-memory</c> and <c>nccl-memory</c> allow 200 steps of ZeRO stage 3 to add at most 20 MiB and
+/// fewer than 100 live tensors. <c>gpu-adam</c> allows 0.1% in three updates of fused AdamW. <c>gpu-attention</c> and <c>gpu-conv</c> allow
+/// 1% in outputs and gradients. <c>gpu-autocast</c> allows 5% against float32, in float16, and in bfloat16 if the card has it.
+/// </para>
+/// <para>
+/// <c>nccl</c> compares every kind of call with the host backend in four floating-point types. <c>nccl-training</c> allows 0.1% against
+/// that backend, and needs bitwise equal ranks. <c>nccl-repeat</c> and <c>nccl-streams</c> need the same bits in a second run, and with a
+/// delay on either stream. In <c>nccl-kill</c> and <c>nccl-freeze</c>, rank 0 must fail and its GPU be idle within the timeout plus 30
+/// seconds. <c>nccl-elastic</c> compares a job that loses a worker with an undisturbed one. <c>gpu-speed</c> always passes; its bandwidth
+/// corresponds to <c>busbw</c> of NVIDIA's nccl-tests.
+/// </para>
+/// </remarks>
 internal sealed class GpuChecks(int workers, CancellationToken cancellationToken)
 {
     public static readonly Option<string?> Device = NewOption.Text(

@@ -1,6 +1,10 @@
 namespace Skein.Collectives.Algorithms;
 
 /// <summary>Chooses the algorithms that decide how a group's sums are rounded, from nothing but what all its ranks know.</summary>
+/// <remarks>
+/// A run records its choice as the resolved value <c>ring-collectives=False</c>. A run of 0.3.0 or earlier resumes and replays with
+/// <c>True</c>. It then never takes <c>bruck</c>, and applies the rules for up to four ranks to any number of ranks.
+/// </remarks>
 internal sealed class AlgorithmChoice
 {
     private readonly AllReduceAlgorithm asked;

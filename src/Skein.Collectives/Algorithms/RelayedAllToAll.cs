@@ -7,7 +7,13 @@ namespace Skein.Collectives.Algorithms;
 /// All-to-all in two hops, so that a rank connects to about 2√N peers instead of all, and sends up to twice the bytes. The distance that a
 /// part has to travel is a number of two digits, and each hop covers one (Bruck et al. 1997, with a radix near √N).
 /// </summary>
-/// <remarks>All spans are indexed by the distance from a part's sender to its receiver.</remarks>
+/// <remarks>
+/// All spans are indexed by the distance from a part's sender to its receiver.
+/// <para>
+/// Two steps carry the lengths, and two the parts. The buffer is about three times the input. Above 64 ranks, <c>int8</c>, <c>qsgd</c>,
+/// <c>signsgd</c> and custom codecs therefore send up to 50% more, but need fewer sockets.
+/// </para>
+/// </remarks>
 internal static unsafe class RelayedAllToAll
 {
     private const int MostDirectRanks = 64;

@@ -9,6 +9,11 @@ namespace Skein.Collectives.Rendezvous;
 /// (<c>RANK</c>), Open MPI's (<c>OMPI_COMM_WORLD_RANK</c>), MPICH's (<c>PMI_RANK</c>) or Slurm's
 /// (<c>SLURM_PROCID</c>), in this order.
 /// </summary>
+/// <remarks>
+/// Under torchrun on several hosts, Skein takes the port after <c>MASTER_PORT</c>, which torchrun holds. Under Open MPI, MPI is the default
+/// transport, and no secret is needed with any transport. The MPI transport does not work under MPICH. If containers on one host cannot
+/// share memory, set <c>SKEIN_TRANSPORT=tcp</c>.
+/// </remarks>
 public static class LauncherEnvironment
 {
     // A longer wait does not fit the timers of the runtime.

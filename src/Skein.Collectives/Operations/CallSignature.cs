@@ -25,6 +25,7 @@ internal enum CollectiveCode : byte
 /// The properties of a call that all ranks must agree on. It goes ahead of the first bytes on every stream that the call uses.
 /// So ranks which call different things find out instead of exchanging nonsense.
 /// </summary>
+/// <remarks>It is a header of 40 bytes on each stream, which the documented costs of collectives exclude.</remarks>
 [StructLayout(LayoutKind.Sequential, Pack = 1)]
 internal struct CallSignature : IEquatable<CallSignature>
 {

@@ -8,7 +8,10 @@ namespace Skein.Collectives.Simulation;
 /// Simulates a cluster of up to 1,024 ranks in this process, running the real collective algorithms over modelled links in virtual time.
 /// Deterministic, immutable and thread-safe.
 /// </summary>
-/// <remarks>It models transfer times and the waits that they cause, but not the CPU time of reductions or contention for cores.</remarks>
+/// <remarks>
+/// It models transfer times and the waits that they cause, but not the CPU time of reductions or contention for cores.
+/// <para>It does not model the <c>direct</c> algorithm of shared memory.</para>
+/// </remarks>
 public sealed class SimulatedCluster
 {
     /// <summary>The most ranks that can be simulated: each takes a thread.</summary>

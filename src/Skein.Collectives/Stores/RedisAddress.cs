@@ -6,6 +6,12 @@ using StackExchange.Redis;
 namespace Skein.Collectives.Rendezvous;
 
 /// <summary>Parses the value of <c>SKEIN_REDIS_STORE</c>. No error quotes it, because it may contain a password.</summary>
+/// <remarks>
+/// The value is <c>redis://[USER[:PASSWORD]@]HOST[:PORT][/DATABASE]</c> with a percent-encoded password, or a connection string of
+/// StackExchange.Redis. <c>rediss://</c> uses TLS with the system's certificate authorities, or with those of <c>?ssl_ca_certs=FILE</c>.
+/// For Redis Cluster, name any node and no database. The user needs access to the keys <c>skein:*</c>, and permission to run scripts. Jobs
+/// are separated by <c>SKEIN_JOB_ID</c>, or by the job ID of Slurm, torchrun or Open MPI.
+/// </remarks>
 internal static class RedisAddress
 {
     private const int DefaultPort = 6379;

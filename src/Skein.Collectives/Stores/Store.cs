@@ -7,6 +7,19 @@ namespace Skein.Collectives.Rendezvous;
 /// The key-value store for the rendezvous of a job, like <c>torch.distributed.Store</c>. Keys have 1 to 1024 bytes in UTF-8, values at
 /// most 1 MiB; anything else is an <see cref="ArgumentException"/>. Every operation is atomic. Thread-safe.
 /// </summary>
+/// <remarks>
+/// <para>
+/// To use another service, implement the abstract methods, and set <c>ProcessGroupOptions.Store</c> on every rank. <c>ElasticTrainer</c>,
+/// <c>ElasticGroup</c> and <c>GossipPush</c> take those options too. <c>GetAsync</c> must throw <c>CollectiveTimeoutException</c> if its
+/// key is not set in time. Skein neither clears nor disposes the store, so concurrent jobs need different job IDs, and each elastic job
+/// needs a new one.
+/// </para>
+/// <para>
+/// The ranks still connect to each other. They need the same secret, and listen on the interface that leads to <c>MasterAddress</c>, which
+/// may be any host of the job's network. <c>skein launch</c> cannot see a custom store, so an elastic job regroups only once a lost
+/// worker's heartbeats are overdue. The rank that decides the membership reads each rank's keys with concurrent <c>GetAsync</c> calls.
+/// </para>
+/// </remarks>
 public abstract class Store : IAsyncDisposable
 {
     internal const int MaximumKeyLength = 1024;

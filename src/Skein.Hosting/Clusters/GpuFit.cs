@@ -1,6 +1,7 @@
 namespace Skein.Hosting.Clusters;
 
 /// <summary>Compares a job's <c>skein train</c> command with the GPUs that it requests, before it is queued.</summary>
+/// <remarks>It cannot check a user's own program, a config file that only the nodes have, or GPUs that <c>--sbatch</c> requests.</remarks>
 /// <param name="job">The resolved job.</param>
 /// <param name="gpus">The GPUs of each node; null if the number is unknown.</param>
 /// <param name="variable">Looks up an environment variable of the nodes.</param>

@@ -12,6 +12,10 @@ public sealed record JobRecord(SubmittedJob Job, JobStatus? Result = null);
 /// <summary>
 /// The jobs that a user has submitted from this machine, one file each, so that <c>skein jobs</c> finds them by name. Thread-safe.
 /// </summary>
+/// <remarks>
+/// The records are in <c>~/.local/state/skein/jobs</c>, and deleting one forgets its job. <c>skein jobs list</c> also shows the user's
+/// other Skein jobs on Slurm, and all of those in the Kubernetes namespace.
+/// </remarks>
 /// <param name="directory">The folder of the records, which is created when needed.</param>
 public sealed class JobRegistry(string directory)
 {

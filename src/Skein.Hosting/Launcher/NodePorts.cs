@@ -4,6 +4,18 @@ using Skein.Collectives.Rendezvous;
 namespace Skein.Hosting;
 
 /// <summary>Settles a node's <c>--ports</c> and <c>--advertise</c>, so that a mistake is refused before any process starts.</summary>
+/// <remarks>
+/// <para>
+/// A node needs one port for each rank, two for each parameter server, and up to four more. Ports in use are skipped, so jobs can share a
+/// wide range. Linux gives the ports from 32768 to outgoing connections. With <c>skein submit</c> over SSH or Slurm, the rendezvous takes a
+/// port of the range too.
+/// </para>
+/// <para>
+/// There is no relay, so every node must accept connections. Only several nodes behind one address need hairpin NAT, and they also need
+/// separate ranges. Advertising an interface's IP address restricts the job to that network. Open MPI's ports are set by
+/// <c>btl_tcp_port_min_v4</c> and <c>btl_tcp_port_range_v4</c>.
+/// </para>
+/// </remarks>
 internal static class NodePorts
 {
     /// <summary>Returns the options with the defaults of the environment.</summary>

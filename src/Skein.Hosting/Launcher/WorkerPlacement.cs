@@ -1,6 +1,10 @@
 namespace Skein.Hosting;
 
 /// <summary>The workers that suit a host: one for each GPU, or else one for each NUMA node.</summary>
+/// <remarks>
+/// A NUMA node's worker is pinned to the node's physical cores, within the container's limits. Only Linux lists its nodes, so other systems
+/// get one worker.
+/// </remarks>
 /// <param name="Workers">Their number, 1 or more.</param>
 /// <param name="Description">The reason for that number, as the plan shows it.</param>
 internal sealed record WorkerPlacement(int Workers, string Description)

@@ -7,6 +7,10 @@ namespace Skein.Hosting.ParameterServers;
 /// Describes the parameter servers that a launcher starts alongside a job's ranks. Node 0's launcher hosts the coordinator; server i runs
 /// on node i modulo the number of nodes. Immutable.
 /// </summary>
+/// <remarks>
+/// Node 0's options apply to all servers. Servers that are started by hand become primaries in the order in which they register, unless
+/// <c>--number</c> orders them. Number them to keep a primary and its backup on different hosts.
+/// </remarks>
 public sealed record ServerLaunch
 {
     /// <summary>The settings shared by all workers and servers, including the numbers of shards and workers.</summary>

@@ -1,6 +1,6 @@
 namespace Skein.Jobs.Benchmark;
 
-/// <summary>The result of a <see cref="TrainingBenchmark"/>. docs/scale/gpus.md explains the fields.</summary>
+/// <summary>The result of a <see cref="TrainingBenchmark"/>.</summary>
 internal sealed record BenchmarkReport(BenchmarkMachine Machine, string Device, int Workers, string Precision, string Backend)
 {
     public bool Ok => Errors.Count == 0;
@@ -17,6 +17,12 @@ internal sealed record BenchmarkReport(BenchmarkMachine Machine, string Device, 
 }
 
 /// <summary>The figures of one job. Speeds and shares are those of its warm steps.</summary>
+/// <remarks>
+/// The names are <c>llama</c>, <c>image-classifier</c> and <c>unet</c>. Speeds are those of all workers, after the first third of the
+/// steps. The peak FLOP/s is the best of the jobs' measurements. The data wait is the largest share of the time that a worker waited for
+/// batches; the data is small, so it does not measure a disk. A GPU's peak memory is what is reserved on it, including other programs'
+/// memory. The peak RSS is that of the largest worker, on either device.
+/// </remarks>
 internal sealed record JobFigures(string Name, long ParameterCount, string Sample, int BatchSize, string Optimizer, long Steps)
 {
     public required double SamplesPerSecond { get; init; }

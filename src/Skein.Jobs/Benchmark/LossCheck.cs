@@ -1,6 +1,11 @@
 namespace Skein.Jobs.Benchmark;
 
 /// <summary>The first losses of a job beside those of one CPU process in float32.</summary>
+/// <remarks>
+/// The first four losses must agree within 0.1%, or 0.5% in mixed precision. The CPU process uses no fused operators. It would take too
+/// long for <c>medium</c> and <c>large</c>, so these compare an extra run of the size <c>small</c>. A float16 job that has skipped an
+/// update is repeated with a lower loss scale.
+/// </remarks>
 internal sealed record LossCheck(IReadOnlyList<float> Losses, IReadOnlyList<float> CpuLosses, double Tolerance)
 {
     /// <summary>Enough for wrong gradients to show, and too few for training to magnify rounding.</summary>

@@ -8,6 +8,11 @@ namespace Skein.Jobs.Benchmark;
 /// <summary>
 /// <c>skein bench train</c>: trains default models at a size that suits this machine, and checks their losses against one CPU process.
 /// </summary>
+/// <remarks>
+/// The jobs are ordinary <c>skein train</c> jobs in a temporary folder, and need an idle machine. GPUs train in their recommended mixed
+/// precision. Several GPUs use NCCL, unless it is unavailable or <c>SKEIN_BACKEND</c> is <c>host</c>. After a mismatch or a failed job, the
+/// command names the job and exits with 1.
+/// </remarks>
 /// <param name="setup">The workers' options.</param>
 /// <param name="runs">Trains the jobs.</param>
 /// <param name="hostBytes">The free memory of the host.</param>

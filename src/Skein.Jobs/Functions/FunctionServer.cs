@@ -10,6 +10,12 @@ using Skein.Collectives.Rendezvous;
 namespace Skein.Jobs.Functions;
 
 /// <summary>Serves the invocations of <see cref="JobSpec.Functions"/> over HTTP, for Cloud Run, Knative and Azure Functions.</summary>
+/// <remarks>
+/// <c>RunAsync</c> hosts a worker in your own program, as <c>LambdaRuntime.RunAsync</c> does on AWS Lambda. The port is
+/// <c>FUNCTIONS_CUSTOMHANDLER_PORT</c>, <c>PORT</c> or 8080. A request needs the secret as a bearer token, and cannot make the function
+/// load code. The driver provides no platform authentication. After SIGTERM, the function saves, and another invocation continues the
+/// round. Cloud Run's disk is in memory, so add the temporary files to its memory limit.
+/// </remarks>
 public static class FunctionServer
 {
     // Platforms kill a container about ten seconds after SIGTERM, and the driver repeats whatever is cut off.

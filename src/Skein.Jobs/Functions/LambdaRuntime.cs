@@ -7,7 +7,15 @@ using Skein.Collectives.Rendezvous;
 namespace Skein.Jobs.Functions;
 
 /// <summary>Serves the invocations of <see cref="JobSpec.Functions"/> as a custom runtime of AWS Lambda. It opens no port.</summary>
-/// <remarks><c>skein function</c> detects Lambda by <c>AWS_LAMBDA_RUNTIME_API</c>, and then polls the runtime API.</remarks>
+/// <remarks>
+/// <c>skein function</c> detects Lambda by <c>AWS_LAMBDA_RUNTIME_API</c>, and then polls the runtime API.
+/// <para>
+/// The function needs the entry point <c>/opt/skein/skein function</c>, a function URL with the auth type <c>AWS_IAM</c>, and a timeout of
+/// minutes. It also needs <c>XDG_CACHE_HOME=/tmp</c>, because its user can write nowhere else. Build your own image on the .NET SDK's
+/// image. The driver signs its requests with the AWS SDK's usual credentials. A run directory in S3, or a bucket with your own KMS key,
+/// needs more permissions than <c>deploy/aws/lambda.yaml</c> grants.
+/// </para>
+/// </remarks>
 public static class LambdaRuntime
 {
     /// <summary>The environment variable in which Lambda gives the address of its runtime API.</summary>

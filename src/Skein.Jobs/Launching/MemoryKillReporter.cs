@@ -9,6 +9,7 @@ namespace Skein.Jobs;
 /// Reports that this process was killed for lack of memory, which it cannot do itself. A small shell outlives it, and writes one line if
 /// the kernel has counted such a kill.
 /// </summary>
+/// <remarks>If Linux kills the whole container, only the scheduler can tell why.</remarks>
 internal sealed class MemoryKillReporter : IDisposable
 {
     private static readonly TimeSpan ExitTimeout = TimeSpan.FromSeconds(5);

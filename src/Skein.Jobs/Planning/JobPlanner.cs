@@ -30,6 +30,24 @@ public sealed record JobPlans(IReadOnlyList<PlanPrediction> Ranked, IReadOnlyLis
 public sealed record PlanCheck(int Steps, double PredictedStepSeconds, double StepSeconds, long PredictedMemoryBytes, long MemoryBytes);
 
 /// <summary>Measures a job's model and this machine, and ranks the ways to parallelize the job, as <c>skein plan</c> does.</summary>
+/// <remarks>
+/// <para>
+/// Plans assume float32 on CPUs as fast as this one, without activation checkpointing, offloading, sequence parallelism or compression. For
+/// a pretrained or new transformer, only the memory reflects <c>--lora</c>, <c>--precision</c>, <c>--device</c> and
+/// <c>--activation-checkpointing</c>. The memory assumes the longest text in every batch, and the default pipeline split. One process times
+/// a narrow copy of two of the transformer's blocks, and scales the result. A model that is neither a <c>Sequential</c> nor an
+/// <c>ILayeredModel</c> gets no pipeline plans.
+/// </para>
+/// <para>
+/// Without <c>--bandwidth</c>, more than four workers that outnumber the cores are planned as hosts linked at 1 Gbit/s. Faster links within
+/// a host are not modelled. Data counts as a sample of a corpus if <c>--tokens</c> exceeds 100 epochs of it, and the steps are then those
+/// of a corpus of that size.
+/// </para>
+/// <para>
+/// If no plan fits, <c>skein plan</c> warns, or exits with 1 if <c>--memory</c> was given. Its JSON has the command of every plan, with the
+/// defaults fixed by <c>--resolved</c>. <c>training_plan</c> is the plan of <c>skein train</c> with the same options.
+/// </para>
+/// </remarks>
 public sealed class JobPlanner
 {
     // The first steps compile code and touch memory for the first time.

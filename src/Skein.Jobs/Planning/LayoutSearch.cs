@@ -4,6 +4,10 @@ using Skein.Workloads.Tasks;
 namespace Skein.Jobs;
 
 /// <summary>Predicts the layouts of a job with one recipe, each with the micro-batches that fit. It measures nothing.</summary>
+/// <remarks>
+/// Without <c>--gradient-accumulation</c>, a plan's micro-batches double until it takes at most 80% of the memory, or more would not help.
+/// As in <c>skein train</c>, that happens only where the result stays the same up to rounding.
+/// </remarks>
 /// <param name="job">The job, with its training plan.</param>
 /// <param name="profile">Its model.</param>
 /// <param name="collectives">The workers' communication.</param>

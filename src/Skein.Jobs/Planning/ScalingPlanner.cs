@@ -26,6 +26,11 @@ internal sealed record JobOnOneMachine(
 /// <remarks>
 /// A trial cannot know where early stopping will end a longer fit, so the prediction assumes 250 rounds of boosting at a learning rate of
 /// 0.1, and more at a lower one. For <c>--model auto</c>, only the deep trees are timed.
+/// <para>
+/// The trial trains for about ten seconds. With early stopping or <c>--model auto</c>, the speed-ups are more reliable than the seconds. In
+/// the JSON of <c>skein plan</c>, <c>machines</c> has the <c>plans</c> and <c>enough_machines</c>, and <c>auto</c> has the predicted gain
+/// of <c>--strategy auto</c>.
+/// </para>
 /// </remarks>
 internal static class ScalingPlanner
 {

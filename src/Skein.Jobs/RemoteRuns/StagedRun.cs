@@ -13,6 +13,18 @@ namespace Skein.Jobs.RemoteRuns;
 /// <remarks>
 /// Changed files are uploaded every three seconds at first, and less often as the run ages. The worker that writes a job's
 /// model commits it itself; that of any other program is uploaded when the program ends. A resumed job continues the metrics.
+/// <para>
+/// The staging directory is under <c>TMPDIR</c>. Checkpoints go straight to <c>checkpoints/</c>, also those of a trainer under
+/// <c>skein launch --checkpoint-every</c>; a program with its own <c>CheckpointOptions</c> needs an <c>S3Storage</c>. Files that a program
+/// writes to <c>SKEIN_RUN_DIR</c> are uploaded, but not downloaded on a resume. <c>--config</c> takes the URL of a run's <c>job.json</c>.
+/// <c>trace.json</c> and <c>--hang-after</c> cover only one node's ranks.
+/// </para>
+/// <para>
+/// SIGKILL, or the move of an elastic job's rank 0 to another node, loses the latest lines. After SIGKILL, the object <c>metrics.jsonl</c>
+/// lags until a resumed job ends. If the model cannot be uploaded, the job fails, and keeps its checkpoints and the staging directory.
+/// Skein's commands and <c>RunCopy</c> always get a whole model, but other programs find no <c>model/model.json</c> while it is replaced.
+/// <c>RunCopy.OfModel(url).Path</c> is a local path for <c>TrainedModel</c>.
+/// </para>
 /// </remarks>
 /// <param name="Url">The run directory.</param>
 /// <param name="Endpoint">The URL of an S3-compatible service; null for the environment's, or Amazon S3.</param>

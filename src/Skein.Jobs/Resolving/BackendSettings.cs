@@ -7,6 +7,13 @@ using Skein.Workloads.Tasks;
 namespace Skein.Jobs;
 
 /// <summary>Reads <c>--backend</c> or chooses its default, and checks it against the job's other options.</summary>
+/// <remarks>
+/// A new run on several GPUs takes NCCL if it passes a check with known values within 60 seconds on all ranks. It uses host memory with an
+/// unsupported feature, on Windows, with encryption, or on a shared GPU. It also does so with <c>--transport</c>, <c>--algorithm</c>,
+/// network emulation or, between hosts, <c>--ports</c> or <c>--advertise</c>, because these apply only to host memory. A resumed run, or an
+/// elastic job whose workers change, keeps the resolved value <c>backend</c>, and checks NCCL again. With <c>--backend nccl</c>, an
+/// unsupported feature is refused, and a failed self-test ends the job. <c>--backend host</c> skips the check.
+/// </remarks>
 internal static class BackendSettings
 {
     public const string Variable = "SKEIN_BACKEND";

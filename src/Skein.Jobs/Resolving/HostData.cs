@@ -6,6 +6,10 @@ using Skein.Workloads.Tasks;
 namespace Skein.Jobs;
 
 /// <summary>Implements <see cref="JobSpec.LocalData"/>: finds the ranks that see the same files.</summary>
+/// <remarks>
+/// The data is the union of the hosts' files in the order of their node ranks, and so is <c>--test-data</c>. Elastic jobs, detection, text
+/// models, asynchronous parameter servers, push gossip and functions refuse the option.
+/// </remarks>
 internal static class HostData
 {
     /// <summary>Refuses a job that asks for the union of data that its ranks cannot prepare together.</summary>

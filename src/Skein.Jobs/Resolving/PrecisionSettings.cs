@@ -6,6 +6,18 @@ using static TorchSharp.torch;
 namespace Skein.Jobs;
 
 /// <summary>Reads <c>--precision</c> or chooses its default, and reads <c>--tf32</c>.</summary>
+/// <remarks>
+/// <para>
+/// Tables, <c>digits</c>, custom models, and jobs with <c>--tf32</c> or <c>--quantization-aware</c> default to float32 on any GPU. A
+/// resumed run keeps its default, the resolved value <c>precision</c>. On a CPU or a card without bfloat16, it warns and continues in
+/// float32, as does an elastic job that such a card joins.
+/// </para>
+/// <para>
+/// Under LoRA, <c>fp32</c> also multiplies a bfloat16 base in float32, and the bfloat16 precisions also apply to the frozen base and its
+/// adapters. A program with its own trainer gets TensorFloat-32 from <c>torch.backends.cuda.matmul.allow_tf32</c>. As in PyTorch, cuDNN's
+/// convolutions may use it regardless.
+/// </para>
+/// </remarks>
 internal static class PrecisionSettings
 {
     public const string Float32 = "fp32", MixedBFloat16 = "bf16-mixed", MixedFloat16 = "fp16-mixed";

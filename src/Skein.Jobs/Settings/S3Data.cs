@@ -6,6 +6,11 @@ using Skein.Training.Checkpointing;
 namespace Skein.Jobs;
 
 /// <summary>Reads tables and images from S3 and Azure, with the same credentials, retries and timeouts as checkpoints.</summary>
+/// <remarks>
+/// Tables, image folders and WebDataset shards can be an object, a prefix or a pattern, also for <c>--test-data</c> and
+/// <c>--calibration-data</c>. Objects are cached until their ETag changes, and a change during a download is an error. A later start
+/// downloads only the missing pieces. For other storage, derive from <c>ObjectStore</c>.
+/// </remarks>
 public sealed class S3Data : ObjectStore
 {
     private readonly ConcurrentDictionary<string, Bucket> buckets = [];

@@ -5,6 +5,11 @@ using Skein.Training;
 namespace Skein.Jobs;
 
 /// <summary><c>--strategy auto</c>: exact data parallel, compression or local steps, whichever the network needs.</summary>
+/// <remarks>
+/// During local steps, Adam's default rate is higher than the reported one, as under local SGD. The rate of <c>--learning-rate</c>,
+/// <c>--elastic-batch</c> or a C# optimizer is used as given. The strategy refuses <c>--deterministic</c>, <c>--verify-replicas</c>,
+/// <c>--compression</c>, <c>--local-steps</c>, <c>--fit-workers N</c>, <c>--sparsity</c>, NCCL and float16.
+/// </remarks>
 internal sealed class AutoTraining() : TrainStrategy(Auto)
 {
     public const string Auto = "auto";

@@ -7,6 +7,10 @@ namespace Skein.Jobs;
 /// <remarks>
 /// A larger batch needs more samples for the same loss, because a fit cannot do with fewer than a certain number of steps (McCandlish et
 /// al. 2018, "An empirical model of large-batch training"). The constants are from the tuning data of benchmarks/scaling/slow_links.py.
+/// <para>
+/// The batch grows by at most the number of workers, and at most eightfold. The plan says so, a resumed run keeps that batch on any link,
+/// and the summary's <c>chosen_strategy</c> repeats it.
+/// </para>
 /// </remarks>
 /// <param name="Step">The costs of a step with the recipe's batch.</param>
 /// <param name="Link">The network.</param>

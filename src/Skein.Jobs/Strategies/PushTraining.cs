@@ -10,6 +10,16 @@ namespace Skein.Jobs;
 /// <summary>
 /// The strategy <c>gossip</c> with <c>--gossip push</c>: no step waits, and workers other than rank 0 may be lost and come back.
 /// </summary>
+/// <remarks>
+/// <para>
+/// If rank 0 dies or freezes, the job fails, and a survivor saves. <c>--restarts</c> counts over the job under <c>skein train</c>, and for
+/// each node under <c>skein launch</c>.
+/// </para>
+/// <para>
+/// Under <c>skein launch</c>, the workers divide large data unless <c>--tolerate-losses</c>, <c>--ports</c> or <c>--partition</c> is given.
+/// A step may then wait for its samples, and a dead or frozen worker ends the job with a checkpoint.
+/// </para>
+/// </remarks>
 internal sealed class PushTraining : GossipTraining
 {
     private readonly int restarts;

@@ -8,6 +8,12 @@ namespace Skein.Jobs;
 /// Decides whether the workers of parameter servers divide their data. They then form a process group to prepare it and to score the model,
 /// which they can afford unless the job is elastic: it needs every one of them anyway.
 /// </summary>
+/// <remarks>
+/// Dividing needs files of at least 8 MiB, workers that reach each other, and a store other than Redis. With <c>ssp</c> or <c>async</c>, a
+/// worker prefetches each chunk's samples from their owners, so the files may be sorted, and a slow worker still trains less. Most samples
+/// then cross the network in every epoch, images as resized pixels. A slow worker evaluates its whole share, and a frozen one stalls the
+/// others. To have every host read all data, unset <c>SKEIN_SERVER_SETTINGS</c> for all workers.
+/// </remarks>
 internal sealed class ServerData
 {
     /// <param name="job">The worker's job.</param>

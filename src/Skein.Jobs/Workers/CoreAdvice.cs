@@ -21,7 +21,14 @@ internal sealed record CoreUsage(int Cores, int Threads, double Seconds, double 
 }
 
 /// <summary>Tells the user when a network's fit has left most of a large host idle.</summary>
-/// <remarks>CPU time cannot tell that, because LibTorch's threads spin while they wait for the next operator.</remarks>
+/// <remarks>
+/// CPU time cannot tell that, because LibTorch's threads spin while they wait for the next operator.
+/// <para>
+/// The note <c>idle-cores</c> needs 32 or more logical processors, and a fit of at least ten seconds. One cause is an
+/// <c>OMP_NUM_THREADS</c> that allows less than a third of the processors. The others are a step under 10 ms, and a new language model that
+/// reaches under 15% of the peak FLOP/s.
+/// </para>
+/// </remarks>
 internal static class CoreAdvice
 {
     // More logical processors than a laptop has.

@@ -9,7 +9,24 @@ using Skein.Workloads.Tasks;
 namespace Skein.Jobs;
 
 /// <summary>Implements <see cref="JobSpec.FitWorkers"/>: chooses how many ranks fit one model. All ranks make the same calls.</summary>
-/// <remarks>Timing the network and the trial steps takes about a second.</remarks>
+/// <remarks>
+/// Timing the network and the trial steps takes about a second.
+/// <para>
+/// A job with one model fits it on its first workers. The team must have enough memory for its shares of the batch. Jobs that are not
+/// timed, such as those on GPUs or with <c>--deterministic</c>, use all workers. With <c>--model auto</c> and fewer than 100,000 training
+/// rows per worker, they use teams of a third of the workers. With a lossy strategy or <c>--elastic-batch</c>, each fold uses all workers.
+/// </para>
+/// <para>
+/// Trees, forecasts and recommendations are the same for any team, but a network depends on its size through rounding, dropout and batch
+/// norm. <c>job.json</c> therefore records the choice, and <c>--resume</c>, <c>--config</c> and <c>skein replay</c> repeat it. To time
+/// another cluster, remove <c>fit_workers</c> and <c>strategy</c> from a copy of that file.
+/// </para>
+/// <para>
+/// A smaller team gets a copy of the encoded rows, which must fit its threshold for streaming. It needs <c>ddp</c>, without options such as
+/// <c>--compression</c> or <c>--local-data</c>. An elastic job fits a network on a smaller team only on request. If that whole team is
+/// lost, the job returns to its last checkpoint or its last change of workers.
+/// </para>
+/// </remarks>
 internal static class FitPlacement
 {
     private const string Option = FitWorkerSettings.Option;

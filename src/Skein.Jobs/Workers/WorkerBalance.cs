@@ -6,6 +6,17 @@ using Skein.Workloads.Tasks;
 namespace Skein.Jobs;
 
 /// <summary>Connects <see cref="JobSpec.Balance"/> to a worker's trainer.</summary>
+/// <remarks>
+/// <para>
+/// Balancing needs one network and a dataset that all ranks share. It starts by itself only if the hosts' speeds clearly differ, and never
+/// with <c>--deterministic</c>. The folds of <c>--folds</c> are not balanced, and <c>SyncBatchNorm</c> hides a slow worker. The losses are
+/// those of equal shares, apart from batch norm, dropout and the last bits, which <c>skein replay</c> repeats.
+/// </para>
+/// <para>
+/// With divided data, a slow worker lends some of its rows or images to faster workers, which keep them in the cache's folder. If that disk
+/// is full, balancing stops with a note.
+/// </para>
+/// </remarks>
 internal static class WorkerBalance
 {
     /// <summary>Returns whether the worker's trainer balances the batch. Collective.</summary>

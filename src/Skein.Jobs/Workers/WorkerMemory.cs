@@ -14,6 +14,11 @@ using static TorchSharp.torch;
 namespace Skein.Jobs;
 
 /// <summary>Checks that a job fits into memory before its fit, and applies the options that save memory.</summary>
+/// <remarks>
+/// On Linux, a worker keeps the memory that a step frees. A language model returns its large blocks instead if it is partitioned, has
+/// <c>--activation-checkpointing</c>, or needs over a third of the free memory. glibc keeps blocks above 64 MiB only for the main thread,
+/// on which the workers train.
+/// </remarks>
 internal static class WorkerMemory
 {
     private const string LimitVariable = "SKEIN_TRAIN_MEMORY";

@@ -7,6 +7,7 @@ namespace Skein.ParameterServer;
 /// Corrects a late gradient to first order, with λ g⊙g for the diagonal of the Hessian (Zheng et al. 2017,
 /// "Asynchronous stochastic gradient descent with delay compensation", DC-ASGD, equation 10). Thread-safe.
 /// </summary>
+/// <remarks>The servers keep one copy of the parameters for each worker.</remarks>
 internal static class DelayCompensation
 {
     /// <summary>g ← g + λ g⊙g⊙(current − pulled), in one pass over memory; all spans are of equal length.</summary>

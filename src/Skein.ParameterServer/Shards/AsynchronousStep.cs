@@ -11,6 +11,7 @@ namespace Skein.ParameterServer.Shards;
 /// <remarks>
 /// A worker that pulls during a step usually contributes to the next one, and that delay makes momentum unstable. So pulls get a preview:
 /// the dense parameters after a step with the mean gradient so far.
+/// <para>The preview takes three more buffers of the shard's size. Embedding rows have no preview.</para>
 /// </remarks>
 internal sealed class AsynchronousStep(ShardModel model, ShardGradients gradients, int pushesPerStep) : IDisposable
 {

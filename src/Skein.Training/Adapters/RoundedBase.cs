@@ -9,6 +9,10 @@ namespace Skein.Training;
 /// The frozen matrices of a LoRA base that are held in the type of their products, so that autocast keeps no copy of them. Their exact
 /// values stay in their files, for the <see cref="FrozenBase"/> and the saved model, which therefore do not depend on the precision.
 /// </summary>
+/// <remarks>
+/// These are the attention and MLP matrices on a GPU. Validation and test scores use the rounded values. The saved model merges the
+/// adapters into the exact ones. If the base model's files have changed or vanished, the job warns and saves the rounded ones.
+/// </remarks>
 internal static class RoundedBase
 {
     private static readonly ConditionalWeakTable<nn.Module, Dictionary<string, Matrix>> Models = [];

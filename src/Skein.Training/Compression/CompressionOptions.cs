@@ -1,6 +1,20 @@
 namespace Skein.Training.Compression;
 
 /// <summary>Settings for gradient compression. Immutable; must be the same on every rank.</summary>
+/// <remarks>
+/// <para>
+/// Gradients must be float32, and are compressed on the host. Error feedback adds the discarded residual to the next gradient. <c>int8</c>,
+/// <c>topk</c>, <c>randomk</c>, <c>powersgd</c> and <c>signsgd</c> have it, and <c>fp16</c>, <c>bf16</c> and <c>signsgd:majority</c> do
+/// not. Checkpoints save the residuals, but a sudden drop in the learning rate loses part of their effect. All ranks skip a step with
+/// non-finite gradients.
+/// </para>
+/// <para>
+/// <c>fp16</c> and <c>bf16</c> scale their values, so these do not overflow. <c>qsgd</c> is unbiased. <c>randomk</c> draws its indices from
+/// a shared seed. <c>topk</c> selects within each bucket, and sends each rank's values to every other, so it saves bytes only below about 3
+/// / RATIO ranks. With <c>topk</c> or <c>randomk</c> and <c>--optimizer momentum</c>, a job applies the momentum correction and factor
+/// masking of Deep Gradient Compression.
+/// </para>
+/// </remarks>
 public sealed record CompressionOptions
 {
     /// <summary>The compression method for each parameter.</summary>

@@ -7,6 +7,19 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>Moves batches to a GPU through page-locked memory, so that the host does not wait for the GPU. Thread-safe.</summary>
+/// <remarks>
+/// <para>
+/// A trainer prefetches the next batch on a second CUDA stream, and the host waits for the GPU at most twice per step. Checkpoints and
+/// collectives through host memory add waits. So does every 100th step of <c>ddp</c> and <c>sharded</c>, for each bucket or unit, to record
+/// the rank's own gradient norm. <c>fp16-mixed</c> with Muon and NCCL adds one wait, because the check for overflow precedes Muon's
+/// exchange.
+/// </para>
+/// <para>
+/// <c>--detect-anomaly</c> waits for each module, and <c>--offload-optimizer</c> for each unit. <c>--packing</c> waits for each layer in a
+/// pipeline or with activation checkpointing. <c>LossSum.CrossEntropy</c> waits for each micro-batch, unless its labels and class weights
+/// come unchanged from <c>Upload</c>.
+/// </para>
+/// </remarks>
 public static class PinnedMemory
 {
     // LibTorch caches pinned blocks until the process ends, which suits batches but not whole datasets.

@@ -10,6 +10,11 @@ namespace Skein.Training;
 /// Ranks that step independently have tracked the statistics of their own weights, not those of the common model. Those are therefore
 /// measured again, as after stochastic weight averaging (Izmailov et al., 2018). Ranks in lockstep keep rank 0's statistics, as in
 /// PyTorch, unless their data differs or rank 0 has run out of data.
+/// <para>
+/// Rank 0's statistics are broadcast before each evaluation and at the end of a fit. They are measured again on training samples, or on a
+/// stream's last batches if these are unchanged tensors. If the ranks have their own data and their statistics disagree, these are pooled,
+/// with the warning <c>unlike-workers</c>. A micro-batch with one value per channel is normalized by the running statistics.
+/// </para>
 /// </remarks>
 internal sealed class BatchNormCalibration<TBatch>(TrainerState state, BatchSource<TBatch> source, Objective<TBatch> objective)
 {

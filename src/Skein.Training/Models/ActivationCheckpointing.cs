@@ -13,6 +13,12 @@ namespace Skein.Training;
 /// tensors, numbers and tuples of these; other tensors that they create do not outlive the call. Gradients must come from
 /// <c>backward</c>, not from <c>autograd.grad</c>. A layer's first calls throw <see cref="NotSupportedException"/> if its recomputed
 /// outputs clearly differ, or if one of its fields holds a tensor with a graph.
+/// <para>
+/// In a model class, the layers are its blocks, or the modules that the predicate of <c>Apply</c> selects. On accelerators, dropout masks
+/// differ from those of a run without recomputation. A field that changes only in later steps, or only slightly, gives wrong gradients
+/// unnoticed, also in a <c>StrategyCheck</c>. Without recomputation, mixed precision keeps its 16-bit copies of the trained weights until
+/// the backward pass.
+/// </para>
 /// </remarks>
 public static class ActivationCheckpointing
 {

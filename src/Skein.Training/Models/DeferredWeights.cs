@@ -18,6 +18,17 @@ public delegate Tensor WeightReader(long start, long count);
 /// read as NaN, and the model must be moved only by <see cref="Move"/>, and cast only by <see cref="Cast"/>. Writing to them is
 /// refused, except by <c>SafeTensors.Load</c>, which loads them whole.
 /// </summary>
+/// <remarks>
+/// <para>
+/// Call <c>Load</c> on a layer before <c>load_state_dict</c> or <c>nn.init</c>. To tie a deferred embedding, pass
+/// <c>embedding.parameters().Single()</c>, because <c>embedding.weight</c> returns a new object each time. Pretrained models defer their
+/// weights with <c>deferWeights: true</c>.
+/// </para>
+/// <para>
+/// In a job, a BERT classifier whose classes change in retraining is still loaded whole. Under ZeRO stage 3, rank 0 gathers a detector to
+/// score it.
+/// </para>
+/// </remarks>
 public static class DeferredWeights
 {
     // Bounds the memory that reading takes beside the parameters.

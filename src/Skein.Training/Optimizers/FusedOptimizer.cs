@@ -16,6 +16,10 @@ namespace Skein.Training.Optimizers;
 /// parallel. On Linux, SGD has the bits of TorchSharp's own step. Adam, and SGD on Windows, differ from it by rounding.
 /// <para>The same pass divides the gradients by the loss's weight and scale and clips them, so callbacks see clipped gradients; only the
 /// norm takes a pass of its own. Subnormal momentum is flushed to zero, because it would slow down the update.</para>
+/// <para>
+/// Fusing needs contiguous float32 tensors, or float64 for AdamW. It is off with <c>amsgrad</c>, <c>maximize</c>, <c>dampening</c> or a
+/// derived optimizer class.
+/// </para>
 /// </remarks>
 internal sealed class FusedOptimizer : IParallelBody
 {

@@ -1,6 +1,10 @@
 namespace Skein.Training.Optimizers;
 
 /// <summary>Matrices of one shape that are orthogonalized together, by their indices among a step's matrices.</summary>
+/// <remarks>
+/// A stack holds at most 256 MiB, or one larger matrix, and takes 20 to 40 launches. Launches therefore follow the number of shapes, not
+/// the depth. On a single GPU, matrices of equal width and at most 256 rows also share a stack, padded with zeros.
+/// </remarks>
 internal readonly record struct MatrixStack(int[] Indices, MatrixShape Shape)
 {
     /// <summary>The most elements in a stack of several matrices. It bounds the memory, and its products far outlast a launch.</summary>

@@ -5,6 +5,10 @@ using static TorchSharp.torch;
 namespace Skein.Training.Optimizers;
 
 /// <summary>Moves all singular values of a matrix close to 1, with the five Newton-Schulz iterations of Jordan et al. 2024.</summary>
+/// <remarks>
+/// Muon orthogonalizes in bfloat16 only if the model's weights or the trainer's mixed precision have that type, and both sides of the
+/// matrix exceed 256. Otherwise it uses float32.
+/// </remarks>
 internal static class NewtonSchulz
 {
     /// <summary>Up to this shorter side, a GPU's products are cheap even in float32, and the launches matter more.</summary>

@@ -7,6 +7,10 @@ namespace Skein.Training;
 /// Gives each rank its own random numbers. Without this, ranks that seed LibTorch identically to get equal initial parameters would also
 /// draw identical dropout masks.
 /// </summary>
+/// <remarks>
+/// Ranks that shard one replica still share their random numbers. With or without this class, losses with dropout depend on the world size.
+/// The seeds of compression, gossip graphs and partitions must be equal on all ranks.
+/// </remarks>
 public static class RankGenerator
 {
     /// <summary>

@@ -13,6 +13,10 @@ namespace Skein.Training;
 /// Every rank must call it the same number of times per step. A <see cref="Trainer"/> sees to that; in a custom training loop, a rank
 /// without samples passes an empty batch. In evaluation mode, and for a global batch with one value per channel, it uses the running
 /// statistics. In evaluation mode it does not communicate. Not thread-safe.
+/// <para>
+/// <c>Convert</c> takes a process group or, except in a <c>StrategyCheck</c>, the strategy. Parameter servers do not support this layer.
+/// Invoke a converted field of a type such as <c>BatchNorm2d</c> with <c>call</c>, not <c>forward</c>.
+/// </para>
 /// </remarks>
 public sealed class SyncBatchNorm : nn.Module<Tensor, Tensor>, IRunsInBackward
 {

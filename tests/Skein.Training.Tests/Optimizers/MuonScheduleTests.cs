@@ -2,7 +2,7 @@ using Skein.Training.Optimizers;
 
 namespace Skein.Training.Tests;
 
-/// <summary>The division of Muon's work, on the shapes of published models. docs/scale/gpus.md quotes the factors.</summary>
+/// <summary>The division of Muon's work, on the shapes of published models. The comment of OwnedStack quotes the factors.</summary>
 public sealed class MuonScheduleTests
 {
     // The layers, the width, and the widths of the keys and of the MLP.

@@ -13,6 +13,8 @@ namespace Skein.Collectives.Transports.Tcp;
 /// If two ranks shared one connection, they would have to either agree on who opens it, which can leave one waiting for a peer that never
 /// connects, or handle both opening it at once. The cost is a second file descriptor for each pair that sends both ways. Several
 /// connections per direction might help on fast networks; that is untested.
+/// <para>A rank opens its connections concurrently when a collective first needs them, which takes four round trips.</para>
+/// <para>The sockets' buffer sizes are left to the kernel, because a fixed size turns off its tuning.</para>
 /// </remarks>
 /// <param name="rank">This process's rank in the group.</param>
 /// <param name="isLocal">For each rank whether it is on this host.</param>

@@ -12,6 +12,18 @@ namespace Skein.Hosting.Clusters;
 /// Runs jobs on Slurm through <c>sbatch</c>, <c>squeue</c> and <c>scancel</c> on the PATH. The nodes must share the current directory, the
 /// program and the launcher with this machine. A job saves before its time limit, requeues itself and resumes. Thread-safe.
 /// </summary>
+/// <remarks>
+/// <para>
+/// The log is <c>NAME-JOBID.log</c> in the current directory, and the default run directory is <c>runs/NAME</c>. Options override the
+/// <c>SBATCH_*</c> variables, and <c>--sbatch=--cpus-per-gpu=N</c> can replace <c>--cpu</c>.
+/// </para>
+/// <para>
+/// Slurm signals a job its grace period before the time limit, or up to a minute earlier. A requeued job waits about two minutes.
+/// <c>scontrol requeue</c> also resumes a job, but leaves only <c>KillWait</c> for saving. A program that fails, or does not save on
+/// SIGTERM, is not requeued, unless an elastic job has ended after Slurm took a failed node from it. To resize a job, run
+/// <c>scontrol update JobId=ID NumNodes=M</c> while it is pending, or cancel it and submit it again with <c>--resume</c>.
+/// </para>
+/// </remarks>
 /// <param name="options">The resources that jobs request; null for the cluster's defaults.</param>
 public sealed class SlurmBackend(SlurmOptions? options = null) : IClusterBackend
 {

@@ -10,6 +10,18 @@ namespace Skein.Hosting.Clusters;
 /// Runs jobs on Linux hosts through the <c>ssh</c> on the PATH: it copies the program and starts one launcher per host. A job without
 /// <see cref="ClusterJob.Detach"/> is stopped by its hosts when the connection drops or this is disposed. Thread-safe.
 /// </summary>
+/// <remarks>
+/// <para>
+/// The hosts need this machine's architecture, Bash, tar, util-linux and the ASP.NET Core 10 runtime. The runtime may be on the PATH, or in
+/// <c>DOTNET_ROOT</c>, <c>~/.dotnet</c> or a system folder. Missing copies of <c>skein</c>, LibTorch, a script, and the folder of a .NET
+/// program or workload go to <c>~/.cache/skein</c>, which may be deleted while no job runs. The job runs in the current directory if a host
+/// has it, and otherwise in the home directory.
+/// </para>
+/// <para>
+/// <c>address=</c> on a host's line sets its <c>--advertise</c>. If a host is lost, <c>skein jobs</c> names it and uses the others.
+/// Cancelling needs one reachable host, which for an elastic job must be the first.
+/// </para>
+/// </remarks>
 /// <param name="hosts">The hosts, of which a job uses the first <see cref="ClusterJob.Nodes"/>. A submitted job knows its own.</param>
 public sealed class SshBackend(params IReadOnlyList<SshHost> hosts) : IClusterBackend, IDisposable
 {

@@ -46,6 +46,17 @@ namespace Skein.Training;
 /// backend is refused for encrypted jobs. NCCL starts a thread for each call of a nonblocking communicator. That cost is unmeasured;
 /// <c>NCCL_COMM_BLOCKING=1</c> avoids it, but gives up the safe abort.
 /// </para>
+/// <para>
+/// NCCL carries data, sharded, tensor, sequence and pipeline parallelism, their meshes, Muon's matrices and <c>SyncBatchNorm</c>. Host
+/// memory still carries model and buffer broadcasts, checkpoints, elastic recovery, Muon with an offloaded optimizer, and a program's own
+/// <c>ProcessGroup</c> calls. The flight recorder and the reported bytes and communication times cover only that traffic. The backends'
+/// results differ by rounding, but replicas stay bitwise equal. Each kind of call is compared with the host backend before a communicator
+/// first uses it, and a difference fails the job.
+/// </para>
+/// <para>
+/// The library is LibTorch's copy, or <c>libnccl.so.2</c> on the library path, beside LibTorch or in the <c>nvidia</c> folder of PyTorch's
+/// wheels. Variables such as <c>NCCL_DEBUG</c> apply.
+/// </para>
 /// </remarks>
 internal sealed class NcclBackend(ProcessGroup group, NcclQueue queue) : TensorBackend(group)
 {

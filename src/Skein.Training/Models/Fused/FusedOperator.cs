@@ -11,6 +11,15 @@ namespace Skein.Training;
 /// <remarks>
 /// Only the training steps of jobs use these operators. A tracer cannot see inside them, they have no second derivative, and they round
 /// differently from the runs of earlier releases.
+/// <para>
+/// They replace short causal attention, SwiGLU, rotary embeddings, the loss's softmax, the large 3×3 convolutions of ResNet-18 and the
+/// U-Net, and Muon's symmetric products. On GPUs, jobs use LibTorch's fused RMSNorm. Validation, predictions and exports use the ordinary
+/// operators. A run records <c>fused-operators=True</c>, and a run of 0.3.0 or earlier resumes and replays with <c>False</c>.
+/// </para>
+/// <para>
+/// Under <c>bf16-mixed</c>, all but Winograd's convolution stay fused, and round only their results. A run records <c>fused-bf16=True</c>,
+/// and a run of 0.4.0 or earlier resumes and replays with <c>False</c>.
+/// </para>
 /// </remarks>
 internal abstract class FusedOperator
 {

@@ -19,6 +19,10 @@ namespace Skein.Training;
 /// local steps, <see cref="StepInfo.Loss"/> is this rank's alone, so a callback must not derive the learning rate from it. The choices
 /// depend on timing, so two runs may differ. Checkpoints hold the current choice. Like <see cref="LocalSgd"/>, it does not support NCCL,
 /// float16 loss scaling, pruning or <see cref="Trainer{TBatch}.VerifyReplicas"/>. Not thread-safe.
+/// <para>
+/// Streams, per-rank data and sorted image shards rule local steps out, as do a learning rate that follows the training loss and
+/// <c>MaxGradientValue</c>. Weights in bfloat16 are not compressed.
+/// </para>
 /// </remarks>
 public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTraits
 {

@@ -17,6 +17,7 @@ namespace Skein.Training;
 /// Runs are not bitwise reproducible, because timing decides which ranks finish first, and the samples of a dropped gradient do not count
 /// in that epoch. Every rank must take part in each all-reduce, and a late one contributes zeros. The job therefore still waits for a rank
 /// that is frozen, unreachable or more than eight steps behind. Not thread-safe.
+/// <para>With divided data, the job also waits for every rank's samples.</para>
 /// </remarks>
 public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
 {

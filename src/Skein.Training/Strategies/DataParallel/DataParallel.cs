@@ -22,6 +22,12 @@ namespace Skein.Training;
 /// more passes. Every rank then updates all parameters, so each has the whole optimizer state, and a survivor can save it or continue an
 /// elastic job. To have each rank update only its part, use ZeRO stage 1.
 /// </para>
+/// <para>
+/// Buckets are all-reduced during the backward pass, unless the ranks of a single host keep all its cores busy. Across hosts, uncompressed
+/// buckets are cut finer, and large embedding tables on the CPU send only their used rows. An explicit bucket size turns both off. Up to
+/// four buckets travel at a time, and errors name the additional groups <c>world.lane1</c> to <c>world.lane3</c>. With gradient
+/// accumulation, there is one all-reduce per optimizer step.
+/// </para>
 /// </remarks>
 public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
 {

@@ -9,6 +9,10 @@ namespace Skein.Training;
 /// One process divides by the weight of the global batch, and clips by the norm of its gradient. A rank that used those of its share would
 /// damp exactly the steps that have a heavy or rare sample, and so minimize another objective. Its preceding shares are drawn like the
 /// other ranks' current ones, so they stand in for these, and a sample gets the same factor on average as in one process.
+/// <para>
+/// On N ranks, the estimate uses the rank's latest N shares, and at most 65. It assumes that the ranks' data is alike.
+/// <c>MaxGradientValue</c> clips each rank's own gradient.
+/// </para>
 /// </remarks>
 internal sealed class GlobalBatchEstimate
 {

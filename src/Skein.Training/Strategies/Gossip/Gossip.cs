@@ -18,6 +18,11 @@ namespace Skein.Training;
 /// A step's loss covers only this rank's samples, before the update. A stop request spreads through the graph, and all ranks stop after the
 /// same step, at most world-size steps later. At the end of a fit the ranks average exactly, so all have the same parameters. Bitwise
 /// deterministic. If a rank fails, all ranks fail with an error that names it. Not thread-safe.
+/// <para>
+/// The compressed exchange cannot overlap with computation, and supports neither PowerSGD, <c>signsgd:majority</c>, <c>auto</c> nor rules
+/// for single parameters. A rank keeps three extra copies of the model, or six with compression, and one more for each neighbour. The
+/// consensus distance is the RMS distance of the ranks' parameters from their mean, before the final averaging.
+/// </para>
 /// </remarks>
 public sealed class Gossip : GroupStrategy, IDeclaresTraits
 {

@@ -5,6 +5,19 @@ namespace Skein.Training;
 /// <summary>
 /// Settings for gossip training: topology, compression and consensus measurement. Immutable; must be the same on every peer.
 /// </summary>
+/// <remarks>
+/// <para>
+/// <c>GossipPush</c> runs only over TCP, without compression. A rank keeps a buffer of one model for every neighbour that pushes to it.
+/// <c>EqualShares</c>, <c>--balance false</c> or a partition keeps the ranks' shares equal. If the ranks differ in their data, steps or
+/// checkpoint schedule, each trains its own steps, with a warning. They then cannot validate, and checkpoints and batch norm statistics are
+/// rank 0's.
+/// </para>
+/// <para>
+/// A dead rank's unsent updates and the parts of batches that it had taken are lost. Until a frozen rank is dropped, the others may stop
+/// mixing their models. A launcher kills a frozen rank only if its node has another one; otherwise, end that process yourself. A restarted
+/// rank cannot rejoin after rank 0's last step, or during a second fit.
+/// </para>
+/// </remarks>
 public sealed record GossipOptions
 {
     /// <summary>The communication graph. Default: a ring.</summary>

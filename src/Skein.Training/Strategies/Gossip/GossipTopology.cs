@@ -30,6 +30,11 @@ public enum GossipTopologyKind
 }
 
 /// <summary>The communication graph for gossip training. Immutable; must be the same on every peer.</summary>
+/// <remarks>
+/// Among n peers, a ring gives each 2 neighbours. A grid is a torus with 4, or a ring if n is prime. The exponential graph has about 2
+/// log₂n, and the complete graph agrees in one step. A random graph is seeded, and n times its degree must be even. A larger spectral gap
+/// means faster agreement.
+/// </remarks>
 public sealed record GossipTopology
 {
     private const string Choices = "ring, grid, exponential, random:DEGREE or complete";

@@ -15,6 +15,10 @@ namespace Skein.Training;
 /// A step's loss covers only this rank's samples, before the update, because averaging it would cost a round trip per step. A stop request
 /// takes effect at the next synchronization, but a cancellation or a checkpoint also interrupts a round that lasts for seconds. Parameters
 /// are equal on all ranks whenever all fragments have just synchronized, and at the end of a fit. Not thread-safe.
+/// <para>
+/// Optimizer state stays local, and compression applies to the parameters' changes. An outer optimizer with several fragments is Streaming
+/// DiLoCo.
+/// </para>
 /// </remarks>
 public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
 {

@@ -36,6 +36,10 @@ public sealed record MeshOptions
 /// accumulated in half precision, are reduced after the last backward pass.</para>
 /// <para>With tensor parallelism, ZeRO over more than two replicas and an unevenly split embedding, rounding can make the copies of
 /// replicated parameters differ slightly.</para>
+/// <para>
+/// Until that reduction, even ZeRO stages 2 and 3 hold unsharded gradients. In a pipeline, stage 3 all-gathers each unit twice per
+/// micro-batch.
+/// </para>
 /// </remarks>
 public static class MeshStrategy
 {

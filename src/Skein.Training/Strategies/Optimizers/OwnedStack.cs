@@ -3,6 +3,16 @@ using Skein.Training.Optimizers;
 namespace Skein.Training;
 
 /// <summary>A stack of Muon's matrices, and the rank that orthogonalizes it.</summary>
+/// <remarks>
+/// <para>
+/// A rank needs memory for four to six copies of one stack. It also keeps the results until all have arrived, so that a lost rank cannot
+/// leave half an update. They take 4 bytes for each hidden weight of its replica or shard, after the activations are freed.
+/// </para>
+/// <para>
+/// <c>MuonScheduleTests</c> computes the gain from published shapes, as all multiplications divided by those of each round's busiest rank.
+/// On 8, 64 and 512 ranks, it is 8.0, 53 and 156 for Llama-2-7B, 8.0, 51 and 121 for Mistral-7B, and 7.8, 44 and 99 for Qwen2.5-7B.
+/// </para>
+/// </remarks>
 internal readonly record struct OwnedStack(MatrixStack Stack, int Owner)
 {
     /// <summary>The usual limit of <see cref="SplitIntoExchanges"/>: 1 GiB of float32. It bounds the staging buffers.</summary>

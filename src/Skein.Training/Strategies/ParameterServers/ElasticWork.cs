@@ -8,6 +8,9 @@ namespace Skein.Training;
 /// A worker's part in the fits of an elastic job. Worker 0 trains the chunks of lost workers, because the job cannot outlive it. Extra
 /// workers can join until the first fit ends. Not thread-safe.
 /// </summary>
+/// <remarks>
+/// A worker that joins follows worker 0's <c>--max-steps</c>, and its <c>ReduceLROnPlateau</c> lacks the earlier validations.
+/// </remarks>
 /// <param name="coordinator">The worker's connection.</param>
 /// <param name="member">The worker.</param>
 /// <param name="workers">The number of workers that the job began with, and of chunks in a step.</param>

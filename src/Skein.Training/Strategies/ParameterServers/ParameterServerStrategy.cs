@@ -23,6 +23,30 @@ namespace Skein.Training;
 /// <para>Each worker has one authenticated TCP stream per shard, and control traffic uses gRPC. A push is a 72-byte header and raw
 /// little-endian FP32 values, applied only once complete. A pull returns what has changed, so frozen parameters are transferred only once.
 /// The servers apply momentum even when pushes are compressed.</para>
+/// <para>
+/// The trainer's optimizer must cover all trainable parameters, and the servers update them with PyTorch's formulas. A LoRA base stays on
+/// the workers, which must all load the same one. Worker 0 supplies the initial parameters and buffers. If it changes parameters between
+/// two fits, they replace those on the servers, which keep their optimizer state. The workers' data, seed and batch size are compared
+/// before the first step, and all must make the same fit and evaluation calls.
+/// </para>
+/// <para>
+/// With <c>async</c>, workers take chunks of 1/N of a batch from the coordinator, up to eight at once, for about 0.25 s of work. Steps and
+/// schedules count the job's global batches. A step in which a worker has no samples repeats its last loss. Shares stay equal with
+/// <c>ssp</c>, <c>--balance false</c>, a partition or per-rank datasets, and a save or stop then waits for the slowest worker. With a
+/// stream or a custom loop, each worker counts its own steps, and a checkpoint has worker 0's position.
+/// </para>
+/// <para>
+/// Staleness is the number of other pushes between a worker's pull and its push. With <c>ssp</c>, it is the worker's lead over the slowest
+/// one, in steps. With several servers, clipping by norm costs <c>bsp</c> a second round trip, and in the other modes each server estimates
+/// the norm from its own part. One compression method applies to all pushes: <c>fp16</c>, <c>bf16</c>, <c>int8</c>, <c>qsgd</c>,
+/// <c>topk</c>, <c>randomk</c> or <c>signsgd</c>. Pulls and embedding rows are not compressed, so the traffic at best halves.
+/// </para>
+/// <para>
+/// A backup takes over without lost or repeated updates, but gets no new backup. Unless it has diverged, a failing job saves the servers'
+/// state, or a worker's parameters if a server is gone. That checkpoint is at the first unfinished step, and lists the samples trained
+/// beyond it. A resume on several <c>ssp</c> or <c>async</c> workers repeats only the chunks that the saving worker did not know to be
+/// trained. Checkpoints keep only worker 0's compression residuals.
+/// </para>
 /// </remarks>
 public sealed partial class ParameterServerStrategy : Strategy, IServedModel, IDeclaresTraits
 {

@@ -15,6 +15,12 @@ namespace Skein.Training;
 /// its columns. Indices computed by the model cost a round trip.
 /// <para>Rows are also fetched on demand in custom training loops, with streaming datasets, and in an epoch's first
 /// step. Optimizer state changes only for the rows in an update.</para>
+/// <para>
+/// The table is sharded by row. Rows that were never updated take no memory or checkpoint space. A model that creates its tables from an
+/// <c>EmbeddingSpec</c> through a factory can use either this class or <c>LocalEmbedding</c>. Remote tables are not part of
+/// <c>parameter_checksum</c>, so compare them with <c>skein checkpoint diff</c>. <c>FullState</c> yields tables of up to 1 GiB. To export
+/// ONNX, load that state into the model with local tables.
+/// </para>
 /// </remarks>
 public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>
 {

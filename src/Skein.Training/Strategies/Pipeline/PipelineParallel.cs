@@ -17,6 +17,12 @@ namespace Skein.Training;
 /// use the group for anything else during training. Not thread-safe.
 /// <para>The measured <c>BubbleFraction</c> is the share of a step spent waiting, averaged over the stages and excluding warm-up steps.
 /// <c>PipelineSimulation</c> predicts it from pass times. Accelerator tensors pass through host memory, unless the job uses NCCL.</para>
+/// <para>
+/// Without dropout, results are bitwise equal for any split, except for rounding under <c>zero-bubble</c>. Each stage draws its own random
+/// numbers, so dropout masks depend on the split. Activations between stages may vary only in their first dimension, in proportion to the
+/// batch size. Every stage needs a trainable parameter. Only a batch norm layer's own stage has its running statistics. The measured and
+/// simulated bubble fractions are meaningful only with a core for each stage.
+/// </para>
 /// </remarks>
 public sealed partial class PipelineParallel : ModelParallelStrategy
 {

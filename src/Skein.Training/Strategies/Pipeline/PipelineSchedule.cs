@@ -21,6 +21,12 @@ namespace Skein.Training;
 ///         . . 0 1 . a 2 b 3 c 4 d 5 e . f . .
 ///         . . . 0 a 1 b 2 c 3 d 4 e 5 f . . .
 /// </code>
+/// <para>
+/// For P stages and M micro-batches, <c>gpipe</c> and <c>1f1b</c> are idle for (P−1)/(M+P−1) of the time. Stage s holds M micro-batches
+/// under <c>gpipe</c>, and P−s under <c>1f1b</c>. <c>interleaved:V</c> is idle for (P−1)/(VM+P−1) if P divides M, holds
+/// (2(P−s−1)+(V−1)P+1)/V micro-batches, and sends V times as many messages. <c>zero-bubble</c> is idle for (P−1)/(3M+P−1), and holds P. It
+/// defers the weight gradients of linear layers, except those in a field of the type <c>Linear</c>.
+/// </para>
 /// </remarks>
 public sealed record PipelineSchedule
 {

@@ -18,6 +18,26 @@ public enum ZeroStage
 }
 
 /// <summary>Settings for <see cref="ShardedDataParallel"/>. Immutable; must be the same on every rank.</summary>
+/// <remarks>
+/// <para>
+/// For Ψ float32 parameters on N ranks, a rank sends 8Ψ(N−1)/N bytes per step in stages 1 and 2, as in data parallel training. In stage 2,
+/// half of that repeats for each micro-batch. Stage 3 sends 12Ψ(N−1)/N bytes, of which two thirds repeat. A rank also needs memory for up
+/// to two gathered units. Trained shards serve as the master weights of a bfloat16 model, frozen shards keep their precision, and float64
+/// models are rejected.
+/// </para>
+/// <para>
+/// Units are not split further in a mesh, and a warning says if one unit still holds most of the model. A plain <c>nn.Module</c> is not
+/// split, and its parameters that belong to no unit stay gathered. A block that its parent bypasses is not split off; if you select it as a
+/// unit, select the parent too. Wrap a layer that takes a mask or a packed sequence in a module of your own, because its <c>call</c> skips
+/// hooks.
+/// </para>
+/// <para>
+/// If the loss reads the weights of blocks that a trainer has split off, all of them are gathered, with a warning. A penalty on other
+/// units' weights is refused: use stage 2, or select no units and compute it after the model's call. A gradient penalty
+/// (<c>create_graph</c>) keeps its units gathered until the step ends. <c>GatherParameters</c> keeps rank 0's changes. Moving or casting a
+/// sharded model with <c>to</c> throws.
+/// </para>
+/// </remarks>
 public sealed record ShardedOptions
 {
     /// <summary>The ZeRO stage. Default: stage 3.</summary>

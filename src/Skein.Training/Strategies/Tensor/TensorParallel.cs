@@ -16,6 +16,10 @@ namespace Skein.Training;
 /// cross-entropy over positions whose label is not -100, as a mean or a <see cref="LossSum"/>: it is computed from the sharded logits,
 /// without calling the trainer's loss function on them. With dropout, all ranks of a tensor group must draw the same random numbers. Not
 /// thread-safe.
+/// <para>
+/// Communication does not overlap computation, and sums of bfloat16 values are rounded to bfloat16. <c>Attach</c> checks the ranks' seeds
+/// if the model has dropout. Dropout inside attention uses the same mask on every rank's heads, unlike a single process.
+/// </para>
 /// </remarks>
 public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDeclaresTraits
 {

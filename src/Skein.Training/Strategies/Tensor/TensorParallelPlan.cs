@@ -4,6 +4,18 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>Specifies, by module name, how tensor parallelism shards a model. Immutable.</summary>
+/// <remarks>
+/// <para>
+/// The first matching rule applies, and parameters without a rule are replicated. The sharded features and the heads of <c>Column</c> and
+/// <c>Row</c> layers must be divisible by the number of ranks. A <c>Row</c> layer keeps its whole bias. An <c>Embedding</c> must have
+/// neither <c>padding_idx</c> nor <c>max_norm</c>. A fused query-key-value projection cannot be sharded.
+/// </para>
+/// <para>
+/// With sequence parallelism, each of T ranks holds 1/T of the sequence between sharded layers, with the same traffic and the dropout masks
+/// of one process. Activations must have the shape [batch, sequence, width], T must divide the sequence length, and every parameter needs a
+/// rule.
+/// </para>
+/// </remarks>
 public sealed record TensorParallelPlan
 {
     /// <summary>Creates a plan from rules; the first rule that matches a module's name applies.</summary>

@@ -19,6 +19,11 @@ internal sealed record CorpusRecipe<TFindings>(string? Settings, CorpusFiles[] S
 /// not name the ranks, so any number of them finds the tokens again, as long as each segment is in the cache of one. Otherwise they read
 /// the files again, and tokenize only the missing or damaged segments.
 /// </summary>
+/// <remarks>
+/// Fine-tuning examples and a BERT classifier's texts are cached in the same way, but every start checks and splits the classifier's table.
+/// At every start, a worker reads its segments once to check their CRC-32C. If the hosts see other paths or modification times, each worker
+/// reuses only its own host's segments.
+/// </remarks>
 internal static class CorpusCache
 {
     /// <summary>Identifies the code that reads and tokenizes.</summary>

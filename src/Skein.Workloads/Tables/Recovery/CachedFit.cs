@@ -10,6 +10,18 @@ namespace Skein.Workloads.Tables;
 /// repeats only the encoding. It has the length of a JSON header, that header, the roles of the rows that the rank reads, and the keys of
 /// those that it owns.
 /// </summary>
+/// <remarks>
+/// <para>
+/// The entry takes up to 16 bytes a row. Nothing is kept of a half-written part, and the workers encode in step, so an interruption usually
+/// repeats the encoding on all of them. An interruption before this entry is complete repeats everything. After a host's cache is lost,
+/// only its rows are read and encoded again, and the surviving hosts may have other ranks. A table's entries are checked only for
+/// truncation.
+/// </para>
+/// <para>
+/// Of images and of tables in memory, only downloads and a segmenter's large volumes are cached. Every start indexes such data and decodes
+/// it again.
+/// </para>
+/// </remarks>
 /// <param name="cache">This rank's cache.</param>
 /// <param name="partKey">The key of this rank's encoded rows, which names the build, the options and the files' versions.</param>
 /// <param name="group">The ranks.</param>

@@ -5,6 +5,12 @@ using Skein.Workloads.Tasks;
 namespace Skein.Workloads.Tables;
 
 /// <summary>Decides where a table's encoded rows are kept: in memory, or in a cache on disk. No result depends on it. Immutable.</summary>
+/// <remarks>
+/// The free memory respects a cgroup's limit. If a worker's rows exceed the threshold, all splits are streamed. The order of the rows
+/// depends only on the seed and the rows, not on the workers, the format or the files. Reading a table uses one core per process. Files
+/// that arrive after the folder is listed are ignored, and a file that changes while it is read is an error. <c>skein predict</c>,
+/// <c>skein evaluate</c> and <c>skein data</c> stream too, without writing encoded rows, except for forecasts, windows and recommendations.
+/// </remarks>
 public sealed record TableStreaming
 {
     /// <summary>

@@ -4,6 +4,10 @@ namespace Skein.Training;
 /// Gives every living rank the bytes of rank 0, which sends them to only a few. In each further round, every rank that has them serves one
 /// that lacks them, so it sends at most log2(ranks) copies. Rank 0 serves a rank whose source has failed. Not thread-safe.
 /// </summary>
+/// <remarks>
+/// Rank 0 sends the initial model and each mean to three ranks. It also serves a restarted rank, and a rank whose source is unreachable or
+/// takes half of the timeout.
+/// </remarks>
 internal sealed class ModelBroadcast(PushNetwork network, Meeting meeting) : IAsyncDisposable
 {
     // A rank's state, which it brings to each round.

@@ -6,6 +6,10 @@ using Skein.Collectives.Rendezvous;
 namespace Skein.Training;
 
 /// <summary>Mixes one rank's parameters with the others': by a push in each step, and exactly when all meet. Not thread-safe.</summary>
+/// <remarks>
+/// At a meeting, rank 0 receives every model. It averages them in slices that total four models, or 64 KiB per rank if that is more. A rank
+/// that is lost meanwhile counts in the slices that it has sent.
+/// </remarks>
 internal sealed class PushExchange : IDisposable
 {
     private const string Averaging = "the average of the models";
