@@ -8,6 +8,10 @@ using Skein.Federated.Server.Storage;
 namespace Skein.Federated.Server;
 
 /// <summary>The certificate that devices know their coordinator by.</summary>
+/// <remarks>
+/// An operator's own certificate may have an RSA or ECDSA key. After it is renewed, only devices that pin <c>server.crt</c> need a new
+/// copy.
+/// </remarks>
 internal static class ServerCertificate
 {
     /// <summary>The file that devices are given.</summary>

@@ -9,6 +9,11 @@ namespace Skein.Federated;
 /// <see cref="TermOf"/> to their gradients. Their updates go to <see cref="Receive"/>, and <see cref="Complete(Span{float})"/> computes the
 /// new model. The result must not depend on the order in which updates arrive: sum them with <see cref="FixedPointSum"/>, or process them
 /// in client order. The running statistics of batch normalization are averaged outside the strategy.
+/// <para>
+/// With real devices, a custom strategy runs only on the coordinator, so it can change local training through <c>TermOf</c> but not through
+/// <c>AdjustGradient</c>. Override <c>Memory</c> so that its state survives a restart, and <c>Settings</c> so that a restart with other
+/// hyperparameters is rejected.
+/// </para>
 /// </remarks>
 public abstract class FederatedStrategy
 {

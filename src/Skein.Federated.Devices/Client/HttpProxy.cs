@@ -3,6 +3,9 @@ using System.Net;
 namespace Skein.Federated.Devices;
 
 /// <summary>Finds the proxy through which a device reaches its coordinator.</summary>
+/// <remarks>
+/// Edge devices use it too. Loopback addresses and the operator's commands never use a proxy.
+/// </remarks>
 internal static class HttpProxy
 {
     public static string Exempt => Environment.GetEnvironmentVariable("no_proxy") ?? Environment.GetEnvironmentVariable("NO_PROXY") ?? "";

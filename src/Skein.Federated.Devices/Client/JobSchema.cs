@@ -5,6 +5,11 @@ using Skein.Data.Schemas;
 namespace Skein.Federated.Devices;
 
 /// <summary>Reads the schema of a coordinator's job, and holds the job to <see cref="FederatedClientOptions.Schema"/>.</summary>
+/// <remarks>
+/// A job exceeds that schema if it has another target or type, a further column, label or listed value, or a lower <c>min_count</c>. The
+/// command then exits with 2. A device also refuses to fetch a published model from such a job, and keeps its own. An edge device also
+/// refuses any query or model that reads a further column.
+/// </remarks>
 internal sealed class JobSchema
 {
     private readonly string? path;

@@ -18,6 +18,11 @@ internal interface IPersonalTrainer : ILocalTrainer
 /// A device's personal parameters, which are stored after each round's training and before its update. A file has a checksum, a byte that
 /// is 1 if only DP-SGD has trained them, and the float32 values.
 /// </summary>
+/// <remarks>
+/// The file is <c>personal-ROUND</c> in the state folder. That round's training counts even if its update is late. A device that trains in
+/// no round gets only the shared model, and a warning. When a new run replaces an unfinished one, the parameters stay in the folder as
+/// <c>before-run-N.personal-ROUND</c>, but cannot be exported. Rounds with personal models are always synchronous.
+/// </remarks>
 internal sealed class PersonalState(DeviceState state, PersonalTerms terms, float[] initialHead, ILogger? logger = null)
 {
     private const int FlagOffset = HMACSHA256.HashSizeInBytes;

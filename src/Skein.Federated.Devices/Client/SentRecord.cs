@@ -13,6 +13,10 @@ namespace Skein.Federated.Devices;
 /// </summary>
 /// <remarks>
 /// <c>SitePrivacyTests</c> records all messages for sites of unequal sizes, and searches them for planted names and unmasked numbers.
+/// <para>
+/// The flags <c>masked</c> and <c>noised</c> are null for an update that an earlier process prepared. The owner may move the file at any
+/// time. A refused job leaves one <c>describe</c> line, or none before enrolment.
+/// </para>
 /// </remarks>
 internal sealed class SentRecord(FederatedClientOptions options) : Interceptor
 {

@@ -4,6 +4,11 @@ namespace Skein.Federated.Devices;
 /// <remarks>
 /// After each round, the sites that delivered an update compare the new model's validation loss with the best one's. With a robust strategy
 /// such as <c>median</c>, they vote instead of adding their losses. The best round survives a restart of the coordinator.
+/// <para>
+/// Training stops once the loss has not improved for a third of the rounds plus three, or for 20 rounds if that is fewer. A run that
+/// publishes models never stops early. The last round is saved, and <c>best_round</c> is null, if no site has reported a validation loss in
+/// the last three rounds. Built-in workloads always save the last round.
+/// </para>
 /// </remarks>
 /// <param name="Round">That round; 0 before the first.</param>
 /// <param name="Stale">The number of later rounds that were no better.</param>

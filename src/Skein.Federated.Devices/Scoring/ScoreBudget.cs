@@ -6,6 +6,10 @@ namespace Skein.Federated.Devices;
 /// Divides the privacy budget that a run has charged for its scores among the models that it publishes. Gaussian releases compose by their
 /// inverse variances, also if each is chosen from the earlier ones, so any shares that add up to 1 cost exactly that charge.
 /// </summary>
+/// <remarks>
+/// An early model is scored only if there are enough clients that both its score and the final model's stand out from the noise. Otherwise
+/// it keeps the latest threshold. A run that continues after its final score is not scored again.
+/// </remarks>
 /// <param name="whole">The noise of a single query that takes all of the budget.</param>
 internal sealed class ScoreBudget(StatisticsNoise whole)
 {

@@ -12,6 +12,10 @@ namespace Skein.Federated.Server.FrontEnd;
 /// <remarks>
 /// A site may declare groups that the coordinator does not know of. So ε protects groups until a site without them takes part, which is
 /// stored before that site can send anything.
+/// <para>
+/// The coordinator's <c>privacy_unit</c> is thus <c>group</c> if it or every site has <c>--group-column</c>. It becomes <c>row</c> in the
+/// first round after a site without groups connects.
+/// </para>
 /// </remarks>
 internal sealed class SiteGroups(IGrainFactory grains, CoordinatorStore store, FederatedServerOptions options)
 {

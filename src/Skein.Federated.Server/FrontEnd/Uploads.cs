@@ -9,6 +9,10 @@ namespace Skein.Federated.Server.FrontEnd;
 /// The parts that have come of updates under way. What is broken off waits in files that nobody counts on, as does what is too large for
 /// thousands of devices at once. Thread-safe.
 /// </summary>
+/// <remarks>
+/// If a proxy sends the parts of an update to different servers, the device sends the update again as a single request. A device stops with
+/// an error if a proxy answers 413.
+/// </remarks>
 internal sealed class Uploads
 {
     private const long LargestInMemory = 2 << 20;

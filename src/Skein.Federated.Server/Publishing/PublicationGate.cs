@@ -3,6 +3,17 @@ using static System.FormattableString;
 namespace Skein.Federated.Server.Publishing;
 
 /// <summary>Decides whether a model may replace the published one.</summary>
+/// <remarks>
+/// Within one run, a model passes if the devices' validation rows prefer it. It also passes if its test error is not above the 95% interval
+/// of any model that the run has published, or above that model's score if it has no interval. The error is the RMSE, or else follows from
+/// the first of Dice, mAP, the loss, AUC and accuracy that both models have. A model with an F1 of 0 never replaces one that found
+/// something. A fleet's test rows give no score if they lack one of two classes.
+/// <para>
+/// If the published model has no score or another target, its own run replaces it at any time, and a later run replaces it with its final
+/// model. Without <c>--publish-every</c>, only the final model is published, to edge devices, and it needs no score. The coordinator and
+/// the sites then always save it in <c>model/</c>.
+/// </para>
+/// </remarks>
 internal static class PublicationGate
 {
     // Two trainings are scored on different rows. Without a margin, chance would withhold every other equally good retraining.

@@ -45,6 +45,11 @@ internal interface ISitesGrain : IGrainWithIntegerKey
 /// A site that keeps the others waiting for the round time is dropped. If too few remain, the training ends early; that is not stored, so
 /// a restarted coordinator waits for them again. Sums over two different sets of sites reveal the sites in between. So with secure
 /// aggregation no site joins later, and training continues without one only if the minimum of clients was set to 3 or more.
+/// <para>
+/// After a site or the coordinator restarts, all sites repeat the unfinished round. The model is unchanged unless an option samples rows or
+/// features. Sites that continue without a dropped one compute new bins. Without secure aggregation, a late or returning site joins at
+/// once, unless it has been dropped three times.
+/// </para>
 /// </remarks>
 [Reentrant]
 internal sealed class SitesGrain(CoordinatorStore store, FederatedServerOptions options, IHostApplicationLifetime host)

@@ -3,6 +3,9 @@ using System.Collections.Concurrent;
 namespace Skein.Federated.Server.Storage;
 
 /// <summary>The memory of this process, for a coordinator that nobody has to go on with.</summary>
+/// <remarks>
+/// <c>--state memory:</c> selects it. The state is lost when the process ends.
+/// </remarks>
 internal sealed class MemoryStore(string folder) : CoordinatorStore
 {
     /// <summary>The state's name.</summary>

@@ -6,6 +6,11 @@ using Orleans.Runtime.Hosting;
 namespace Skein.Federated.Server.Storage;
 
 /// <summary>Keeps the state in one PostgreSQL table.</summary>
+/// <remarks>
+/// The URL may also begin with <c>postgres://</c>. Its parameters work as in libpq, and override <c>PGSSLMODE</c> and the like. The default
+/// <c>sslmode</c> is <c>prefer</c>. The state includes the coordinator's private key, so a remote database that does not require TLS causes
+/// a warning.
+/// </remarks>
 internal sealed class PostgresStore : DatabaseStore
 {
     /// <summary>The size limit of one value. PostgreSQL allows 1 GiB for a whole message.</summary>

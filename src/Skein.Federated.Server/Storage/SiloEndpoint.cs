@@ -6,6 +6,10 @@ using Orleans.Configuration;
 namespace Skein.Federated.Server.Storage;
 
 /// <summary>The endpoint at which the coordinator's other processes reach this one.</summary>
+/// <remarks>
+/// By default, its port is a free one from 20000 to 31999, which the process prints. A process that the others have declared dead, as after
+/// a long pause, exits with 1, and rejoins when it is restarted.
+/// </remarks>
 /// <param name="Announced">The endpoint in the membership table.</param>
 /// <param name="Listening">The endpoint that this process binds. It differs behind NAT.</param>
 internal sealed record SiloEndpoint(IPEndPoint Announced, IPEndPoint Listening)

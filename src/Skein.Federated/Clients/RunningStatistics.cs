@@ -15,6 +15,11 @@ namespace Skein.Federated;
 /// <remarks>
 /// An update holds the statistics themselves, not their change. So the next model has a mean of variances that clients have measured,
 /// however stale or compressed the model was that they began with. The count of batches is not sent, and is 0 in every global model.
+/// <para>
+/// In a run with a schema, each round's sites measure the statistics again for the averaged model, except with a robust strategy,
+/// <c>--max-client-weight</c> or <c>fedper</c>. Updates carry running statistics uncompressed. Edge devices refuse layers with running
+/// statistics unless they are frozen.
+/// </para>
 /// </remarks>
 internal sealed class RunningStatistics
 {

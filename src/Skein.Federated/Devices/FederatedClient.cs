@@ -14,6 +14,11 @@ namespace Skein.Federated;
 /// The client retries while the coordinator is unreachable. An undelivered update is kept on disk and survives a restart. If the
 /// coordinator begins another training, the client joins it, unless that has another schema or column statistics of its own: the
 /// samples must then be prepared again, which <see cref="FollowRunsAsync"/> does.
+/// <para>
+/// With <c>fedper</c> or <c>ditto</c>, <c>Model</c> holds the personal model until <c>LoadSharedModel</c> is called. Like an edge device,
+/// the client writes <c>sent.jsonl</c>, and throws a <c>FederatedException</c> for a job that exceeds <c>FederatedClientOptions.Schema</c>.
+/// It does not compare its samples with that schema, and trains on any that it gets.
+/// </para>
 /// </remarks>
 public sealed class FederatedClient : IDisposable
 {

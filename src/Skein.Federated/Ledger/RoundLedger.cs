@@ -14,6 +14,13 @@ namespace Skein.Federated;
 /// </summary>
 /// <remarks>
 /// Anyone with write access can rewrite or truncate the whole file. To detect that, keep a copy of <see cref="Head"/> elsewhere.
+/// <para>
+/// Each line has a round's selected and dropped sites, clipping norm, noise, ε and model hash. <c>skein federated audit</c> checks the hash
+/// chain, and that ε, its unit and the figures of the model's statement follow from the rounds. It also checks that the result matches the
+/// last round, and reports <c>epsilon_against_server</c>. It exits with 1, and reports <c>noise_is_seeded</c>, if the noise was derived
+/// from <c>--seed</c>. The ledger reaches the run directory after the last round. Until then it is in the state folder, where
+/// <c>has_result</c> is false.
+/// </para>
 /// </remarks>
 public sealed class RoundLedger : IDisposable
 {

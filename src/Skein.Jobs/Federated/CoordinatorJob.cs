@@ -12,6 +12,25 @@ using static TorchSharp.torch;
 namespace Skein.Jobs;
 
 /// <summary>Coordinates devices over the network, as <c>skein federated server</c> does.</summary>
+/// <remarks>
+/// The first round waits up to <c>--round-time</c> for <c>--clients</c> sites. The first of them sum the column statistics, and later sites
+/// receive the result. Each round samples the connected sites uniformly. A restart keeps the defaults that the run began with, and rejects
+/// options that would change training. Five seconds after the last round, the results are written even if sites are late, and their reports
+/// are added at the exit. Without <c>--new-run</c>, a finished run offers its model again. Earlier runs stay in the state, with their
+/// ledgers as <c>ledger.jsonl.run-N</c>.
+/// <para>
+/// <c>--init-from</c> starts from a model's weights, or adds to its trees. It does not work with <c>--lora</c> or anomaly detectors, and
+/// the schema must have the model's columns or image size, target and classes. <c>--refit</c> keeps the first model's preprocessing and
+/// threshold. A network repeats the rounds that the scored model kept, and trees get 1.4 times as many rounds, up to <c>--trees</c>. The
+/// result's <c>rounds</c> then counts both fits, and <c>best_round</c> is null. <c>--refit</c> is refused with <c>fedbuff</c> and personal
+/// models.
+/// </para>
+/// <para>
+/// A paced round does not wait for the devices of earlier rounds, and needs three devices with secure aggregation. The column statistics
+/// still wait for <c>--clients</c> devices. Revoking a site does not delay a round, and an update that it has already delivered still
+/// counts.
+/// </para>
+/// </remarks>
 public sealed record CoordinatorJob : FederatedJob
 {
     private static readonly LibraryBoundary Boundary = JobBoundary.Create(static () =>

@@ -12,6 +12,18 @@ namespace Skein.Jobs;
 /// coordinator has accepted the device's credentials and model, and the data has been checked, except that an enrolled device records
 /// every message in <c>sent.jsonl</c>. If the coordinator begins another training, the job starts again and joins that. Immutable.
 /// </summary>
+/// <remarks>
+/// Of two processes with one state folder, the earlier fails. A restart during a run is refused if the rows, their order or the split
+/// options have changed, unless the site holds its rows out by hash. Sites under <c>--privacy samples</c> or their own <c>--max-epsilon</c>
+/// do so, because one more row could move others across an ordinary split. So do sites under other differential privacy, unless they have
+/// <c>--compare</c>, a group column or a time column. In a run without a score, they train on all rows.
+/// <para>
+/// <c>--compare</c> trains the same kind of model with the federation's preprocessing, and with the defaults and early stopping of
+/// <c>skein train</c>. Without a schema, columns are matched by name to the first site's order, and an unusable row is refused before
+/// enrolment. Sites fine-tune BERT without dropout, for reproducibility. Only the coordinator takes <c>--positive</c> and
+/// <c>--threshold</c>.
+/// </para>
+/// </remarks>
 public sealed record DeviceJob
 {
     private static readonly LibraryBoundary Boundary = JobBoundary.Create(static () =>

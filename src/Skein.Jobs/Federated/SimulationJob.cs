@@ -8,6 +8,17 @@ using Skein.Training.Data;
 namespace Skein.Jobs;
 
 /// <summary>Trains on simulated clients in this process, as <c>skein federated simulate</c> does.</summary>
+/// <remarks>
+/// No client is empty, and each sample belongs to one client, except with <c>drawn</c>. Under differential privacy, each sample draws its
+/// client, so a partition's shares hold only on average, and a client may be empty. Each group of <c>--group-column</c> goes to one client,
+/// and a partition that would divide a group is refused.
+/// <para>
+/// Time is virtual. A client that drops out still counts in <c>bytes_down</c>. <c>--selection</c> reweights the clients that it favours,
+/// <c>--compression</c> uses error feedback, and <c>--local-work</c> suits <c>fedprox</c> and <c>fednova</c>. The dataset and one model for
+/// each worker stay in memory. Lossy compression, and the strategies with per-client state (<c>scaffold</c>, <c>feddyn</c>, <c>fedper</c>
+/// and <c>ditto</c>), add one vector for each client that has taken part.
+/// </para>
+/// </remarks>
 public sealed record SimulationJob : FederatedJob
 {
     private static readonly LibraryBoundary Boundary = JobBoundary.Create(static () =>

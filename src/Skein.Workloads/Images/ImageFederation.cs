@@ -10,6 +10,11 @@ namespace Skein.Workloads.Images;
 /// Only the coordinator needs pretrained weights. Sites build the architecture by its name, and get all its values in the first round.
 /// The defaults were chosen on faint and noisy MNIST digits: plain SGD was still improving after the last round, and augmentation needed
 /// AdamW and more steps. A decaying learning rate, server momentum and correcting for the sites' class shares did not help.
+/// <para>
+/// Sites shift their training images as <c>skein train</c> does, unless the coordinator's <c>--augment</c> says otherwise. Edge devices do
+/// not augment. Under differential privacy, the default is two epochs of SGD without augmentation. A pretrained ResNet keeps ImageNet's
+/// scaling. <c>--lora</c> is refused, because sites receive the whole model.
+/// </para>
 /// </remarks>
 internal static class ImageFederation
 {

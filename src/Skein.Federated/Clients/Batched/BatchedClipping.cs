@@ -14,6 +14,10 @@ namespace Skein.Federated;
 /// each layer's inputs and output gradients (ghost clipping), and so does the sum (Bu et al. 2023, "Differentially private optimization on
 /// large model at small cost"). Not thread-safe.
 /// </summary>
+/// <remarks>
+/// A table's <c>mlp</c> and <c>linear</c> use it, and the norms are computed in double precision. A group of more than 32 rows, a row with
+/// extreme values, and a model with <c>--lora</c> get passes of their own.
+/// </remarks>
 internal sealed class BatchedClipping
 {
     // Bounds the memory of a pass.

@@ -5,6 +5,10 @@ using Skein.Workloads.Tasks;
 namespace Skein.Jobs;
 
 /// <summary>How a federation's clients train unless options say otherwise. The job's resolved values repeat it.</summary>
+/// <remarks>
+/// <c>fedsgd</c>, <c>scaffold</c> and <c>fednova</c> require plain SGD. <c>--weight-decay</c> and <c>--max-gradient-norm</c> apply to each
+/// local step, after the strategy has corrected the gradient. They are not part of differential privacy.
+/// </remarks>
 internal static class ClientRecipe
 {
     /// <summary>Returns the job's optimizer, and the defaults that go with it. The epochs are those of one round.</summary>

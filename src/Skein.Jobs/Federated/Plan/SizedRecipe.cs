@@ -5,6 +5,12 @@ using Skein.Workloads.Tasks;
 namespace Skein.Jobs;
 
 /// <summary>A recipe that replaces a table's classic one for small devices or for noise. <see cref="TableRecipes"/> has them.</summary>
+/// <remarks>
+/// The classic recipe trains an <c>mlp</c> for 20 rounds of <c>fedavg</c>, each with two epochs of Adam in batches of 32. These options
+/// select it: <c>--optimizer</c>, <c>--learning-rate</c>, <c>--lora</c>, a <c>--strategy</c> that the sized recipe does not use and, except
+/// with DP-SGD, <c>--local-epochs</c> and <c>--batch-size</c>. A coordinator without <c>--device-samples</c> assumes small devices from 50
+/// <c>--clients</c>.
+/// </remarks>
 /// <param name="Model">The model that it suits.</param>
 /// <param name="Local">A client's training in one round.</param>
 /// <param name="Defaults">The rounds and the server's optimizer.</param>

@@ -5,6 +5,18 @@ using Skein.Workloads;
 namespace Skein.Jobs;
 
 /// <summary>The <see cref="SizedRecipe"/>s, as pure functions of a job's options and sizes. Every device can run their plain SGD.</summary>
+/// <remarks>
+/// Small devices, and clients under <c>--privacy clients</c> or <c>updates</c>, send one full-batch gradient in each round. Under privacy,
+/// it is clipped at half of <c>--clip</c>. The server runs <c>fedadam</c>, or <c>fednorm</c> for a linear model, for 100 rounds; with
+/// <c>updates</c> or <c>--noise-multiplier</c>, for 20. Under <c>--privacy samples</c>, a linear model trains for 20 rounds of
+/// <c>fedavg</c>, each with one epoch of about 16 steps. Images, pretrained models, anomaly detectors and workloads have the same recipe at
+/// every size.
+/// <para>
+/// Under differential privacy, a recipe depends only on the options and the number of clients, and more noise lowers its learning rate. At
+/// ε = 3, the default model becomes <c>mlp</c> from about 4,300 clients, or from as many samples at a single site with DP-SGD. Absent
+/// devices shrink the steps of <c>fedavg</c>, so a coordinator warns when fewer than half of its <c>--clients</c> are connected.
+/// </para>
+/// </remarks>
 internal static class TableRecipes
 {
     public const string NetworkStrategy = "fedadam", LinearStrategy = "fednorm";

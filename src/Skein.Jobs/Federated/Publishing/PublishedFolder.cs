@@ -10,6 +10,10 @@ using Skein.Workloads;
 namespace Skein.Jobs;
 
 /// <summary>Keeps the latest published model in <c>model/</c> of a coordinator's or a site's run directory.</summary>
+/// <remarks>
+/// During a new run, devices still get the earlier run's published model. Edge devices get it only if one of them had contacted that run.
+/// When a published model replaces the result of a site's earlier run, that run's <c>summary.json</c> becomes <c>replaced-summary.json</c>.
+/// </remarks>
 internal sealed class PublishedFolder(string run) : ModelSubscriber
 {
     /// <summary>The folder of a final model that was not published.</summary>

@@ -6,6 +6,24 @@ using static TorchSharp.torch;
 namespace Skein.Jobs;
 
 /// <summary>Builds the summary and the metrics of a federated run.</summary>
+/// <remarks>
+/// In the summary, <c>epochs</c> is the number of local epochs in a round, and <c>steps</c> is the total of all clients.
+/// <c>loss_history</c> has the clients' mean loss in each round. A simulation's <c>client_accuracies</c> are measured on each client's own
+/// test data with the partition <c>natural</c>, and otherwise on the test data reweighted to the client's labels.
+/// <c>worst_decile_accuracy</c> is the mean of their lowest tenth. The baselines of <c>--compare</c> train for as many epochs as the
+/// federation. On a user's own data, they are scored on all test rows, or on each client's own rows with <c>column:NAME</c>.
+/// <para>
+/// A coordinator lists each site's test result only without differential privacy and secure aggregation. Once any site has joined with
+/// <c>--data</c>, <c>test_loss</c> and <c>test_accuracy</c> are the sample-weighted mean of those results, or null without them.
+/// <c>test_data</c> names their source: <c>workload</c> or <c>devices</c>. The bytes count the rounds' models and updates, the column
+/// statistics and the held-out sums. They leave out training packages, the models that sites fetch to score or keep, and protocol overhead.
+/// </para>
+/// <para>
+/// A line of <c>metrics.jsonl</c> has a round's <c>minimum</c> and <c>target</c> number of updates, and how many <c>arrived</c> or were
+/// <c>dropped</c>, including <c>late</c> ones. <c>clients_after</c> has the weighted mean, the variance and the worst tenth of the new
+/// model's accuracy on the round's clients. <c>clients_before</c> has the same for the round's starting model.
+/// </para>
+/// </remarks>
 internal static class FederatedSummary
 {
     /// <summary>Returns the fields that simulations and coordinators have in common.</summary>

@@ -8,6 +8,17 @@ using Skein.Federated.Server;
 namespace Skein.Jobs;
 
 /// <summary>Sends a model to a coordinator's sites, and reports its pooled score. It writes no model.</summary>
+/// <remarks>
+/// The model is a table's classifier, regressor or anomaly detector, or any image model. Workloads, fine-tuned transformers, and models
+/// that read a <c>--window</c> or the time of week are refused. Without <c>--schema</c>, the model's columns are the schema. The model
+/// keeps its preprocessing, and its threshold unless <c>--threshold</c> is passed. An anomaly detector's score is its
+/// <c>false_alarm_rate</c>. The results in each party's run directory are replaced, but the models are not.
+/// <para>
+/// The coordinator waits up to <c>--round-time</c> for every enrolled site, or for <c>--clients</c> sites, and lists the others in
+/// <c>absent_clients</c>. Edge devices cannot score. No ε covers the sums, so a site with <c>--max-epsilon</c> or another requirement of
+/// noise does not answer.
+/// </para>
+/// </remarks>
 internal sealed class ScoreCoordination(CoordinatorJob job, ScoreRequest request)
 {
     /// <exception cref="FederatedException">The state cannot be used, or the sites have too few rows to score.</exception>

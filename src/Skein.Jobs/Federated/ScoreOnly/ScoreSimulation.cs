@@ -6,7 +6,13 @@ using Skein.Workloads.Tasks;
 namespace Skein.Jobs;
 
 /// <summary>Scores a model on the rows of a simulation, and on those of each client. It writes no model.</summary>
-/// <remarks>It does not mask the clients' sums, because masks change no total.</remarks>
+/// <remarks>
+/// It does not mask the clients' sums, because masks change no total.
+/// <para>
+/// It scores <c>--test-data</c>, or else a named test or validation split, or else all rows. <c>shared_metrics</c> has each client's score.
+/// It warns <c>already-trained</c> unless the model's run shows that the model was trained on other rows.
+/// </para>
+/// </remarks>
 internal sealed class ScoreSimulation(SimulationJob job, ScoreRequest request, ClientSplit split)
 {
     private const int FewestSecureClients = 3;

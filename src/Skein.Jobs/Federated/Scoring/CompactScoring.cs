@@ -14,6 +14,18 @@ namespace Skein.Jobs;
 /// <remarks>
 /// A device of a dozen rows cannot spare validation rows, so a histogram of the training rows chooses the threshold. It also places the
 /// bins of the held-out rows, which have no part in any choice.
+/// <para>
+/// These sums replace the pooled score under differential privacy. They also do so if edge devices and sites with a traffic limit are the
+/// majority, or are needed for a secure sum. They do not choose the best round. Two classes get <c>accuracy</c>, <c>auc</c>, <c>f1</c> and,
+/// without noise, <c>average_precision</c>; a rare class also gets a threshold, which every party's model includes. More classes get
+/// <c>accuracy</c>, and a number gets <c>rmse</c>, <c>mae</c> and <c>r2</c>. With the coordinator's <c>--time-column</c>, or on an edge
+/// device with its <c>--group-column</c>, only a device's own test data or split is scored.
+/// </para>
+/// <para>
+/// Under privacy, each protected row, group or site adds a norm of at most 1, so groups or sites have about equal weight. A regression's
+/// errors are clipped at three times the target's spread. A site whose <c>--max-epsilon</c> does not cover the sums sends none, and still
+/// gets the model.
+/// </para>
 /// </remarks>
 internal sealed class CompactScoring(SchemaFederation task, ModelDescription agreed) : ICompactPlan
 {

@@ -8,6 +8,12 @@ using Tensor = TorchSharp.torch.Tensor;
 namespace Skein.Jobs;
 
 /// <summary>Calibrates and scores a simulation's personal models as real sites do: each on its client's rows. It owns nothing.</summary>
+/// <remarks>
+/// With <c>fedper</c>, <c>--compare</c> measures the personal models, and the run's <c>test_metrics</c> pool their predictions. With
+/// <c>--partition column:NAME</c>, a held-out row goes to the client that it names. Other held-out rows are divided like the training rows.
+/// The test figures of single rounds, workloads, anomaly detectors and private runs are those of the initial head. With <c>fedper</c>, the
+/// personal models share a pooled threshold; with <c>ditto</c>, each site's rows set its own.
+/// </remarks>
 internal sealed class PersonalScoring(SiteScoring scoring, SimulationData data, FederatedSimulation simulation, HeldOutOwners owners)
 {
     /// <summary>Returns null if the clients have no personal models or no held-out rows of their own, or may not pool sums.</summary>

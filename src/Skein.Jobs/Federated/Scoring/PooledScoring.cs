@@ -31,6 +31,12 @@ internal sealed record SiteRows(InMemoryDataset Train, InMemoryDataset? Validati
 /// <remarks>
 /// AUC and average precision come from histograms of 1,024 bins, or down to 128 with many classes. Masked sums take about 0.6 MB per site
 /// for two classes. With <c>fedbuff</c>, the score waits up to <c>--round-time</c> for sites that are still training after the last round.
+/// <para>
+/// The other metrics are exact, and the intervals come from a jackknife over blocks of rows. A column that is constant within each site
+/// gets no importance. An anomaly detector has no pooled score. With secure aggregation, there is none if fewer than three sites, or fewer
+/// than <c>--min-clients</c>, send sums. Edge devices and sites with a daily traffic limit do not send these sums, and a note names them.
+/// They still get the threshold.
+/// </para>
 /// </remarks>
 internal sealed class PooledScoring : SiteScoring
 {

@@ -8,6 +8,10 @@ using Skein.Workloads.Tasks;
 namespace Skein.Jobs;
 
 /// <summary>What a site remembers of its rows, so that none is scored after it was fitted. It never leaves the state folder.</summary>
+/// <remarks>
+/// <c>rows.json</c> has the rows' hashes, and <c>cells.bin</c> has a 16-bit hash of each input cell. The latter serves only to recognize a
+/// row in which a few cells have changed, such as an age. That fails if the other columns are only a few categories.
+/// </remarks>
 /// <param name="Run">The coordinator's number of the latest training that the site has joined; -1 for none.</param>
 /// <param name="Sides">For each side of that training's split, the sum of its rows' hashes.</param>
 /// <param name="Fitted">The hashes of the rows and groups that it fits.</param>

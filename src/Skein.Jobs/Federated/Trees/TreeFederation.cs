@@ -9,6 +9,13 @@ namespace Skein.Jobs;
 /// Trees refuse differential privacy because histograms get no noise, and a site whose policy requires noise does not take part. They
 /// refuse the options of rounds and local training because there are no updates to average, and those of site selection because every site
 /// takes part in every split. The refused objectives would need more than sums.
+/// <para>
+/// Those objectives are <c>regression_l1</c>, <c>quantile</c> and <c>mape</c>. <c>boost_from_average=false</c> and edge devices are refused
+/// too. The defaults are <c>max_bin=63</c> and, unless <c>max_depth</c> is set, <c>num_leaves=8</c>, because each leaf takes one round trip
+/// and these two options decide the traffic. Every site needs two training rows, and may have only one class. With bagging or GOSS, each
+/// site samples its own rows. Training stops early, and keeps the best round, if the sites have at least 30 validation rows in all. Another
+/// <c>--trees</c> needs <c>--new-run</c>.
+/// </para>
 /// </remarks>
 internal static class TreeFederation
 {

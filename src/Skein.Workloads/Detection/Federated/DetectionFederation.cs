@@ -9,7 +9,13 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Detection;
 
 /// <summary>Creates the schema and the recipe by which a federation trains a detector.</summary>
-/// <remarks>The shared model has no baseline, because that consists of single training boxes.</remarks>
+/// <remarks>
+/// The shared model has no baseline, because that consists of single training boxes.
+/// <para>
+/// The default strategy is <c>fedavgm</c>, and <c>fedavg</c> under differential privacy. The loss weights all classes equally. A site may
+/// lack a class or have only empty images, but a class that the schema lacks is an error. Edge devices cannot join.
+/// </para>
+/// </remarks>
 internal static class DetectionFederation
 {
     private const int PrivateEpochs = 2;

@@ -7,7 +7,13 @@ using Skein.Workloads.Tasks;
 namespace Skein.Workloads.Segmentation;
 
 /// <summary>Creates the schema and the recipe by which a federation segments images.</summary>
-/// <remarks>On validation volumes of the hippocampus, server momentum, clipping and decay together gained 0.007 of Dice.</remarks>
+/// <remarks>
+/// On validation volumes of the hippocampus, server momentum, clipping and decay together gained 0.007 of Dice.
+/// <para>
+/// The default strategy is <c>fedavgm</c>, with 2 epochs in each round for volumes and 8 for photos. Under differential privacy, it is
+/// <c>fedavg</c> with 2 epochs. Edge devices cannot join.
+/// </para>
+/// </remarks>
 internal static class SegmentationFederation
 {
     private static readonly Hyperparameters OfVolumes = new(Epochs: 2, BatchSize: 8, "adamw", 2e-3);

@@ -7,6 +7,10 @@ namespace Skein.Workloads.Trees;
 /// A pass grows the whole tree, unless an <see cref="EmptyLeafDetector"/> cuts it short. Then <see cref="PlaceholderRows"/> without
 /// gradients fill the leaves so far, and the next pass repeats the earlier sums from memory and gets at least one split further. So the
 /// site sends the same messages and gets the same trees as an unguarded one.
+/// <para>
+/// Most trees need one pass. A small site whose rows are unlike the others' may need one pass for each leaf. For this, the site keeps its
+/// features in memory, at 4 bytes a value.
+/// </para>
 /// </remarks>
 /// <param name="plan">The rows and the options.</param>
 /// <param name="network">This booster's connection to its federation.</param>
