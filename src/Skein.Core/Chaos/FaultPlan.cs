@@ -10,6 +10,15 @@ namespace Skein.Collectives.Chaos;
 /// A fault-injection schedule, determined only by the specification, the seed and the number of ranks. The launcher injects process faults,
 /// and each rank injects the others (<see cref="InjectedFaults"/>). Immutable.
 /// </summary>
+/// <remarks>
+/// A specification lists faults of the form <c>NAME:SETTING=VALUE,…</c>, separated by semicolons. <c>every</c> fires once in each interval,
+/// at a random time, and the first interval starts after half of its length. <c>at</c> counts from the start of the ranks. <c>step</c>
+/// fires once, even after a restart, before that step or the rank's next one; <c>stop</c> does not take it. Without <c>for</c>, <c>slow</c>
+/// and <c>disk-full</c> last to the end. <c>rank</c> is the launcher's rank, which is skipped if it is not running. Its default is a random
+/// rank each time, or all ranks for <c>disk-full</c>.
+/// <c>partition</c> makes the job use TCP even on one host. It cuts the connections of process groups, but not those of parameter servers
+/// or push gossip. Network emulation throttles all three, but not the rendezvous store.
+/// </remarks>
 public sealed partial class FaultPlan
 {
     /// <summary>The name of the file in the run directory that logs each injected fault.</summary>

@@ -5,6 +5,11 @@ using Skein.Collectives.Files;
 namespace Skein.Core.Runs;
 
 /// <summary>The names of the files in a run directory. docs/reference/stored-formats.md describes their contents.</summary>
+/// <remarks>
+/// If the previous run in a directory had more ranks, their metrics and flight recorders get the suffix <c>.earlier</c>. A resumed job
+/// appends to each log after a line <c>--- resumed at TIME ---</c>. In a bucket, <c>NAME.tail/</c> holds a large log's latest lines, as
+/// gzip files whose names start with their byte offset.
+/// </remarks>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public static class RunFiles
 {

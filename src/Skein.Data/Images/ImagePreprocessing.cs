@@ -5,6 +5,12 @@ using Skein.Data.Csv;
 namespace Skein.Data.Images;
 
 /// <summary>How an image becomes a model's input: it is decoded to a shape, and each channel is standardized. Immutable.</summary>
+/// <remarks>
+/// Tasks add their own fields to the object. A detector adds <c>keeps_proportions</c>, <c>baseline_boxes</c> and <c>box_threshold</c>,
+/// which is 0.05 if absent. A classifier or detector may have <c>turns_scans</c>. A segmenter adds <c>keeps_scale</c>,
+/// <c>pixel_spacing</c>, <c>neighbor_slices</c>, <c>modalities</c>, <c>slice_plane</c>, <c>mask_values</c>, <c>mask_threshold</c> and
+/// <c>ignored_value</c>. The mask value of a color is 2^24 plus its RGB value.
+/// </remarks>
 /// <param name="Shape">The size and channels that <see cref="ImageDecoder"/> produces.</param>
 /// <param name="Mean">Each channel's mean, of pixels scaled to 0..1.</param>
 /// <param name="Deviation">Each channel's standard deviation on the same scale; above 0.</param>

@@ -11,6 +11,11 @@ namespace Skein.Data.Preprocessing;
 /// definition. A row becomes <see cref="Width"/> float32 features: first those of numbers, booleans, dates and vectors, then the ids of
 /// categories, then the token ids of text and sequences. Immutable and thread-safe.
 /// </summary>
+/// <remarks>
+/// In <c>model.json</c>, a text column's <c>length</c> covers 99% of the training rows. <c>quantiles</c> holds 16 values or category ids of
+/// each column, from which explanations build their reference rows. A column with <c>is_unused</c> has placeholders instead of values,
+/// because no tree splits on it. With the numbers <c>both</c>, a row has both the scaled and the raw form.
+/// </remarks>
 public sealed class TablePreprocessor
 {
     /// <summary>The <c>kind</c> of this preprocessing in <c>model.json</c>.</summary>

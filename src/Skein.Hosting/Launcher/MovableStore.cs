@@ -16,6 +16,10 @@ namespace Skein.Hosting;
 /// A preemptible node 0 cannot know whether it replaces one of a running job. Unless all other nodes arrive, it waits for that job to
 /// contact it, for a minute or half of <c>SKEIN_TIMEOUT_SECONDS</c>, whichever is shorter. It then starts a new job, unless its run
 /// directory holds a finished run. A launcher that hangs during the three seconds of the store's move exits, and must be started again.
+/// Until node 0 is back at the <c>--rendezvous</c> address, no replacement can join, and nothing locks the run directory. If the store's
+/// host is killed, the job ends, and the survivors save a replicated model but not a sharded one. If a node is missing at the start, the
+/// others wait for <c>SKEIN_TIMEOUT_SECONDS</c>, since it may have the checkpoint; a lower <c>--nodes</c> starts at once. Workers that a
+/// partition cuts off from the store wait as long, and then rejoin.
 /// </remarks>
 internal sealed class MovableStore : IAsyncDisposable
 {

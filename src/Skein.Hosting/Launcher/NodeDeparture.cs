@@ -7,7 +7,11 @@ namespace Skein.Hosting;
 /// Decides whether a node of an elastic job that has got SIGTERM leaves alone, or makes the whole job save and stop. Every such node
 /// announces itself in the store, so a cancellation, which signals all of them, leaves too few workers and stops the job.
 /// </summary>
-/// <remarks>The decision takes one to eight seconds of the preemption's notice period.</remarks>
+/// <remarks>
+/// The decision takes one to eight seconds of the preemption's notice period.
+/// A node that leaves exits with 75. Without <c>--preemptible</c>, SIGTERM to any launcher saves and stops the whole job, or stops only
+/// that node if the program saves no checkpoints.
+/// </remarks>
 internal sealed class NodeDeparture(NodeRendezvous nodes, LaunchOptions options)
 {
     /// <summary>The refusal of a preemptible job that has a fixed size.</summary>

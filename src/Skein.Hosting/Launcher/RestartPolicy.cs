@@ -12,6 +12,8 @@ namespace Skein.Hosting;
 /// for 30 s. A kill is SIGKILL, SIGTERM, SIGINT or SIGHUP. Of consecutive kills within 30 s of the start, the fourth and later ones are
 /// delayed, and the eleventh and later ones count as crashes. Under <c>--chaos</c>, kills are never delayed or counted. The count of
 /// crashes starts over when the failed worker has run for an hour.
+/// A usage error ends the job, unless it comes from a replacement, such as one that joins with other data or options. If all workers fail,
+/// their replacements start from the last checkpoint or from step 0.
 /// </remarks>
 internal sealed class RestartPolicy(LaunchOptions options)
 {

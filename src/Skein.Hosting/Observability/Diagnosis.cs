@@ -9,6 +9,14 @@ namespace Skein.Hosting.Observability;
 /// <c>busy-core</c> it is an estimate over the whole run, because the wait for a core is not recorded per step. The command notes on
 /// standard error if it could not read a flight recorder file, or found the whole host overloaded.
 /// The loss and memory are checked over the whole run; speed and the agreement of the ranks over the latest steps of a long one.
+/// In an elastic run, only the steps since the last change of workers are analysed. A pipeline stage that is slow from the start is not
+/// detected, because each stage is compared with its own first steps.
+/// Among the causes, <c>missing-collective</c> is a deadlock in which a rank skipped a collective, and <c>mismatched-collective</c> means
+/// different calls, sizes or types. A <c>stopped-process</c> was suspended for seconds, as by a debugger, and a <c>lost-process</c> exited
+/// without an error. An <c>interrupted</c> run ended early and lost steps. <c>dead-store</c> means that no rank reaches the rendezvous
+/// store, and <c>cut-off</c> that one rank of an elastic job does not. <c>odd-loss</c> is a rank whose loss is consistently at least double
+/// the others', and <c>bad-batch</c> a spike of one rank in a single step. <c>replica-drift</c> comes from <c>--verify-replicas</c>. A
+/// <c>poisoned-client</c> sends updates that are many times larger than the others', and the finding's rank is that client.
 /// </remarks>
 public static class Diagnosis
 {

@@ -7,6 +7,12 @@ namespace Skein.Hosting.Observability;
 /// Each measured norm is compared with the median rank's on a logarithmic scale, less the ratio of their numbers of samples, which bounds
 /// the effect of unequal shares. The norms of small batches vary widely, so the mean must also be many standard errors from zero. A rank
 /// whose loss differs as well has other data, and is not reported. Ranks whose data is known to differ record no norms.
+/// In a mesh, the data-parallel replicas of each stage and shard are compared. The error spreads within a replica, so all machines of the
+/// named rank's replica are suspect. A pipeline or tensor parallel job without a data-parallel axis has nothing to compare. Image shards
+/// that differ and <c>--partition</c> cannot be judged. Elastic parameter-server jobs, <c>--functions</c>, custom strategies and custom
+/// loops record no norms. A skipped comparison is listed in <c>skipped_checks</c>, and changes neither the verdict nor the exit code.
+/// Ranks record the norm every 100th step, and on the CPU every 10th of the first 1,000. <c>own_gradient_loss</c> is the loss of that
+/// gradient, and <c>model_part</c> numbers a mesh's stage and shard.
 /// </remarks>
 internal sealed class GradientCheck
 {

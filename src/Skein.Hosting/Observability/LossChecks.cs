@@ -13,6 +13,7 @@ internal readonly record struct LossSpike(long First, long Last);
 /// <remarks>
 /// A spike is measured against the highest loss of the thousand lines before it, so the instability of the first steps and hard batches
 /// that recur do not count. It must last three lines, unless the loss had been steady.
+/// A diverging loss has been double its earlier level, and higher by at least 1, for at least 20 steps.
 /// </remarks>
 internal static class LossChecks
 {

@@ -1,6 +1,11 @@
 namespace Skein.Hosting.Observability;
 
 /// <summary>Finds the ranks that stand out in their latest steps, for views that have no room for all. Immutable.</summary>
+/// <remarks>
+/// A slow rank works at least 1.25 times as long as the median. With 1,024 ranks, the live view reads the files every 8 s, and the
+/// dashboard and <c>--hang-after</c> every 16 s, so a hang is reported up to 32 s late. The dashboard then renews its diagnosis about every
+/// two minutes.
+/// </remarks>
 internal sealed class RankOverview
 {
     /// <summary>The number of ranks whose files are cheap enough to read at every refresh.</summary>

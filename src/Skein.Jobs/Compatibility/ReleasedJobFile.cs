@@ -6,6 +6,9 @@ using Skein.Workloads.Tasks;
 namespace Skein.Jobs;
 
 /// <summary>Recovers the resolved values of a <c>job.json</c> from its run directory. Releases up to 347dc2e8 stored none.</summary>
+/// <remarks>
+/// A file without <c>resolved</c> keeps its model's reading of text only in its run directory, beside the model or a checkpoint.
+/// </remarks>
 internal static class ReleasedJobFile
 {
     /// <summary>Adds them to the specification that was read from <paramref name="path"/>, if it is such a file.</summary>

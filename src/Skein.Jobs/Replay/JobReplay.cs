@@ -15,6 +15,13 @@ namespace Skein.Jobs;
 /// same parameters, bit for bit, unless a step was lost or counted twice when workers left or joined.
 /// On GPUs, the run needs <see cref="JobSpec.Deterministic"/>.
 /// </summary>
+/// <remarks>
+/// A replay uses the original transport. It rejects local SGD and gossip, runs that lost error-feedback residuals for lack of
+/// <c>--redundancy</c>, and a run of <c>--strategy auto</c> that lost a worker and chose a lossy method. It also rejects a run in which a
+/// resume or a rollback changed a setting. An extended run is reproduced only if the new limit leaves the rates of its earlier steps
+/// unchanged. Dropout is reproduced only with <c>--redundancy</c> and a constant world size. To replay several hosts with several workers
+/// each on one machine, train with <c>--transport tcp --algorithm ring</c>.
+/// </remarks>
 public sealed class JobReplay
 {
     // An interval so long that only a fit's last step is saved.

@@ -6,6 +6,9 @@ using Skein.Training.Elastic;
 namespace Skein.Jobs;
 
 /// <summary>Validates the options of elastic training.</summary>
+/// <remarks>
+/// With parameter servers, <c>--redundancy 1</c> means <c>--replicas 2</c>.
+/// </remarks>
 internal static class ElasticSettings
 {
     /// <summary>Returns the range of world sizes. With redundancy alone, the job waits for a failed worker's replacement.</summary>

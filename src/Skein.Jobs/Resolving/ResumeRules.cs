@@ -7,6 +7,11 @@ namespace Skein.Jobs;
 /// Compares a job's options with those of the checkpoint that it resumes. A network takes new settings from its next step on. A learner's
 /// state belongs to its settings, and a finished run has no next step, so both refuse them.
 /// </summary>
+/// <remarks>
+/// Any run accepts another <c>--threshold</c>, <c>--time-limit</c> or setting of its strategy, with a warning. Options that only save,
+/// check or show something may change freely. When a command repeats a finished run, the options of workers, devices, strategies,
+/// checkpoints and monitoring may differ too, and so may <c>--gradient-accumulation</c> and <c>--false-alarm-rate</c>.
+/// </remarks>
 internal sealed class ResumeRules(ValidatedJob job) : ICheckpointedJob
 {
     private const string Resume = "--resume", InitFrom = "--init-from", ChangedName = "changed";

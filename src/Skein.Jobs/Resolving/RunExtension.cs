@@ -6,6 +6,12 @@ using Skein.Training.Checkpointing;
 namespace Skein.Jobs;
 
 /// <summary>Tells a job that extends a finished run from one that trains again in the same directory, as a nightly command does.</summary>
+/// <remarks>
+/// A run that was shorter than ten minutes deletes its automatic checkpoints, unless it had <c>--tokens</c> or <c>--resume-from</c>. In a
+/// longer run without checkpoint options, a network also saves its last step, while other models resume from their last timed checkpoint. A
+/// new run may replace the automatic checkpoints of a finished run, or of a run on one host without <c>--elastic</c> that ended without a
+/// last save. The earlier run's metrics are not restored afterwards.
+/// </remarks>
 internal static class RunExtension
 {
     /// <summary>The name of the result of <see cref="ComputeDigest"/> among a checkpoint's options.</summary>

@@ -4,6 +4,11 @@ using Skein.Training.Checkpointing;
 namespace Skein.Jobs;
 
 /// <summary>Implements <see cref="JobSpec.SkipSteps"/>. A job adds its ranges to those of the run that it resumes.</summary>
+/// <remarks>
+/// A skipped step counts towards the budget, but has no line in the metrics. With <c>--folds</c> or <c>--refit</c>, the ranges apply only
+/// to the final fit. A range that the resumed checkpoint has already trained is refused. Models without batches, federated jobs,
+/// <c>--functions</c> and <c>--sparsity</c> refuse the option.
+/// </remarks>
 internal static class SkipSettings
 {
     public const string Option = "--skip-steps";

@@ -16,6 +16,11 @@ namespace Skein.Jobs;
 /// Keeps the work of folds beside a job's checkpoints: a folder with a running fold's checkpoint, and a file with a finished fold's result.
 /// Their names contain a hash of the options and the data, so a resumed job finds only its own work, and none of it blocks another job.
 /// </summary>
+/// <remarks>
+/// A signal or a failure saves each running fold as it would the final fit, and keeps the finished folds. Until the model is stored,
+/// <c>fold-K-HASH/</c> holds a running fold's checkpoint, <c>fold-K-HASH.json</c> a finished fold's result, and <c>fold-K-HASH.resolved</c>
+/// the job's resolved values.
+/// </remarks>
 /// <param name="job">The job.</param>
 /// <param name="run">Its run directory.</param>
 /// <param name="key">That hash.</param>

@@ -4,6 +4,9 @@ namespace Skein.Training.Checkpointing;
 /// The checksums of a slice from its first byte to the end of each of its blocks. The last is that of the whole, and any two verify the
 /// blocks between them: so a rank that needs a part of a slice reads little more than that, and believes none of it unchecked.
 /// </summary>
+/// <remarks>
+/// Above 32 ranks, per-rank copies and slices of less than 1/32 of their tensor have one checksum, and are read whole.
+/// </remarks>
 internal static class BlockSums
 {
     public const int MostBlocks = 32;

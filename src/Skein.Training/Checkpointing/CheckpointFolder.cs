@@ -8,6 +8,12 @@ using static TorchSharp.torch;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>The checkpoints of one run by step: which are intact, which to resume from, and which to keep. Thread-safe.</summary>
+/// <remarks>
+/// Each rank writes one file, <c>part-RANK-of-SIZE-TAG.safetensors</c>. If several survivors saved a step at once, its folder may also hold
+/// parts that its index does not name. Marker files stand beside the index: <c>attempts</c> counts the jobs that crashed after resuming,
+/// <c>superseded</c> marks a damaged or rolled-back checkpoint, and <c>finished</c> marks a finished run's last one. Until a run on a
+/// folder of data has finished, <c>data-files.json</c> lists the files that it began with.
+/// </remarks>
 /// <param name="storage">Holds them.</param>
 internal sealed class CheckpointFolder(CheckpointStorage storage)
 {

@@ -10,6 +10,16 @@ namespace Skein.Training.Checkpointing;
 /// <remarks>
 /// The survivors of an elastic job combine their state and rebuild lost shards from the in-memory mirrors, and one of them writes. Saving
 /// needs no data: a worker of <c>skein train</c> that is still reading a second after the signal saves alone.
+/// After a signal, a worker with the whole model saves alone if a rank dies or freezes. A checkpoint that one rank writes lacks the other
+/// ranks' random generators and compression residuals. After a crash, a lossy strategy repeats the work that it had not shared, such as a
+/// round of local SGD. With streams, in an elastic job or after an earlier SIGTERM, it may skip the lost worker's part instead.
+/// A failed job that is not elastic reports its lost steps instead of saving in three cases: a sharded model has lost a part;
+/// <c>--checkpoint-every</c> has already saved a checkpoint, which resumes bit for bit; or <c>--verify-replicas</c> has not yet checked the
+/// last step. With ZeRO stage 1 or 2 and no checkpoint yet, a survivor saves the weights without the optimizer's state and the best epoch,
+/// unless it was gathering an update.
+/// An elastic job's survivors also save during a recovery, unless shards are missing or the network has diverged. After a failure during
+/// scoring, the survivors save the finished fit, or in an elastic job store the model themselves. A SIGTERM before training has started
+/// exits with 130.
 /// </remarks>
 /// <param name="Options">The job's checkpoint settings.</param>
 /// <param name="Describe">Returns the index, without tensors, for a position.</param>

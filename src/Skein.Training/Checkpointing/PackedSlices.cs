@@ -4,9 +4,15 @@ using System.Globalization;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// A tensor's slices in the binary form of a large index, which docs/reference/stored-formats.md defines. They are decoded on every
+/// A tensor's slices in the binary form of a large index, which the remarks define. They are decoded on every
 /// enumeration and not cached, so that a million slices take only a few bytes of memory each.
 /// </summary>
+/// <remarks>
+/// The index holds the records in Base64, as <c>packed_slices</c>. Numbers are unsigned LEB128, and a checksum has four bytes,
+/// little-endian. A record starts with its count of checksums, from 1 to 32. Then come the file's position in <c>files</c>, from 0; a
+/// number K, where the key is <c>NAME</c> for 1 and otherwise <c>NAME#K</c>; the copy; the offset; the shape; and the checksums. A record
+/// that starts with 0 has only one checksum. Its slice is like the one before it, but in the next file and of the next copy.
+/// </remarks>
 /// <param name="tensor">Has the <see cref="SavedTensor.Packed"/> bytes.</param>
 /// <param name="files">The index's files, in order.</param>
 internal sealed class PackedSlices(SavedTensor tensor, string[] files) : IReadOnlyList<SavedSlice>

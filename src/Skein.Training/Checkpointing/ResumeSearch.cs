@@ -10,6 +10,10 @@ namespace Skein.Training.Checkpointing;
 internal sealed record ResumePoint(Checkpoint Checkpoint, bool IsNamed, bool IsFinished);
 
 /// <summary>Finds the checkpoint to resume from. One rank chooses, because another may see a shared folder a little later.</summary>
+/// <remarks>
+/// The search falls back to an older checkpoint if the latest is damaged or has non-finite weights, or if two jobs have crashed after
+/// resuming from it. With both <c>--resume</c> and <c>--resume-from</c>, the run's own latest checkpoint goes before one from elsewhere.
+/// </remarks>
 /// <param name="options">The run's options.</param>
 /// <param name="strategy">The ranks.</param>
 /// <param name="groups">The strategy's groups of more than one rank.</param>

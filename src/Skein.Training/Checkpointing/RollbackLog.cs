@@ -11,6 +11,12 @@ namespace Skein.Training.Checkpointing;
 internal sealed record Rollback(long Step, long FromStep, DateTimeOffset Time, string Settings, string? SkipSteps);
 
 /// <summary>A run's rollbacks. They are stored beside its checkpoints, because nothing else is sure to outlive a host.</summary>
+/// <remarks>
+/// A repeated command rolls back again only if it changes the step, <c>--skip-steps</c>, or a setting of the optimizer, schedule, batch
+/// size or precision. A program with <c>CheckpointOptions.Resume</c> returns to each step only once. <c>--resume-from</c> can name a
+/// superseded checkpoint until the run replaces it. Each entry has the <c>step</c>, <c>from_step</c>, <c>time</c>, <c>settings</c> and
+/// <c>skip_steps</c>. A job on <c>--functions</c> cannot roll back.
+/// </remarks>
 internal sealed class RollbackLog(CheckpointStorage storage)
 {
     public const string FileName = "rollbacks.json";

@@ -6,6 +6,10 @@ using static TorchSharp.torch;
 namespace Skein.Training.Elastic;
 
 /// <summary>Lets one survivor write the exchanged state. It fetches the other ranks' own state one file at a time.</summary>
+/// <remarks>
+/// If fewer than the minimum of workers survive, the job waits for replacements, and saves a replicated model after 30 seconds. The
+/// survivors also save, and the job ends, if files that they must read again have changed.
+/// </remarks>
 internal sealed class SurvivorsSave
 {
     private const int NoFile = -1, StillWriting = -2;

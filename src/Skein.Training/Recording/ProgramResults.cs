@@ -13,6 +13,10 @@ namespace Skein.Training.Recording;
 /// Writes the configuration, summary and model of a user's program on its first rank, without communicating with other ranks. Files of the
 /// same names that the program wrote itself are left alone. Not thread-safe.
 /// </summary>
+/// <remarks>
+/// The summary's test scores and custom metrics come from the model's latest evaluation. A fit that starts while another is running is not
+/// recorded. If writing fails, Skein warns once and training continues.
+/// </remarks>
 /// <param name="run">The run directory.</param>
 /// <param name="worldSize">The number of processes that were launched.</param>
 internal sealed class ProgramResults(RunWriter run, int worldSize)

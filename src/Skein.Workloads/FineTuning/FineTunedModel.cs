@@ -10,6 +10,11 @@ namespace Skein.Workloads.FineTuning;
 /// The model folder of a fine-tuning run. It is also a Hugging Face folder, with merged float32 weights under transformers' names, so
 /// that <see cref="PretrainedModel.Open"/> and <c>from_pretrained</c> load it without the base model.
 /// </summary>
+/// <remarks>
+/// In the preprocessing, <c>data</c> is <c>text</c>, <c>documents</c>, <c>completions</c>, <c>instructions</c> or <c>chat</c>.
+/// <c>chat_template</c> replaces the model's template. <c>saved_chat_template</c> is the folder's template, <c>replaced_chat_template</c>
+/// is the one before plain prompts, and <c>reasoning</c> marks answers with reasoning.
+/// </remarks>
 internal static class FineTunedModel
 {
     /// <summary>The file in which an export keeps the <see cref="ModelDescription.Preprocessing"/> of its run.</summary>

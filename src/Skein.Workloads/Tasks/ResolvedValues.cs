@@ -8,6 +8,19 @@ namespace Skein.Workloads.Tasks;
 /// The values that Skein chooses for a job, by name. It holds those of the run that the job repeats or resumes, and collects the job's own,
 /// which its run stores in turn. As text, they are <c>NAME=VALUE</c> pairs between commas. Thread-safe.
 /// </summary>
+/// <remarks>
+/// <c>GROUP-for</c> is a digest of the options for which a group was chosen. A group is chosen again when they change:
+/// <c>model</c> (sizes, preprocessing, a learner's settings and the collectives' algorithms) depends on <c>--model</c>.
+/// <c>blend</c> (its members and their settings) depends on the target, the columns, and whether the table is small enough for folds.
+/// <c>federation</c> (model, rounds, algorithm and simulated clients) depends on the workload and the kind of data.
+/// <c>lora</c> (alpha and targets) depends on the rank, and <c>privacy</c> (clipping norm and delta) on <c>--privacy</c>.
+/// <c>recipe</c> (optimizer, rate, length, batch, schedule and clipping) depends on the model, task, columns, <c>--set</c> and data rules,
+/// on the tokens except in a resume, and on any option that selects the classic recipe.
+/// <c>micro-batch</c> is chosen again if it no longer fits into memory. <c>strategy</c> depends on the strategy and its mode.
+/// <c>base</c> is the checksum of a pretrained or initial model. If that model has changed, <c>--config</c> warns, and a replay or a
+/// function refuses.
+/// <c>--config</c> also warns if new data would get over twice or under half the steps. Checkpoints store the values too.
+/// </remarks>
 internal sealed class ResolvedValues
 {
     /// <summary>Stands for the values of a run from a release that stored none.</summary>

@@ -7,6 +7,10 @@ using Skein.Training.Checkpointing;
 namespace Skein.Jobs;
 
 /// <summary>A map's input, and the parts that cover it.</summary>
+/// <remarks>
+/// A manifest of version 1 is upgraded when its map continues. Its parts have no hash, so they are kept as long as their file and the
+/// reading options, apart from <c>SkipBadRows</c>, are unchanged. A part whose receipt has an earlier type revision is converted.
+/// </remarks>
 /// <param name="Files">The input's files, in order.</param>
 /// <param name="Reading">The reading options.</param>
 /// <param name="Columns">The types and names of the output's members.</param>

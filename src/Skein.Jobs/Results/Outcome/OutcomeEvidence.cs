@@ -6,6 +6,10 @@ using Skein.Workloads;
 namespace Skein.Jobs;
 
 /// <summary>The figures that show that a training has failed, for any kind of model.</summary>
+/// <remarks>
+/// Unless its loss spiked, a run is not called <c>at-chance</c> before step 50, or if an option ended it while the loss was falling. A
+/// model is <c>overconfident</c> if its test loss is over 1.5 times that of guessing by frequency.
+/// </remarks>
 /// <param name="run">Its summary, with the test scores.</param>
 /// <param name="guessing">The scores of guessing; null if they are unknown, or the labels are not classes or tokens.</param>
 internal sealed class OutcomeEvidence(TrainSummary run, Guessing? guessing)

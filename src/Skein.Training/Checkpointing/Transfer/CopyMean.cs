@@ -8,6 +8,8 @@ namespace Skein.Training.Checkpointing;
 /// <remarks>
 /// The float64 sum passes from holder to holder in the order of the copies. An all-reduce would add in another order than
 /// <see cref="Reshard"/>, and a recovery would then have other bits than its replay from a checkpoint.
+/// The mean takes up to one round trip per rank for every 64 MiB of state. A worker that must save alone between a recovery and the next
+/// step saves the mean.
 /// </remarks>
 /// <param name="Count">The number of elements.</param>
 /// <param name="Type">Their type.</param>

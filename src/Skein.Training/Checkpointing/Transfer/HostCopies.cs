@@ -7,6 +7,13 @@ namespace Skein.Training.Checkpointing;
 /// Keeps each rank's own state on its host's disk, where many hosts share none. The checkpoint on the first rank has only the reduction,
 /// so no rank's traffic grows with the hosts. It resumes by itself, and exactly if the hosts still have their copies.
 /// </summary>
+/// <remarks>
+/// Without a shared disk, rank 0 keeps whole checkpoints, and on a resume the host with the latest one sends it to the others. Above eight
+/// ranks, each host keeps its own state in a folder <c>rank-state-STEP-TAG-RANK</c>, in the format of a checkpoint. The same hosts resume
+/// exactly, in any order. If one host's disk is gone, all ranks continue from the mean, with a warning. Each save deletes the folders whose
+/// checkpoint is gone, so the last ones stay after a run. <c>skein checkpoint verify</c> also checks the copies on the checkpoint's host,
+/// and <c>reshard</c> writes only the mean.
+/// </remarks>
 /// <param name="group">The ranks, each of which has a whole model.</param>
 /// <param name="storage">This host's.</param>
 /// <param name="warn">Is told why a resume is not exact.</param>
