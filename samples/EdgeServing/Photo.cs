@@ -4,6 +4,10 @@ using SkiaSharp;
 namespace EdgeServing;
 
 /// <summary>An upright image as RGBA pixels, which is what Skein.Edge takes.</summary>
+/// <remarks>
+/// The EXIF orientation is applied to any file but a PNG. For large JPEGs and rotated photos, the pixels differ slightly from those of
+/// <c>skein predict</c>.
+/// </remarks>
 internal sealed record Photo(byte[] Pixels, int Height, int Width)
 {
     // A small file can declare a huge image.

@@ -13,6 +13,8 @@ namespace Skein.Edge;
 /// <remarks>
 /// Added records, an undelivered update and the latest model are kept in the state directory, and survive a power cut at any moment.
 /// <c>Add</c> is thread-safe, and works offline and while <see cref="RunAsync"/> runs.
+/// A device that trains skips a published model above its <c>MemoryLimit</c> with a warning, whereas <c>FetchModelAsync</c> throws. For a
+/// built-in workload, the data has a column for each feature, and the class index in <c>label</c>.
 /// </remarks>
 public sealed partial class EdgeClient : IDisposable
 {

@@ -10,6 +10,10 @@ using static TorchSharp.torch;
 namespace Skein.Cli.Generate;
 
 /// <summary>Runs <c>skein generate</c>: the language model of a run directory or a Hugging Face folder continues a text.</summary>
+/// <remarks>
+/// A prompt that is already formatted is not wrapped again, and <c>--chat false</c> continues any prompt as it is. Reasoning goes to
+/// standard error. When the context is full, its older half is dropped. The <c>text</c> of <c>--json</c> is the continuation alone.
+/// </remarks>
 internal static class GenerateCommand
 {
     private static readonly Argument<string> Run = new("RUN_DIR")

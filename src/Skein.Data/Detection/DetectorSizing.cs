@@ -4,6 +4,12 @@ using static Skein.Data.Images.ImageInput;
 namespace Skein.Data.Detection;
 
 /// <summary>Chooses the input of a new detector.</summary>
+/// <remarks>
+/// Images shrink until the usual box of the smallest class measures 24 pixels, or grow until it measures 16. The longer side has 256 to 640
+/// pixels, or fewer for small images. The input is square if at least a fifth of the images are portrait, and as many are landscape.
+/// Scoring and prediction swap the input's sides for a frame of the other orientation, so its objects keep their size. Training batches
+/// have one shape, so there such a frame shrinks to fit. A square frame shrinks in both cases.
+/// </remarks>
 /// <param name="ObjectPixels">The side that the smallest class's usual box should keep when the images shrink.</param>
 /// <param name="KeepsProportions">Whether images are padded. The runs of earlier releases stretch them.</param>
 internal sealed record DetectorSizing(int ObjectPixels = DetectorSizing.ClearObjectPixels, bool KeepsProportions = true)

@@ -1,6 +1,9 @@
 namespace Skein.Data.Images;
 
 /// <summary>Chooses the <see cref="PixelRange"/> of scans and 16-bit images, and finds those that it does not suit. Collective.</summary>
+/// <remarks>
+/// CT gets one rounded range in Hounsfield units. A DICOM file is CT by its modality, and a NIfTI file if its air is near -1000.
+/// </remarks>
 internal static class DeepRange
 {
     private const int FittedImages = 201, FittedVolumes = 24, ProbedImages = 20, NamedImages = 5;

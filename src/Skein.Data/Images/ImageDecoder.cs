@@ -7,6 +7,10 @@ namespace Skein.Data.Images;
 /// Decodes PNG, JPEG, WebP and BMP images to the shape that a model takes: upright by their EXIF orientation, on white where they are
 /// transparent, and stretched to the shape's size. It also decodes DICOM and NIfTI files of one slice. Thread-safe.
 /// </summary>
+/// <remarks>
+/// It reads the first frame of a GIF. Resizing equals Pillow's bilinear filter, and a large JPEG is decoded at a reduced size, as by
+/// Pillow's <c>draft</c>.
+/// </remarks>
 public static unsafe class ImageDecoder
 {
     /// <summary>The most pixels that an image may have: 100 million.</summary>

@@ -3,6 +3,10 @@ using Skein.Data.Preprocessing;
 namespace Skein.Data.Images;
 
 /// <summary>Tells from the names of a folder's images and shards which of its subfolders are splits, and which are classes.</summary>
+/// <remarks>
+/// Class folders are searched recursively, and the top-level folder names the class. Split folders such as train, val, dev and test may lie
+/// above or inside the class folders.
+/// </remarks>
 internal sealed class ImageLayout
 {
     private readonly Dictionary<string, RowRole> splits;

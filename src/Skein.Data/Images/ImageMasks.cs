@@ -6,6 +6,10 @@ namespace Skein.Data.Images;
 /// Recognizes segmentation masks among a classifier's images, by their names. A mask often shows the class, so it would inflate the score.
 /// A name alone proves nothing, as in photos of face masks: the image that the mask belongs to must be there too.
 /// </summary>
+/// <remarks>
+/// Masks within a class are left out, such as <c>7_mask.png</c> beside <c>7.png</c>. A set with <c>images</c> beside <c>masks</c> needs
+/// <c>--task segmentation</c>.
+/// </remarks>
 internal static partial class ImageMasks
 {
     private static readonly char[] Separators = ['/', Path.DirectorySeparatorChar];

@@ -5,6 +5,7 @@ using Skein.Data.Preprocessing;
 namespace Skein.Data.Images;
 
 /// <summary>The listed images of a job, by split. Nothing is decoded.</summary>
+/// <remarks>Scans beside the PNG or JPEG files that were exported from them are left out, unless they are named <c>.dcm</c>.</remarks>
 internal sealed partial class ImageSplits
 {
     public const string Unlabeled = "it has no labels; skein predict classifies such images";

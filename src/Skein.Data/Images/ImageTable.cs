@@ -5,6 +5,7 @@ using Skein.Data.Preprocessing;
 namespace Skein.Data.Images;
 
 /// <summary>How a local table lists images: one column has their paths or their <see cref="CaseFiles">cases</see>.</summary>
+/// <remarks>Its paths are relative to its folder or to a folder beside it, and may lack their extensions.</remarks>
 /// <param name="Reading">How the table is read.</param>
 /// <param name="Target">The column of labels; null to read none.</param>
 /// <param name="Column">The column of paths; null for that of the training data, or else the first one that names images.</param>

@@ -4,6 +4,10 @@ namespace Skein.Data.Images;
 /// Tests whether the ranks' images could be random samples of one set, as ranks that step independently need. Mixing them would send most
 /// images a second time. The test sees the classes, and the brightness, contrast and tint that tell sites and cameras apart.
 /// </summary>
+/// <remarks>
+/// Batch norm and lossy strategies need similar shares. If the shares differ harmfully, every worker reads all shards, with a note. The
+/// strategy <c>auto</c> instead takes no local steps.
+/// </remarks>
 internal static class ShareComparison
 {
     /// <summary>The difference between shares of similar size and classes.</summary>

@@ -11,6 +11,7 @@ namespace Skein.Data.Images;
 /// Indexes a WebDataset shard: a tar file in which the members of a sample share a key, as in <c>0001.jpg</c> and <c>0001.cls</c>. Nothing
 /// is extracted. Images are later read at their offsets, except that a compressed shard's images are kept in memory, still encoded.
 /// </summary>
+/// <remarks>A shard that is truncated, or made by concatenating tar files, is refused.</remarks>
 internal static class TarShard
 {
     /// <summary>The most bytes that the compressed shards of one process may unpack to.</summary>

@@ -6,6 +6,7 @@ namespace Skein.Data.Segmentation;
 /// Reads one image and its mask in a segmenter's view. Each file is opened at most once, and not at all for results that the
 /// <see cref="VolumeCache"/> has. Members throw <see cref="InvalidDataException"/> for a bad file. Not thread-safe.
 /// </summary>
+/// <remarks>A mask with its image's orientation is matched voxel by voxel, and gets a warning if its origin differs.</remarks>
 internal sealed class CaseReader
 {
     // The true and the predicted class.

@@ -3,6 +3,7 @@ using Skein.Data.Images;
 namespace Skein.Data.Segmentation;
 
 /// <summary>Infers the classes from the values that masks have.</summary>
+/// <remarks>A palette counts by its colors. Black and white masks with JPEG noise or smooth edges are cut at 128.</remarks>
 /// <param name="masks">All masks of a job.</param>
 /// <param name="names">The names that the dataset gives to values.</param>
 /// <param name="notices">Takes the assumptions.</param>

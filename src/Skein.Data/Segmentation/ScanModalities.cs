@@ -5,6 +5,10 @@ using Skein.Data.Images;
 namespace Skein.Data.Segmentation;
 
 /// <summary>The channels of a segmenter's scans, such as the sequences of an MRI. A photo has one, also in color.</summary>
+/// <remarks>
+/// A model keeps their names from <c>dataset.json</c>, and refuses a folder whose <c>dataset.json</c> orders them differently. It reads
+/// both layouts of channels, and writes one mask for each case.
+/// </remarks>
 /// <param name="Names">Their names in order, or else their numbers.</param>
 internal sealed record ScanModalities(string[] Names)
 {

@@ -8,6 +8,9 @@ using Tokenizer = Tokenizers.HuggingFace.Tokenizer.Tokenizer;
 namespace Skein.Edge.Runtime;
 
 /// <summary>The <c>tokenizer.json</c> in an exported BERT model's metadata, run by the library that training uses. Thread-safe.</summary>
+/// <remarks>
+/// The library exists for Linux, Windows and macOS on x64 and arm64. On Linux, .NET needs OpenSSL to verify the tokenizer's checksum.
+/// </remarks>
 internal sealed class EmbeddedTokenizer : IDisposable
 {
     /// <summary>The metadata key.</summary>

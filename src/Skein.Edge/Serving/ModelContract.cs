@@ -3,6 +3,10 @@ using Skein.Data.Csv;
 namespace Skein.Edge.Serving;
 
 /// <summary>The properties of a served model on which an application's code may rely, and which a later version must keep.</summary>
+/// <remarks>
+/// A later version must also keep any tokenizer, and the types that <c>Predict&lt;T&gt;</c> and <c>Run</c> have used. A BERT model can
+/// replace a TF-IDF model of the same column.
+/// </remarks>
 /// <param name="Task">The task, as <c>model.json</c> spells it.</param>
 /// <param name="Target">The column that the model predicts, or null.</param>
 /// <param name="Labels">The classes. A later version may have more.</param>

@@ -9,6 +9,7 @@ namespace Skein.Edge.Serving;
 /// The instruments of one served model. Values are counted by each version's <see cref="ColumnMonitor"/>s and added up when an exporter
 /// reads them, so that the counters cost a request nothing more and continue across reloads. Thread-safe.
 /// </summary>
+/// <remarks>Every missing value counts as unusual, even if the training data had some. A truncated text counts as out of range.</remarks>
 internal sealed class ModelMetrics
 {
     public const string MeterName = "Skein.Edge";

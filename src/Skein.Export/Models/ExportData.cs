@@ -7,6 +7,10 @@ using Skein.Workloads.Tasks;
 namespace Skein.Export.Models;
 
 /// <summary>The rows on which an export is verified and measured.</summary>
+/// <remarks>
+/// A run that used <c>--local-data</c> needs <c>--calibration-data</c>. After <c>--refit</c> or <c>--folds</c> without test data, the model
+/// has trained on these rows, so the metrics only compare the export with the model.
+/// </remarks>
 /// <param name="Real">The calibration data or the run's held-out rows; empty if neither is available.</param>
 /// <param name="Synthetic">Made-up rows with missing, extreme and unseen values, or a custom workload's own.</param>
 /// <param name="Notices">Says so if there are no labeled rows, or if the model has fitted them.</param>

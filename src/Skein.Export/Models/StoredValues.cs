@@ -8,6 +8,7 @@ using Skein.Workloads.Recommending;
 namespace Skein.Export.Models;
 
 /// <summary>Finds the columns of the training data whose values an export holds.</summary>
+/// <remarks>A column that no tree splits on remains an input, but its values are not stored.</remarks>
 internal static class StoredValues
 {
     private const string Categories = "categories", Words = "words", Statistics = "statistics", Rows = "rows";

@@ -14,6 +14,8 @@ namespace Skein.Export.Verification;
 /// larger the model, the earlier both series end, but one size of several times the example's is included, except for a batch beyond
 /// the memory budget. The batch gets no upper limit if it matches at every size up to 33 and at some up to 16,384. Afterwards,
 /// <c>JointSweep</c> doubles neighboring axes, and all axes, together while the model stays cheap to run.
+/// A batch of independent rows is traced and verified at sizes whose tensors take up to 128 MiB. It is always verified at the example's
+/// size and up to 4 rows, or 6 without declared axes. A larger example can widen an axis's range.
 /// </remarks>
 internal sealed class SizeSweep(Verifier verifier, ModuleRunner runner, InputSampler sampler, IReadOnlyList<AxisGroup> axes, AxisGroup axis)
 {

@@ -12,6 +12,7 @@ namespace Skein.Training;
 /// Shapes do not change, so the model compresses well but runs no faster. The strategy's ranks must step together: a single process, data
 /// parallel, sharded, pipeline or tensor parallel. Each rank holds one byte for every weight of the whole model. Masks and the schedule are
 /// saved in checkpoints. Early stopping, and restoring the best model, can leave a model with fewer zeros.
+/// With <c>--sparsity</c>, it prunes between 10% and 70% of the steps, and needs one worker, ddp or a model-parallel strategy.
 /// </remarks>
 public sealed class GradualPruning : ITrainerCallback, IDisposable
 {

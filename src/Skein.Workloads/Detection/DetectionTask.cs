@@ -14,6 +14,11 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Detection;
 
 /// <summary>Finds the objects in images, from scratch or from a pretrained ResNet.</summary>
+/// <remarks>
+/// Training shifts, zooms and tints the images. The metrics count the boxes whose confidence exceeds 0.05, and the baseline always predicts
+/// the most common training boxes. <c>--init-from</c> adds new classes, and warns that it forgets absent ones. <c>--local-data</c> is
+/// refused.
+/// </remarks>
 internal sealed class DetectionTask : LearningTask
 {
     private const int Validations = 10;

@@ -7,6 +7,10 @@ namespace Skein.Workloads.FineTuning;
 /// Renders conversations for training, and finds what a model generates in them: each answer from the end of the generation prompt to the
 /// end of its turn. It reports whatever the template leaves out.
 /// </summary>
+/// <remarks>
+/// The last answer's reasoning and end token are learned even if the template omits them. That token becomes a stop token in
+/// <c>generation_config.json</c>.
+/// </remarks>
 internal sealed partial class AnswerFinder
 {
     private const string Remedy = "pass another template with --chat-template";

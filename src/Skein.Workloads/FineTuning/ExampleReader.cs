@@ -6,6 +6,10 @@ using Skein.Workloads.FineTuning.Jinja;
 namespace Skein.Workloads.FineTuning;
 
 /// <summary>Recognizes the columns of a table of conversations, prompts and completions, or documents, and parses its rows.</summary>
+/// <remarks>
+/// A completion may also be named <c>response</c>. A prompt and a completion may be lists of messages, and the completion's assistant
+/// messages are then learned. The end-of-sequence token follows each completion and document, and is learned too.
+/// </remarks>
 internal sealed partial class ExampleReader
 {
     public const string Chat = "chat", Completions = "completions", Instructions = "instructions", Documents = "documents";

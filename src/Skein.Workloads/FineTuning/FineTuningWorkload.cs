@@ -14,6 +14,12 @@ namespace Skein.Workloads.FineTuning;
 /// Creates the workloads that fine-tune a pretrained transformer. Each has one model, named <see cref="PretrainedModel.Folder"/>, and
 /// reads no data until it is inspected or loaded. The defaults are AdamW, a linear warm-up and decay, and a gradient norm of at most 1.
 /// </summary>
+/// <remarks>
+/// The warm-up takes 5% of the steps, and at most 100. A language model trains for 3 epochs in batches of 8. Its learning rate is 0.04 /
+/// width, within 1e-5 to 1e-3. With LoRA, or if Skein pretrained the model, it is 0.3 / width, within 2e-4 to 3e-3. BERT trains for 4
+/// epochs in batches of 32, at 5e-5 * (768 / width)^2, within 2e-5 to 1e-3. LoRA multiplies that rate by ten, up to 3e-3, and trains the
+/// head in full. On small data, BERT and models that Skein pretrained get up to 20 epochs. BERT has no sequence parallelism.
+/// </remarks>
 public static class FineTuningWorkload
 {
     /// <summary>The name of the workloads, and of the architecture in <c>model.json</c>.</summary>

@@ -10,6 +10,7 @@ namespace Skein.Workloads.FineTuning;
 /// <summary>
 /// The LoRA adapter of an earlier run, which a new run continues on the same base model. It reads what <see cref="AdapterWriter"/> wrote.
 /// </summary>
+/// <remarks>The new run keeps the rank and the chat template, and refuses a changed base model.</remarks>
 internal sealed class InitialAdapter
 {
     private readonly string folder;

@@ -7,7 +7,11 @@ namespace Skein.Workloads.FineTuning;
 /// <summary>
 /// Reads messages in the shapes of transformers, OpenAI, ShareGPT and Gemini. A bad message is a <see cref="FormatException"/>.
 /// </summary>
-/// <remarks>In Parquet and Arrow, a null field of a message or tool counts as absent.</remarks>
+/// <remarks>
+/// In Parquet and Arrow, a null field of a message or tool counts as absent.
+/// An answer or a row is not learned if its <c>weight</c> is 0, if <c>train</c>, <c>training</c>, <c>loss</c> or <c>label</c> is false, or
+/// if <c>masked</c> is true.
+/// </remarks>
 internal static class MessageParser
 {
     private static readonly string[] RoleKeys = ["role", "from", "speaker"], ContentKeys = ["content", "value", "text", "parts"];

@@ -7,6 +7,11 @@ namespace Skein.Workloads.FineTuning;
 /// The format in which a model has learned its prompts: its chat template, Alpaca's format (Taori et al. 2023) for a base model without
 /// one, or plain text. Each is saved as the chat template, so every reader of the folder gets the tokens of training.
 /// </summary>
+/// <remarks>
+/// The <c>chat_template_kwargs</c> that all rows share become the template's defaults. After plain prompts and completions, the template
+/// passes a message on as it is, after any system message. A later fine-tune on conversations then returns to the base model's template.
+/// Otherwise retraining keeps the template, and applies it to prompts and completions too, as <c>--chat-template</c> does.
+/// </remarks>
 internal static class PromptFormat
 {
     private const string Heading = "{#- Alpaca's format, written by Skein. A request's text after its first blank line is the input. -#}";

@@ -6,6 +6,7 @@ namespace Skein.Workloads.FineTuning;
 /// Packs whole sequences into rows by best-fit decreasing (Ding et al. 2024, "Fewer truncations improve language modeling"). The rows
 /// depend on the data alone.
 /// </summary>
+/// <remarks>The examples of a row do not attend to each other. <c>--batch-size</c> then counts rows, so an epoch has fewer steps.</remarks>
 internal static class SequencePacking
 {
     /// <param name="sequences">Sequences whose inputs each fit into a row.</param>

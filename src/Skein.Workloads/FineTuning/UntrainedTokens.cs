@@ -9,6 +9,9 @@ namespace Skein.Workloads.FineTuning;
 /// Finds tokens that a model cannot predict because pretraining never had them. Their rows of the output projection all received the same
 /// gradient and are nearly equal, so no change to the hidden state, such as LoRA's, can favor one of them. It does not load LibTorch.
 /// </summary>
+/// <remarks>
+/// If the data has such an end token or added token, LoRA also trains its embedding, like peft's <c>trainable_token_indices</c>.
+/// </remarks>
 internal static class UntrainedTokens
 {
     // As a share of the row's length. The nearest neighbor of a trained row is about its whole length away.

@@ -5,6 +5,15 @@ using Skein.Data.Preprocessing;
 namespace Skein.Workloads.Images;
 
 /// <summary>The splits of a classifier's images as datasets, whether they are prepared or streamed.</summary>
+/// <remarks>
+/// A set is streamed if it has more than 20,000 files, or more than 8 MiB of shards with at least 200 images. It is not streamed if it is
+/// listed in a table, has masks, or mixes shards and files. Scans are streamed only from shards with a <c>--group-column</c> other than
+/// <c>patient</c>.
+/// Unless a set is streamed, each worker lists all images and decodes its share. From 2,000 images and 64 MiB of resized RGB pixels, under
+/// a strategy that divides data, a worker keeps, trains on and scores only that share, which mixes all classes. Otherwise the workers
+/// exchange their pixels if all fit into memory, or else decode their part of every batch. With <c>--local-data</c>, a large set is not
+/// streamed, and its images stay on their hosts.
+/// </remarks>
 /// <param name="Name">The path of the training images.</param>
 /// <param name="Target">The classes.</param>
 /// <param name="Preprocessing">The model's input.</param>

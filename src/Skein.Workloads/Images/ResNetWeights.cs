@@ -5,6 +5,10 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Images;
 
 /// <summary>The weights of torchvision's ResNet-18 or ResNet-50, as the starting point of a classifier or a detector. Immutable.</summary>
+/// <remarks>
+/// They come from a <c>torch.save</c> or safetensors file, or from its folder. A classifier replaces the last layer, and trains all layers
+/// at a lower learning rate, on RGB images of 64 to 224 pixels with ImageNet's statistics.
+/// </remarks>
 public sealed class ResNetWeights
 {
     internal const string Prefix = "torchvision-";

@@ -6,6 +6,10 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Pretrained;
 
 /// <summary>Writes a model's LoRA adapters, and the modules that differ from the base model as a whole, in peft's format.</summary>
+/// <remarks>
+/// A run keeps its adapters in <c>model/adapter</c>, or in <c>model-adapter</c> if the merged model cannot be written. The base folder may
+/// move once training has begun, but a resume needs it at its original path.
+/// </remarks>
 internal sealed class AdapterWriter
 {
     /// <summary>The subfolder of a fine-tuned model with its LoRA adapters, if the run trained any.</summary>

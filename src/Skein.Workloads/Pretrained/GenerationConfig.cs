@@ -4,6 +4,10 @@ using Skein.Workloads.Language;
 namespace Skein.Workloads.Pretrained;
 
 /// <summary>Reads <c>generation_config.json</c>, with the defaults of transformers.</summary>
+/// <remarks>
+/// It uses the end-of-sequence tokens, <c>max_new_tokens</c>, <c>repetition_penalty</c>, <c>temperature</c>, <c>top_k</c> (default 50),
+/// <c>top_p</c> and <c>min_p</c>. Without <c>do_sample</c>, decoding is greedy. Beam search and token constraints are refused.
+/// </remarks>
 internal static class GenerationConfig
 {
     public const string Name = "generation_config.json";

@@ -10,7 +10,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Workloads.Pretrained;
 
-/// <summary>Writes a model under the names and in the layout of transformers.</summary>
+/// <summary>Writes a model under the names and in the layout of transformers. Weights above 5 GB are sharded.</summary>
 internal sealed class ModelWriter
 {
     private const long LargestShard = 5_000_000_000, LargeTensor = 1 << 20;

@@ -13,6 +13,13 @@ namespace Skein.Workloads.Pretrained;
 /// A local Hugging Face folder with a model of a known <see cref="ModelFamily"/>: <c>config.json</c>, single or sharded safetensors in
 /// fp32, fp16 or bf16, and <c>tokenizer.json</c>. It creates TorchSharp modules and keeps no file open. Immutable and thread-safe.
 /// </summary>
+/// <remarks>
+/// It reads the files of transformers 4 and 5, and follows symbolic links. Token ids and greedy text equal those of transformers. In every
+/// family, the linear layers are named <c>attention.query</c>, <c>.key</c>, <c>.value</c> and <c>.output</c>, and <c>mlp.gate</c>,
+/// <c>.up</c> and <c>.down</c>. It supports sliding windows, the RoPE types default, linear and llama3, and Phi's longrope. It refuses yarn
+/// and logit soft-capping. A classifier's missing pooler or head is created. Without <c>tokenizer.json</c>, llama2.c's <c>tok512.bin</c> is
+/// read.
+/// </remarks>
 public sealed class PretrainedModel
 {
     internal const string ConfigFile = "config.json";

@@ -9,6 +9,11 @@ using static Skein.Workloads.Pretraining.PretrainingRequest;
 namespace Skein.Workloads.Pretraining;
 
 /// <summary>Trains a language model on a corpus. It is a fine-tune that starts from random weights, with a recipe of its own.</summary>
+/// <remarks>
+/// Its model has no chat template. Fine-tuning adds ChatML, and extends the context to <c>--context</c>, by default 512. A job trains a
+/// built-in GPT instead if <c>--model</c> names one, or if it has <c>--tokenizer bytes</c>, <c>--tokenizer gpt2</c> or <c>--lora</c>
+/// without a size, a budget or a vocabulary.
+/// </remarks>
 internal sealed class PretrainingTask : FineTuningTask
 {
     /// <summary>The name of the model that <c>--model-size</c> shapes. Plain "llama" may well be a user's folder.</summary>

@@ -11,6 +11,10 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Segmentation;
 
 /// <summary>Gives each pixel of a photo or a volume its class, with a U-Net that learns slice by slice.</summary>
+/// <remarks>
+/// Training shifts, turns, stretches and shades the images. It crops scans with a known spacing, and zooms other images. <c>--init-from</c>
+/// needs the same channels. A resume refuses changed masks, also held-out ones, except those of <c>--test-data</c>.
+/// </remarks>
 internal sealed class SegmentationTask : LearningTask
 {
     public override TaskTraits Traits { get; } = new(ModelTasks.Segmentation, "a segmenter learns from the masks of its images")

@@ -11,6 +11,7 @@ namespace Skein.Workloads.Segmentation;
 /// Layers at full resolution would take most of the time, so the first convolution has a stride of 2, and the head predicts 2×2 pixels at
 /// each position (Shi et al. 2016). There is no normalization: batch norm would depend on the number of workers, and group norm would
 /// see other statistics in a whole image than in the patches that it was trained on.
+/// It sees about 120 pixels across, and two neighboring slices on each side.
 /// </remarks>
 internal sealed class UNet : Layer
 {

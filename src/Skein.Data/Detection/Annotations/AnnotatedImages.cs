@@ -6,6 +6,10 @@ using Skein.Data.Preprocessing;
 namespace Skein.Data.Detection;
 
 /// <summary>Lists the images of a COCO, Pascal VOC or YOLO dataset with their boxes, and checks each box against its image.</summary>
+/// <remarks>
+/// A missing or damaged image is bad, and so is a box that exceeds its image by more than a pixel and 0.5%. A box without an area is
+/// skipped with a note. COCO's crowds are neither learned nor scored, and VOC's difficult objects count like the others.
+/// </remarks>
 internal static class AnnotatedImages
 {
     // Tools round, and count pixels from 0 or from 1. A box may exceed its image by one pixel, or by this share of it.

@@ -3,6 +3,9 @@ using System.Globalization;
 namespace Skein.Data.Detection;
 
 /// <summary>Reads YOLO's text files: one for each image, with a line <c>class x y width height</c> or a polygon for each object.</summary>
+/// <remarks>
+/// Spaces, commas or semicolons separate the numbers. A polygon counts as its bounding box, and a sixth number is ignored.
+/// </remarks>
 internal static class YoloAnnotations
 {
     /// <summary>Returns whether a file has a name that tools give to the list of classes.</summary>

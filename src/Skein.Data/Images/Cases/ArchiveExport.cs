@@ -3,6 +3,12 @@ using Skein.Data.Csv;
 namespace Skein.Data.Images;
 
 /// <summary>Separates the images of an archive's export from the scouts, screens and reports that come with them.</summary>
+/// <remarks>
+/// Reports, plans, presentation states and DICOM-SEG are recognized by their SOP class or modality. A scout has the image type LOCALIZER
+/// or, for MRI, a series description such as "localizer" or "survey". A dose screen or screenshot has an image type such as SCREEN SAVE.
+/// Scouts and screens are kept if their split has no other DICOM images. Other secondary captures and dose maps are kept if their study has
+/// no ordinary images.
+/// </remarks>
 internal static class ArchiveExport
 {
     /// <summary>Gives each DICOM file its <see cref="ImageEntry.Identity"/>, on all cores.</summary>

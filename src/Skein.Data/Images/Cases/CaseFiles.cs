@@ -3,6 +3,9 @@ using Skein.Data.Preprocessing;
 namespace Skein.Data.Images;
 
 /// <summary>Finds the images of the patients, studies or series that the rows of a table name.</summary>
+/// <remarks>
+/// A row without images is an error, unless bad rows are skipped. The split keeps each case together, and all cases of one patient.
+/// </remarks>
 internal sealed class CaseFiles
 {
     private readonly string root;

@@ -5,6 +5,9 @@ using Skein.Data.Prediction;
 namespace Skein.Data.Images;
 
 /// <summary>Finds the clips in a predictor's data. Frames have other columns than images, so only one kind is read.</summary>
+/// <remarks>
+/// A folder with more images than clips is read as images, unless <c>--fps</c> is given. A note counts the files that are left out.
+/// </remarks>
 internal static class ClipListing
 {
     /// <summary>Returns the clips to read; none if images outnumber them and there is no <c>--fps</c>. Notes the kind left out.</summary>

@@ -5,6 +5,10 @@ using Skein.Data.Prediction;
 namespace Skein.Data.Images;
 
 /// <summary>The clips that a predictor was given, and their frames as a model's input. Ranks take whole clips.</summary>
+/// <remarks>
+/// Boxes are in the stored pixels of the upright frame. If the resolution changes, the intervals of <c>--fps</c> start over. Drawing a clip
+/// needs a single process.
+/// </remarks>
 internal sealed class ClipSet
 {
     /// <summary>The longest wait for ffmpeg to decode or encode one frame.</summary>

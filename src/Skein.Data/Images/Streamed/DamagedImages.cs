@@ -3,6 +3,10 @@ using Skein.Core;
 namespace Skein.Data.Images;
 
 /// <summary>The damaged training images that a rank meets while it streams a set. Thread-safe.</summary>
+/// <remarks>
+/// Such an image ends even an elastic job, with a checkpoint, the image's name and exit code 2. With <c>--skip-bad-rows</c>, its neighbor
+/// replaces it, and the held-out images are checked before training.
+/// </remarks>
 /// <param name="areSkipped">Whether training continues without them.</param>
 internal sealed class DamagedImages(bool areSkipped)
 {

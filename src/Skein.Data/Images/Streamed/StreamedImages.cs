@@ -8,6 +8,11 @@ namespace Skein.Data.Images;
 /// A large set of labeled images, split for training. Unlike <see cref="PreparedImages"/>, each rank indexes only its own shards or files,
 /// and only a sample is decoded before training starts. The splits and their order are the same on any number of ranks.
 /// </summary>
+/// <remarks>
+/// A run therefore resumes on any number of ranks, and bit for bit on the same number. A resume ignores added files, except in a very large
+/// local folder, and refuses any other change, also to held-out images. A changed or deleted image ends a run, even with
+/// <c>--skip-bad-rows</c>. Every rank indexes all shards if they are local and too few, or if the strategy does not divide data.
+/// </remarks>
 /// <param name="Name">The path of the training images.</param>
 /// <param name="Target">The classes, with their shares of the training split.</param>
 /// <param name="Preprocessing">The input shape, and the statistics of a sample of the training split.</param>

@@ -7,6 +7,10 @@ namespace Skein.Data.Images;
 /// Presents a streamed set to the splitter and the audit without decoding it. Different photos can share a fingerprint, such as those on a
 /// white background. That is harmless where it only keeps a few on one side; elsewhere the whole files decide.
 /// </summary>
+/// <remarks>
+/// A fingerprint covers a file's length and last bytes. If many files share one, as uncompressed scans with black borders do, they are read
+/// whole before training.
+/// </remarks>
 /// <param name="name">The path of the training images.</param>
 /// <param name="classes">The class of each label.</param>
 /// <param name="wholeHashes">The hashes of this rank's files that were read whole.</param>

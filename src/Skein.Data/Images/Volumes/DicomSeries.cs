@@ -3,6 +3,7 @@ using System.Numerics;
 namespace Skein.Data.Images;
 
 /// <summary>Assembles volumes from DICOM files that each hold one slice.</summary>
+/// <remarks>A series lies in one folder, and its slices are ordered by position. Several slices at one position are refused.</remarks>
 internal static class DicomSeries
 {
     private const float ParallelCosine = 0.999f;

@@ -6,6 +6,10 @@ using System.Runtime.InteropServices;
 namespace Skein.Data.Images;
 
 /// <summary>A NIfTI file, whose slices look like those of a DICOM series in whatever order it stores its voxels.</summary>
+/// <remarks>
+/// Values are scaled by <c>scl_slope</c> and <c>scl_inter</c>. Slices are axial, unless another axis is clearly thicker. RGB and complex
+/// voxels are refused, and so is a fourth dimension, except as a segmenter's channels.
+/// </remarks>
 internal sealed class NiftiVolume : ImageVolume
 {
     private readonly NiftiHeader header;

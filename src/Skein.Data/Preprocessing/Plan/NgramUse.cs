@@ -1,6 +1,11 @@
 namespace Skein.Data.Preprocessing;
 
 /// <summary>When the text columns of a table get n-grams, which a model reads as TF-IDF.</summary>
+/// <remarks>
+/// The default is a network that reads words if there is a sequence column, very many classes, pipeline or tensor parallelism, or an option
+/// that needs layers, such as <c>--sparsity</c>. For text alone that network has no hidden layer, so tensor parallelism refuses it. A
+/// federation reads words too, with a note, unless it starts from a TF-IDF model.
+/// </remarks>
 internal enum NgramUse
 {
     Never,

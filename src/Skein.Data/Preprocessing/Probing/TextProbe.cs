@@ -7,6 +7,11 @@ namespace Skein.Data.Preprocessing;
 /// What the texts and the other columns of a sample contribute. Each gain is a decrease of the cross-validated squared error, as a share of
 /// the error without any column, and is 0 if it could be chance.
 /// </summary>
+/// <remarks>
+/// Without <c>--model</c>, these gains choose the model. It is linear if the text matters and the other columns act linearly, and gets
+/// products of those columns with the text's scores if they interact. Otherwise it is the MLP, which reads the text as TF-IDF or as words.
+/// An explicit <c>--model linear</c> has no products, and an explicit <c>--model mlp</c> always reads words.
+/// </remarks>
 /// <param name="OfText">The gain of a linear model from the texts, if it has the other columns.</param>
 /// <param name="OfOthers">Its gain from the other columns, if it has the texts.</param>
 /// <param name="OfCurves">The further gain from non-linear functions of the other columns.</param>

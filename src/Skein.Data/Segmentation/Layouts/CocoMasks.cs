@@ -6,6 +6,10 @@ using Skein.Data.Preprocessing;
 namespace Skein.Data.Segmentation;
 
 /// <summary>Lists the images of a COCO dataset with masks, which are drawn from its polygons whenever they are read.</summary>
+/// <remarks>
+/// Polygons and run lengths refer to the upright image, and categories are matched by name across files. Smaller objects lie on top of
+/// larger ones, and a crowd counts as its class. Mask files take precedence over a COCO file, unless the user passes that file.
+/// </remarks>
 internal sealed class CocoMasks
 {
     private const string Field = "segmentation";

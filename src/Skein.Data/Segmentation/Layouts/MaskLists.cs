@@ -6,6 +6,7 @@ using Skein.Data.Preprocessing;
 namespace Skein.Data.Segmentation;
 
 /// <summary>Applies the <see cref="SplitLists"/> of a folder of masks, such as <c>ImageSets/Segmentation/val.txt</c>.</summary>
+/// <remarks>If there is a training list, the images that no list names are left out.</remarks>
 internal sealed class MaskLists
 {
     private readonly MaskFolder folder;

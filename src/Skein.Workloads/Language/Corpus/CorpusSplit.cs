@@ -9,6 +9,11 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Language;
 
 /// <summary>The training or the held-out samples of a corpus. Nothing but the division depends on the ranks.</summary>
+/// <remarks>
+/// If the strategy divides data, each worker holds only its range of a large corpus, whose files may be sorted by language or topic. With
+/// other strategies, or a sharded or cross-validated BERT, every host stores all tokens. The batches of a large corpus are not grouped by
+/// length, so <c>--packing</c> saves padding.
+/// </remarks>
 /// <param name="Corpus">The tokens.</param>
 /// <param name="Count">The number of samples on all ranks.</param>
 /// <param name="Division">The samples of each rank; null if every rank holds all.</param>

@@ -12,6 +12,11 @@ namespace Skein.Workloads.Language;
 /// other files. The text also chooses where segments end (Muthitacharoen, Chen and Mazières 2001), so ranks whose shares have moved soon
 /// find the same ends again.
 /// </summary>
+/// <remarks>
+/// A segment has up to 16 MiB of text. The segments of plain text and of pretraining's documents survive an upgrade of Skein. An edit
+/// repeats all of them if it changes a classifier's split, or if pretraining learns another tokenizer from the corpus. Passing the earlier
+/// tokenizer as <c>--tokenizer</c> avoids the latter.
+/// </remarks>
 /// <param name="identity">A text that changes with everything else that shapes the segment.</param>
 /// <param name="mostBytes">The size at which a segment must end.</param>
 /// <param name="leastPieceBytes">The size that a shorter piece counts as, which bounds the number of pieces.</param>

@@ -4,6 +4,9 @@ using Skein.Workloads.FineTuning;
 namespace Skein.Workloads.Language;
 
 /// <summary>Converts the options of Microsoft.Extensions.AI, and refuses by name whatever would have no effect.</summary>
+/// <remarks>
+/// A <c>ModelId</c> must be the name of the model's folder, and each of the <c>AdditionalProperties</c> an argument of the chat template.
+/// </remarks>
 internal static class ChatInput
 {
     private const string Effort = "reasoning_effort";

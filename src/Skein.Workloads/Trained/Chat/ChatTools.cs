@@ -9,6 +9,10 @@ using Mapping = System.Collections.Generic.Dictionary<string, object?>;
 namespace Skein.Workloads.Language;
 
 /// <summary>The functions that one request offers to the model.</summary>
+/// <remarks>
+/// They are refused if the chat template has no syntax for calls. A call is streamed whole, and a malformed one stays text. If the tool
+/// mode requires a call and the template writes arguments as JSON, the arguments follow the function's schema.
+/// </remarks>
 internal sealed class ChatTools
 {
     // Mistral's templates take no other length.

@@ -3,6 +3,7 @@ using Skein.Data.Csv;
 namespace Skein.Workloads.Pretrained;
 
 /// <summary>Describes a BPE tokenizer as one of llama.cpp's two: byte-level with merges, or SentencePiece with scores.</summary>
+/// <remarks>The tokenizer must be Skein's own, or follow the rules of GPT-2, SmolLM, Qwen, Llama 2 or Llama 3.</remarks>
 internal static class GgufTokenizer
 {
     private static readonly int[] Bytes = [.. Enumerable.Range(0, 256)];

@@ -7,6 +7,12 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Language;
 
 /// <summary>Writes a language model's answers to a table of prompts, or scores them against the table's own answers.</summary>
+/// <remarks>
+/// A sampled answer depends only on the seed, its prompt and its row's number. A base model that Skein pretrained continues the end of a
+/// prompt that is too long. In a score, a prompt that is too long counts as an empty answer, and conversations that end with a tool call or
+/// without an answer are left out. For a built-in model, exact match and chrF replace the loss. A malformed row is an error, and no output
+/// is written.
+/// </remarks>
 /// <param name="folder">The stored model.</param>
 /// <param name="module">Its network, which all workers share. Disposed with this predictor.</param>
 internal sealed class LanguagePredictor(LanguageModelFolder folder, nn.Module<Tensor, Tensor> module)

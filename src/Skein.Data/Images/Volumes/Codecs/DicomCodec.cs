@@ -1,6 +1,12 @@
 namespace Skein.Data.Images;
 
 /// <summary>Decodes the compressed frames of a DICOM transfer syntax (PS3.5, section 8.2). Thread-safe.</summary>
+/// <remarks>
+/// The codecs read gray, signed and color samples of up to 16 bits, or 32 with RLE. Lossless JPEG is refused with subsampled colors, or
+/// restarts within a row. JPEG 2000 is refused with Part 2, subsampled colors, several tiles with their own parameters, progression
+/// changes, packed headers, regions of interest, or the bypass, terminate-all and causal block styles. A frame that is truncated, malformed
+/// or of another size than its header is refused by its number.
+/// </remarks>
 internal abstract class DicomCodec
 {
     private const string Conversion = "convert it with GDCM's `gdcmconv --raw IN OUT`";
