@@ -17,7 +17,10 @@ namespace Skein.Export;
 /// Derives the graphs with which an <see cref="EdgeClient"/> trains without LibTorch: preprocessing, forward pass, loss and gradient, all
 /// as standard ONNX operators. The gradient comes from reverse-mode differentiation of the exported graph.
 /// </summary>
-/// <remarks>In your own coordinator, set <c>CreateTrainingPackage</c> in the options or the job to <c>CreatePackage</c>.</remarks>
+/// <remarks>
+/// In your own coordinator, assign <c>TrainingGraph.CreatePackage</c> to the property <c>CreateTrainingPackage</c> of the server's options
+/// or of the job.
+/// </remarks>
 public static class TrainingGraph
 {
     private const int ExampleRows = 8;

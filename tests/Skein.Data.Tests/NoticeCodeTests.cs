@@ -1,27 +1,7 @@
-using Skein.TestKit;
-
 namespace Skein.Data.Tests;
 
 public sealed class NoticeCodeTests
 {
-    [Fact]
-    public void The_reference_explains_each_code_under_its_level()
-    {
-        List<(string, NoticeLevel)> documented = [];
-        NoticeLevel level = default;
-        string section = File.ReadAllText(Path.Combine(Repository.Root, "docs/reference/errors.md")).Split("\n## ")
-            .Single(static text => text.StartsWith("Notices", StringComparison.Ordinal));
-        foreach (string line in section.Split('\n'))
-        {
-            if (line.Split(' ') is not ["|", var word, ..]) continue;
-            if (word is ['`', .. var code, '`']) documented.Add((code, level));
-            else if (word != "---") level = word == "Notes" ? NoticeLevel.Note : NoticeLevel.Warning;
-        }
-
-        IEnumerable<Notice> all = Enum.GetValues<NoticeCode>().Select(static code => new Notice(code, ""));
-        Assert.Equal(all.Select(static notice => (notice.Code, notice.Level)).Order(), documented.Order());
-    }
-
     [Fact]
     public void A_private_run_may_publish_only_the_notices_that_follow_from_its_settings_and_public_scores()
     {

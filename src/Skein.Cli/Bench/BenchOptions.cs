@@ -44,7 +44,7 @@ internal sealed record BenchOptions
     private static readonly Option<string?> TransportSyntax = NewOption.Text(
         "--transport", "T", "Transport between ranks: auto, tcp, shm (shared memory) or mpi [default: auto]");
     private static readonly Option<string?> AlgorithmSyntax = NewOption.Text(
-        "--algorithm", "A", "All-reduce algorithm: auto, ring, halving-doubling, tree, hierarchical or bruck [default: auto]");
+        "--algorithm", "A", "All-reduce algorithm: auto, ring, halving-doubling, tree, hierarchical, direct or bruck [default: auto]");
     private static readonly Option<int?> IterationsSyntax = NewOption.Number<int?>(
         "--iterations", "I", "Number of timed calls per size [default: depends on the size]");
     private static readonly Option<string> BuffersSyntax = NewOption.WithDefault(

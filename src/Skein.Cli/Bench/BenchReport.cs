@@ -34,8 +34,10 @@ internal sealed record BenchReport(
         $"{Collective}, {WorldSize} ranks, {Dtype}, {Transport}, {Buffers} buffers",
         "       bytes       median          p99  algorithm GB/s  bus GB/s  cores apart  path",
         .. Results.Select(static result => $"{result.Bytes,12:N0} {result.MedianSeconds * 1e6,9:N1} µs {result.P99Seconds * 1e6,9:N1} µs"
-            + $" {result.AlgorithmBandwidth / 1e9,15:F2} {result.BusBandwidth / 1e9,9:F2} {result.CoreRoundTripSeconds * 1e9,9:N0} ns"
+            + $" {result.AlgorithmBandwidth / 1e9,15:F2} {result.BusBandwidth / 1e9,9:F2} {FormatRoundTrip(result),12}"
             + $"  {result.Algorithm}{(result.Path is null ? "" : ", " + result.Path)}".TrimEnd()
             + (result.Correct ? "" : "  WRONG RESULT")),
     ]);
+
+    private static string FormatRoundTrip(BenchResult result) => result.CoreRoundTripSeconds is { } seconds ? $"{seconds * 1e9:N0} ns" : "";
 }

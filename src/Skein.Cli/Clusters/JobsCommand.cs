@@ -9,7 +9,7 @@ internal static class JobsCommand
 {
     private static readonly Argument<string?> Name = new("NAME")
     {
-        Description = "Job name [default: your latest job; for cancel, your only one that has not ended]",
+        Description = "Job name [default: for list, all jobs; for cancel, your only unfinished job; otherwise your latest job]",
         Arity = ArgumentArity.ZeroOrOne,
     };
 

@@ -10,7 +10,8 @@ internal static class SshSyntax
     private static readonly Option<string> Hosts = NewOption.Required<string>(
         "--hosts", "FILE", "File with one [USER@]HOST[:PORT] or ssh alias per line");
 
-    private static readonly Option<string?> Configuration = NewOption.Text("--ssh-config", "FILE", "Use this instead of ~/.ssh/config");
+    private static readonly Option<string?> Configuration = NewOption.Text(
+        "--ssh-config", "FILE", "SSH configuration file to use instead of ~/.ssh/config");
 
     private static readonly Option<double> ConnectionTimeout = NewOption.WithDefault(
         "--connection-timeout", "SECONDS", "Time without a connection after which a host stops the job, unless it is detached",

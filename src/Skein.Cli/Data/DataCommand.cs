@@ -98,7 +98,8 @@ internal static class DataCommand
         long rows = TableWriter.Convert(table, profile, output, escaped);
         escaped.Report(ReadingGroup.Alone, NoticeLog.Raise);
         return parsed.Print(
-            Printing.WithDataVersion(new { rows, profile.SkippedRows, output }, version), [$"wrote {rows:N0} rows to {output}"]);
+            Printing.WithDataVersion(new { rows, profile.SkippedRows, output }, version),
+            [$"wrote {Plural.Count(rows, "row")} to {output}"]);
     }
 
     private static JsonNode ToJson(ColumnProfile column)

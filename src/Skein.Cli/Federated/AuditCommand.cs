@@ -55,17 +55,17 @@ internal static class AuditCommand
             : $"epsilon {privacy.Epsilon:0.####} per {privacy.Unit}{server} at delta {privacy.Delta}, recomputed from their sampling and "
                 + "noise";
         parsed.PrintWithNotices(
-            new
+            new AuditResult
             {
                 Rounds = entries.Count,
-                privacy?.Epsilon,
+                Epsilon = privacy?.Epsilon,
                 EpsilonAgainstServer = ofServer,
                 PrivacyUnit = privacy?.Unit,
-                privacy?.Delta,
-                model,
-                head,
-                hasResult,
-                noiseIsSeeded,
+                Delta = privacy?.Delta,
+                Model = model,
+                Head = head,
+                HasResult = hasResult,
+                NoiseIsSeeded = noiseIsSeeded,
             },
             $"{entries.Count} rounds, none of them changed; {cost}",
             $"head {head}: keep a copy elsewhere to detect a truncated or rewritten ledger");

@@ -31,7 +31,7 @@ internal static class PartitionCommand
         if (plot is not null) LabelPlot.Save(plot, $"{workload.Name}, {split.Partition}", histograms);
         string header = $"client  samples  {Cells(Enumerable.Range(0, histograms[0].Length))}";
         return parsed.PrintWithNotices(
-            new { Workload = workload.Name, split.Partition, Clients = clients.Count, seed, histograms },
+            new PartitionResult(workload.Name, split.Partition, clients.Count, seed, histograms),
             [header, .. histograms.Select(static (counts, client) => $"{client,6}  {counts.Sum(),7}  {Cells(counts)}")]);
 
         static string Cells(IEnumerable<int> values) => string.Join(' ', values.Select(static value => $"{value,5}"));

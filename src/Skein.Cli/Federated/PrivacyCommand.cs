@@ -1,5 +1,4 @@
 using System.CommandLine;
-using System.Text.Json.Serialization;
 using Skein.Federated.Privacy.Accounting;
 
 namespace Skein.Cli.Federated;
@@ -48,7 +47,7 @@ internal static class PrivacyCommand
         accountant.Spend(new SampledGaussian(samplingRate, noise), steps);
         PrivacyCost cost = accountant.CostAt(delta);
         return parsed.PrintWithNotices(
-            new Answer(cost.Epsilon, unit, cost.Order, isSought ? noise : null),
+            new PrivacyResult(cost.Epsilon, unit, cost.Order, isSought ? noise : null),
             $"epsilon {cost.Epsilon:0.####} per {unit} at delta {delta}, with a noise multiplier of {noise:0.#####}");
     }
 
@@ -63,8 +62,4 @@ internal static class PrivacyCommand
             ? static () => new PrivacyLossAccountant()
             : throw new UsageException($"{Conversion.Name} is for --accountant rdp only");
     }
-
-    private sealed record Answer(
-        double Epsilon, string PrivacyUnit, double? Order,
-        [property: JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)] double? NoiseMultiplier);
 }

@@ -13,7 +13,7 @@ internal static class LaunchCheckpointSyntax
         "--checkpoint-every", "K", "Make the program's DistributedLoop or Trainer save every K steps and when stopped");
 
     private static readonly Option<string?> Interval = NewOption.Text(
-        "--checkpoint-interval", "DURATION", "Make it save by time, such as every 10m; or off");
+        "--checkpoint-interval", "DURATION", "Make the program save a checkpoint at this interval, such as 10m; or off");
 
     private static readonly Option<string?> Directory = NewOption.Text(
         "--checkpoint-dir", "DIR", "Directory that all nodes share, or URL (s3://, az://) [default: checkpoints/ in the run directory]");
@@ -23,7 +23,7 @@ internal static class LaunchCheckpointSyntax
     private static readonly Option<bool> Resume = NewOption.Flag("--resume", "Resume from the latest checkpoint, if there is one");
 
     private static readonly Option<bool> OnExit = NewOption.Flag(
-        "--checkpoint-on-exit", "Make it save on Ctrl-C and SIGTERM, which the other checkpoint options imply");
+        "--checkpoint-on-exit", "Make the program save on Ctrl-C and SIGTERM, which the other checkpoint options imply");
 
     public static IReadOnlyList<Option> All { get; } = [Every, Interval, OnExit, Directory, Keep, Resume];
 

@@ -32,14 +32,7 @@ internal static class DiagnoseCommand
         string verdict = findings.Count > 0 ? "problems" : notes.Count > 0 ? "inconclusive" : "healthy";
         // Not a note: many healthy runs can never have this check, and would always be inconclusive.
         string[] skipped = run.Gradients.DescribeOmission() is { } omission ? [omission] : [];
-        var result = new
-        {
-            RunDirectory = RunUrl.Show(Path.GetFullPath(directory)),
-            Findings = findings,
-            Verdict = verdict,
-            Notes = notes,
-            SkippedChecks = skipped,
-        };
+        var result = new DiagnoseResult(RunUrl.Show(Path.GetFullPath(directory)), findings, verdict, notes, skipped);
         string[] conclusion = [notes.Count > 0 ? Inconclusive : "no problems found in this run", .. skipped];
         parsed.Print(result, findings.Count > 0 ? Lines(findings).Select(RunUrl.Show) : conclusion);
         return findings.Count == 0 ? 0 : CommandLine.Found;

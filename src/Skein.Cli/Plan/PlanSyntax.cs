@@ -43,7 +43,7 @@ internal static class PlanSyntax
     ];
 
     public static Command Create(Func<PlanOptions, Task<int>> run) => NewCommand.Of(
-        "plan", "Rank the ways to parallelize a job, and predict how many machines pay for a table",
+        "plan", "Rank the ways to parallelize a job, and predict the speed-up from further machines for a table",
         [Workload, Memory, Bandwidth, Latency, Check, .. JobFlags.Named(Shared)], Read, (options, _) => run(options));
 
     internal static PlanOptions Read(ParseResult parsed)

@@ -63,6 +63,7 @@ internal sealed class LanguageScoring(string path, PretrainedModel? pretrained, 
         if (result is null)
         {
             TaskScore alone = ScoreAnswers(source, options);
+            // Without a loss, its fields are absent instead of null.
             return (new { alone.Rows, Answers = alone.Rows, alone.Metrics }, Format(alone));
         }
 
@@ -75,12 +76,17 @@ internal sealed class LanguageScoring(string path, PretrainedModel? pretrained, 
             text += $", {LanguageUsage.DescribeBitsPerByte(bits, result.BitsPerByteBySource)}";
         }
 
-        if (folder is null) return (new { rows, tokens, metrics, result.BitsPerByte, result.BitsPerByteBySource }, text);
+        var json = new LanguageEvaluateResult(rows, metrics)
+        {
+            Tokens = tokens,
+            BitsPerByte = result.BitsPerByte,
+            BitsPerByteBySource = result.BitsPerByteBySource,
+        };
+        if (folder is null) return (json, text);
 
         TaskScore score = ScoreAnswers(source, options);
         foreach ((string name, double value) in score.Metrics) metrics[name] = value;
-        var json = new { rows, tokens, Answers = score.Rows, metrics, result.BitsPerByte, result.BitsPerByteBySource };
-        return (json, $"{text}\n{Format(score)}");
+        return (json with { Answers = score.Rows }, $"{text}\n{Format(score)}");
     }
 
     private static PretrainedModel? OpenForLoss(string path)

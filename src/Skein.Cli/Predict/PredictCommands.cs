@@ -33,11 +33,12 @@ internal static class PredictCommands
         new("DATA") { Description = "Data file, folder, glob, URL (s3://, az://) or workload name" };
     private static readonly Option<string> Output = NewOption.Required<string>(
         "--output", "FILE",
-        "File, s3:// or az:// URL that ends in .csv, .parquet or .jsonl; .mp4 to draw on a clip; a folder for masks, or under a launcher");
+        "File or URL (s3://, az://) to write, ending in .csv, .parquet or .jsonl, or in .mp4 to draw on a video. Pass a folder for "
+        + "segmentation masks, and under a launcher");
 
     private static readonly Option<int?> Workers = NewOption.Number<int?>(
         "--workers", "N", $"Number of threads that run the model [default: the number of cores, at most {MostDefaultWorkers}]");
-    private static readonly Option<bool> LocalData = NewOption.Flag("--local-data", "Each host has its own files: use their union");
+    private static readonly Option<bool> LocalData = NewOption.Flag("--local-data", "Each host has different files: read all of them");
     private static readonly Option<string?> Copy = NewOption.Text(
         "--copy", "A,B", "Input columns to copy to the output, such as an identifier");
     private static readonly Option<bool> Explain = NewOption.Flag(
@@ -46,19 +47,22 @@ internal static class PredictCommands
         "--interval", "P", "Add the columns lower and upper, which hold the true value with this probability; for regression on tables");
     private static readonly Option<int?> Top = NewOption.Number<int?>("--top", "K", "Items to recommend to each user [default: 10]");
     private static readonly Option<double?> Fps = NewOption.Number<double?>(
-        "--fps", "N", "Most frames to take from each second of a video clip [default: all]");
+        "--fps", "N", "Maximum number of frames to take from each second of a video clip [default: all]");
     private static readonly Option<string?> History = NewOption.Text(
-        "--history", "DATA", "Interactions from which a recommender must find those in DATA [default: a part of DATA]");
+        "--history", "DATA",
+        "Earlier interactions, from which a recommender must predict those in the evaluated data [default: a part of that data]");
     private static readonly Option<string?> Labels = NewOption.Text(
         "--target", "COLUMN", "Column with the labels, for a model that was trained without any");
 
     /// <summary>The decision threshold, which <c>skein export</c> takes too.</summary>
     public static Option<float?> Threshold { get; } = NewOption.Number<float?>(
-        "--threshold", "P", "Predict the positive class of two, or a box, from this score upwards [default: the model's threshold]");
+        "--threshold", "P",
+        "Lowest score at which a binary classifier predicts the positive class, or a detector keeps a box "
+        + "[default: the model's threshold]");
 
     /// <summary>A detector's limit, which <c>skein export</c> takes too.</summary>
     public static Option<int?> MaxBoxes { get; } =
-        NewOption.Number<int?>("--max-boxes", "N", "Most boxes that a detector keeps in an image [default: 300]");
+        NewOption.Number<int?>("--max-boxes", "N", "Maximum number of boxes that a detector keeps in an image [default: 300]");
 
     public static Command CreatePredict() => NewCommand.Of(
         "predict", "Write a trained model's predictions for new data",
@@ -79,12 +83,12 @@ internal static class PredictCommands
                 ? RemotePredictions.Write(predictor, data, url, parsed.GetValue(CheckpointPlace.Endpoint), options, asParts: isRank)
                 : isRank ? predictor.PredictParts(data, output, options) : predictor.Predict(data, output, options);
             string written = url ?? Path.GetFullPath(output);
-            string text = $"wrote {rows:N0} {(draws ? "frames" : "predictions")} to {output}";
-            if (predictor is not LanguagePredictor language) return (new { Rows = rows, Output = written }, text);
+            string text = $"wrote {Plural.Count(rows, draws ? "frame" : "prediction")} to {output}";
+            if (predictor is not LanguagePredictor language) return (new PredictResult(rows, written), text);
 
             long tokens = options.Group.Total(language.GeneratedTokens);
             double speed = tokens / Stopwatch.GetElapsedTime(start).TotalSeconds;
-            var result = new { Rows = rows, Output = written, Tokens = tokens, TokensPerSecond = speed };
+            var result = new PredictResult(rows, written) { Tokens = tokens, TokensPerSecond = speed };
             return (result, $"{text}: {Plural.Count(tokens, "token")}, {speed:N1} tokens/s");
         }));
 
@@ -125,8 +129,8 @@ internal static class PredictCommands
     {
         TaskScore score = predictor.Score(data, options);
         object json = predictor is TaskPredictor
-            ? new { score.Rows, score.Metrics, score.Intervals, score.Baseline, score.BaselineMetrics, score.Warnings }
-            : new { score.Rows, score.Metrics, score.BaselineMetrics, score.Evaluation!.RowsWithUnknownLabel };
+            ? new TaskEvaluateResult(score.Rows, score.Metrics, score.Intervals, score.Baseline, score.BaselineMetrics, score.Warnings)
+            : new EvaluateResult(score.Rows, score.Metrics, score.BaselineMetrics, score.Evaluation!.RowsWithUnknownLabel);
         string table = MetricTable.Format(
             $"{score.Rows:N0} {score.Unit}", score.Metrics, score.BaselineMetrics, score.Intervals, null, score.Baseline);
         return (json, table);

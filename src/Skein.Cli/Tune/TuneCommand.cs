@@ -27,7 +27,8 @@ internal static class TuneCommand
     private static readonly Option<string?> Scheduler = NewOption.Text(
         "--scheduler", "NAME", "asha pauses trials and promotes the best; none trains each one fully [default: asha]");
 
-    private static readonly Option<int> Rungs = NewOption.WithDefault("--rungs", "R", "Number of ASHA's budgets", new Asha().Rungs);
+    private static readonly Option<int> Rungs = NewOption.WithDefault(
+        "--rungs", "R", "Number of budgets at which asha compares the trials", new Asha().Rungs);
 
     private static readonly Option<int> Factor = NewOption.WithDefault(
         "--reduction-factor", "F", "ASHA promotes one in F trials, to F times the steps", new Asha().ReductionFactor);
@@ -38,7 +39,7 @@ internal static class TuneCommand
         + "NAME:max [default: the task's main metric, rmse for a regression over several models, or loss]");
 
     private static readonly Option<bool> SkipDefaults = NewOption.Flag(
-        "--skip-defaults", "Do not train once more with the default options, which shows whether the search beat them");
+        "--skip-defaults", "Skip the extra run with the default options, which shows whether the search beat them");
 
     private static readonly Option<string?> Submit = NewOption.Text(
         "--submit", "OPTIONS", "Run the trials on a cluster, with the options of skein submit, as in \"slurm --partition gpu --nodes 2\"");

@@ -5,7 +5,7 @@ namespace Skein.Collectives.Rendezvous;
 /// <summary>A task's place in a Slurm job step, from the variables that srun sets.</summary>
 /// <remarks>
 /// The ranks rendezvous on the step's first node, on a port from 20000 to 31999. If node names do not resolve or the port is taken, set
-/// <c>MASTER_ADDR</c> and <c>MASTER_PORT</c>, or use Redis. A step of one task, such as the shell of <c>salloc</c>, is not a rank.
+/// <c>MASTER_ADDR</c> and <c>MASTER_PORT</c>, or use Redis.
 /// </remarks>
 internal static class Slurm
 {

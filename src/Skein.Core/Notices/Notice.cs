@@ -20,8 +20,8 @@ public enum NoticeLevel
     Warning,
 }
 
-/// <summary>A note or a warning of a job or a prediction. Immutable.</summary>
-/// <param name="Code">A stable name for programs, such as <c>target-leakage</c>; see <c>docs/reference/errors.md</c>.</param>
+/// <summary>A note or a warning of a job or a prediction; see <c>docs/reference/notices.md</c>. Immutable.</summary>
+/// <param name="Code">A stable name for programs, such as <c>target-leakage</c>. The manual explains each code.</param>
 /// <param name="Level">The severity, which is the same for all notices of a code.</param>
 /// <param name="Text">The message for people. Its wording may change between releases.</param>
 [method: JsonConstructor]

@@ -18,7 +18,7 @@ public sealed class PrivacyStatement
     /// <summary>The parties against whom <see cref="Epsilon"/> holds, in plain words.</summary>
     public required string Against { get; init; }
 
-    /// <summary>The ε against the coordinator; null if that sees the sites' updates without noise.</summary>
+    /// <summary>The ε against the coordinator; null if the coordinator sees the sites' updates without noise.</summary>
     public required double? EpsilonAgainstServer { get; init; }
 
     /// <summary>The limits of the guarantee, in plain words.</summary>

@@ -4,16 +4,16 @@ namespace Skein.Data.Prediction;
 /// <param name="Labels">The classes of the matrix: all of them, or the 20 with the most errors.</param>
 /// <param name="Confusion">The number of rows by true class, then by predicted class.</param>
 /// <param name="OmittedClasses">The number of classes that the matrix leaves out.</param>
-/// <param name="Curves">The curves of the positive class of two, or of up to eight classes with the most errors.</param>
+/// <param name="Curves">The curves of a binary target's positive class, or of up to eight classes with the most errors.</param>
 public sealed record EvaluationCharts(
     IReadOnlyList<string> Labels, IReadOnlyList<IReadOnlyList<long>> Confusion, int OmittedClasses, IReadOnlyList<ClassCurve> Curves)
 {
     private const int MostClasses = 20, MostCurves = 8, Digits = 4;
 
-    /// <summary>Of two classes, the one that the curves and <see cref="Thresholds"/> refer to; otherwise null.</summary>
+    /// <summary>With two classes, the class that the curves and <see cref="Thresholds"/> refer to; otherwise null.</summary>
     public string? PositiveLabel { get; init; }
 
-    /// <summary>Of two classes, the results of the model's decision threshold and of round ones, ascending; otherwise null.</summary>
+    /// <summary>With two classes, the results at the model's threshold and at round thresholds, ascending; otherwise null.</summary>
     public IReadOnlyList<ThresholdResult>? Thresholds { get; init; }
 
     /// <summary>Returns the charts of a classifier's evaluation, or null for regression.</summary>
@@ -56,7 +56,7 @@ public sealed record EvaluationCharts(
 /// <summary>The ROC and precision-recall curves of one class against the others, as parallel lists of <see cref="CurvePoint"/>s.</summary>
 /// <param name="Label">The class.</param>
 /// <param name="FalsePositiveRate">The ROC curve's horizontal axis.</param>
-/// <param name="Recall">The ROC curve's vertical axis, and the other curve's horizontal one.</param>
+/// <param name="Recall">The ROC curve's vertical axis, and the precision-recall curve's horizontal axis.</param>
 /// <param name="Precision">The precision-recall curve's vertical axis.</param>
 public sealed record ClassCurve(
     string Label, IReadOnlyList<double> FalsePositiveRate, IReadOnlyList<double> Recall, IReadOnlyList<double> Precision)
@@ -66,15 +66,15 @@ public sealed record ClassCurve(
 }
 
 /// <summary>The result of predicting the positive class from a probability upwards.</summary>
-/// <param name="Threshold">That probability.</param>
+/// <param name="Threshold">The lowest probability at which the positive class is predicted.</param>
 /// <param name="Rows">The number of rows for which the class is predicted.</param>
-/// <param name="Precision">The share of them that belong to it; null if there are none.</param>
+/// <param name="Precision">The share of those rows that belong to the class; null if there are none.</param>
 /// <param name="Recall">The share of the class's rows that are found.</param>
 /// <param name="F1">The harmonic mean of precision and recall.</param>
 public sealed record ThresholdResult(float Threshold, long Rows, double? Precision, double Recall, double F1);
 
 /// <summary>Rows with similar probabilities of a class. A calibrated model's two shares are equal.</summary>
-/// <param name="Rows">Their number.</param>
-/// <param name="Predicted">Their mean probability.</param>
-/// <param name="Observed">The share of them that belong to the class.</param>
+/// <param name="Rows">The number of rows in this group of similar probabilities.</param>
+/// <param name="Predicted">The mean predicted probability of those rows.</param>
+/// <param name="Observed">The share of those rows that belong to the class.</param>
 public sealed record CalibrationGroup(long Rows, double Predicted, double Observed);

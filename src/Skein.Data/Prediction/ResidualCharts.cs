@@ -5,7 +5,9 @@ namespace Skein.Data.Prediction;
 /// <summary>The residuals of a regression (true value minus prediction), from up to 10,000 random rows.</summary>
 /// <param name="ByPrediction">Up to 20 groups of equally many rows, by ascending prediction.</param>
 /// <param name="Limit">The size that 99% of the residuals do not exceed.</param>
-/// <param name="Histogram">The rows in equal bins from -<paramref name="Limit"/> to +Limit. The outer bins also count those beyond.</param>
+/// <param name="Histogram">
+/// The number of rows in equal bins from minus to plus <paramref name="Limit"/>. The outer bins also count the rows beyond that range.
+/// </param>
 public sealed record ResidualCharts(IReadOnlyList<ResidualGroup> ByPrediction, double Limit, IReadOnlyList<int> Histogram)
 {
     private const int MostRows = 10_000, MostGroups = 20, FewestGroupRows = 20, Bins = 21;
@@ -47,7 +49,7 @@ public sealed record ResidualCharts(IReadOnlyList<ResidualGroup> ByPrediction, d
 }
 
 /// <summary>The residuals of rows with similar predictions.</summary>
-/// <param name="Prediction">Their median prediction.</param>
+/// <param name="Prediction">The median prediction of the rows in this group.</param>
 /// <param name="Low">The 10th percentile of the residuals.</param>
 /// <param name="Median">The median residual.</param>
 /// <param name="High">The 90th percentile of the residuals.</param>

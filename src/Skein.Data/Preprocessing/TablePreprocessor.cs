@@ -14,7 +14,7 @@ namespace Skein.Data.Preprocessing;
 /// <remarks>
 /// In <c>model.json</c>, a text column's <c>length</c> covers 99% of the training rows. <c>quantiles</c> holds 16 values or category ids of
 /// each column, from which explanations build their reference rows. A column with <c>is_unused</c> has placeholders instead of values,
-/// because no tree splits on it. With the numbers <c>both</c>, a row has both the scaled and the raw form.
+/// because no tree splits on it. If the form of the numbers is <c>both</c>, a row has each number both scaled and raw.
 /// </remarks>
 public sealed class TablePreprocessor
 {

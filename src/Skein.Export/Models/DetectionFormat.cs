@@ -18,9 +18,8 @@ namespace Skein.Export.Models;
 
 /// <summary>A detector's file: it takes pixels at the model's size, and returns the boxes that <see cref="BoxSelection"/> would.</summary>
 /// <remarks>
-/// Verification compares the candidates, from which the boxes must follow. In int8, the two heads stay float32, and the calibration images
-/// need annotations. The weights then have 7 bits, which avoids saturation on processors without VNNI, unless the detector was trained
-/// quantization-aware.
+/// In int8, the two heads stay float32, and the calibration images need annotations. The weights then have 7 bits, which avoids saturation
+/// on processors without VNNI, unless the detector was trained quantization-aware.
 /// </remarks>
 internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
 {

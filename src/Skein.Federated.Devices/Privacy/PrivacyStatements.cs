@@ -84,7 +84,7 @@ internal static partial class PrivacyStatements
             ? "a person with several rows, whose epsilon is larger"
             : $"a person in several {last.Unit}s, whose epsilon is larger";
         if (last.Scope == PrivacyScope.Clients && isSecure) yield return "a server that colludes with sites or invents them";
-        yield return "other trainings on the same data, whose epsilons add to this one";
+        yield return "other runs on the same data, whose epsilons add to this one";
         yield return "the options, the schema, the server's test data and the list of sites, which count as public";
         yield return "the parties' own logs and state, and a site's own metrics";
     }

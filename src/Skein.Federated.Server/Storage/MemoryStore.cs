@@ -3,9 +3,7 @@ using System.Collections.Concurrent;
 namespace Skein.Federated.Server.Storage;
 
 /// <summary>The memory of this process, for a coordinator that nobody has to go on with.</summary>
-/// <remarks>
-/// <c>--state memory:</c> selects it. The state is lost when the process ends.
-/// </remarks>
+/// <remarks><c>--state memory:</c> selects it.</remarks>
 internal sealed class MemoryStore(string folder) : CoordinatorStore
 {
     /// <summary>The state's name.</summary>

@@ -17,7 +17,7 @@ namespace Skein.Federated;
 /// <para>
 /// With <c>fedper</c> or <c>ditto</c>, <c>Model</c> holds the personal model until <c>LoadSharedModel</c> is called. Like an edge device,
 /// the client writes <c>sent.jsonl</c>, and throws a <c>FederatedException</c> for a job that exceeds <c>FederatedClientOptions.Schema</c>.
-/// It does not compare its samples with that schema, and trains on any that it gets.
+/// It does not compare its samples with that schema, and trains on all samples that the program passes.
 /// </para>
 /// </remarks>
 public sealed class FederatedClient : IDisposable

@@ -33,5 +33,5 @@ public sealed record Finding(string Cause, string Evidence, string Remedy)
 
 /// <summary>One possible remedy for a finding, with its expected gain.</summary>
 /// <param name="What">The suggested action.</param>
-/// <param name="ExpectedGain">As <see cref="Finding.ExpectedGain"/>.</param>
+/// <param name="ExpectedGain">The estimated fraction of the run's time, from 0 to 1, that this remedy would save.</param>
 public sealed record Remedy(string What, double ExpectedGain);

@@ -17,8 +17,8 @@ namespace Skein.Hosting.Observability;
 /// are updated after every 64 measurements, and whenever an exporter reads them.
 /// <c>skein.rank</c> and <c>skein.job.id</c> identify each process. <c>OTEL_SERVICE_NAME</c>, <c>OTEL_RESOURCE_ATTRIBUTES</c>,
 /// <c>OTEL_EXPORTER_OTLP_PROTOCOL</c>, <c>OTEL_EXPORTER_OTLP_HEADERS</c> and <c>OTEL_METRIC_EXPORT_INTERVAL</c> apply. Steps and
-/// checkpoints are spans of the activity source <c>Skein.Training</c>. A failed export only logs a warning. Parameter servers serve their
-/// metrics on the ports after the last rank's.
+/// checkpoints are spans of the activity source <c>Skein.Training</c>. Parameter servers serve their metrics on the ports after the last
+/// rank's.
 /// </remarks>
 public sealed class TelemetryExport : IDisposable
 {

@@ -7,7 +7,8 @@ namespace Skein.Jobs;
 
 /// <summary>Recovers the resolved values of a <c>job.json</c> from its run directory. Releases up to 347dc2e8 stored none.</summary>
 /// <remarks>
-/// A file without <c>resolved</c> keeps its model's reading of text only in its run directory, beside the model or a checkpoint.
+/// A file without <c>resolved</c> does not say how its model read text columns. That choice is recovered from the model or a checkpoint,
+/// and so only while the file is in its run directory.
 /// </remarks>
 internal static class ReleasedJobFile
 {

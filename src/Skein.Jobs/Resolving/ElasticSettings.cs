@@ -6,9 +6,7 @@ using Skein.Training.Elastic;
 namespace Skein.Jobs;
 
 /// <summary>Validates the options of elastic training.</summary>
-/// <remarks>
-/// With parameter servers, <c>--redundancy 1</c> means <c>--replicas 2</c>.
-/// </remarks>
+/// <remarks>With parameter servers, <c>ServerTraining</c> reads <c>--redundancy 1</c> as <c>--replicas 2</c>.</remarks>
 internal static class ElasticSettings
 {
     /// <summary>Returns the range of world sizes. With redundancy alone, the job waits for a failed worker's replacement.</summary>

@@ -51,10 +51,17 @@ internal sealed record PreparedJob : ValidatedJob
     /// <summary>Whether <c>--algorithm auto</c> has the algorithms of an earlier release.</summary>
     public bool KeepsRings { get; init; }
 
-    /// <summary>Whether Muon stacks its matrices on GPUs and follows the precision, unlike in earlier releases.</summary>
+    /// <summary>
+    /// Whether Muon stacks its matrices on GPUs and follows the precision; the resolved value <c>stacked-muon</c>. A run of 0.3.0 resumes
+    /// and replays without it: one matrix at a time, and in bfloat16 if both sides exceed 256. It has no effect on CPUs.
+    /// </summary>
     public bool StacksMuon { get; init; }
 
-    /// <summary>Whether Muon gives whole matrices to a CPU's threads, unlike in earlier releases.</summary>
+    /// <summary>
+    /// Whether Muon gives each of a CPU's threads whole matrices of up to a million elements, where that is faster than dividing each
+    /// product; the resolved value <c>threaded-muon</c>. Only the rounding changes. A run of 0.4.0 or earlier resumes and replays without
+    /// it.
+    /// </summary>
     public bool ThreadsMuon { get; init; }
 
     /// <summary>The passes in which the network trains with fused operators.</summary>

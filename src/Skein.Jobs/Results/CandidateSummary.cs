@@ -3,13 +3,15 @@ namespace Skein.Jobs;
 /// <summary>One of the models that <c>--model auto</c> has tried.</summary>
 public sealed record CandidateSummary
 {
-    /// <summary>Its kind: <c>linear</c>, <c>trees</c>, <c>deep-trees</c> or <c>mlp</c>.</summary>
+    /// <summary>The kind of model: <c>linear</c>, <c>trees</c>, <c>deep-trees</c> or <c>mlp</c>.</summary>
     public required string Model { get; init; }
 
-    /// <summary>Its share of the blend, from 0 (dropped) to 1. The weights add up to 1.</summary>
+    /// <summary>The model's share of the blend, from 0 (dropped) to 1. The weights add up to 1.</summary>
     public double Weight { get; init; }
 
-    /// <summary>Its metrics on the rows that chose the blend. They are optimistic: those rows also stopped its training.</summary>
+    /// <summary>
+    /// The model's metrics on the rows that chose the blend. They are optimistic, because those rows also stopped its training.
+    /// </summary>
     public required IReadOnlyDictionary<string, double> ValidationMetrics { get; init; }
 
     /// <summary>Returns a table of the candidates; null if there are none.</summary>

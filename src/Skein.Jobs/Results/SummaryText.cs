@@ -118,7 +118,8 @@ internal static class SummaryText
         string strategy = run.Strategy == "single" ? "" : $", {run.Strategy}";
         // A learner's training loss is in units that mean nothing to the user.
         string ofNetwork = run.StepUnit is null ? $", {run.SamplesPerSecond:N0} samples/s, training loss {run.TrainLoss:0.0000}" : "";
-        return $"{run.Workload}{strategy}: {run.Steps:N0} {run.StepUnit ?? "steps"}{ofNetwork}";
+        string steps = run.StepUnit is null ? Plural.Count(run.Steps, "step") : $"{run.Steps:N0} {run.StepUnit}";
+        return $"{run.Workload}{strategy}: {steps}{ofNetwork}";
     }
 
     private static string DescribeGpu(TrainSummary run) => run switch

@@ -21,7 +21,7 @@ public sealed record TrainSummary
         TypeInfoResolver = JsonTypeInfoResolver.Combine(RunJson.Default, new DefaultJsonTypeInfoResolver()),
     };
 
-    /// <summary>The workload's name.</summary>
+    /// <summary>The name of the workload, or of the kind of task for your own data.</summary>
     public required string Workload { get; init; }
 
     /// <summary>The version of the Delta Lake table that was trained on; null for other data.</summary>
@@ -33,18 +33,18 @@ public sealed record TrainSummary
     /// <summary>The strategy's name.</summary>
     public required string Strategy { get; init; }
 
-    /// <summary>The number of workers.</summary>
+    /// <summary>The number of workers; in a federation, the number of clients that the last round selected.</summary>
     public required int Workers { get; init; }
 
-    /// <summary>The number of ranks at the end.</summary>
+    /// <summary>The number of ranks at the end of the run.</summary>
     public required int WorldSize { get; init; }
 
     /// <summary>The number of ranks that fitted one model; see <see cref="JobSpec.FitWorkers"/>. Null for a federation.</summary>
     public int? FitWorkers { get; init; }
 
     /// <summary>
-    /// Each rank's fraction of the batch at the end of the fit; see <see cref="JobSpec.Balance"/>. Null for a model that is not a network,
-    /// and for a strategy that cannot vary the shares.
+    /// Each rank's fraction of the batch at the end of the fit; see <see cref="JobSpec.Balance"/>. A rank that did not fit the model has 0.
+    /// Null for a model that is not a network, and for a strategy that cannot vary the shares.
     /// </summary>
     public IReadOnlyList<double>? BatchShares { get; init; }
 
@@ -57,16 +57,18 @@ public sealed record TrainSummary
     /// <summary>The random seed.</summary>
     public required long Seed { get; init; }
 
-    /// <summary>The number of epochs completed.</summary>
+    /// <summary>The number of completed epochs; in a federation, the number of local epochs in a round.</summary>
     public required int Epochs { get; init; }
 
-    /// <summary>The number of optimizer steps.</summary>
+    /// <summary>The number of optimizer steps; in a federation, the total of all clients.</summary>
     public required long Steps { get; init; }
 
-    /// <summary>What <see cref="Steps"/> counts in a task without an optimizer, such as <c>boosting rounds</c>; otherwise null.</summary>
+    /// <summary>The unit of <see cref="Steps"/> in a task without an optimizer, such as <c>boosting rounds</c>; otherwise null.</summary>
     public string? StepUnit { get; init; }
 
-    /// <summary>The samples per step across all workers.</summary>
+    /// <summary>
+    /// The number of samples in a step, over all workers. For a task without an optimizer, it is the number of training rows.
+    /// </summary>
     public required int GlobalBatchSize { get; init; }
 
     /// <summary>How the network was trained; null for another kind of model.</summary>
@@ -75,7 +77,7 @@ public sealed record TrainSummary
     /// <summary>The reason why training ended before its planned steps; null if it did not, or was paused.</summary>
     public string? EarlyStop { get; init; }
 
-    /// <summary>The number of parameter elements.</summary>
+    /// <summary>The number of the model's parameters, counting each element of a tensor.</summary>
     public required long ParameterCount { get; init; }
 
     /// <summary>The final training loss.</summary>
@@ -87,16 +89,16 @@ public sealed record TrainSummary
     /// <summary>The accuracy on the test data, for classification.</summary>
     public required double? TestAccuracy { get; init; }
 
-    /// <summary>The root mean squared error on the test data, for ratings.</summary>
+    /// <summary>For a ratings workload, the root mean squared error (RMSE) on the test data.</summary>
     public double? TestRmse { get; init; }
 
-    /// <summary>The RMSE of predicting the mean rating.</summary>
+    /// <summary>For a ratings workload, the RMSE of always predicting the mean rating.</summary>
     public double? BaselineRmseGlobalMean { get; init; }
 
-    /// <summary>The RMSE of predicting from user and item biases.</summary>
+    /// <summary>For a ratings workload, the RMSE of predicting from user and item biases.</summary>
     public double? BaselineRmseBiases { get; init; }
 
-    /// <summary>The recall of the top ten recommendations.</summary>
+    /// <summary>For a ratings workload, the recall of the top ten recommendations.</summary>
     // The naming policy puts no underscore before a number.
     [JsonPropertyName("recall_at_10")]
     public double? RecallAt10 { get; init; }
@@ -107,25 +109,33 @@ public sealed record TrainSummary
     /// <summary>A language model's total test loss in bits, divided by the UTF-8 bytes that the scored tokens spell.</summary>
     public double? BitsPerByte { get; init; }
 
-    /// <summary>The same for each top-level folder of the data; null unless it has from 2 to 400, and for a built-in GPT.</summary>
+    /// <summary>
+    /// The bits per byte of each top-level folder of the data. Null for a built-in GPT, and unless the data has from 2 to 400 such folders.
+    /// </summary>
     public IReadOnlyDictionary<string, double>? BitsPerByteBySource { get; init; }
 
-    /// <summary>A language model's throughput.</summary>
+    /// <summary>A language model's training throughput, in tokens per second.</summary>
     public double? TokensPerSecond { get; init; }
 
     /// <summary>The fraction of <see cref="PeakFlops"/> that a language model, an image classifier or a segmenter used.</summary>
     public double? ModelFlopsUtilization { get; init; }
 
-    /// <summary>The measured FLOP/s of all workers' matrix products in the run's precision, for those models.</summary>
+    /// <summary>
+    /// The measured peak speed of all workers' matrix products in the run's precision, in FLOP/s. Only runs with a
+    /// <see cref="ModelFlopsUtilization"/> have it.
+    /// </summary>
     public double? PeakFlops { get; init; }
 
-    /// <summary>The training loss by step.</summary>
+    /// <summary>The training loss by step; in a federation, the clients' mean loss in each round.</summary>
     public required IReadOnlyList<float> LossHistory { get; init; }
 
-    /// <summary>The throughput of all workers together.</summary>
+    /// <summary>The throughput of all workers together. After a resume, it covers only the last attempt, except in a federation.</summary>
     public required double SamplesPerSecond { get; init; }
 
-    /// <summary>The duration of training, over all attempts of a resumed run.</summary>
+    /// <summary>
+    /// The duration of training, over all attempts of a resumed run. A coordinator counts each earlier attempt in its run directory up to
+    /// that attempt's last round.
+    /// </summary>
     public required double WallSeconds { get; init; }
 
     /// <summary>
@@ -134,19 +144,22 @@ public sealed record TrainSummary
     /// </summary>
     public IReadOnlyDictionary<string, double>? PhaseSeconds { get; init; }
 
-    /// <summary>The time that rank 0 computed.</summary>
+    /// <summary>The time that rank 0 computed, over all attempts of a resumed run.</summary>
     public required double ComputeSeconds { get; init; }
 
-    /// <summary>The time that rank 0 waited for communication.</summary>
+    /// <summary>The time that rank 0 waited for communication, over all attempts of a resumed run.</summary>
     public required double CommunicationSeconds { get; init; }
 
     /// <summary>The mean number of bytes that a worker sent.</summary>
     public required long BytesSentPerWorker { get; init; }
 
-    /// <summary>The peak resident memory of the largest worker.</summary>
+    /// <summary>The peak resident memory of the largest worker, including scoring and saving.</summary>
     public required long PeakRssBytes { get; init; }
 
-    /// <summary>The memory in use on the fullest GPU after training: LibTorch's reserved peak, CUDA's own, and other programs'.</summary>
+    /// <summary>
+    /// The memory in use on the fullest GPU after training. It includes the peak that LibTorch has reserved, CUDA's own memory, and that of
+    /// other programs.
+    /// </summary>
     public long? GpuMemoryBytes { get; init; }
 
     /// <summary>The memory of the smallest GPU.</summary>
@@ -155,7 +168,7 @@ public sealed record TrainSummary
     /// <summary>The SHA-256 of the final parameters.</summary>
     public required string ParameterChecksum { get; init; }
 
-    /// <summary>The transport between ranks.</summary>
+    /// <summary>The transport between the ranks, such as <c>tcp</c> or <c>shm</c>.</summary>
     public required string? Transport { get; init; }
 
     /// <summary>The all-reduce algorithm.</summary>
@@ -164,7 +177,7 @@ public sealed record TrainSummary
     /// <summary>The options that repeat the last choice of <c>--strategy auto</c> by hand; null for other strategies.</summary>
     public string? ChosenStrategy { get; init; }
 
-    /// <summary>The compression rules.</summary>
+    /// <summary>The rules of gradient compression, as in <c>--compression</c>.</summary>
     public string? Compression { get; init; }
 
     /// <summary>The ratio of uncompressed to compressed bytes.</summary>
@@ -173,16 +186,16 @@ public sealed record TrainSummary
     /// <summary>The time that rank 0 spent compressing.</summary>
     public double? CompressionSeconds { get; init; }
 
-    /// <summary>The relative error of compression.</summary>
+    /// <summary>The error of the compressed gradients, relative to their size.</summary>
     public double? CompressionError { get; init; }
 
-    /// <summary>The number of steps skipped for non-finite gradients.</summary>
+    /// <summary>The number of steps that were skipped because their gradients were NaN or infinite.</summary>
     public long? SkippedSteps { get; init; }
 
     /// <summary>The number of parameters that a LoRA run trained, sent and checkpointed.</summary>
     public long? TrainableParameters { get; init; }
 
-    /// <summary>The device mesh.</summary>
+    /// <summary>The device mesh, as in <c>--mesh</c>.</summary>
     public string? Mesh { get; init; }
 
     /// <summary>The ZeRO stage.</summary>
@@ -194,25 +207,25 @@ public sealed record TrainSummary
     /// <summary>The micro-batches per pipeline step.</summary>
     public int? MicroBatches { get; init; }
 
-    /// <summary>The measured idle fraction of the pipeline.</summary>
+    /// <summary>The measured fraction of the time that the pipeline's stages were idle.</summary>
     public double? BubbleFraction { get; init; }
 
-    /// <summary>The idle fraction simulated from measured stage times.</summary>
+    /// <summary>The pipeline's idle fraction, as simulated from the measured times of its stages.</summary>
     public double? SimulatedBubbleFraction { get; init; }
 
-    /// <summary>The schedule's idle fraction for equal stages.</summary>
+    /// <summary>The idle fraction that the pipeline's schedule would have if all stages were equally fast.</summary>
     public double? TheoreticalBubbleFraction { get; init; }
 
-    /// <summary>The gossip mode.</summary>
+    /// <summary>The gossip mode: <c>average</c> or <c>push</c>.</summary>
     public string? Gossip { get; init; }
 
-    /// <summary>The gossip graph.</summary>
+    /// <summary>The graph along which gossip workers communicate, as in <c>--topology</c>.</summary>
     public string? Topology { get; init; }
 
-    /// <summary>The spectral gap of the mixing matrix.</summary>
+    /// <summary>The spectral gap of gossip's mixing matrix. With a larger gap, the workers' models agree sooner.</summary>
     public double? SpectralGap { get; init; }
 
-    /// <summary>The workers' final distance from their mean.</summary>
+    /// <summary>With gossip, the final distance of the workers' parameters from their mean.</summary>
     public double? ConsensusDistance { get; init; }
 
     /// <summary>Pairs of a step and the consensus distance after it.</summary>
@@ -224,16 +237,18 @@ public sealed record TrainSummary
     /// <summary>The parameter servers' consistency model.</summary>
     public string? Consistency { get; init; }
 
-    /// <summary>The mean staleness of gradients.</summary>
+    /// <summary>
+    /// With parameter servers, the mean staleness of a gradient: the number of updates by which its parameters were out of date.
+    /// </summary>
     public double? MeanStaleness { get; init; }
 
     /// <summary>The largest staleness of a gradient.</summary>
     public long? MaxStaleness { get; init; }
 
-    /// <summary>The number of gradients by staleness.</summary>
+    /// <summary>The number of gradients with each staleness.</summary>
     public IReadOnlyList<long>? StalenessHistogram { get; init; }
 
-    /// <summary>The number of updates by shard.</summary>
+    /// <summary>The number of updates that each parameter-server shard has applied.</summary>
     public IReadOnlyList<long>? ServerUpdates { get; init; }
 
     /// <summary>The step of the checkpoint that the run resumed from.</summary>
@@ -242,31 +257,33 @@ public sealed record TrainSummary
     /// <summary>The number of checkpoints written, over all attempts of a resumed run.</summary>
     public int? CheckpointsWritten { get; init; }
 
-    /// <summary>The time that checkpoints blocked training.</summary>
+    /// <summary>The time that checkpoints blocked training, over all attempts of a resumed run.</summary>
     public double? CheckpointPauseSeconds { get; init; }
 
-    /// <summary>The number of process groups that an elastic job formed.</summary>
+    /// <summary>The number of generations of an elastic job. A new one starts whenever workers join or leave.</summary>
     public int? Generations { get; init; }
 
-    /// <summary>The number of workers that failed.</summary>
+    /// <summary>The number of workers that an elastic job has lost.</summary>
     public int? MembersLost { get; init; }
 
-    /// <summary>The number of workers that joined later.</summary>
+    /// <summary>The number of workers that joined an elastic job after its start.</summary>
     public int? MembersJoined { get; init; }
 
-    /// <summary>The number of steps that were repeated.</summary>
+    /// <summary>The number of steps that an elastic job had to repeat after failures.</summary>
     public long? StepsLost { get; init; }
 
-    /// <summary>The duration of each recovery.</summary>
+    /// <summary>
+    /// The duration of each recovery of an elastic job, from the last step before the failure to the end of the next step.
+    /// </summary>
     public IReadOnlyList<double>? RecoverySeconds { get; init; }
 
-    /// <summary>The fraction of time spent on steps that were kept.</summary>
+    /// <summary>An elastic job's overall samples per second, divided by its rate while the most workers were training.</summary>
     public double? Goodput { get; init; }
 
     /// <summary>The number of worker restarts.</summary>
     public int Restarts { get; init; }
 
-    /// <summary>The number of function invocations, including retries.</summary>
+    /// <summary>The number of invocations of serverless functions, including retries.</summary>
     public long? Invocations { get; init; }
 
     /// <summary>The number of invocations that repeated a failed or slow one.</summary>
@@ -275,13 +292,15 @@ public sealed record TrainSummary
     /// <summary>The total duration of all invocations.</summary>
     public double? FunctionSeconds { get; init; }
 
-    /// <summary><see cref="FunctionSeconds"/> at <see cref="JobSpec.FunctionPrice"/>.</summary>
+    /// <summary>The cost of the <see cref="FunctionSeconds"/> at the price of <see cref="JobSpec.FunctionPrice"/>.</summary>
     public double? FunctionCost { get; init; }
 
-    /// <summary>An estimate for the same job on processes: the workers times each round's longest training time.</summary>
+    /// <summary>
+    /// The estimated time of the same job on ordinary processes: each round's longest training time, multiplied by the number of workers.
+    /// </summary>
     public double? ProcessSeconds { get; init; }
 
-    /// <summary><see cref="ProcessSeconds"/> at <see cref="JobSpec.ProcessPrice"/>.</summary>
+    /// <summary>The cost of the <see cref="ProcessSeconds"/> at the price of <see cref="JobSpec.ProcessPrice"/>.</summary>
     public double? ProcessCost { get; init; }
 
     /// <summary>The number of federated rounds.</summary>
@@ -299,10 +318,12 @@ public sealed record TrainSummary
     /// <summary>The test accuracy by round.</summary>
     public IReadOnlyList<double?>? AccuracyHistory { get; init; }
 
-    /// <summary>The bytes that clients uploaded.</summary>
+    /// <summary>The bytes that clients uploaded: updates, column statistics and held-out sums, without the protocol's overhead.</summary>
     public long? BytesUp { get; init; }
 
-    /// <summary>The bytes that clients downloaded.</summary>
+    /// <summary>
+    /// The bytes that clients downloaded for their rounds. Training packages and models that are fetched to score or keep do not count.
+    /// </summary>
     public long? BytesDown { get; init; }
 
     /// <summary>
@@ -310,7 +331,7 @@ public sealed record TrainSummary
     /// </summary>
     public long? BytesSavedByLora { get; init; }
 
-    /// <summary>The privacy budget spent.</summary>
+    /// <summary>The privacy budget that a run with differential privacy has spent.</summary>
     public double? Epsilon { get; init; }
 
     /// <summary>The data that epsilon protects: a <c>row</c>, a <c>group</c> or a <c>site</c>.</summary>
@@ -322,17 +343,22 @@ public sealed record TrainSummary
     /// <summary>The noise multiplier of differential privacy.</summary>
     public double? NoiseMultiplier { get; init; }
 
-    /// <summary>The guarantee of the model, as in its <c>model.json</c>; null without differential privacy.</summary>
+    /// <summary>
+    /// The privacy guarantee of the model, as in its <c>model.json</c>. It is null in C#, and absent in JSON, without differential privacy.
+    /// </summary>
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public PrivacyStatement? PrivacyStatement { get; init; }
 
-    /// <summary>The accuracy for the worst tenth of the clients.</summary>
+    /// <summary>The mean of the lowest tenth of the <see cref="ClientAccuracies"/>.</summary>
     public double? WorstDecileAccuracy { get; init; }
 
-    /// <summary>The origin of a federation's test data.</summary>
+    /// <summary>
+    /// The source of a coordinator's test results: <c>workload</c>, or <c>devices</c> for the sample-weighted mean of the sites' own
+    /// results.
+    /// </summary>
     public string? TestData { get; init; }
 
-    /// <summary>The clients that the per-client lists describe.</summary>
+    /// <summary>The numbers of the clients, in the order of the other lists with an entry for each client.</summary>
     public IReadOnlyList<int>? ClientIds { get; init; }
 
     /// <summary>The clients' names.</summary>
@@ -341,13 +367,16 @@ public sealed record TrainSummary
     /// <summary>The final loss by client.</summary>
     public IReadOnlyList<double>? ClientLosses { get; init; }
 
-    /// <summary>The final accuracy by client.</summary>
+    /// <summary>
+    /// The final accuracy by client. A simulation measures it on the test data reweighted to the client's labels, or with the partition
+    /// <c>natural</c> on the client's own test data. A coordinator lists it only without differential privacy and secure aggregation.
+    /// </summary>
     public IReadOnlyList<double>? ClientAccuracies { get; init; }
 
-    /// <summary>The accuracy of local-only training by client.</summary>
+    /// <summary>With <see cref="JobSpec.Compare"/>, each client's accuracy if it trains alone.</summary>
     public IReadOnlyList<double>? LocalAccuracies { get; init; }
 
-    /// <summary>The accuracy of centralized training by client.</summary>
+    /// <summary>With <see cref="JobSpec.Compare"/>, each client's accuracy with one model that is trained on all clients' data.</summary>
     public IReadOnlyList<double>? PooledAccuracies { get; init; }
 
     /// <summary>With <see cref="JobSpec.Compare"/> on your own data, each client's held-out metrics if it trains alone.</summary>
@@ -380,22 +409,25 @@ public sealed record TrainSummary
     /// <summary>The folder with the trained model.</summary>
     public string? ModelDirectory { get; init; }
 
-    /// <summary>The model's task: one of <see cref="Workloads.ModelTasks"/>.</summary>
+    /// <summary>The model's task, such as <c>classification</c>. In C#, <see cref="Workloads.ModelTasks"/> has the names.</summary>
     public string? Task { get; init; }
 
     /// <summary>The number of held-out rows behind <see cref="TestMetrics"/>, or of a built-in language model's test windows.</summary>
     public long? TestRows { get; init; }
 
-    /// <summary>What <see cref="TestRows"/> counts, such as <c>images</c>; null for classification and regression.</summary>
+    /// <summary>The unit of <see cref="TestRows"/>, such as <c>images</c>; null for classification and regression.</summary>
     public string? TestUnit { get; init; }
 
     /// <summary>For your own data, the saved model's metrics on the held-out rows.</summary>
     public IReadOnlyDictionary<string, double>? TestMetrics { get; init; }
 
-    /// <summary>For each of the <see cref="TestMetrics"/>, the low and the high end of its 95 % confidence interval.</summary>
+    /// <summary>For each of the <see cref="TestMetrics"/>, the low and the high end of its 95% confidence interval.</summary>
     public IReadOnlyDictionary<string, double[]>? TestIntervals { get; init; }
 
-    /// <summary>A classifier's held-out precision: that of the positive class of two, or else the mean over the classes.</summary>
+    /// <summary>
+    /// A classifier's precision on the held-out rows. With two classes, it is that of the positive class, and otherwise the mean over the
+    /// classes.
+    /// </summary>
     public double? TestPrecision { get; init; }
 
     /// <summary>A classifier's held-out recall, averaged like <see cref="TestPrecision"/>.</summary>
@@ -404,7 +436,7 @@ public sealed record TrainSummary
     /// <summary>How the rows behind <see cref="TestMetrics"/> were held out.</summary>
     public ValidationSummary? Validation { get; init; }
 
-    /// <summary>For your own data, signs that the model or its metrics will mislead; empty if there are none.</summary>
+    /// <summary>For your own data, the texts of the warnings about the model or its metrics; empty if there are none.</summary>
     public IReadOnlyList<string>? Warnings { get; init; }
 
     /// <summary>The job's notes and warnings, with their codes. Empty in the summaries of earlier releases.</summary>
@@ -413,7 +445,10 @@ public sealed record TrainSummary
     /// <summary>The name of the task's baseline, such as <c>popularity</c>; null for classification and regression.</summary>
     public string? Baseline { get; init; }
 
-    /// <summary>The same metrics for the <see cref="Baseline"/>, or for always predicting the most frequent class or the mean.</summary>
+    /// <summary>
+    /// The metrics of the <see cref="Baseline"/> on the held-out rows. Classification and regression are compared with always predicting
+    /// the most frequent class or the mean.
+    /// </summary>
     public IReadOnlyDictionary<string, double>? BaselineMetrics { get; init; }
 
     /// <summary>
@@ -446,12 +481,12 @@ public sealed record TrainSummary
     public IReadOnlyDictionary<string, double>? InitialMetrics { get; init; }
 
     /// <summary>
-    /// The metrics on those rows of <see cref="JobSpec.TestData"/> whose inputs do not occur in the training data; null if that is true of
-    /// all rows or of none.
+    /// The metrics on those rows of <see cref="JobSpec.TestData"/> whose inputs or groups do not occur in the training data; null if that
+    /// is true of all rows or of none.
     /// </summary>
     public IReadOnlyDictionary<string, double>? UnseenTestMetrics { get; init; }
 
-    /// <summary>A custom workload's test metrics by name, from its objective and its <see cref="Workloads.Workload.Evaluate"/>.</summary>
+    /// <summary>A custom workload's own test metrics by name, from its objective and its <c>Evaluate</c> function.</summary>
     public IReadOnlyDictionary<string, double>? WorkloadMetrics { get; init; }
 
     /// <summary>With <see cref="JobSpec.ValidationMetrics"/>, the loss and the other metrics on the validation split.</summary>
@@ -463,10 +498,13 @@ public sealed record TrainSummary
     /// </summary>
     public IReadOnlyDictionary<string, string>? Units { get; init; }
 
-    /// <summary>The <see cref="JobSpec.PauseAt"/> that ended the run; null if training is complete.</summary>
+    /// <summary>The value of <see cref="JobSpec.PauseAt"/> that ended the run; null if training is complete.</summary>
     public double? PausedAt { get; init; }
 
-    /// <summary>The score from which the positive class or a detector's box is predicted; null if the most probable class is.</summary>
+    /// <summary>
+    /// The lowest score at which the model predicts the positive class, or a detector keeps a box; null if the model predicts the most
+    /// probable class.
+    /// </summary>
     public float? DecisionThreshold { get; init; }
 
     /// <summary>A classifier's confusion matrix, and its ROC and precision-recall curves.</summary>
@@ -475,7 +513,10 @@ public sealed record TrainSummary
     /// <summary>A regression's residuals on the held-out rows.</summary>
     public ResidualCharts? TestResiduals { get; init; }
 
-    /// <summary>The data of the report's charts for a task other than classification and regression.</summary>
+    /// <summary>
+    /// The data of the report's charts that are specific to the task. For an image classifier, it has the worst mistakes with thumbnails.
+    /// For a forecast, it has the names and the latest values of the largest series.
+    /// </summary>
     public JsonObject? TaskCharts { get; init; }
 
     /// <summary>The name of the column that the model predicts.</summary>

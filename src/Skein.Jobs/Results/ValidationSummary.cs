@@ -7,11 +7,11 @@ namespace Skein.Jobs;
 public sealed record ValidationSummary
 {
     /// <summary>
-    /// How they were chosen: <c>random</c>, <c>group</c>, <c>time</c> (also with groups), or <c>file</c> for separate test data.
+    /// How the rows were held out: <c>random</c>, <c>group</c>, <c>time</c> (also with groups), or <c>file</c> for separate test data.
     /// </summary>
     public required string Kind { get; init; }
 
-    /// <summary>The number of rows, over all folds.</summary>
+    /// <summary>The number of held-out rows, over all folds.</summary>
     public required long Rows { get; init; }
 
     /// <summary>The number of folds; null without cross-validation.</summary>
@@ -23,7 +23,9 @@ public sealed record ValidationSummary
     /// <summary>The column by which the latest rows were held out, or null.</summary>
     public string? TimeColumn { get; init; }
 
-    /// <summary>Says what else these rows decided, such as the threshold, which makes the metrics optimistic; null if nothing.</summary>
+    /// <summary>
+    /// Any other choice that the held-out rows decided, such as the threshold, which makes the metrics optimistic; null if none.
+    /// </summary>
     public string? Note { get; init; }
 
     internal static ValidationSummary Of(TaskData data, TaskScore score) => new()

@@ -25,9 +25,11 @@ public sealed partial record JobSpec
     /// <summary>Share of the data to hold out for early stopping and the final metrics.</summary>
     [JobOption(
         HelpGroup.Data, Effect.Rows, "--validation-split", "F",
-        "Share of the data to hold out for early stopping and, without --test-data, the final metrics [default: 0.2; 0.1 with it]",
+        "Share of the data to hold out for early stopping and, without --test-data, for the final metrics [default: 0.2; 0.1 with "
+        + "--test-data]",
         Above = 0, Below = 1, For = Strategies.Train,
-        FederatedHelp = "Share of DATA to hold out for the final metrics, or with --test-data for validation [default: 0.2; 0.1]")]
+        FederatedHelp = "Share of DATA to hold out for the final metrics, or with --test-data for validation [default: 0.2; 0.1 with "
+        + "--test-data]")]
     public double? ValidationSplit { get; init; }
 
     /// <summary>
@@ -63,7 +65,9 @@ public sealed partial record JobSpec
     /// <summary>Column with each row's weight in training and in the metrics: 0 or more. The model does not see it.</summary>
     [JobOption(
         HelpGroup.Data, Effect.Rows | Effect.Training, "--weight-column", "COLUMN",
-        "Weight the rows of a table by this column, in training and in the metrics", For = Strategies.Workers)]
+        "Weight the rows of a table by this column, in training and in the metrics. Skein does not weight classes by itself: for class "
+        + "weights, add a column with the weight of each row's class. Trees with two classes also take --tree-option scale_pos_weight=W",
+        For = Strategies.Workers)]
     public string? WeightColumn { get; init; }
 
     /// <summary>The entry of <see cref="TrainSummary.TestMetrics"/> that early stopping, blending and the threshold optimize.</summary>
@@ -99,15 +103,16 @@ public sealed partial record JobSpec
 
     /// <summary>Of two classes, the one that F1, average precision and the threshold refer to.</summary>
     [JobOption(
-        HelpGroup.Data, Effect.Rows, "--positive", "LABEL", "Positive class of two [default: 1, true or yes, or else the rarer label]",
-        For = Strategies.All, FederatedHelp = "Positive class of two [default: the schema's]")]
+        HelpGroup.Data, Effect.Rows, "--positive", "LABEL",
+        "Positive class of a binary target, to which F1 and the threshold refer [default: 1, true or yes, or else the rarer label]",
+        For = Strategies.All, FederatedHelp = "Positive class of a binary target [default: the schema's]")]
     public string? Positive { get; init; }
 
     /// <summary>Probability from which the model predicts the positive class of two: above 0 and below 1.</summary>
     [JobOption(
         HelpGroup.Data, Effect.Model, "--threshold", "P",
-        "Predict the positive class of two from this probability upwards [default: 0.5, or the best F1 for a rare class]", Above = 0,
-        Below = 1, For = Strategies.All, IsAdjustable = true)]
+        "Lowest probability at which a binary classifier predicts the positive class [default: 0.5; for a rare class, the threshold with "
+        + "the best F1]", Above = 0, Below = 1, For = Strategies.All, IsAdjustable = true)]
     public float? Threshold { get; init; }
 
     /// <summary>Version of the rules that split and preprocess the data. A resumed run keeps the one that it started with.</summary>
@@ -121,7 +126,9 @@ public sealed partial record JobSpec
     /// Whether each host has its own files under the data's path. The job trains on their union, in the order of the hosts' node ranks.
     /// Otherwise hosts whose data differ are refused. An elastic job refuses it, because a lost host would take its rows with it.
     /// </summary>
-    [JobOption(HelpGroup.Data, Effect.Rows, "--local-data", "Each host has its own files: train on their union", For = Strategies.Workers)]
+    [JobOption(
+        HelpGroup.Data, Effect.Rows, "--local-data", "Each host has different files under the data's path: train on all of them",
+        For = Strategies.Workers)]
     public bool LocalData { get; init; }
 
     /// <summary>Longer side, in pixels, that images are resized to.</summary>
@@ -134,14 +141,15 @@ public sealed partial record JobSpec
     /// <summary>Values that become black and white, such as <c>-160:240</c>, or each scan's percentiles, such as <c>1%:99%</c>.</summary>
     [JobOption(
         HelpGroup.Data, Effect.Rows | Effect.Model, "--pixel-range", "LOW:HIGH",
-        "Values that become black and white, such as -160:240, or each scan's percentiles, such as 1%:99% [default: chosen for scans]",
+        "Pixel values that become black and white, such as -160:240, or each scan's percentiles, such as 1%:99% [default: chosen for "
+        + "scans]",
         For = Strategies.Train)]
     public string? PixelRange { get; init; }
 
     /// <summary>Column of a table that has the paths of images, relative to the table. <see cref="Target"/> has their labels.</summary>
     [JobOption(
         HelpGroup.Data, Effect.Rows, "--image-column", "COLUMN",
-        "Train on the images whose paths this column has [default: the only other column]", For = Strategies.Train)]
+        "Column with the paths of the images to train on [default: the only column besides the target]", For = Strategies.Train)]
     public string? ImageColumn { get; init; }
 
     /// <summary>Random changes to training images: shift, flip or none.</summary>
@@ -179,7 +187,8 @@ public sealed partial record JobSpec
 
     /// <summary>Values that are missing in every column, separated by commas. An empty one makes words such as NA ordinary text.</summary>
     [JobOption(
-        HelpGroup.TableFormat, Effect.Rows, "--missing", "A,B", "Further values that are missing, such as -999; \"\" reads NA as text")]
+        HelpGroup.TableFormat, Effect.Rows, "--missing", "A,B",
+        "Further values that count as missing, such as -999; pass \"\" to read words such as NA as ordinary text")]
     public string? Missing { get; init; }
 
     /// <summary>Character around the quoted fields of CSV files, or <c>none</c> if quotes are ordinary text.</summary>

@@ -30,39 +30,43 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.Common, Effect.Layout, "--strategy", "S",
         "Distribution strategy: single, ddp, auto, sharded, pipeline, tensor, mesh, local-sgd, gossip, parameter-server or federated. "
-        + "A pipeline needs a trainable layer for each worker, and trains no linear, anomaly, detection or segmentation model. "
-        + "Tensor needs a transformer or an mlp with hidden layers, whose widths divide evenly among the workers. "
+        + "A pipeline needs a trainable layer for each worker, and cannot train linear, anomaly, detection or segmentation models. "
+        + "Tensor parallelism needs a transformer or an mlp with hidden layers, whose widths divide evenly among the workers. "
         + "Combine with --help to list only that strategy's options [default: single for one worker, otherwise ddp]", For = Strategies.All)]
     public string? Strategy { get; init; }
 
     /// <summary>Number of epochs.</summary>
     [JobOption(
-        HelpGroup.Common, Effect.Limit, "--epochs", "E", "Number of epochs [default: set by the workload]", AtLeast = 1,
-        For = Strategies.Train)]
+        HelpGroup.Common, Effect.Limit, "--epochs", "E",
+        "Number of passes over the training data; early stopping may end the run sooner [default: chosen for the model and the data]",
+        AtLeast = 1, For = Strategies.Train)]
     public int? Epochs { get; init; }
 
     /// <summary>Global batch size: samples per optimizer step across all workers.</summary>
     [JobOption(
         HelpGroup.Common, Effect.Training, "--batch-size", "B",
-        "Global batch size: samples per optimizer step across all workers [default: set by the workload]", AtLeast = 1,
+        "Global batch size: samples per optimizer step across all workers. A smaller batch can lower the default learning rate. To save "
+        + "memory, raise --gradient-accumulation instead [default: chosen for the model and the data]", AtLeast = 1,
         For = Strategies.All, FederatedHelp = "Batch size of local training [default: 16; 32 for your own table or images]")]
     public int? BatchSize { get; init; }
 
     /// <summary>Learning rate after warm-up.</summary>
     [JobOption(
         HelpGroup.Common, Effect.Training, "--learning-rate", "LR",
-        "Learning rate after warm-up [default: set by the workload; with another kind of optimizer, 0.001 for adam and adamw, 0.005 "
-        + "or three times adamw's for muon, and 0.01 otherwise]", Above = 0, AtMost = 1e30, For = Strategies.All,
+        "Peak learning rate of a network, reached after the warm-up. If the model's default optimizer is Muon, this option selects the "
+        + "classic recipe with AdamW or SGD, unless you also pass --optimizer muon. For trees, use --tree-option learning_rate=R "
+        + "[default: chosen for the model, and printed in the run's plan. If --optimizer names another kind than the model's: 0.001 for "
+        + "adam and adamw, 0.005 or three times adamw's rate for muon, and otherwise 0.01]", Above = 0, AtMost = 1e30, For = Strategies.All,
         FederatedHelp = "Learning rate of local training [default: set by the model and the optimizer]")]
     public double? LearningRate { get; init; }
 
     /// <summary>Optimizer: sgd, momentum, adam, adamw or muon.</summary>
     [JobOption(
         HelpGroup.Common, Effect.Training, "--optimizer", "O",
-        "Optimizer: sgd, momentum, adam, adamw or muon [default: set by the workload; not muon if --learning-rate is set]",
+        "Optimizer: sgd, momentum, adam, adamw or muon [default: chosen for the model; not muon if --learning-rate is set]",
         Choices = ["sgd", "momentum", "adam", "adamw", "muon"], For = Strategies.All,
-        FederatedHelp = "Optimizer of local training, restarted in each round: sgd, momentum, adam, adamw [default: sgd; adam for a "
-        + "table; adamw for BERT and images; muon, which only an object detector has]")]
+        FederatedHelp = "Optimizer of local training, restarted in each round: sgd, momentum, adam, adamw, or muon for an object detector "
+        + "[default: sgd; adam for a table; adamw for BERT and images; muon for an object detector]")]
     public string? Optimizer { get; init; }
 
     /// <summary>Model to use, from those the workload offers, or the path of pretrained weights to fine-tune.</summary>
@@ -93,20 +97,21 @@ public sealed partial record JobSpec
     /// <summary>Number of micro-batches that each worker accumulates per optimizer step.</summary>
     [JobOption(
         HelpGroup.Training, Effect.Placement, "--gradient-accumulation", "G",
-        "Number of micro-batches that each worker accumulates per optimizer step [default: as few as fit into memory]", AtLeast = 1)]
+        "Number of micro-batches into which each worker splits its share of a batch. More of them need less memory, and the batch size "
+        + "stays the same [default: as few as fit into memory; 1 with batch norm or dropout]", AtLeast = 1)]
     public int? GradientAccumulation { get; init; }
 
     /// <summary>Weight decay, 0 or more: decoupled for adamw and muon, and an L2 penalty for the others, as in PyTorch.</summary>
     [JobOption(
         HelpGroup.Training, Effect.Training, "--weight-decay", "W",
-        "Weight decay: decoupled for adamw and muon, otherwise an L2 penalty [default: set by the workload, or 0.01 if decoupled]",
+        "Weight decay: decoupled for adamw and muon, otherwise an L2 penalty [default: chosen for the model, or 0.01 if decoupled]",
         AtLeast = 0, For = Strategies.All)]
     public double? WeightDecay { get; init; }
 
     /// <summary>The norm, above 0, to which each step's gradient is clipped, as by PyTorch's <c>clip_grad_norm_</c>.</summary>
     [JobOption(
         HelpGroup.Training, Effect.Training, "--max-gradient-norm", "N",
-        "Clip each step's gradient to this norm [default: set by the workload, or none]", Above = 0, For = Strategies.All)]
+        "Clip each step's gradient to this norm [default: chosen for the model, or no clipping]", Above = 0, For = Strategies.All)]
     public double? MaxGradientNorm { get; init; }
 
     /// <summary>Compute precision: fp32, bf16-mixed, fp16-mixed, or bf16 with fp32 master weights.</summary>
@@ -158,39 +163,42 @@ public sealed partial record JobSpec
     /// </summary>
     [JobOption(
         HelpGroup.Training, Effect.Training, "--skip-steps", "FIRST:LAST",
-        "Leave out the batches of these steps, as after a loss spike; repeatable, and kept by later resumes unless they pass none",
+        "Leave out the batches of these steps, for example after a loss spike; repeatable. A resumed run keeps skipping them, unless you "
+        + "pass --skip-steps none",
         JoinsValues = true, IsKeptByRun = true)]
     public string? SkipSteps { get; init; }
 
     /// <summary>The learning rate after the warm-up: <c>constant</c>, <c>linear</c> or <c>cosine</c>.</summary>
     [JobOption(
         HelpGroup.Schedule, Effect.Training, "--lr-schedule", "NAME",
-        "Learning rate after warm-up: constant, or linear or cosine decay to 0, as in transformers [default: set by the workload]",
+        "Course of the learning rate after the warm-up: constant, or a linear or cosine decay to 0, as in Hugging Face transformers "
+        + "[default: chosen for the model]",
         Choices = ["constant", "linear", "cosine"], Noun = "learning-rate schedule")]
     public string? LrSchedule { get; init; }
 
     /// <summary>The number of steps of linear warm-up, 0 or more.</summary>
     [JobOption(
         HelpGroup.Schedule, Effect.Training, "--warmup-steps", "N",
-        "Number of steps over which the learning rate rises linearly [default: set by the workload]", AtLeast = 0)]
+        "Number of steps over which the learning rate rises linearly [default: chosen for the model]", AtLeast = 0)]
     public int? WarmupSteps { get; init; }
 
     /// <summary>The step at which a decaying learning rate reaches 0.</summary>
     [JobOption(
         HelpGroup.Schedule, Effect.Training, "--decay-steps", "N",
-        "Step at which --lr-schedule reaches 0 [default: the end of the last epoch, whatever --max-steps is]")]
+        "Step at which the learning rate reaches 0; needs --lr-schedule linear or cosine [default: the end of the last epoch, whatever "
+        + "--max-steps is]")]
     public long? DecaySteps { get; init; }
 
     /// <summary>The texts or the table to train a language model on: a file, folder, pattern or URL.</summary>
     [JobOption(
         HelpGroup.Language, Effect.Rows, "--text", "DATA",
-        "Texts, or a table with the column text, for language-model [default: the King James Bible]", IsPath = true)]
+        "Text files, or a table with a column named text, for the workload language-model [default: the King James Bible]", IsPath = true)]
     public string? Text { get; init; }
 
     /// <summary>The number of a new language model's parameters, such as <c>20M</c>. It is met within 25%.</summary>
     [JobOption(
         HelpGroup.Language, Effect.Rows | Effect.Model, "--model-size", "N",
-        "Parameters of a new language model, such as 20M [default: suits the corpus]")]
+        "Number of parameters of a new language model, such as 20M [default: chosen for the size of the corpus]")]
     public string? ModelSize { get; init; }
 
     /// <summary>The number of tokens to pretrain on, such as <c>400M</c>. It replaces <see cref="Epochs"/>.</summary>
@@ -200,13 +208,13 @@ public sealed partial record JobSpec
     /// <summary>The size of the tokenizer that is trained for a new language model, from 259 to 1,048,576.</summary>
     [JobOption(
         HelpGroup.Language, Effect.Rows | Effect.Model, "--vocabulary", "N",
-        "Size of the tokenizer that is trained on the corpus [default: suits the model]", AtLeast = 259, AtMost = 1 << 20)]
+        "Number of tokens in the tokenizer that is trained on the corpus [default: chosen for the model]", AtLeast = 259, AtMost = 1 << 20)]
     public int? Vocabulary { get; init; }
 
     /// <summary>Tokenizer: the path of a <c>tokenizer.json</c>, bytes or gpt2.</summary>
     [JobOption(
         HelpGroup.Language, Effect.Rows | Effect.Model, "--tokenizer", "T",
-        "Tokenizer: a tokenizer.json, bytes or gpt2 [default: trained, or the model's]")]
+        "Tokenizer: a tokenizer.json, bytes or gpt2 [default: a pretrained model's own, or else one that is trained on the corpus]")]
     public string? Tokenizer { get; init; }
 
     /// <summary>Context length in tokens.</summary>
@@ -238,7 +246,7 @@ public sealed partial record JobSpec
     /// </summary>
     [JobOption(
         HelpGroup.Checkpoints, Effect.Observation, "--checkpoint-interval", "DURATION",
-        "Save a checkpoint by time, such as every 10m; or off [default: 10m, unless --checkpoint-every is given]")]
+        "Time between checkpoints, such as 10m, or off [default: 10m, unless --checkpoint-every is given]")]
     public string? CheckpointInterval { get; init; }
 
     /// <summary>Resume from this checkpoint: a step-N directory, or a run or checkpoint directory for its latest.</summary>

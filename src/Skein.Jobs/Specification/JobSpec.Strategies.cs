@@ -18,10 +18,10 @@ public sealed partial record JobSpec
         Choices = ["host", "nccl"], Neutral = "host", For = Strategies.Single | Strategies.Ddp | Strategies.ModelParallel)]
     public string? Backend { get; init; }
 
-    /// <summary>All-reduce algorithm: auto, ring, halving-doubling, tree, hierarchical or bruck.</summary>
+    /// <summary>All-reduce algorithm: auto, ring, halving-doubling, tree, hierarchical, direct or bruck.</summary>
     [JobOption(
         HelpGroup.Communication, Effect.Placement, "--algorithm", "A",
-        "All-reduce algorithm: auto, ring, halving-doubling, tree, hierarchical or bruck [default: auto]", IsHint = true)]
+        "All-reduce algorithm: auto, ring, halving-doubling, tree, hierarchical, direct or bruck [default: auto]", IsHint = true)]
     public string? Algorithm { get; init; }
 
     /// <summary>Maximum gradient bucket size in MiB. By default, buckets of up to 25 MiB are cut further for overlap.</summary>
@@ -38,7 +38,8 @@ public sealed partial record JobSpec
     /// </summary>
     [JobOption(
         HelpGroup.Communication, Effect.Layout, "--fit-workers", "auto|N",
-        "Number of workers that fit one model; all still read and score a table [default: auto, as many as pay]",
+        "Number of workers that train one model together; all workers still read and score a table [default: auto, which uses as many as "
+        + "make the training faster]",
         For = Strategies.Single | Strategies.Ddp, Neutral = "auto")]
     public string? FitWorkers { get; init; }
 
@@ -52,8 +53,9 @@ public sealed partial record JobSpec
     /// <summary>The value of <see cref="Balance"/>, or null if it was not set.</summary>
     [JobOption(
         HelpGroup.Communication, Effect.Layout, "--balance",
-        "Give slow workers less of each batch; false forbids it. Not with --deterministic. With parameter servers it requires "
-        + "--consistency async, and lets workers join or leave [default: on across unequal hosts without --strategy]",
+        "Give slow workers a smaller share of each batch; --balance false turns this off. Not with --deterministic. With parameter "
+        + "servers, it requires --consistency async, and lets workers join or leave [default: on if the hosts are unequal and you pass no "
+        + "--strategy]",
         For = Strategies.Single | Strategies.Ddp | Strategies.Auto | Strategies.Sharded | Strategies.LocalSgd | Strategies.ParameterServer)]
     internal bool? RequestedBalance { get; init; }
 
@@ -147,7 +149,8 @@ public sealed partial record JobSpec
 
     /// <summary>Save memory by recomputing activations in the backward pass.</summary>
     [JobOption(
-        HelpGroup.Training, Effect.Placement, "--activation-checkpointing", "Save memory by recomputing activations in the backward pass")]
+        HelpGroup.Training, Effect.Placement, "--activation-checkpointing",
+        "Save memory by recomputing activations in the backward pass, which makes each step slower")]
     public bool ActivationCheckpointing { get; init; }
 
     /// <summary>Pipeline schedule: gpipe, 1f1b, interleaved:V or zero-bubble.</summary>

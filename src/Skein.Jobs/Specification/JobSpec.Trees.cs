@@ -9,7 +9,7 @@ public sealed partial record JobSpec
     /// <summary>The most rounds of boosting, 1 or more; early stopping may keep fewer. Default: 1,000, or 100 without it.</summary>
     [JobOption(
         HelpGroup.Trees, Effect.Limit, "--trees", "N",
-        "Most rounds of boosting; early stopping may keep fewer [default: 1000; 100 without early stopping]", AtLeast = 1,
+        "Maximum number of boosting rounds; early stopping may keep fewer [default: 1000; 100 without early stopping]", AtLeast = 1,
         For = Strategies.All)]
     public int? Trees { get; init; }
 

@@ -18,7 +18,7 @@ public sealed partial record JobSpec
     /// </summary>
     [JobOption(
         HelpGroup.JobFiles, Effect.Training, "--resolved", "NAME=VALUE",
-        "Defaults to repeat, as job.json and skein plan write them; options override them", JoinsValues = true, For = Strategies.Train,
-        IsKeptByRun = true)]
+        "Reuse defaults that Skein chose earlier, as job.json and skein plan write them; other options override them",
+        JoinsValues = true, For = Strategies.Train, IsKeptByRun = true)]
     public string? Resolved { get; init; }
 }

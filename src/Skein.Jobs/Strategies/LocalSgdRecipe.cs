@@ -6,8 +6,8 @@ namespace Skein.Jobs;
 /// <summary>The rounds and the outer optimizer of local SGD. The defaults aim at the quality of one process.</summary>
 /// <remarks>
 /// On N workers, the default rate of Adam, AdamW and Muon is the cube root of N times the usual one, and at most twice the usual one. With
-/// more than 16 local steps, <c>--outer-learning-rate</c> or <c>--outer-momentum</c>, the rate is the usual one, and the outer momentum
-/// defaults to 0.9. Gossip raises the rate in the same way, unless it compresses or partitions.
+/// more than 16 local steps, <c>--outer-learning-rate</c> or <c>--outer-momentum</c>, the rate is the usual one, and the momentum of
+/// <c>--outer diloco</c> defaults to 0.9 instead of 0.3. Gossip raises the rate in the same way, unless it compresses or partitions.
 /// </remarks>
 internal sealed record LocalSgdRecipe(LocalSgdOptions Options, bool RaisesAdamRate)
 {

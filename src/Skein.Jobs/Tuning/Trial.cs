@@ -29,11 +29,11 @@ public enum TrialState
 }
 
 /// <summary>One choice of parameters, and its result so far. Immutable.</summary>
-/// <param name="Number">Its place in the study, from 0; -1 for <see cref="StudyResult.Defaults"/>.</param>
-/// <param name="Parameters">The values by name; each is a double, a long, a bool or a string.</param>
+/// <param name="Number">The trial's place in the study, from 0; -1 for <see cref="StudyResult.Defaults"/>.</param>
+/// <param name="Parameters">The searched values by name; each is a double, a long, a bool or a string.</param>
 public sealed record Trial(int Number, IReadOnlyDictionary<string, object> Parameters)
 {
-    /// <summary>The state.</summary>
+    /// <summary>The trial's state.</summary>
     public TrialState State { get; init; }
 
     /// <summary>The latest value of the metric; null before the first, and if the trial has diverged or failed.</summary>

@@ -9,6 +9,10 @@ namespace Skein.Jobs;
 /// Chooses the <see cref="PlanLayout.LargestMicroBatch"/> from the memory estimate, for a model that learns the same from any split of its
 /// batch. It goes by the installed memory instead of the free one, so that a machine always makes the same choice.
 /// </summary>
+/// <remarks>
+/// Validation and scoring use the same size. Batch norm, dropout and <c>--quantization-aware</c> would change the result, so such jobs and
+/// registered workloads are split only on request.
+/// </remarks>
 internal static class MicroBatchChoice
 {
     private const string Name = "micro-batch";

@@ -11,8 +11,8 @@ namespace Skein.Jobs;
 /// <summary>Divides prediction and evaluation among the ranks of a launcher, as <c>skein predict</c> and <c>evaluate</c> do.</summary>
 /// <remarks>
 /// Both commands take <c>--local-data</c>, and refuse hosts with different models. Each part has a header, and appears when it is complete.
-/// In name order, the parts hold the rows that one process writes, although a network's last digit may differ. An output in a bucket gets
-/// an empty <c>_SUCCESS</c> when it is complete. In C#, call <c>group.Predict</c> or <c>group.Score</c> on every rank.
+/// A network's predictions may differ from those of one process in the last digit. An output in a bucket gets an empty <c>_SUCCESS</c> when
+/// it is complete. In C#, call <c>group.Predict</c> or <c>group.Score</c> on every rank.
 /// </remarks>
 public static class PredictionRanks
 {

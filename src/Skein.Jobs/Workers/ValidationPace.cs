@@ -4,8 +4,8 @@ namespace Skein.Jobs;
 
 /// <summary>Decides how often a network validates, and when it stops early. An epoch of a large corpus may be the whole run.</summary>
 /// <remarks>
-/// A fine-tune validates on a tenth of its training data, and stops after 3 + epochs / 3 epochs without improvement. It saves its last step
-/// instead of its best one with too little data, with <c>--sparsity</c>, or if the workers never synchronize.
+/// A fine-tune holds out at most a tenth of its data for validation by default, and stops after 3 + epochs / 3 epochs without improvement.
+/// It saves its last step instead of its best one with too little data, with <c>--sparsity</c>, or if the workers never synchronize.
 /// </remarks>
 internal static class ValidationPace
 {

@@ -7,8 +7,8 @@ namespace Skein.Training.Checkpointing;
 /// By default, a checkpoint is deleted once its older neighbour is at most twice as old as its newer one. Any moment N hours ago is then
 /// preceded by a checkpoint of at most 2N hours ago, and the number of checkpoints grows with the logarithm of the training time.
 /// Only automatic checkpoints thin out: those of the default interval, and those after a signal or a failure in a job without a schedule.
-/// One that SIGUSR1 requests stays. When the disk's share is used up, Skein warns and leaves wider gaps, but the latest two and the one
-/// before the rate's decay always stay.
+/// One that SIGUSR1 requests stays. When the checkpoints exceed a quarter of the available disk space, Skein warns and leaves wider gaps,
+/// but the latest two and the one before the learning rate's decay always stay.
 /// </remarks>
 internal sealed class CheckpointRetention(CheckpointFolder folder, CheckpointOptions options)
 {

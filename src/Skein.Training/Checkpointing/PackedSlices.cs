@@ -4,8 +4,8 @@ using System.Globalization;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>
-/// A tensor's slices in the binary form of a large index, which the remarks define. They are decoded on every
-/// enumeration and not cached, so that a million slices take only a few bytes of memory each.
+/// A tensor's slices in the binary form of a large index. They are decoded on every enumeration and not cached, so that a million slices
+/// take only a few bytes of memory each.
 /// </summary>
 /// <remarks>
 /// The index holds the records in Base64, as <c>packed_slices</c>. Numbers are unsigned LEB128, and a checksum has four bytes,

@@ -10,9 +10,9 @@ namespace Skein.Training.Compression;
 /// </para>
 /// <para>
 /// <c>fp16</c> and <c>bf16</c> scale their values, so these do not overflow. <c>qsgd</c> is unbiased. <c>randomk</c> draws its indices from
-/// a shared seed. <c>topk</c> selects within each bucket, and sends each rank's values to every other, so it saves bytes only below about 3
-/// / RATIO ranks. With <c>topk</c> or <c>randomk</c> and <c>--optimizer momentum</c>, a job applies the momentum correction and factor
-/// masking of Deep Gradient Compression.
+/// a shared seed. <c>topk</c> selects within each bucket, and sends each rank's values to every other, so it saves bytes only on fewer than
+/// about <c>3/RATIO</c> ranks, for <c>topk:RATIO</c>. With <c>topk</c> or <c>randomk</c> and <c>--optimizer momentum</c>, a job applies the
+/// momentum correction and factor masking of Deep Gradient Compression.
 /// </para>
 /// </remarks>
 public sealed record CompressionOptions

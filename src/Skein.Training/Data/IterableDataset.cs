@@ -66,8 +66,8 @@ public sealed class IterableDataset<TBatch>
     /// that it took. Default false. Must be the same on every rank.
     /// </summary>
     /// <remarks>
-    /// There are two exceptions: the batches that <c>UnevenEnds.Drop</c> discards and, under ZeRO stage 3, a first step in which some rank
-    /// had no batch.
+    /// A batch is taken but not trained on in two cases: <c>UnevenEnds.Drop</c> discards it, or under ZeRO stage 3, it belongs to a first
+    /// step in which some rank had no batch.
     /// </remarks>
     public bool IsLive { get; init; }
 

@@ -9,9 +9,8 @@ namespace Skein.Training;
 /// their calls, and SIGUSR1 saves. If the program does not catch the cancellation, it unwinds normally and exits with 130 or 75.
 /// </summary>
 /// <remarks>
-/// A program's second trainer uses the subfolder <c>trainer-2</c>, and so on. A program with several fits can be restarted unchanged,
-/// because fits are identified by their order and epochs. If the program does not catch the <c>TrainingCanceledException</c> of a signal,
-/// it exits with 130 or 75. The launcher's <c>--checkpoint-dir</c> must be a local folder.
+/// A program with several fits can be restarted unchanged, because fits are identified by their order and epochs. The launcher's
+/// <c>--checkpoint-dir</c> must be a local folder.
 /// </remarks>
 internal static class LauncherCheckpoints
 {

@@ -15,7 +15,6 @@ namespace Skein.Training;
 /// statistics. In evaluation mode it does not communicate. Not thread-safe.
 /// <para>
 /// <c>Convert</c> takes a process group or, except in a <c>StrategyCheck</c>, the strategy. Parameter servers do not support this layer.
-/// Invoke a converted field of a type such as <c>BatchNorm2d</c> with <c>call</c>, not <c>forward</c>.
 /// </para>
 /// </remarks>
 public sealed class SyncBatchNorm : nn.Module<Tensor, Tensor>, IRunsInBackward

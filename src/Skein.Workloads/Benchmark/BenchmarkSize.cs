@@ -4,8 +4,8 @@ namespace Skein.Workloads.Benchmark;
 
 /// <summary>The jobs of <c>skein bench train</c> for one class of machine. The sizes are few and fixed, so that reports compare.</summary>
 /// <remarks>
-/// A trial step measures the workers' peak speed and memory, which choose the size. In <c>large</c>, each worker has the listed batch and
-/// needs the listed peak. The other sizes round their batch up to a multiple of the workers.
+/// A trial step measures the workers' peak speed and memory, which choose the size. In <c>large</c>, a job's batch and <c>LeastFlops</c>
+/// apply to each worker. The other sizes round their batch up to a multiple of the workers.
 /// </remarks>
 /// <param name="Name">Its name in the report.</param>
 /// <param name="LeastFlops">The peak FLOP/s at which the longest job trains for up to half a minute.</param>

@@ -10,7 +10,6 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.FineTuning;
 
 /// <summary>Runs a Hugging Face classifier that Skein did not train, and whose folder therefore names no columns.</summary>
-/// <remarks>It is scored against the column that has its labels or their ids.</remarks>
 public static class PretrainedClassifier
 {
     /// <summary>

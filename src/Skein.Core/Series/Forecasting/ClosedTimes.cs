@@ -6,7 +6,7 @@ namespace Skein.Data.Series;
 /// <remarks>
 /// A time of day, a weekday or a single step of the week is closed if it has been missing too often for chance, given the share of gaps at
 /// the others. Whole days and weeks without rows, such as holidays, are no evidence.
-/// <para>Two closed Sundays are enough evidence, or at least five if the table has other gaps. A target of 0 counts as open, even if it
+/// <para>Two closed Sundays are enough evidence; a table with other gaps needs at least five. A target of 0 counts as open, even if it
 /// comes from <c>--frequency</c>. Steps and seasons count open times, so a shop that closes on Sundays has a season of 6. The horizon
 /// counts the times at which any series is open, and each series skips those that are missing from its last 26 weeks.</para>
 /// <para>Times that were open in at most 15% of the weeks, and not in both of the last two, are left out: the rarest first, up to 3% of all

@@ -2,7 +2,8 @@ namespace Skein.Data.Preprocessing;
 
 /// <summary>The inputs in which two rows must agree to be duplicates, and whether chance alone would make rows agree in them.</summary>
 /// <remarks>
-/// Equal rows stay on one side of a split, unless their inputs are only a few categories, or the copies make up a tenth of the table.
+/// Equal rows stay on one side of a split, unless their inputs are only a few categories, or one row occurs over 20 times and makes up over
+/// a tenth of the table.
 /// </remarks>
 internal sealed class ComparedColumns
 {

@@ -5,10 +5,6 @@ using Skein.Data.Images;
 namespace Skein.Data.Segmentation;
 
 /// <summary>The names that one file gives to mask values.</summary>
-/// <remarks>
-/// Class names come from <c>dataset.json</c>, from <c>labelmap.txt</c> beside VOC's or CVAT's <c>SegmentationClass/</c>, or from Roboflow's
-/// <c>_classes.csv</c>.
-/// </remarks>
 /// <param name="File">A <c>dataset.json</c>, CVAT's <c>labelmap.txt</c>, Roboflow's <c>_classes.csv</c> or a COCO file.</param>
 /// <param name="ByValue">The name of each value, which has the form of <see cref="MaskLabels"/>.</param>
 internal sealed partial record MaskNames(string File, IReadOnlyDictionary<int, string> ByValue)

@@ -6,8 +6,8 @@ namespace Skein.Data;
 
 /// <summary>Records a column's times of day, durations and <see cref="DateSpellings"/>, and their ambiguities.</summary>
 /// <remarks>
-/// Numbers may be Excel's serial dates if they are at least 28 days from 1990 to 2034 that average one a week or more, or if the column has
-/// a name such as <c>order_date</c>. Plain numbers among times are read as seconds.
+/// Numbers may be Excel's serial dates if they name at least 28 days between 1990 and 2034, on average at most a week apart, or if the
+/// column has a name such as <c>order_date</c>. Plain numbers among times are read as seconds.
 /// </remarks>
 internal sealed partial class TimeStatistics
 {

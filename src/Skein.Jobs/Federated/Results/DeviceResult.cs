@@ -8,10 +8,10 @@ namespace Skein.Jobs;
 
 /// <summary>The outcome of a <see cref="DeviceJob"/>, as in its <c>summary.json</c>. It is meant for the owner of the data only.</summary>
 /// <param name="Client">The device's number.</param>
-/// <param name="Samples">The number of its training samples.</param>
-/// <param name="Rounds">The number of rounds that accepted its update.</param>
+/// <param name="Samples">The number of the device's training samples.</param>
+/// <param name="Rounds">The number of rounds that accepted the device's update.</param>
 /// <param name="ParameterChecksum">The checksum of the final global model.</param>
-/// <param name="Epsilon">The ε that the device has spent in all its trainings with this kind of differential privacy, or null.</param>
+/// <param name="Epsilon">The ε that the device has spent in all its runs with this kind of differential privacy, or null.</param>
 /// <param name="RunDirectory">The absolute path of the run directory.</param>
 /// <param name="ModelDirectory">
 /// The absolute path of the model folder, which holds the personal model if there is one; empty if the run only scored a model.
@@ -65,32 +65,39 @@ public sealed record DeviceResult(
     [JsonInclude]
     internal SentSummary? Sent { get; init; }
 
-    /// <inheritdoc cref="Federated.FederatedStrategy.HasPersonalHead"/>
+    /// <summary>Whether only the devices train the last layers, so that the shared model is incomplete.</summary>
     [JsonInclude]
     internal bool HasPersonalHead { get; init; }
 
-    // The further fields of a TrainSummary that the report shows.
+    /// <inheritdoc cref="TrainSummary.Target"/>
     [JsonInclude]
     internal string? Target => Score?.Target;
 
+    /// <inheritdoc cref="TrainSummary.TestRows"/>
     [JsonInclude]
     internal long? TestRows => Score?.Rows;
 
+    /// <inheritdoc cref="TrainSummary.TestUnit"/>
     [JsonInclude]
     internal string? TestUnit => Score is { Evaluation: null } ? Score.Unit : null;
 
+    /// <inheritdoc cref="TrainSummary.Baseline"/>
     [JsonInclude]
     internal string? Baseline => Score is { Evaluation: null } ? Score.Baseline : null;
 
+    /// <inheritdoc cref="TrainSummary.TestIntervals"/>
     [JsonInclude]
     internal IReadOnlyDictionary<string, double[]>? TestIntervals => Score?.Intervals;
 
+    /// <inheritdoc cref="TrainSummary.BaselineMetrics"/>
     [JsonInclude]
     internal IReadOnlyDictionary<string, double>? BaselineMetrics => Score?.BaselineMetrics;
 
+    /// <inheritdoc cref="TrainSummary.UnseenTestMetrics"/>
     [JsonInclude]
     internal IReadOnlyDictionary<string, double>? UnseenTestMetrics => Score?.UnseenMetrics;
 
+    /// <summary>The texts of the device's warnings.</summary>
     [JsonInclude]
     internal IReadOnlyList<string> Warnings => Notices.Texts(NoticeLevel.Warning);
 
@@ -116,7 +123,7 @@ public sealed record DeviceResult(
             PrivacyUnit = spent.Unit,
             Delta = spent.Delta,
             TrustsCoordinator = spent.Scope is null,
-            SpendingText = $"In all its trainings with this kind of privacy, this site has spent epsilon {spent.Epsilon:0.####} per "
+            SpendingText = $"In all its runs with this kind of privacy, this site has spent epsilon {spent.Epsilon:0.####} per "
                 + $"{spent.Unit} at delta {spent.Delta}, {source}.",
         };
     }

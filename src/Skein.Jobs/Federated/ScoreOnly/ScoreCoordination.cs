@@ -60,7 +60,7 @@ internal sealed class ScoreCoordination(CoordinatorJob job, ScoreRequest request
         if (summary.TestMetrics is null)
         {
             throw new FederatedException(
-                $"there is no score, because earlier trainings have fitted all {answer.RowsLeftOut:N0} rows of the sites: they need newer "
+                $"there is no score, because earlier runs have fitted all {answer.RowsLeftOut:N0} rows of the sites: they need newer "
                 + "rows for a --new-run");
         }
 
@@ -89,7 +89,7 @@ internal sealed class ScoreCoordination(CoordinatorJob job, ScoreRequest request
         if (answer.RowsLeftOut > 0)
         {
             NoticeLog.Raise(NoticeCode.HeldOutRows,
-                $"the score leaves out {Plural.Count(answer.RowsLeftOut, "row")} that earlier trainings have fitted or validated on");
+                $"the score leaves out {Plural.Count(answer.RowsLeftOut, "row")} that earlier runs have fitted or validated on");
         }
 
         if (answer.DoubtfulSites > 0)

@@ -64,14 +64,14 @@ internal sealed class ScoreSite(DeviceJob job, SchemaFederation task, RunClaim c
         int leftOut = whole.Test is null ? all.Rows.Length - scored.Rows.Length : 0;
         if (scored.Rows is [])
         {
-            NoticeLog.Raise(NoticeCode.AlreadyTrained, "earlier trainings have fitted all rows of this site, so it scores none: add rows");
+            NoticeLog.Raise(NoticeCode.AlreadyTrained, "earlier runs have fitted all rows of this site, so it scores none: add rows");
             return new(model.Sum(rows: null), leftOut, DoubtfulSites: 0, Groups: 0);
         }
 
         if (leftOut > 0)
         {
             NoticeLog.Raise(NoticeCode.HeldOutRows,
-                $"not scoring {Plural.Count(leftOut, "row")} that earlier trainings have fitted or validated on; --test-data scores a "
+                $"not scoring {Plural.Count(leftOut, "row")} that earlier runs have fitted or validated on; --test-data scores a "
                 + "whole file");
         }
 

@@ -40,5 +40,10 @@ internal sealed record SentSummary(DateTimeOffset Since, IReadOnlyList<SentKind>
     private sealed record Line(DateTimeOffset Time, string? Kind, long Bytes, bool? Masked, bool? Noised);
 }
 
-/// <summary>The messages of one kind, their size, and how many of them were masked, and had the site's own noise.</summary>
+/// <summary>The totals of one kind of message.</summary>
+/// <param name="Kind">The name of the kind.</param>
+/// <param name="Messages">The number of messages.</param>
+/// <param name="Bytes">The total size of the messages.</param>
+/// <param name="Masked">The number of messages that secure aggregation has masked.</param>
+/// <param name="Noised">The number of messages that had the site's own noise.</param>
 internal sealed record SentKind(string Kind, long Messages, long Bytes, long Masked, long Noised);

@@ -76,7 +76,7 @@ internal sealed record SiteHistory(int Run, long[] Sides, long[] Fitted, long[] 
         if (columns is not [])
         {
             NoticeLog.Raise(NoticeCode.HeldOutRows,
-                $"recognized {Plural.Count(after.Rows.Length, "row")} of earlier trainings in {table.Table.Name}, with changed cells in "
+                $"recognized {Plural.Count(after.Rows.Length, "row")} of earlier runs in {table.Table.Name}, with changed cells in "
                 + NameLookup.List(columns));
         }
 

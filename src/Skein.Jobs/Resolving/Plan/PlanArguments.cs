@@ -4,6 +4,11 @@ namespace Skein.Jobs;
 /// Writes a plan's defaults as options. One option alone may move others: a rate selects the classic recipe, and a batch size scales the
 /// rate. Together they leave no such default, so editing one changes only its own value.
 /// </summary>
+/// <remarks>
+/// The decay has no such option: it belongs to the recipe that <c>--optimizer</c> selects. With <c>--folds</c> or <c>--refit</c>, the
+/// options bind every fit, whereas the defaults follow each fit's number of rows. A federation with the private recipe, the recipe for
+/// small devices or <c>fedsgd</c> prints no options.
+/// </remarks>
 internal static class PlanArguments
 {
     private static readonly string[] Options =

@@ -7,6 +7,11 @@ namespace Skein.Jobs;
 /// The learning rate of each step of a <see cref="TrainingPlan"/>. The warm-up and <c>--decay-steps</c> count optimizer steps. Any other
 /// decay counts samples, and so continues after the batch size has changed.
 /// </summary>
+/// <remarks>
+/// After a resume with another batch size or number of workers, the job still trains its <c>--epochs</c> or <c>--tokens</c> within one
+/// batch. A default rate is adjusted to the new batch, and the taper counts steps of the new size. A larger budget keeps the run's batch
+/// and peak rate, and continues on the longer schedule.
+/// </remarks>
 /// <param name="plan">The plan.</param>
 /// <param name="spec">The job's options.</param>
 /// <param name="budget">The fit's length, which the trainer measures before its first step.</param>

@@ -19,8 +19,9 @@ public sealed record TrainingPlan
     public int WarmupSteps { get; init; }
 
     /// <summary>
-    /// The curve after the warm-up: <c>none</c>, <c>linear</c>, <c>cosine</c>, <c>trapezoid</c>, <c>tapered-trapezoid</c>, or
-    /// <c>custom</c> for that of a registered workload.
+    /// The curve of the learning rate after the warm-up: <c>none</c>, <c>linear</c>, <c>cosine</c>, <c>trapezoid</c>,
+    /// <c>tapered-trapezoid</c>, or <c>custom</c> for that of a registered workload. A trapezoid holds the rate for 30% of the steps, and
+    /// then lowers it linearly to 0. A tapered trapezoid also lowers it with the square root of the step, from step 250 on.
     /// </summary>
     public required string LrDecay { get; init; }
 
@@ -45,25 +46,27 @@ public sealed record TrainingPlan
     /// <summary>The norm to which gradients are clipped; null for no clipping.</summary>
     public double? MaxGradientNorm { get; init; }
 
-    /// <summary>The precision on GPUs, as in <see cref="JobSpec.Precision"/>; null on CPUs.</summary>
+    /// <summary>The precision, as in <see cref="JobSpec.Precision"/>. Only a job on GPUs has this field.</summary>
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public string? Precision { get; init; }
 
-    /// <summary>The backend between several workers on GPUs, as in <see cref="JobSpec.Backend"/>; otherwise null.</summary>
+    /// <summary>The backend, as in <see cref="JobSpec.Backend"/>. Only a job with several workers on GPUs has this field.</summary>
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public string? Backend { get; init; }
 
-    /// <summary>The most rounds of a federation; otherwise null.</summary>
+    /// <summary>
+    /// The maximum number of rounds. Only a federation has this field. Its steps and epochs are those of one client in one round.
+    /// </summary>
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public int? Rounds { get; init; }
 
-    /// <summary>A federation's algorithm with any parameter, such as <c>fedadam:0.003</c>; otherwise null.</summary>
+    /// <summary>The algorithm with any parameter, such as <c>fedadam:0.003</c>. Only a federation has this field.</summary>
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]
     public string? Strategy { get; init; }
 
     /// <summary>
-    /// The source of each value, by its name in JSON: <c>option</c>, <c>default</c>, <c>stored</c> for a value that a resumed or repeated
-    /// run keeps although the default differs, or the reason for an adjustment.
+    /// The source of each value, by its name in JSON: <c>option</c>, <c>default</c>, <c>stored</c>, or the reason for an adjustment. A
+    /// value is <c>stored</c> if a resumed or repeated run keeps it although the default differs.
     /// </summary>
     public IReadOnlyDictionary<string, string> Sources { get; init; } = FrozenDictionary<string, string>.Empty;
 

@@ -20,8 +20,7 @@ namespace Skein.Training;
 /// deterministic. If a rank fails, all ranks fail with an error that names it. Not thread-safe.
 /// <para>
 /// The compressed exchange cannot overlap with computation, and supports neither PowerSGD, <c>signsgd:majority</c>, <c>auto</c> nor rules
-/// for single parameters. A rank keeps three extra copies of the model, or six with compression, and one more for each neighbour. The
-/// consensus distance is the RMS distance of the ranks' parameters from their mean, before the final averaging.
+/// for single parameters. A rank keeps three extra copies of the model, or six with compression, and one more for each neighbour.
 /// </para>
 /// </remarks>
 public sealed class Gossip : GroupStrategy, IDeclaresTraits
