@@ -8,6 +8,7 @@
     - href: start/csharp.md
     - href: start/your-model.md
     - href: start/migrating.md
+    - href: start/glossary.md
 - name: Tasks
   items:
     - href: tasks/tables.md
@@ -46,6 +47,7 @@
     - href: operate/long-runs.md
     - href: operate/nightly.md
     - href: operate/monitoring.md
+    - href: operate/troubleshooting.md
 - name: Deploy
   items:
     - href: deploy/export.md
@@ -64,14 +66,20 @@
     - href: federate/privacy.md
 - name: Reference
   items:
+    - name: Commands
+      href: reference/commands/toc.yml
+      topicHref: reference/commands.md
+    - href: reference/notices.md
+    - href: reference/errors.md
+    - href: reference/json.md
+    - href: reference/environment.md
+    - href: reference/recipes.md
+    - href: reference/recipe-defaults.md
     - href: reference/data-formats.md
     - href: reference/stored-formats.md
     - href: reference/onnx-export.md
     - href: reference/limits.md
-    - href: reference/errors.md
-    - href: reference/environment.md
     - href: reference/trainer.md
-    - href: reference/recipes.md
     - href: reference/collectives.md
     - href: reference/support-matrix.md
     - href: reference/security.md
@@ -81,3 +89,5 @@
     - href: benchmarks.md
     - href: upgrade.md
     - href: architecture.md
+    - href: contributing/testing.md
+    - href: contributing/extending.md
