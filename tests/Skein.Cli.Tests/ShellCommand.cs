@@ -5,8 +5,8 @@ namespace Skein.Cli.Tests;
 /// <summary>Commands as somebody types them into a shell; as much of its grammar as the documents use.</summary>
 internal static class ShellCommand
 {
-    /// <summary>The words of each command, one command a line; without comments, assignments of variables, and what sends it to the
-    /// background.</summary>
+    /// <summary>The words of each command, one command a line; without comments, assignments of variables, redirections, pipes and
+    /// <c>&amp;</c>.</summary>
     public static IReadOnlyList<string[]> Read(string script) =>
         [.. script.Replace("\\\n", " ", StringComparison.Ordinal).Split('\n').Select(Words).Where(static words => words.Length > 0)];
 
@@ -47,7 +47,7 @@ internal static class ShellCommand
         return
         [
             .. words.SkipWhile(static word => word.Contains('=', StringComparison.Ordinal) && !word.StartsWith('-'))
-                .Where(static word => word != "&"),
+                .TakeWhile(static word => word is not ("&" or "|" or ">" or "2>&1")),
         ];
     }
 }

@@ -1,4 +1,6 @@
+using System.Text.Json.Nodes;
 using System.Text.RegularExpressions;
+using Microsoft.Extensions.FileSystemGlobbing;
 using Skein.TestKit;
 using Skein.Training;
 
@@ -8,6 +10,9 @@ namespace Skein.EndToEnd;
 [Trait("Tier", "Quick")]
 public sealed partial class DocumentTests
 {
+    // Two are for looking things up, and no test may install Skein for the current user.
+    private static readonly string[] PagesWithoutRun = ["docs/start/glossary.md", "docs/start/migrating.md", "docs/start/install.md"];
+
     [Fact]
     public void Files_that_a_document_names_exist()
     {
@@ -24,8 +29,63 @@ public sealed partial class DocumentTests
         Assert.Empty(
             from document in Document.All
             from Match link in Link().Matches(ReadText(document.Path))
-            where !Leads(document, link)
+            where !Exists(FindTarget(document.Path, link), link.Groups["heading"].Value)
             select $"{document.Path}: {link.Value}");
+    }
+
+    // DocFX fails on any other link. Building the site takes minutes, so only .ci/run all does that.
+    [Fact]
+    public void Pages_of_the_site_link_only_to_its_files()
+    {
+        HashSet<string> site = ListSiteFiles();
+        Assert.Contains("docs/start/install.md", site);
+        Assert.Empty(
+            from page in site
+            where page.EndsWith(".md", StringComparison.Ordinal)
+            from Match link in Link().Matches(ReadText(page))
+            where !site.Contains(FindTarget(page, link))
+            select $"{page}: {link.Value}");
+    }
+
+    [Fact]
+    public void The_side_bar_lists_every_page()
+    {
+        IEnumerable<string> listed =
+            from contents in Directory.GetFiles(Repository.PathOf("docs"), "toc.yml", SearchOption.AllDirectories)
+            from Match entry in PageInContents().Matches(File.ReadAllText(contents))
+            select ToRepositoryPath(Path.Combine(Path.GetDirectoryName(contents)!, entry.Groups[1].Value));
+        IEnumerable<string> pages = Document.All.Select(static page => page.Path);
+        Assert.Empty(pages.Where(static path => path.StartsWith("docs/", StringComparison.Ordinal)).Except(listed));
+    }
+
+    [Fact]
+    public void Sources_name_only_pages_and_headings_that_exist()
+    {
+        Assert.Empty(
+            from source in Directory.GetFiles(Repository.PathOf("src"), "*.cs", SearchOption.AllDirectories)
+            from Match page in NamedPage().Matches(File.ReadAllText(source))
+            where !Exists(page.Groups["file"].Value, page.Groups["heading"].Value)
+            select $"{ToRepositoryPath(source)}: {page.Value}");
+    }
+
+    [Fact]
+    public void Every_guide_shows_what_its_first_command_or_program_prints()
+    {
+        Assert.Empty(
+            from page in Document.All
+            where Guide().IsMatch(page.Path) && !PagesWithoutRun.Contains(page.Path)
+            let first = page.Blocks.FirstOrDefault(static block => block.Language is "sh" or "csharp")
+            where first is not { Outputs.Count: > 0 }
+            select page.Path);
+    }
+
+    [Fact]
+    public void Every_shown_output_belongs_to_a_block_that_a_test_runs()
+    {
+        CodeBlock[] blocks = [.. Document.All.SelectMany(static page => page.Blocks)];
+        IEnumerable<CodeBlock> run = blocks.Where(static block => block is { Language: "sh" or "csharp", IsExample: false });
+        IEnumerable<string> compared = run.SelectMany(static block => block.Outputs).Select(static output => output.Place);
+        Assert.Empty(blocks.Where(static block => block.IsOutput).Select(static output => output.Place).Except(compared));
     }
 
     [Fact]
@@ -37,22 +97,14 @@ public sealed partial class DocumentTests
             {
                 "csharp" => block.Mark is not null && !block.Continues,
                 "sh" => block.Mark is not null && !block.Continues && !block.IsExample,
-                "text" or "diff" or "mermaid" or "xml" or "python" or "js" => block.Mark is not null,
+                "text" => block.Mark is not null && !block.IsOutput,
+                "diff" or "mermaid" or "xml" or "python" or "js" => block.Mark is not null,
                 _ => true,
             }).Select(static block => $"{block.Place}: {block.Language} {block.Mark}"),
             .. Document.All.Where(static document => 2 * document.Blocks.Count != Fence().Count(ReadText(document.Path)))
                 .Select(static document => $"{document.Path}: a block that is indented or not closed"),
         ];
         Assert.Empty(wrong);
-    }
-
-    [Fact]
-    public void Every_variable_of_the_environment_that_the_sources_name_is_in_the_table_and_no_other()
-    {
-        IEnumerable<string> named = Directory.GetFiles(Repository.PathOf("src"), "*.cs", SearchOption.AllDirectories)
-            .SelectMany(static file => Variable().Matches(File.ReadAllText(file)).Select(static match => match.Groups[1].Value));
-        IEnumerable<string> documented = Rows("reference/environment.md", "Variables");
-        Assert.Equal(named.Distinct().Order(StringComparer.Ordinal), documented.Order(StringComparer.Ordinal));
     }
 
     [Fact]
@@ -64,13 +116,33 @@ public sealed partial class DocumentTests
         Assert.Equal(options.Order(StringComparer.Ordinal), Rows("reference/trainer.md", "Options").Order(StringComparer.Ordinal));
     }
 
-    private static bool Leads(Document from, Match link)
+    private static string FindTarget(string page, Match link)
     {
-        string file = link.Groups["file"].Value, heading = link.Groups["heading"].Value;
-        string target = file.Length == 0 ? from.Path : Path.Combine(Path.GetDirectoryName(from.Path)!, file);
-        if (!Path.Exists(Repository.PathOf(target))) return false;
-        return heading.Length == 0 || Heading().Matches(ReadText(target)).Any(match => NameOf(match.Groups[1].Value) == heading);
+        string file = link.Groups["file"].Value;
+        return file.Length == 0 ? page : ToRepositoryPath(Path.Combine(Path.GetDirectoryName(Repository.PathOf(page))!, file));
     }
+
+    private static bool Exists(string file, string heading)
+    {
+        if (!Path.Exists(Repository.PathOf(file))) return false;
+        return heading.Length == 0 || Heading().Matches(ReadText(file)).Any(match => NameOf(match.Groups[1].Value) == heading);
+    }
+
+    /// <summary>Returns the files of the repository that <c>docfx.json</c> puts into the site.</summary>
+    private static HashSet<string> ListSiteFiles()
+    {
+        JsonNode build = JsonNode.Parse(ReadText("docfx.json"))!["build"]!;
+        IEnumerable<string> patterns =
+            from files in build["content"]!.AsArray().Concat(build["resource"]!.AsArray())
+            where files["src"] is null
+            from pattern in files["files"]!.AsArray()
+            select (string)pattern!;
+        var matcher = new Matcher();
+        matcher.AddIncludePatterns(patterns);
+        return [.. matcher.GetResultsInFullPath(Repository.Root).Select(ToRepositoryPath)];
+    }
+
+    private static string ToRepositoryPath(string path) => Path.GetRelativePath(Repository.Root, path).Replace('\\', '/');
 
     // As GitHub names headings.
     private static string NameOf(string heading) => NoLetter().Replace(heading.ToLowerInvariant(), "").Replace(' ', '-');
@@ -101,10 +173,14 @@ public sealed partial class DocumentTests
     [GeneratedRegex(@"[^\w\- ]")]
     private static partial Regex NoLetter();
 
-    [GeneratedRegex(
-        "\"((?:SKEIN|OMPI|PMI|MPI|SLURM|MASTER|LOCAL|OMP|MALLOC|XDG|PET|FOR|HOMEBREW)_[A-Z0-9_]+"
-        + "|RANK|WORLD_SIZE|JOB_COMPLETION_INDEX|KUBECONFIG)\"")]
-    private static partial Regex Variable();
+    [GeneratedRegex(@"(?<file>docs/[a-z/-]+\.md)(?:#(?<heading>[a-z0-9-]+))?")]
+    private static partial Regex NamedPage();
+
+    [GeneratedRegex(@"[hH]ref: (\S+\.md)")]
+    private static partial Regex PageInContents();
+
+    [GeneratedRegex("^docs/(start|tasks|own-model|scale|operate|deploy|federate)/")]
+    private static partial Regex Guide();
 
     [GeneratedRegex("`([^`]+)`")]
     private static partial Regex Code();

@@ -4,13 +4,13 @@ using Skein.TestKit;
 namespace Skein.EndToEnd;
 
 /// <summary>
-/// The documents' commands work as written, and print the notices that their pages expect, each once. Of the blocks that are marked as
-/// examples, only some commands run here; Skein.Cli.Tests parses them all.
+/// The documents' commands work as written. They print the output that their pages show, and the notices that those expect, each once.
+/// Of the blocks that are marked as examples, only some commands run here; Skein.Cli.Tests parses them all.
 /// </summary>
 [Trait("Tries", "Published")]
 [Trait("Part", "tasks")]
 [Trait("Platform", "Linux")]
-public sealed class DocumentedCommandTests : IDisposable
+public sealed partial class DocumentedCommandTests : IDisposable
 {
     // These depend on the machine's speed, memory, load or rounding, so no page lists them.
     private static readonly string[] MachineNotices =
@@ -23,8 +23,8 @@ public sealed class DocumentedCommandTests : IDisposable
 
     public void Dispose() => Directory.Delete(directory, recursive: true);
 
-    /// <summary>The place, commands and expected notices of each block, together with the blocks that continue it.</summary>
-    public static TheoryData<string, string, string[]> Scripts
+    /// <summary>The place, commands, expected notices and shown output of each block, together with the blocks that continue it.</summary>
+    public static TheoryData<string, string, string[], string[]> Scripts
     {
         get
         {
@@ -35,12 +35,13 @@ public sealed class DocumentedCommandTests : IDisposable
                 else scripts.Add([block]);
             }
 
-            var rows = new TheoryData<string, string, string[]>();
+            var rows = new TheoryData<string, string, string[], string[]>();
             foreach (List<CodeBlock> blocks in scripts)
             {
                 string script = string.Concat(blocks.Select(static block => block.Code));
                 string place = blocks[0].Place;
-                TheoryDataRow<string, string, string[]> row = new(place, script, [.. blocks.SelectMany(static block => block.Notices)]);
+                string[] notices = [.. blocks.SelectMany(static block => block.Notices)];
+                TheoryDataRow<string, string, string[], string[]> row = new(place, script, notices, ShownOutput.ListLines(blocks));
                 bool isLong = !FirstPages.Any(page => place.StartsWith(page, StringComparison.Ordinal));
                 rows.Add(isLong ? row.WithTrait("Duration", "Long") : row);
             }
@@ -49,7 +50,7 @@ public sealed class DocumentedCommandTests : IDisposable
         }
     }
 
-    /// <summary>The same for the examples that would train for minutes, with one step or round in place of all.</summary>
+    /// <summary>The examples that would train on built-in data for minutes, with one step or round in place of all.</summary>
     public static TheoryData<string, string, string[]> LongTrainings
     {
         get
@@ -58,9 +59,7 @@ public sealed class DocumentedCommandTests : IDisposable
             foreach (CodeBlock block in Document.BlocksOf("sh").Where(static block => block.IsExample))
             {
                 string[] commands = [.. SplitCommands(block).Select(Shorten).OfType<string>()];
-                // The marker of a block with penguins is for those commands, which have their own test.
-                string[] notices = UsesPenguins(block.Code) ? [] : [.. block.Notices];
-                if (commands.Length > 0) rows.Add(block.Place, string.Join('\n', commands), notices);
+                if (commands.Length > 0) rows.Add(block.Place, string.Join('\n', commands), [.. block.Notices]);
             }
 
             return rows;
@@ -71,29 +70,12 @@ public sealed class DocumentedCommandTests : IDisposable
     [Trait("Duration", "Long")]
     [MemberData(nameof(LongTrainings))]
     public Task Trainings_that_a_document_shows_begin_and_end_well(string place, string script, string[] notices) =>
-        CheckAsync(place, script, notices);
+        CheckAsync(place, script, notices, shown: []);
 
     [Theory]
     [MemberData(nameof(Scripts))]
-    public Task Commands_that_a_document_shows_do_their_work(string place, string script, string[] notices) =>
-        CheckAsync(place, script, notices);
-
-    // Unshortened, although their blocks are examples: they are the first thing that a visitor runs.
-    [Fact]
-    public async Task The_penguin_commands_of_the_README_print_no_warning()
-    {
-        CodeBlock[] blocks =
-        [
-            .. Document.All.Single(static page => page.Path == "README.md").Blocks
-                .Where(static block => block.Language == "sh" && UsesPenguins(block.Code)),
-        ];
-        string script = string.Join('\n', blocks.SelectMany(SplitCommands).Where(UsesPenguins));
-        Assert.All(["skein train ", "skein predict ", "skein export "], command => Assert.Contains(command, script));
-
-        Notice[] printed = await CheckAsync("README.md", script, [.. blocks.SelectMany(static block => block.Notices)]);
-
-        Assert.DoesNotContain(printed, static notice => notice.Level == NoticeLevel.Warning);
-    }
+    public Task Commands_that_a_document_shows_do_their_work(string place, string script, string[] notices, string[] shown) =>
+        CheckAsync(place, script, notices, shown);
 
     private static bool DependsOnMachine(Notice notice, string command, string script)
     {
@@ -104,8 +86,6 @@ public sealed class DocumentedCommandTests : IDisposable
         return comparesLatencies || followsFromTimeLimit || MachineNotices.Contains(notice.Code);
     }
 
-    private static bool UsesPenguins(string command) => command.Contains("penguins", StringComparison.Ordinal);
-
     private static IEnumerable<string> SplitCommands(CodeBlock block) =>
         block.Code.Replace("\\\n", "", StringComparison.Ordinal).Split('\n').Select(static line => line.Split(" #")[0].Trim());
 
@@ -113,26 +93,28 @@ public sealed class DocumentedCommandTests : IDisposable
     private static string? Shorten(string command)
     {
         // The largest model takes minutes for a step and the evaluation after it.
-        if (command.Contains("gpt-small", StringComparison.Ordinal) || UsesPenguins(command)) return null;
+        bool needsMore = Array.Exists(["gpt-small", "--device cuda", "--chaos"], command.Contains);
+        if (needsMore || !BuiltInTraining().IsMatch(command)) return null;
         // The evaluation on the built-in text would take most of a minute.
         command = command.Replace("train language-model ", "train language-model --text README.md ", StringComparison.Ordinal);
-        if (command.StartsWith("./skein train ", StringComparison.Ordinal)
-            || command.StartsWith("./skein launch -n 4 --emulate", StringComparison.Ordinal))
+        if (!command.Contains("federated simulate", StringComparison.Ordinal))
         {
             return $"{Regex.Replace(command, " --max-steps [0-9]+", "")} --max-steps 1";
         }
 
-        if (!command.StartsWith("./skein federated simulate ", StringComparison.Ordinal)) return null;
         string shorter = Regex.Replace(command, @"--rounds \d+", "--rounds 1");
         return Regex.Replace(shorter, @"--fraction [\d.]+", "--fraction 0.05");
     }
 
-    private async Task<Notice[]> CheckAsync(string place, string script, string[] expected)
+    private async Task CheckAsync(string place, string script, string[] expected, string[] shown)
     {
-        DirectoryInfo[] logs = await RunAsync(place, script);
+        string logs = Directory.CreateDirectory(Path.Combine(directory, ".logs")).FullName;
+        string[] lines = await RunAsync(place, script, logs);
+        ShownOutput.AssertPrinted(place, shown, lines);
+
         PrintedNotices notices = PrintedNotices.ReadRuns(directory);
         List<Notice> printed = [];
-        foreach (DirectoryInfo log in logs)
+        foreach (DirectoryInfo log in new DirectoryInfo(logs).GetDirectories())
         {
             IEnumerable<string> output = log.GetFiles().SelectMany(static file => File.ReadLines(file.FullName));
             // An event may happen twice.
@@ -143,18 +125,18 @@ public sealed class DocumentedCommandTests : IDisposable
 
         bool areExpected = printed.Select(static notice => notice.Code).ToHashSet().SetEquals(expected);
         Assert.True(areExpected, $"{place} expects <!-- notices: {string.Join(", ", expected)} -->, but prints:\n{Describe(printed)}");
-        return [.. printed];
 
         static string Describe(IEnumerable<Notice> all) => string.Join('\n', all.Select(static notice => $"[{notice.Code}] {notice}"));
     }
 
-    /// <summary>Runs a script, which must succeed, and returns a folder of output for each <c>skein</c> command.</summary>
-    private async Task<DirectoryInfo[]> RunAsync(string place, string script)
+    /// <summary>Runs a script, which must succeed, and returns its output. Each <c>skein</c> command also gets a folder of logs.</summary>
+    private async Task<string[]> RunAsync(string place, string script, string logs)
     {
-        string logs = Directory.CreateDirectory(Path.Combine(directory, ".logs")).FullName;
         // Beside a worker that has optimized its code, a new one could be diagnosed as a straggler.
         bool isWarm = StandInServer.IsSupported && !script.Contains("skein diagnose", StringComparison.Ordinal);
         string skein = isWarm ? $"'{StandInServer.Script}'" : $"dotnet '{SkeinProcess.Program}'";
+        // A page names a fixed port, which may be taken on this machine.
+        script = script.Replace("127.0.0.1:29500", $"127.0.0.1:{LoopbackPorts.Free()}", StringComparison.Ordinal);
         // Like a checkout that is built, and like a machine with the tool; what commands write stays in here.
         string prepared =
             $"""
@@ -173,7 +155,12 @@ public sealed class DocumentedCommandTests : IDisposable
         await using var shell = SkeinProcess.StartProgram("sh", [("SKEIN_TIMEOUT_SECONDS", "60")], "-euc", prepared + script);
         // Real training, beside the other tests: only a hang should reach this limit.
         int code = await shell.ExitAsync(TimeSpan.FromMinutes(10));
-        Assert.True(code == 0, $"{place} ended with {code}: {string.Join('\n', shell.Output.Concat(shell.Errors))}");
-        return new DirectoryInfo(logs).GetDirectories();
+        string[] lines = [.. shell.Output, .. shell.Errors];
+        Assert.True(code == 0, $"{place} ended with {code}: {string.Join('\n', lines)}");
+        return lines;
     }
+
+    [GeneratedRegex(
+        @"^(\./)?skein (launch -n \d --emulate.* )?(train|federated simulate --workload) (digits|fashion-mnist|lecture|language)")]
+    private static partial Regex BuiltInTraining();
 }

@@ -11,8 +11,8 @@ public sealed partial class SampleTests
     private static readonly ConcurrentDictionary<string, Lazy<Task<string>>> RunAlone = [];
 
     [Theory]
-    [InlineData("README.md", "OwnData")]
-    [InlineData("README.md", "QuickStart")]
+    [InlineData("docs/start/csharp.md", "OwnData")]
+    [InlineData("docs/start/first-run.md", "QuickStart")]
     [InlineData("docs/scale/parameter-servers.md", "ParameterServers")]
     public void A_documents_example_is_the_sample(string document, string sample) =>
         Assert.Contains(

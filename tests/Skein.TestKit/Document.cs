@@ -8,12 +8,13 @@ public sealed partial class Document
     private Document(string path, string text)
     {
         Path = path;
-        Blocks = [.. Block().Matches(text).Select(match => new CodeBlock(
+        CodeBlock[] blocks = [.. Block().Matches(text).Select(match => new CodeBlock(
             $"{path}:{1 + text.AsSpan(0, match.Groups["fence"].Index).Count('\n')}",
             match.Groups["language"].Value,
             match.Groups["mark"].Success ? match.Groups["mark"].Value : null,
             match.Groups["code"].Value,
             match.Groups["notices"].Value.Split(", ", StringSplitOptions.RemoveEmptyEntries)))];
+        Blocks = [.. blocks.Select((block, i) => block with { Outputs = [.. blocks.Skip(i + 1).TakeWhile(static next => next.IsOutput)] })];
         InlineCode = [.. Inline().Matches(Block().Replace(text, "")).Select(match => match.Groups[1].Value)];
     }
 
@@ -46,7 +47,7 @@ public sealed partial class Document
 
     [GeneratedRegex(
         """^(?:<!-- notices: (?<notices>[^\n]*?) -->\n)?"""
-        + """(?:<!-- (?<mark>(?:continues|example)[^\n]*?) -->\n)?(?<fence>```)(?<language>[a-z]*)\n(?<code>.*?)^```$""",
+        + """(?:<!-- (?<mark>(?:continues|example|output)[^\n]*?) -->\n)?(?<fence>```)(?<language>[a-z]*)\n(?<code>.*?)^```$""",
         RegexOptions.Singleline | RegexOptions.Multiline)]
     private static partial Regex Block();
 
@@ -57,7 +58,7 @@ public sealed partial class Document
 /// <summary>A fenced block of a page.</summary>
 /// <param name="Place">Page and line of its first fence.</param>
 /// <param name="Language">What the fence says.</param>
-/// <param name="Mark">The comment on the line above it: <c>continues</c> or <c>example: …</c>; null for none.</param>
+/// <param name="Mark">The comment on the line above it: <c>continues</c>, <c>example: …</c> or <c>output</c>; null for none.</param>
 /// <param name="Code">The lines between the fences.</param>
 /// <param name="Notices">The codes in a comment <c>notices: …</c> above the block and its mark.</param>
 public sealed record CodeBlock(string Place, string Language, string? Mark, string Code, IReadOnlyList<string> Notices)
@@ -67,4 +68,10 @@ public sealed record CodeBlock(string Place, string Language, string? Mark, stri
 
     /// <summary>Whether it shows what is not run here, with the reason.</summary>
     public bool IsExample => Mark?.StartsWith("example: ", StringComparison.Ordinal) == true;
+
+    /// <summary>Whether it shows what the block before it prints.</summary>
+    public bool IsOutput => Mark?.Split(':')[0] == "output";
+
+    /// <summary>The blocks after it that show what it prints.</summary>
+    public IReadOnlyList<CodeBlock> Outputs { get; init; } = [];
 }
