@@ -37,7 +37,7 @@ public sealed record CompressionOptions
     /// <summary>The number of warm-up steps over which the top-k ratio decays from 0.25 to its final value; 0 or more. Default 0.</summary>
     public int WarmupSteps { get; init; }
 
-    /// <summary>The seed for randomized compression methods.</summary>
+    /// <summary>The seed for randomized compression methods. Must be the same on every rank.</summary>
     public long Seed { get; init; }
 
     /// <summary>

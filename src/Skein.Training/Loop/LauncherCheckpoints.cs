@@ -8,10 +8,7 @@ namespace Skein.Training;
 /// Applies the checkpoint options of <c>skein launch</c> to trainers that have none. While it does, Ctrl-C and SIGTERM save and cancel
 /// their calls, and SIGUSR1 saves. If the program does not catch the cancellation, it unwinds normally and exits with 130 or 75.
 /// </summary>
-/// <remarks>
-/// A program with several fits can be restarted unchanged, because fits are identified by their order and epochs. The launcher's
-/// <c>--checkpoint-dir</c> must be a local folder.
-/// </remarks>
+/// <remarks>A program with several fits can be restarted unchanged, because fits are identified by their order and epochs.</remarks>
 internal static class LauncherCheckpoints
 {
     private static readonly Lock Gate = new();

@@ -23,7 +23,7 @@ public sealed record GossipOptions
     /// <summary>The communication graph. Default: a ring.</summary>
     public GossipTopology Topology { get; init; } = GossipTopology.Ring;
 
-    /// <summary>The seed for the random topology and for randomized compression.</summary>
+    /// <summary>The seed for the random topology and for randomized compression. Must be the same on every rank.</summary>
     public long Seed { get; init; }
 
     /// <summary>
