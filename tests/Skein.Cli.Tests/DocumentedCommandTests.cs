@@ -102,7 +102,8 @@ public sealed class DocumentedCommandTests : IDisposable
             if (word.StartsWith('-')) Assert.True(known.Contains(word), $"{page}: `{mention}`: {command.Name} has no option {word}");
         }
 
-        Assert.True(command is not RootCommand || !mention.Contains(' '), $"{page}: `{mention}` names no command");
+        bool needsCommand = mention.Split(' ').Skip(1).Any(static word => !word.StartsWith('-'));
+        Assert.True(command is not RootCommand || !needsCommand, $"{page}: `{mention}` names no command");
     }
 
     /// <returns>The number of ranks that the command starts programs of others as; null for none.</returns>

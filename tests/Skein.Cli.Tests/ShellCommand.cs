@@ -1,14 +1,18 @@
 using System.Text;
+using System.Text.RegularExpressions;
 
 namespace Skein.Cli.Tests;
 
 /// <summary>Commands as somebody types them into a shell; as much of its grammar as the documents use.</summary>
-internal static class ShellCommand
+internal static partial class ShellCommand
 {
     /// <summary>The words of each command, one command a line; without comments, assignments of variables, redirections, pipes and
     /// <c>&amp;</c>.</summary>
-    public static IReadOnlyList<string[]> Read(string script) =>
-        [.. script.Replace("\\\n", " ", StringComparison.Ordinal).Split('\n').Select(Words).Where(static words => words.Length > 0)];
+    public static IReadOnlyList<string[]> Read(string script)
+    {
+        MatchCollection lines = Line().Matches(script.Replace("\\\n", " ", StringComparison.Ordinal));
+        return [.. lines.Select(static line => Words(line.Value)).Where(static words => words.Length > 0)];
+    }
 
     private static string[] Words(string line)
     {
@@ -50,4 +54,8 @@ internal static class ShellCommand
                 .TakeWhile(static word => word is not ("&" or "|" or ">" or "2>&1")),
         ];
     }
+
+    // A line break between quotation marks does not end the command.
+    [GeneratedRegex("""(?:'[^']*'|"[^"]*"|#.*|.)+""")]
+    private static partial Regex Line();
 }

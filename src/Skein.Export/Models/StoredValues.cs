@@ -31,7 +31,7 @@ internal static class StoredValues
     /// <summary>Returns the lines of a summary that name all those columns.</summary>
     public static string Format(IReadOnlyDictionary<string, string> columns)
     {
-        if (columns.Count == 0) return "holds no column's values, but weights and a tokenizer can reveal training data";
+        if (columns.Count == 0) return "the file's weights, and any tokenizer, can reveal training data";
         IEnumerable<string> lines = columns.GroupBy(static column => column.Value, static column => CellText.Quote(column.Key))
             .OrderBy(static form => form.Key, StringComparer.Ordinal)
             .Select(static form => $"  {form.Key,-11} {string.Join(", ", form)}");

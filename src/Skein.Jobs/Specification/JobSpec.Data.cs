@@ -134,7 +134,8 @@ public sealed partial record JobSpec
     /// <summary>Longer side, in pixels, that images are resized to.</summary>
     [JobOption(
         HelpGroup.Data, Effect.Rows | Effect.Model, "--image-size", "PIXELS",
-        "Longer side that images are resized to [default: their median size, at most 96; with boxes or masks, by the size of the objects]",
+        "Longer side that images are resized to [default: their median size, at most 96, or 64 to 224 for pretrained weights; with boxes "
+        + "or masks, it follows the size of the objects]",
         For = Strategies.Train)]
     public int? ImageSize { get; init; }
 

@@ -284,7 +284,7 @@ public sealed partial record JobSpec
     /// <summary>Endpoint of an S3-compatible service: http://HOST:PORT or https://HOST:PORT.</summary>
     [JobOption(
         HelpGroup.Checkpoints, Effect.Placement, "--s3-endpoint", "URL",
-        "Endpoint of an S3-compatible service: http://HOST:PORT or https://HOST:PORT [default: Amazon S3]")]
+        "Endpoint of an S3-compatible service: http://HOST:PORT or https://HOST:PORT [default: AWS_ENDPOINT_URL, or else Amazon S3]")]
     public string? S3Endpoint { get; init; }
 
     /// <summary>Print a breakdown of each worker's step time after training.</summary>

@@ -54,8 +54,8 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.Communication, Effect.Layout, "--balance",
         "Give slow workers a smaller share of each batch; --balance false turns this off. Not with --deterministic. With parameter "
-        + "servers, it requires --consistency async, and lets workers join or leave [default: on if the hosts are unequal and you pass no "
-        + "--strategy]",
+        + "servers, it requires --consistency async, and lets workers join or leave [default: on if the hosts are unequal, unless you "
+        + "pass a --strategy other than auto]",
         For = Strategies.Single | Strategies.Ddp | Strategies.Auto | Strategies.Sharded | Strategies.LocalSgd | Strategies.ParameterServer)]
     internal bool? RequestedBalance { get; init; }
 
@@ -98,10 +98,10 @@ public sealed partial record JobSpec
         "Keep training while at least MIN ranks are alive, and admit new ranks up to MAX")]
     public string? Elastic { get; init; }
 
-    /// <summary>Let a host that gets SIGTERM leave an elastic job alone. The launchers of a job on a cluster carry it out.</summary>
+    /// <summary>When a host gets SIGTERM, remove only that host from an elastic job. The launchers on a cluster carry this out.</summary>
     [JobOption(
         HelpGroup.Elastic, Effect.Placement, "--preemptible",
-        "Let a host that gets SIGTERM leave an elastic job alone, while at least MIN workers remain", IsRecorded = false)]
+        "When a host gets SIGTERM, remove only that host from an elastic job, as long as MIN workers remain", IsRecorded = false)]
     public bool Preemptible { get; init; }
 
     /// <summary>
@@ -118,7 +118,7 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.Elastic, Effect.Placement, "--redundancy", "R[:parity]",
         "Survive R simultaneous failures of ranks that hold model shards, using in-memory copies or parity on other ranks [default: 1 "
-        + "with --elastic]", For = Strategies.Grouped | Strategies.ParameterServer)]
+        + "with --elastic, or one host's workers with --preemptible]", For = Strategies.Grouped | Strategies.ParameterServer)]
     public string? Redundancy { get; init; }
 
     /// <summary>Refresh the redundant copies every K steps.</summary>
