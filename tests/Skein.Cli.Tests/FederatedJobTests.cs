@@ -1,5 +1,7 @@
+using System.Collections.Concurrent;
 using System.Net;
 using System.Net.Sockets;
+using Skein.Core;
 using Skein.Federated;
 using Skein.Federated.Devices;
 using Skein.Federated.Privacy;
@@ -60,6 +62,21 @@ public sealed class FederatedJobTests : IDisposable
         await (job with { Privacy = new() { Scope = PrivacyScope.Samples, NoiseMultiplier = 1 } }).RunAsync();
         Assert.Single(Directory.GetFiles(run, ModelFolder.WeightsFile, SearchOption.AllDirectories));
         Assert.Null(ModelFolder.Describe(run).Preprocessing);
+    }
+
+    [Theory]
+    [Trait("Tier", "Full")]
+    [InlineData(2, 1)]
+    [InlineData(3, 0)]
+    public async Task A_coordinator_says_when_it_expects_too_few_sites_for_secure_aggregation(int clients, int messages)
+    {
+        var lines = new ConcurrentQueue<string>();
+        HostProcess.Enter(lines.Enqueue, handlesSignals: false);
+        var job = new CoordinatorJob { Workload = Hospitals, Clients = clients, Privacy = new() { SecureAggregation = true } };
+
+        await federation.StopAsync(await federation.StartAsync(job));
+
+        Assert.Equal(messages, lines.Count(static line => line.Contains("at least 3 sites", StringComparison.Ordinal)));
     }
 
     [Fact]

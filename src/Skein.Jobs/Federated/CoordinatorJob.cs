@@ -3,6 +3,7 @@ using Skein.Collectives.Rendezvous;
 using Skein.Data;
 using Skein.Federated;
 using Skein.Federated.Devices;
+using Skein.Federated.Privacy;
 using Skein.Federated.Server;
 using Skein.Training.Checkpointing;
 using Skein.Workloads;
@@ -161,6 +162,13 @@ public sealed record CoordinatorJob : FederatedJob
         Messages.Inform(
             $"coordinator at https://{server.Endpoint}, certificate {server.Fingerprint} (SHA-256); devices need "
             + $"{(Certificate is null ? "server.crt" : "its authority's certificate")} and enrolment.token of {server.Folder}");
+
+        // No refusal, because more sites may come than the server waits for.
+        int fewest = ProtectedSum.MinimumUpdates(privacy: null, Privacy.SecureAggregation, clients: 0);
+        if ((Clients ?? MinimumClients) < fewest)
+        {
+            Messages.Inform($"secure aggregation needs at least {fewest} sites: with fewer, the federation makes no progress");
+        }
     }
 
     private async Task<FederatedResult> ScoreAsync(CancellationToken cancellationToken)
