@@ -92,8 +92,8 @@ public sealed partial class DocumentedCommandTests : IDisposable
     /// <returns>Null for a command that does not train, or cannot be made short.</returns>
     private static string? Shorten(string command)
     {
-        // The largest model takes minutes for a step and the evaluation after it.
-        bool needsMore = Array.Exists(["gpt-small", "--device cuda", "--chaos"], command.Contains);
+        // The largest model takes minutes for a step and the evaluation after it. A URL names a server that is not the test's own.
+        bool needsMore = Array.Exists(["gpt-small", "--device cuda", "--chaos", "://"], command.Contains);
         if (needsMore || !BuiltInTraining().IsMatch(command)) return null;
         // The evaluation on the built-in text would take most of a minute.
         command = command.Replace("train language-model ", "train language-model --text README.md ", StringComparison.Ordinal);

@@ -37,8 +37,8 @@ public sealed record ElasticReport(IReadOnlyList<TrainingGeneration> Generations
     }
 
     /// <summary>
-    /// The run's overall throughput as a fraction of its throughput while the most ranks were training; 1 without failures. NaN if there
-    /// were too few steps to measure.
+    /// The run's overall throughput as a fraction of its throughput while the most ranks were training. It is 1 if no rank fails,
+    /// leaves or joins, and NaN if there were too few steps to measure.
     /// </summary>
     public double Goodput
     {
