@@ -3,6 +3,10 @@ using System.Globalization;
 namespace Skein.Checkout;
 
 /// <summary>The CPU time of a run's tests and suites, with which <c>.ci/run</c> ends. It never fails a run. Thread-safe.</summary>
+/// <remarks>
+/// It lists the twenty most expensive tests. On Linux, <c>SUITE.cpu.txt</c> beside a suite's log lists all of its test methods in order of
+/// CPU time, which is sampled every two seconds. The time of a shared fixture is charged to the first test that needs it.
+/// </remarks>
 /// <param name="hasBudgets">Whether the run has the tests that <see cref="Budgets"/> was written for.</param>
 internal sealed class CostReport(bool hasBudgets)
 {

@@ -6,6 +6,10 @@ using System.Xml.Linq;
 namespace Skein.Checkout;
 
 /// <summary>Installs this checkout for the current user: a local NuGet feed, the <c>skein</c> tool and the project template.</summary>
+/// <remarks>
+/// On x64 Linux, the installed tool is precompiled to start faster. That code runs only on x64 Linux, so the tool cannot be copied to
+/// another kind of system. <c>eng/pack-release</c> builds a package of the tool for other systems.
+/// </remarks>
 /// <param name="user">Where to install.</param>
 /// <param name="work">A temporary folder, away from any <c>nuget.config</c> or <c>global.json</c> of the caller's project.</param>
 internal sealed class Installation(UserFolders user, string work)

@@ -19,6 +19,10 @@ namespace Skein.Export;
 /// Exports a trained model as one ONNX file that includes its preprocessing and labels. docs/reference/onnx-export.md describes the file's
 /// inputs and outputs. For a bare module, use <see cref="OnnxExporter"/>.
 /// </summary>
+/// <remarks>
+/// The file is verified on up to 100,000 real rows, or fewer for a large model, and on synthetic rows with missing, extreme and unseen
+/// values. Exporting trees takes about 2.3 kB of memory per leaf, and more with category columns.
+/// </remarks>
 public static class ModelExporter
 {
     private static readonly LibraryBoundary Boundary =

@@ -6,6 +6,8 @@ namespace Skein.Federated.Server;
 /// <remarks>
 /// Models travel to sites in parts of 64 KiB, to Redis in parts of 8 MiB and between servers in parts of 32 MiB, so the value and message
 /// limits of gRPC, Redis and Orleans do not apply to them.
+/// A gRPC message may have 64 MiB to a site and 1 MiB to the server, or 32 MiB with secure aggregation or trees. That also limits the trees
+/// of one round. A site sends its update in requests of 960 KiB. <c>--rounds 0</c> sends a model of at most 1 GiB.
 /// </remarks>
 internal static class CoordinatorLimits
 {

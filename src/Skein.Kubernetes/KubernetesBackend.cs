@@ -36,6 +36,10 @@ namespace Skein.Kubernetes;
 /// and resume only if it is the first pod, or if too few workers would remain. A job fails if pods are missing for <c>--wait-for-nodes</c>
 /// seconds.
 /// </para>
+/// <para>
+/// No operator is needed. The account needs <c>create</c>, <c>get</c>, <c>list</c>, <c>watch</c> and <c>delete</c> on Jobs, and
+/// <c>create</c> on Secrets and Services. It must also be able to read pods, pod logs and events.
+/// </para>
 /// </remarks>
 /// <param name="options">The cluster and the pods.</param>
 public sealed class KubernetesBackend(KubernetesOptions options) : IClusterBackend, IDiscardsLogs, IDisposable

@@ -9,6 +9,10 @@ using Skein.Collectives;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>The requests of Amazon S3 and compatible services. Thread-safe.</summary>
+/// <remarks>
+/// A job cleans up a killed job's incomplete uploads if it has the permissions <c>s3:ListBucketMultipartUploads</c> and
+/// <c>s3:AbortMultipartUpload</c>. Under a prefix that no job uses again, only a lifecycle rule expires them.
+/// </remarks>
 internal sealed partial class S3Bucket(IAmazonS3 client, string name, string prefix, BucketTimeouts timeouts, ILogger logger)
     : Bucket($"s3://{name}", prefix, timeouts, logger)
 {

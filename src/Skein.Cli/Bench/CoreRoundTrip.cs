@@ -6,6 +6,10 @@ namespace Skein.Cli.Bench;
 /// The time in which a cache line goes from one core to another and back. It says how far apart the cores are at the moment: a virtual
 /// machine's move while it runs, and what ranks exchange over shared memory takes longer by as much.
 /// </summary>
+/// <remarks>
+/// Cores that share a CPU cache exchange data faster. Compare two benchmark results only if their <c>core_round_trip_seconds</c> are
+/// similar.
+/// </remarks>
 internal static class CoreRoundTrip
 {
     private const int Rounds = 50;

@@ -16,6 +16,9 @@ namespace Skein.Cli.Clusters;
 /// <c>skein launch</c>, its options go to the nodes' launchers. <c>--run-dir</c> may stand on either command, and makes a trainer save on
 /// SIGTERM. A <c>--config</c> file is read on this machine, and flags override it. If it exists only on the nodes, its <c>run_dir</c> and
 /// <c>grace</c> must also be passed as flags.
+/// <para>
+/// For <c>skein train</c>, <c>--run-dir</c> may come before or after the <c>--</c>.
+/// </para>
 /// </remarks>
 internal static class SubmittedProgram
 {

@@ -11,6 +11,12 @@ namespace Skein.Collectives;
 /// <remarks>
 /// If every job timed the algorithms, two runs of one command could pick different ones and end with different parameters. Calibration
 /// saves its measured choices in the user's cache.
+/// <para>
+/// By default, ranks that all share memory use <c>direct</c>, and five or more other ranks use <c>bruck</c>. So do three hosts, for buffers
+/// above 16 KiB and up to 544 KiB. Otherwise, three or four ranks of which some share memory use <c>halving-doubling</c> up to 16 KiB, and
+/// <c>hierarchical</c> above. The remaining groups use <c>halving-doubling</c> up to 64 KiB, and <c>ring</c> above. <c>bruck</c> adds in
+/// pairs and rounds at most once in each step, so the typical rounding error of its 16-bit averages does not grow with the number of ranks.
+/// </para>
 /// </remarks>
 public sealed partial class AlgorithmTable
 {

@@ -21,6 +21,10 @@ internal sealed record TrafficKeys(byte[] ToListener, byte[] ToClient);
 /// another connection. The listener proves itself only to a client that proved itself first. It may drop a client that
 /// is too slow as late as after the hello, so only its last byte says that the connection is one of the job's.
 /// </summary>
+/// <remarks>
+/// Frames have a fixed size, comparisons take constant time, and nothing else is parsed until the handshake succeeds. HKDF-SHA-256 derives
+/// each direction's key from the job secret and the two challenges.
+/// </remarks>
 internal static class Handshake
 {
     /// <summary>The longest hello, in bytes.</summary>

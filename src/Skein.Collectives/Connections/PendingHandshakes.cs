@@ -8,6 +8,10 @@ namespace Skein.Collectives.Rendezvous;
 /// displaces the oldest. All ranks of a large job arrive at once, so a displaced connection may still finish within
 /// <see cref="Grace"/> of its arrival, if the process has descriptors to spare. Thread-safe.
 /// </summary>
+/// <remarks>
+/// A port has 128 handshakes in progress, and up to 4,096 displaced ones. A dropped client of the job tries again. The launcher retries a
+/// failed DNS lookup of <c>--rendezvous</c> for 45 seconds, or longer with <c>--wait-for-nodes</c>.
+/// </remarks>
 /// <param name="descriptorLimit">The most files and sockets that this process may hold open.</param>
 /// <param name="clock">Measures the grace.</param>
 internal sealed class PendingHandshakes(int descriptorLimit, TimeProvider clock) : IDisposable

@@ -8,6 +8,9 @@ public sealed class PeerLostException : SkeinException
 }
 
 /// <summary>The ranks called different collectives, or the same one with different arguments.</summary>
+/// <remarks>
+/// The ranks notice a mismatch when they first exchange data, or after 1 second.
+/// </remarks>
 public sealed class CollectiveMismatchException : SkeinException
 {
     /// <summary>Creates the exception with a message that names both calls and their ranks.</summary>

@@ -10,6 +10,9 @@ namespace Skein.Collectives.Recording;
 /// The contents of a rank's flight recorder: its most recent collectives and its exit reason. The file is readable after a crash and
 /// while the rank is running.
 /// </summary>
+/// <remarks>
+/// A rank's recorder keeps the last 2,048 collectives and 512 messages. A trace has at most two million entries, or about 300 MB.
+/// </remarks>
 public sealed record FlightRecording
 {
     private const int LongestPath = 1024;

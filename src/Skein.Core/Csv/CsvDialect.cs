@@ -6,6 +6,10 @@ namespace Skein.Data.Csv;
 /// Decides once for a file whether its fields are quoted, and how quotes are escaped. The evidence is the start of the file, so all ranks
 /// agree. It is read only when a block depends on the answer, which no block of most files does. Thread-safe.
 /// </summary>
+/// <remarks>
+/// In a file that is separated by tabs or <c>|</c>, all quotes are ordinary text if most of them do not enclose a whole field. If a file
+/// cannot be parsed with doubled quotes, a backslash escapes a quote or a backslash, as in the files that Spark writes.
+/// </remarks>
 internal sealed class CsvDialect
 {
     private const int ShortSample = 256 << 10, LongSample = 8 << 20, EnoughQuotes = 20;

@@ -3,6 +3,10 @@ using System.ComponentModel;
 namespace Skein.Data.Csv;
 
 /// <summary>The layout of one CSV file, detected from its first records, and the rules that turn its records into rows.</summary>
+/// <remarks>
+/// A first line such as <c>sep=;</c> sets the separator. A column that mixes decimal points and decimal commas is refused. The encoding of
+/// each file is detected separately.
+/// </remarks>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class CsvTable
 {

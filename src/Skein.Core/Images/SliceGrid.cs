@@ -5,6 +5,10 @@ using System.Text.Json.Nodes;
 namespace Skein.Data.Images;
 
 /// <summary>The plane and the scale at which a segmenter sees images. It chooses the <see cref="ScanTransform"/> of each.</summary>
+/// <remarks>
+/// A slice's longer side must cover 0.1 to 4 times the millimeters of the model's input. Otherwise Skein warns and ignores the spacing, and
+/// <c>EdgeSegmenter</c> refuses the slice.
+/// </remarks>
 /// <param name="Plane">The plane of its slices, because a 2-D network finds next to nothing in another.</param>
 /// <param name="KeepsScale">Whether slices are padded or tiled. Otherwise they are stretched, and DICOM stays as it is stored.</param>
 /// <param name="Spacing">The millimeters of an input pixel; null scales an image's longer side to the input's.</param>

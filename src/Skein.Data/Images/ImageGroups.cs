@@ -6,6 +6,10 @@ namespace Skein.Data.Images;
 /// Says what <c>--group-column</c> means for images: a column of their table, a field of a shard's <c>.json</c> members,
 /// <see cref="Subfolder"/> or <see cref="Patient"/>. Without the option, subfolders are taken as groups only to warn of them.
 /// </summary>
+/// <remarks>
+/// A folder with a name such as <c>images</c>, <c>train</c> or <c>test</c> never counts as a group. The warning that a class's subfolder
+/// has both training and held-out images is harmless if the subfolders are only subcategories, such as dog breeds.
+/// </remarks>
 internal static class ImageGroups
 {
     /// <summary>The name of the folder that an image lies in below its class. Folders of one name form one group in all classes.</summary>

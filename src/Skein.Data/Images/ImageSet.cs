@@ -7,6 +7,10 @@ using Skein.Data.Preprocessing;
 namespace Skein.Data.Images;
 
 /// <summary>Lists images with their labels: in a folder of class folders, or in WebDataset tar shards. Nothing is decoded.</summary>
+/// <remarks>
+/// DICOM files may end in <c>.dcm</c>, <c>.dicom</c> or <c>.ima</c>, or have no extension. NIfTI files end in <c>.nii</c> or
+/// <c>.nii.gz</c>.
+/// </remarks>
 public static partial class ImageSet
 {
     private const int MaxShards = 1_000_000, ClearLead = 500, ProbedNames = 32;

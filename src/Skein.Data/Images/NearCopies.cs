@@ -11,6 +11,9 @@ namespace Skein.Data.Images;
 /// training images give closer neighbors by chance, so the limit then shrinks as that distance does in about eight dimensions.
 /// <para>Images are compared at 8×8 pixels, so mirrored and rotated copies are not found. Different products on a plain background can
 /// count as near-copies, so the warning names a pair to look at.</para>
+/// <para>
+/// Texts are checked for near-copies only when a BERT model is fine-tuned.
+/// </para>
 /// </remarks>
 /// <param name="Compared">The number of held-out images in the sample.</param>
 /// <param name="Pairs">Those that have a near-copy, each with the nearest one.</param>

@@ -7,6 +7,11 @@ namespace Skein.Data.Prediction;
 /// A label that the model lacks counts as a wrong prediction. A job's <c>--metric</c> chooses the epoch, the number of trees and a blend's
 /// weights, and cannot change on resuming. <c>f1</c> and <c>accuracy</c> also choose the default threshold, and compare models at their
 /// best thresholds. The default is the loss, including the trees' class weights, because it is steadier on few rows.
+/// <para>
+/// <c>--metric</c> never changes the loss function that training minimizes. The <c>--threshold</c> of <c>skein train</c> or
+/// <c>skein export</c> is stored in the model; that of <c>skein predict</c> or <c>skein evaluate</c> applies only to that command. The
+/// baseline is the most frequent class, or the mean target.
+/// </para>
 /// </remarks>
 public sealed class Evaluation
 {

@@ -3,6 +3,10 @@ using Skein.Data.Preprocessing;
 namespace Skein.Data.Prediction;
 
 /// <summary>Measures the test rows whose inputs and groups are not in the training data, in the pass that scores all of them.</summary>
+/// <remarks>
+/// Users should normally rely on this score. The ordinary score is realistic only if future data will contain copies of training samples as
+/// often as the test set does.
+/// </remarks>
 /// <param name="target">The model's target.</param>
 /// <param name="seen">The <see cref="RowKeys.Seen"/> of this rank's rows.</param>
 /// <param name="firstRow">The index of the first of those rows.</param>

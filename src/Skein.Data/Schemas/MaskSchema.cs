@@ -6,6 +6,12 @@ using Skein.Data.Segmentation;
 namespace Skein.Data.Schemas;
 
 /// <summary>The <c>masks</c> of a schema whose task is segmentation.</summary>
+/// <remarks>
+/// In the file, <c>ignored</c> is the value of unlabeled pixels, and <c>threshold</c> is the lowest gray value that counts as white in
+/// black and white masks. <c>modalities</c> names a scan's channels. <c>slice_plane</c> is <c>axial</c>, <c>coronal</c> or <c>sagittal</c>,
+/// and by default the plane in which each file stores its slices. With <c>keeps_scale</c>, <c>pixel_spacing</c> is the size of an input
+/// pixel in millimeters. Without a spacing, each image's longer side is scaled to fit the input.
+/// </remarks>
 /// <param name="Classes">The target's labels, with their values in masks.</param>
 /// <param name="Neighbors">The number of slices on each side that the model also sees.</param>
 /// <param name="Patch">The side of the training patches; null for whole slices.</param>

@@ -12,7 +12,10 @@ namespace Skein.Data;
 /// kill leaves only a temporary file, which the next writer removes. The least recently used entries make room; open ones stay.
 /// Thread-safe.
 /// </summary>
-/// <remarks>Adding an entry also evicts the entries that have not been used for a week.</remarks>
+/// <remarks>
+/// Adding an entry also evicts the entries that have not been used for a week.
+/// Each running process can exceed the size limit by 1/32 of it, or by one cached file if that is more.
+/// </remarks>
 /// <param name="folder">The folder, which is created on the first write and which only its owner can read.</param>
 /// <param name="limit">The most bytes; null for half of the disk space that would be free without the cache.</param>
 [EditorBrowsable(EditorBrowsableState.Never)]

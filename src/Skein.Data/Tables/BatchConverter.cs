@@ -5,6 +5,12 @@ using Skein.Data.Csv;
 namespace Skein.Data;
 
 /// <summary>Converts stored cells to the requested kinds, by the same rules for every format.</summary>
+/// <remarks>
+/// Binary values that are not UTF-8 become hexadecimal text, and Parquet's time types become seconds. A column that is empty in one of a
+/// table's files may have any declared type there. Declared strings can be read as numbers or dates, unless two different strings, such as
+/// 1.1 and 1.10, would become the same number. JSON values may be nested 32 levels deep. In new data for a model, a unit is optional, and a
+/// different unit is refused unless the training column mixed units. A federation reads <c>450,-</c> as 450 under all data rules.
+/// </remarks>
 internal sealed class BatchConverter(
     ColumnSpec[] specs, int[] indices, TableOptions options, DateOrders dateOrders, TimeColumns timeColumns, FirstValues firstValues,
     Func<string, ColumnUnit?> findUnit, Action<Notice> notify)

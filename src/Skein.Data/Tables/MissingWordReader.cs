@@ -3,6 +3,11 @@ using Skein.Data.Csv;
 namespace Skein.Data;
 
 /// <summary>Decides for one text column which words such as NA are values, in the formats that cannot tell: CSV and Excel.</summary>
+/// <remarks>
+/// Such a word is a value if it was one in the model's training data, if a federation's schema lists it, or if it names a time series in
+/// <c>--group-column</c> (except with <c>--skip-bad-rows</c>). <c>--missing NA</c> overrides these cases. A quoted word is a value in a
+/// column of text.
+/// </remarks>
 /// <param name="spec">The request for the column.</param>
 /// <param name="trained">The column in a model's training data, or null.</param>
 /// <param name="notify">Receives a note for each such word, in every batch that has it.</param>

@@ -9,7 +9,11 @@ namespace Skein.Edge.Serving;
 /// The instruments of one served model. Values are counted by each version's <see cref="ColumnMonitor"/>s and added up when an exporter
 /// reads them, so that the counters cost a request nothing more and continue across reloads. Thread-safe.
 /// </summary>
-/// <remarks>Every missing value counts as unusual, even if the training data had some. A truncated text counts as out of range.</remarks>
+/// <remarks>
+/// Every missing value counts as unusual, even if the training data had some. A truncated text counts as out of range. The other kinds are
+/// <c>unseen</c>, for a new category, and <c>notation</c>, for another format than in training. The share covers the last minute or two.
+/// Each instrument has the tag <c>skein.model.name</c>, and the duration of a failed call also has <c>error.type</c>.
+/// </remarks>
 internal sealed class ModelMetrics
 {
     public const string MeterName = "Skein.Edge";

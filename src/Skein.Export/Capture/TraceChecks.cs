@@ -4,6 +4,10 @@ using static TorchSharp.torch;
 namespace Skein.Export.Capture;
 
 /// <summary>Finds what a trace cannot represent: C# code that acts on the values or the sizes of tensors.</summary>
+/// <remarks>
+/// A read of the first rows of a cached lookup table, such as position encodings, is exported with a notice. Inputs that are longer than
+/// the table fail.
+/// </remarks>
 internal static class TraceChecks
 {
     private const string DataRemedy = "Keep the values in tensors, and use torch.where instead of a branch";

@@ -15,6 +15,7 @@ namespace Skein.Export;
 /// The module is traced as for <see cref="OnnxExporter"/>, and changed in place. Before any fine-tuning, it is verified to equal the
 /// original with the removed channels zeroed. Create optimizers, trainers and strategies for it afterwards. If the call throws, the module
 /// is unchanged.
+/// In a transformer, only the neurons of the feed-forward layers are pruned.
 /// </remarks>
 public static class ChannelPruner
 {

@@ -5,6 +5,10 @@ namespace Skein.Federated.Devices;
 /// <summary>Finds the proxy through which a device reaches its coordinator.</summary>
 /// <remarks>
 /// Edge devices use it too. Loopback addresses and the operator's commands never use a proxy.
+/// <para>
+/// Without <c>HTTPS_PROXY</c> and <c>ALL_PROXY</c>, the system's proxy is used. <c>NO_PROXY</c> lists hosts, domains and networks, such as
+/// <c>10.0.0.0/8</c>.
+/// </para>
 /// </remarks>
 internal static class HttpProxy
 {

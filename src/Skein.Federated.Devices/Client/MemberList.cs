@@ -3,6 +3,9 @@ using System.Text.RegularExpressions;
 namespace Skein.Federated.Devices;
 
 /// <summary>A file of <see cref="DeviceState.DescribeMember"/> lines, which people join, mail and edit.</summary>
+/// <remarks>
+/// In the file, <c>#</c> starts a comment.
+/// </remarks>
 internal sealed partial class MemberList
 {
     private readonly HashSet<string> members = [];

@@ -9,6 +9,9 @@ namespace Skein.Federated.Devices;
 /// publishes models never stops early. The last round is saved, and <c>best_round</c> is null, if no site has reported a validation loss in
 /// the last three rounds. Built-in workloads always save the last round.
 /// </para>
+/// <para>
+/// The last round is also saved under differential privacy, and for personal models, anomaly detectors and object detectors.
+/// </para>
 /// </remarks>
 /// <param name="Round">That round; 0 before the first.</param>
 /// <param name="Stale">The number of later rounds that were no better.</param>

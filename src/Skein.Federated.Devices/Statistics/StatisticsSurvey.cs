@@ -12,6 +12,8 @@ namespace Skein.Federated.Statistics;
 /// Vocabularies are found by descending a trie of the categories' hashes, only along prefixes that are frequent over all devices
 /// (compare Zhu et al. 2020, "Federated heavy hitters discovery with differential privacy"). Devices then spell those categories and no
 /// others. Under differential privacy there is one level of the trie, so that two queries are enough.
+/// Without noise, at most 400 sites contribute, or a round's sites or twice <c>--min-clients</c> if either is more. Beyond that, a sample
+/// contributes, with a warning.
 /// </remarks>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed class StatisticsSurvey

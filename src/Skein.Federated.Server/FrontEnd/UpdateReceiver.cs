@@ -10,6 +10,10 @@ using Skein.Training;
 namespace Skein.Federated.Server.FrontEnd;
 
 /// <summary>Takes updates from devices: what it has accepted is durable, and counts once. Thread-safe.</summary>
+/// <remarks>
+/// An update that arrives after its round is dropped, except with <c>fedbuff</c>. One that is NaN, too large or corrupt is rejected with a
+/// logged reason, and its site exits. Training pauses while the state cannot be saved, as with a full disk or a database that is down.
+/// </remarks>
 internal sealed class UpdateReceiver(
     IGrainFactory grains, TrainingWatch watch, CoordinatorStore store, Uploads uploads, Aggregation aggregation, BranchSum branch,
     FederatedServerOptions options)

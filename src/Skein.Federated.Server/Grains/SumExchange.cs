@@ -14,6 +14,9 @@ namespace Skein.Federated.Server.Grains;
 /// The coordinator's side of a round's secure sum. Each of its steps begins with what clients bring and ends with what they get; what was
 /// brought is durable before anybody gets anything, so that another silo can go on at any step.
 /// </summary>
+/// <remarks>
+/// A site that fails during the exchange of keys can restart and rejoin the round. One that fails later is left out of that round.
+/// </remarks>
 internal sealed class SumExchange
 {
     /// <summary>The step in which clients deliver their hidden numbers.</summary>

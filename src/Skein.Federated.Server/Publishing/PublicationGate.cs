@@ -13,6 +13,10 @@ namespace Skein.Federated.Server.Publishing;
 /// model. Without <c>--publish-every</c>, only the final model is published, to edge devices, and it needs no score. The coordinator and
 /// the sites then always save it in <c>model/</c>.
 /// </para>
+/// <para>
+/// Before a later run has ended, its model passes if its test error is lower than the published model's. That run's final model passes if
+/// its test error is at most 5% higher.
+/// </para>
 /// </remarks>
 internal static class PublicationGate
 {

@@ -10,6 +10,10 @@ namespace Skein.Federated.Privacy;
 /// <remarks>
 /// Each client is selected independently with the same probability (Poisson sampling), so a round may have few clients or none and still
 /// counts. Updates are clipped and weighted equally. Noise is added to their sum, which is divided by the expected number of clients.
+/// <para>
+/// The expected number is <c>--clients</c> times <c>--fraction</c>. Skipping a small round, or dividing by the true number, would reveal
+/// how many clients were sampled.
+/// </para>
 /// </remarks>
 public sealed class ClientPrivacy : DifferentialPrivacy
 {

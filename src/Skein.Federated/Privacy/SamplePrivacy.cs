@@ -11,6 +11,9 @@ namespace Skein.Federated.Privacy;
 /// backward pass per sample, except in a job that trains a table's built-in model. The sum is divided by the expected batch size of an
 /// average client and all clients are weighted equally, so no update depends on a client's sample count. ε is that of a client that
 /// participates in every round.
+/// <para>
+/// The probability is <c>--batch-size</c> divided by <c>--device-samples</c>. A site with more samples gets larger batches, but the same ε.
+/// </para>
 /// </remarks>
 public sealed class SamplePrivacy : DifferentialPrivacy
 {

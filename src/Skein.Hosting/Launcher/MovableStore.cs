@@ -20,6 +20,8 @@ namespace Skein.Hosting;
 /// host is killed, the job ends, and the survivors save a replicated model but not a sharded one. If a node is missing at the start, the
 /// others wait for <c>SKEIN_TIMEOUT_SECONDS</c>, since it may have the checkpoint; a lower <c>--nodes</c> starts at once. Workers that a
 /// partition cuts off from the store wait as long, and then rejoin.
+/// The side of a partition that reaches the store keeps training if it has the minimum of workers, so only one side can train. A frozen
+/// launcher on node 0 is noticed after 20 seconds, or after <c>SKEIN_TIMEOUT_SECONDS</c> if that is shorter, but after at least 5 seconds.
 /// </remarks>
 internal sealed class MovableStore : IAsyncDisposable
 {

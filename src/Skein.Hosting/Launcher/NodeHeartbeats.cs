@@ -6,6 +6,10 @@ namespace Skein.Hosting;
 /// A launcher's view of the counters that all launchers raise about once a second. A node is silent if its counter is the same in two
 /// readings that are far enough apart, so a slow reader accuses nobody.
 /// </summary>
+/// <remarks>
+/// The launcher that hosts the store watches all launchers. In an elastic job, the other launchers do so too, and each of them reads 16
+/// counters per second. Among the workers of an elastic job, rank 0 watches all ranks, and the other ranks watch rank 0.
+/// </remarks>
 internal sealed class NodeHeartbeats(LaunchOptions options, TimeSpan silenceLimit)
 {
     private const int NodesPerReading = 16;

@@ -17,6 +17,8 @@ namespace Skein.Hosting.Observability;
 /// store, and <c>cut-off</c> that one rank of an elastic job does not. <c>odd-loss</c> is a rank whose loss is consistently at least double
 /// the others', and <c>bad-batch</c> a spike of one rank in a single step. <c>replica-drift</c> comes from <c>--verify-replicas</c>. A
 /// <c>poisoned-client</c> sends updates that are many times larger than the others', and the finding's rank is that client.
+/// Speed is judged from the last 20,000 steps, or about 100 with 1,024 ranks. At most 131,072 calls are read from the flight recorders, but
+/// at least 64 of each rank. <c>skein recorder --json</c> reads all calls, which can take gigabytes of memory.
 /// </remarks>
 public static class Diagnosis
 {

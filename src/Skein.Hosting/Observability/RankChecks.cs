@@ -3,6 +3,10 @@ using Skein.Core.Runs;
 namespace Skein.Hosting.Observability;
 
 /// <summary>Finds a rank that is slower than the others, and why: all wait for it in every step.</summary>
+/// <remarks>
+/// The stages of a pipeline are not compared with each other, but only with their own first steps. A stage that is slow from the start is
+/// therefore missed.
+/// </remarks>
 internal static class RankChecks
 {
     private const double LeastSeconds = 0.5;

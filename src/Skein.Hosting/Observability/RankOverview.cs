@@ -5,6 +5,8 @@ namespace Skein.Hosting.Observability;
 /// A slow rank works at least 1.25 times as long as the median. With 1,024 ranks, the live view reads the files every 8 s, and the
 /// dashboard and <c>--hang-after</c> every 16 s, so a hang is reported up to 32 s late. The dashboard then renews its diagnosis about every
 /// two minutes.
+/// <c>skein top</c> shows at most 16 ranks, beginning with the slow and silent ones. Above 64 ranks, the dashboard shows the history of
+/// only 24, and prefers those that differ most now. It may therefore omit a rank that was slow only earlier.
 /// </remarks>
 internal sealed class RankOverview
 {

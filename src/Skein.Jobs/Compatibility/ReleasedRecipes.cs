@@ -5,6 +5,13 @@ using Skein.Workloads.Tasks;
 namespace Skein.Jobs;
 
 /// <summary>The rules by which released commands and their runs keep the recipe that they were written for.</summary>
+/// <remarks>
+/// A job also gets the classic recipe with another <c>--optimizer</c> than Muon, with <c>--init-from</c>, when it resumes or repeats a run
+/// that had that recipe, and with tensor parallelism, parameter servers or backup workers. So does a classifier of fewer than 400 images,
+/// of two classes, or of images above 128×128 pixels. Muon magnifies rounding errors. Between runs on different numbers of workers, a CNN's
+/// losses differ by several percent after 20 steps, and those of <c>gpt-tiny</c> start to differ after 50. A detector's start to differ
+/// after about 15 steps, or 30 with AdamW.
+/// </remarks>
 internal static class ReleasedRecipes
 {
     /// <summary>The options that select the classic recipe, unless the job has <c>--optimizer muon</c>.</summary>

@@ -31,6 +31,12 @@ namespace Skein.Jobs;
 /// still wait for <c>--clients</c> devices. Revoking a site does not delay a round, and an update that it has already delivered still
 /// counts.
 /// </para>
+/// <para>
+/// <c>--refit</c> never trains on a site's <c>--test-data</c> or named test split. If a site has neither, its named validation split serves
+/// as the test data, and is not trained on either. With <c>--serve-for 0</c>, the coordinator waits only for the connected devices.
+/// Published models keep their numbering after a restart and after <c>--new-run</c>. A restart with <c>--change-budget</c> must also pass
+/// the <c>--noise-multiplier</c> that the run has used so far.
+/// </para>
 /// </remarks>
 public sealed record CoordinatorJob : FederatedJob
 {

@@ -9,6 +9,9 @@ namespace Skein.Jobs;
 /// <remarks>
 /// With client-level privacy and secure aggregation, a round that samples fewer than three clients is not covered by epsilon. That occurs
 /// less than once in two million rounds with 20 expected clients, but up to once in 360 with 10.
+/// <para>
+/// The warning appears if the probability that some round samples only one or two clients exceeds δ.
+/// </para>
 /// </remarks>
 internal static class PrivacyWarnings
 {

@@ -9,6 +9,9 @@ namespace Skein.Jobs;
 /// A file for a program's rows, in the user's cache, that only this user can read. It is deleted when it is disposed or the process exits.
 /// If the process is killed, the next such file deletes it.
 /// </summary>
+/// <remarks>
+/// The data path in the run's <c>job.json</c> points to this temporary copy, so <c>--config</c> cannot be relied on to repeat the run.
+/// </remarks>
 internal sealed class RowsFile : IDisposable
 {
     private readonly FileStream inUse;

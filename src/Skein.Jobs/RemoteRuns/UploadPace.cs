@@ -3,6 +3,10 @@ namespace Skein.Jobs.RemoteRuns;
 /// <summary>
 /// Decides when a running job's files are uploaded. A versioned bucket keeps every copy, so the pauses grow with the run. Not thread-safe.
 /// </summary>
+/// <remarks>
+/// A flight recorder is uploaded each time that the job's running time has doubled, and at the end. If no step finishes between two uploads
+/// of the logs, it is uploaded with them.
+/// </remarks>
 /// <param name="uploader">The job's uploader.</param>
 /// <param name="readAge">Returns the time since the job started.</param>
 internal sealed class UploadPace(RunUploader uploader, Func<TimeSpan> readAge)

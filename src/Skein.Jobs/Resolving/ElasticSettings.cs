@@ -6,7 +6,11 @@ using Skein.Training.Elastic;
 namespace Skein.Jobs;
 
 /// <summary>Validates the options of elastic training.</summary>
-/// <remarks>With parameter servers, <c>ServerTraining</c> reads <c>--redundancy 1</c> as <c>--replicas 2</c>.</remarks>
+/// <remarks>
+/// With parameter servers, <c>ServerTraining</c> reads <c>--redundancy 1</c> as <c>--replicas 2</c>.
+/// A worker is dropped after 0.5 to 10 seconds without a heartbeat, depending on the job's size and timeout, and rejoins if it recovers.
+/// <c>--redundancy</c> covers at most 255 simultaneous failures.
+/// </remarks>
 internal static class ElasticSettings
 {
     /// <summary>Returns the range of world sizes. With redundancy alone, the job waits for a failed worker's replacement.</summary>

@@ -11,6 +11,8 @@ namespace Skein.Jobs;
 /// longer run without checkpoint options, a network also saves its last step, while other models resume from their last timed checkpoint. A
 /// new run may replace the automatic checkpoints of a finished run, or of a run on one host without <c>--elastic</c> that ended without a
 /// last save. The earlier run's metrics are not restored afterwards.
+/// The new run deletes an old checkpoint only when it has trained past that checkpoint's step, or when it finishes. Until then, the
+/// <c>--resume-from</c> option in its warning returns to the earlier run.
 /// </remarks>
 internal static class RunExtension
 {

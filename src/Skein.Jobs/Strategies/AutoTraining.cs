@@ -9,6 +9,10 @@ namespace Skein.Jobs;
 /// During local steps, Adam's default rate is higher than the reported one, as under local SGD. The rate of <c>--learning-rate</c>,
 /// <c>--elastic-batch</c> or a C# optimizer is used as given. The strategy refuses <c>--deterministic</c>, <c>--verify-replicas</c>,
 /// <c>--compression</c>, <c>--local-steps</c>, <c>--fit-workers N</c>, <c>--sparsity</c>, NCCL and float16.
+/// <para>
+/// On a slow link, the larger batch reaches its final loss in less time than the usual batch does. In a custom training loop, the strategy
+/// never chooses local SGD.
+/// </para>
 /// </remarks>
 internal sealed class AutoTraining() : TrainStrategy(Auto)
 {

@@ -19,6 +19,11 @@ namespace Skein.Jobs;
 /// Under <c>skein launch</c>, the workers divide large data unless <c>--tolerate-losses</c>, <c>--ports</c> or <c>--partition</c> is given.
 /// A step may then wait for its samples, and a dead or frozen worker ends the job with a checkpoint.
 /// </para>
+/// <para>
+/// A message that takes over 30 seconds to send is given up, and one larger than the model and a header is rejected. A model of over 2.14
+/// GB, without the weights that LoRA freezes, is refused. To validate or save, every worker sends its model to rank 0, so training pauses
+/// for a time that grows with the number of workers.
+/// </para>
 /// </remarks>
 internal sealed class PushTraining : GossipTraining
 {

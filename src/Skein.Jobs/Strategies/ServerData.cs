@@ -13,6 +13,11 @@ namespace Skein.Jobs;
 /// worker prefetches each chunk's samples from their owners, so the files may be sorted, and a slow worker still trains less. Most samples
 /// then cross the network in every epoch, images as resized pixels. A slow worker evaluates its whole share, and a frozen one stalls the
 /// others. To have every host read all data, unset <c>SKEIN_SERVER_SETTINGS</c> for all workers.
+/// <para>
+/// With <c>--consistency async --balance</c>, a new worker can join a running job. It needs the job's <c>SKEIN_JOB_SECRET</c>, and runs
+/// <c>skein train</c> with the job's data and training options, plus <c>--strategy parameter-server --coordinator HOST:PORT</c>. A worker
+/// that exits without disposing its strategy counts as failed.
+/// </para>
 /// </remarks>
 internal sealed class ServerData
 {

@@ -9,6 +9,14 @@ namespace Skein.Jobs.Tuning;
 /// Runs a <see cref="Study"/> whose parameters are options of a <see cref="JobSpec"/>, as <c>skein tune</c> does. Each trial is a
 /// <c>skein train</c> job with its own run directory, and is scored on validation data. Immutable.
 /// </summary>
+/// <remarks>
+/// In <c>skein tune</c>, <c>--metric</c> only compares the trials; <c>metric</c> in a <c>--config</c> file sets what each trial's early
+/// stopping watches. Forecasts can be compared by <c>mae</c> (the default), <c>rmse</c> or <c>mase</c>, detectors by <c>map_50</c> or
+/// <c>map_50_95</c>, segmenters by <c>dice</c> or <c>iou</c>, and anomaly detectors only by <c>loss</c>. The built-in datasets lack
+/// <c>auc</c>, <c>average_precision</c>, <c>f1</c> and <c>bits_per_byte</c>. A study's folder and data may move before it resumes, but a
+/// <c>--trial-dir</c> or <c>--checkpoint-dir</c> outside that folder may not. The default sampler runs ten random trials, and then tries
+/// values near the best ones.
+/// </remarks>
 public sealed record JobTuner
 {
     private static readonly LibraryBoundary Boundary = JobBoundary.Create(static () =>

@@ -26,6 +26,11 @@ namespace Skein.Jobs;
 /// <c>--compression</c> or <c>--local-data</c>. An elastic job fits a network on a smaller team only on request. If that whole team is
 /// lost, the job returns to its last checkpoint or its last change of workers.
 /// </para>
+/// <para>
+/// The candidates of <c>--model auto</c>, the folds of <c>--folds</c> and the trials of a recommender's search train in parallel, each on
+/// its own team of at most <c>--fit-workers</c> workers. A network with <c>--activation-checkpointing</c> or <c>--elastic</c> is not timed.
+/// Even for a small table, all hosts exchange many messages to prepare the data and to score the model, which can take longer than the fit.
+/// </para>
 /// </remarks>
 internal static class FitPlacement
 {

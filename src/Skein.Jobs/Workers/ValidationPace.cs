@@ -6,6 +6,7 @@ namespace Skein.Jobs;
 /// <remarks>
 /// A fine-tune holds out at most a tenth of its data for validation by default, and stops after 3 + epochs / 3 epochs without improvement.
 /// It saves its last step instead of its best one with too little data, with <c>--sparsity</c>, or if the workers never synchronize.
+/// A fine-tune gets a validation split only if it has at least 10 rows or 200 tokens of plain text besides the test split.
 /// </remarks>
 internal static class ValidationPace
 {

@@ -16,6 +16,10 @@ namespace Skein.Jobs;
 /// With divided data, a slow worker lends some of its rows or images to faster workers, which keep them in the cache's folder. If that disk
 /// is full, balancing stops with a note.
 /// </para>
+/// <para>
+/// A fast GPU gets more samples, and therefore needs more memory; raise <c>--gradient-accumulation</c> if it runs out. Jobs with
+/// <c>--local-data</c> are never balanced.
+/// </para>
 /// </remarks>
 internal static class WorkerBalance
 {

@@ -18,6 +18,8 @@ namespace Skein.Jobs;
 /// On Linux, a worker keeps the memory that a step frees. A language model returns its large blocks instead if it is partitioned, has
 /// <c>--activation-checkpointing</c>, or needs over a third of the free memory. glibc keeps blocks above 64 MiB only for the main thread,
 /// on which the workers train.
+/// For trees with early stopping, the estimate counts at most 100 boosting rounds. It leaves out the default checkpoints if
+/// <c>--max-steps</c> is 20 or less and <c>--tokens</c> is not given.
 /// </remarks>
 internal static class WorkerMemory
 {

@@ -23,6 +23,13 @@ public enum CollectiveKind
 /// Computes how many messages and bytes a collective sends. It assumes the default algorithms for large buffers over a network, and shared
 /// memory within one host. The formulas are in <c>docs/reference/collectives.md</c>.
 /// </summary>
+/// <remarks>
+/// If all ranks share memory, a reduce-scatter, an all-gather or a broadcast takes one step for each chunk, and a barrier takes one step.
+/// Under tensor parallelism, let A be batch size × sequence length × model width. A transformer layer all-reduces A elements twice in each
+/// pass. The token embedding all-reduces A once in the forward pass. The head and the loss send 3 values for each token in the forward
+/// pass, and all-reduce A once in the backward pass, which also all-reduces the gradients of replicated parameters. Sequence parallelism
+/// replaces each all-reduce with a reduce-scatter and an all-gather, with the same traffic.
+/// </remarks>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public static class CollectiveVolume
 {

@@ -13,6 +13,8 @@ namespace Skein.Training.Checkpointing;
 /// parts that its index does not name. Marker files stand beside the index: <c>attempts</c> counts the jobs that crashed after resuming,
 /// <c>superseded</c> marks a damaged or rolled-back checkpoint, and <c>finished</c> marks a finished run's last one. Until a run on a
 /// folder of data has finished, <c>data-files.json</c> lists the files that it began with.
+/// If the folder has no checkpoint yet, <c>--resume</c> starts from step 0. If it holds weight files instead, such as <c>.pt</c> files,
+/// <c>--resume</c> stops with an error.
 /// </remarks>
 /// <param name="storage">Holds them.</param>
 internal sealed class CheckpointFolder(CheckpointStorage storage)

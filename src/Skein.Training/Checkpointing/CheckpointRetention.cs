@@ -9,6 +9,7 @@ namespace Skein.Training.Checkpointing;
 /// Only automatic checkpoints thin out: those of the default interval, and those after a signal or a failure in a job without a schedule.
 /// One that SIGUSR1 requests stays. When the checkpoints exceed a quarter of the available disk space, Skein warns and leaves wider gaps,
 /// but the latest two and the one before the learning rate's decay always stay.
+/// A week of training leaves at most 20 checkpoints. A bucket has no size limit.
 /// </remarks>
 internal sealed class CheckpointRetention(CheckpointFolder folder, CheckpointOptions options)
 {

@@ -1,6 +1,10 @@
 namespace Skein.Training.Checkpointing;
 
 /// <summary>Records in a run's storage that a job does not simply continue from the latest checkpoint. One rank uses it.</summary>
+/// <remarks>
+/// With <c>--resume</c>, a repeated rollback command continues from its latest checkpoint. It may count as a new rollback if
+/// <c>--skip-steps</c>, an optimizer setting, the schedule, the batch size or the precision has changed.
+/// </remarks>
 internal sealed class RunHistory(CheckpointOptions options)
 {
     private readonly CheckpointFolder folder = new(options.Storage);

@@ -11,6 +11,7 @@ namespace Skein.Training.Checkpointing;
 internal sealed record SafeTensor(string Name, ScalarType Type, long[] Shape, long Begin, long End);
 
 /// <summary>The header of <see cref="SafeTensors"/>: a JSON object with each tensor's element type, shape and place.</summary>
+/// <remarks>A header may have at most 100 MB, and a tensor 64 dimensions.</remarks>
 internal static class SafeTensorsHeader
 {
     /// <summary>As the format's own reader limits it.</summary>

@@ -7,6 +7,11 @@ namespace Skein.Training.Compatibility;
 /// Writes a current checkpoint beside the files of release 3c5282c, which stay as they are. Those files have neither shapes nor a
 /// position in the data, so this takes the model and the data of the run that resumes from them.
 /// </summary>
+/// <remarks>
+/// The old files record how many updates the parameter servers or the optimizer have made, and the run resumes at that step. The files of a
+/// sharded model that trained with SGD lack that number, so its steps are counted from 0 again. Epochs and <c>--max-steps</c> count from
+/// the start of the original run.
+/// </remarks>
 internal static class CheckpointMigration
 {
     /// <summary>Tells whether a file belongs to a checkpoint of release 3c5282c.</summary>

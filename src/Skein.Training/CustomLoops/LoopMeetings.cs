@@ -59,6 +59,7 @@ internal readonly record struct Announcement(Intent Intent, int Subject = 0, dou
 /// collective, all ranks gather their announcements. The earliest one is served, and ranks that wanted something else assist it and ask
 /// again. So a rank can skip a step, leave a loop or save the model alone, and a real disagreement is an error instead of a hang.
 /// </summary>
+/// <remarks>The announcements cost one small all-gather per step.</remarks>
 internal sealed class LoopMeetings(LoopJob job)
 {
     private Announcement[] all = [];

@@ -6,6 +6,10 @@ namespace Skein.Training;
 /// Brings a program to the place of a restored state. A program that starts again skips the loops that have trained. One that has lost a
 /// rank leaves its inner loops, until it is in one that can repeat its way to that place.
 /// </summary>
+/// <remarks>
+/// Some of the program's code runs on the way to that place, and may change the state. The state is therefore restored a second time when
+/// the program arrives.
+/// </remarks>
 internal sealed class LoopRecovery(LoopJob job, LoopMeetings meetings)
 {
     private readonly LoopPosition position = job.Position;

@@ -6,6 +6,9 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>Chooses the device of the rank that this process runs. Thread-safe.</summary>
+/// <remarks>
+/// A checkpoint that was saved on a GPU also loads on a CPU, and vice versa.
+/// </remarks>
 public static class RankDevice
 {
     /// <summary>Whether Slurm shows each task only its own GPUs, as under <c>srun --gpus-per-task</c>.</summary>

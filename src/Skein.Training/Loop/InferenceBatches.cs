@@ -5,7 +5,10 @@ namespace Skein.Training;
 /// <summary>Cuts an evaluation or a prediction into forward passes that are no larger than the micro-batches of training.</summary>
 /// <param name="BatchSize">The global batch size.</param>
 /// <param name="Accumulation">This rank's micro-batches in a step.</param>
-/// <remarks>A rank that runs out of samples gets empty ranges, because a forward pass may need all ranks.</remarks>
+/// <remarks>
+/// A rank that runs out of samples gets empty ranges, because a forward pass may need all ranks.
+/// For a table that trains without gradient accumulation, a pass may have at least 256 rows.
+/// </remarks>
 internal readonly record struct InferenceBatches(int BatchSize, int Accumulation)
 {
     /// <summary>Lists this rank's passes over a dataset that every rank has.</summary>

@@ -3,6 +3,9 @@ using static TorchSharp.torch;
 namespace Skein.Training.Planning;
 
 /// <summary>Decides whether a pipeline or tensor parallelism can divide a model, for the planner and for a job before it trains.</summary>
+/// <remarks>
+/// In <c>skein train</c>, the launcher runs this check if it has read the data itself. Otherwise, the workers run it before they train.
+/// </remarks>
 /// <param name="TrainedLayers">Whether each layer has a trainable parameter; null if the model is not a sequence of layers.</param>
 /// <param name="TensorLimits">The lengths that tensor-parallel ranks have to share; null without a plan for them.</param>
 internal sealed record ModelStructure(bool[]? TrainedLayers, IReadOnlyList<TensorLimit>? TensorLimits)

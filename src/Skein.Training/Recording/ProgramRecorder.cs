@@ -12,6 +12,7 @@ namespace Skein.Training.Recording;
 /// Records the fits of a program that was launched with a run directory, one after another, as one run. A fit that starts while another is
 /// running is not recorded. A failure to write is reported once and never ends the training.
 /// </summary>
+/// <remarks>A metrics file, <c>config.json</c>, <c>summary.json</c> or model that the program writes itself is not replaced.</remarks>
 /// <param name="directory">The run directory.</param>
 /// <param name="place">The process's launch rank and world size.</param>
 internal sealed class ProgramRecorder(string directory, ProcessGroupOptions place) : ITrainerCallback, IDisposable

@@ -15,6 +15,10 @@ namespace Skein.Training;
 /// The utilization counts only the matrix products and convolutions of the forward and backward passes. Attention counts in full despite
 /// its causal mask. The optimizer and recomputed activations do not count.
 /// </para>
+/// <para>
+/// The measured peak is lower than the peak in the manufacturer's data sheet, so the utilization is higher than one that is computed from
+/// the data sheet.
+/// </para>
 /// </remarks>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public static class PeakFlops

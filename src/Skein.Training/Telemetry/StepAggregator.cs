@@ -5,6 +5,7 @@ namespace Skein.Training.Telemetry;
 /// allowance is used up; after that, a line is written whenever the budget has refilled. A separate reserve gives unusual steps their own
 /// lines. Not thread-safe.
 /// </summary>
+/// <remarks>A step is unusual if it has an evaluation, a checkpoint, a NaN loss, or a spike in its loss or its duration.</remarks>
 /// <param name="written">The size of the file that is continued, so that a restart does not renew the initial allowance.</param>
 internal sealed class StepAggregator(long written)
 {

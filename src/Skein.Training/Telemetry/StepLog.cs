@@ -9,7 +9,10 @@ namespace Skein.Training;
 /// is written at the end of its step, so it survives a crash. Call it from <see cref="Trainer{TBatch}.StepCompleted"/>. A program under
 /// <c>skein launch --run-dir</c> does not need one: its trainers record their steps automatically. Not thread-safe.
 /// </summary>
-/// <remarks>The log has no size limit. If it writes to the rank's file in the run directory, Skein leaves that file to it.</remarks>
+/// <remarks>
+/// The log has no size limit. If it writes to the rank's file in the run directory, Skein leaves that file to it.
+/// While the disk is full, up to 4 MiB of lines of each log or metrics file wait in memory. Later lines are dropped until there is space.
+/// </remarks>
 public sealed class StepLog
 {
     // Reading the operating system's counters takes as long as a short step.

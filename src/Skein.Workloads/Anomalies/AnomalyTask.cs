@@ -15,6 +15,10 @@ namespace Skein.Workloads.Anomalies;
 /// Searching the stored rows doubles the time of a prediction. A federation does not lower its threshold to flag outliers. A device's
 /// threshold comes from a held-out quarter of its rows. The server's comes from the devices' histograms of those scores, through secure
 /// aggregation where that is on. A simulation uses held-out rows, or with differential privacy the public <c>--test-data</c>.
+/// <para>
+/// Federated models and models with <c>--window</c> store no training rows. Each step has a fixed overhead, so more workers help only if
+/// each gets at least 1,500 rows per step.
+/// </para>
 /// </remarks>
 internal sealed class AnomalyTask : DetectorTask
 {

@@ -6,6 +6,10 @@ namespace Skein.Workloads.Benchmark;
 /// <remarks>
 /// A trial step measures the workers' peak speed and memory, which choose the size. In <c>large</c>, a job's batch and <c>LeastFlops</c>
 /// apply to each worker. The other sizes round their batch up to a multiple of the workers.
+/// <para>
+/// Compare two reports only if they have the same <c>size</c>. A report names the hardware and the software versions, but contains no host
+/// name, user name or path.
+/// </para>
 /// </remarks>
 /// <param name="Name">Its name in the report.</param>
 /// <param name="LeastFlops">The peak FLOP/s at which the longest job trains for up to half a minute.</param>

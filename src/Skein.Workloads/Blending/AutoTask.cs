@@ -16,6 +16,10 @@ namespace Skein.Workloads.Blending;
 /// regression on the untransformed numbers alone, so it extrapolates linearly. <c>tf-idf</c> needs a text column, and <c>deep-trees</c> is
 /// left out for text alone. The workers fit the members side by side. Resuming repeats only the unfinished fits, and with
 /// <c>--init-from</c> each candidate continues from its earlier models.
+/// <para>
+/// The weights are chosen on rows that are set aside from the training rows, so the held-out rows do not influence the blend. A candidate
+/// with a weight of 0 is not saved.
+/// </para>
 /// </remarks>
 internal sealed class AutoTask : TableLearnerTask
 {

@@ -3,6 +3,10 @@ using System.Text;
 namespace Skein.Workloads.Blending;
 
 /// <summary>The state of a <see cref="BlendLearner"/>. A member is the result of <see cref="BlendFiles.Pack"/>.</summary>
+/// <remarks>
+/// A checkpoint holds at most 2 GiB, and a resumed run retrains the candidates that did not fit. A linear model with over 2 GB of
+/// parameters is left out of the blend.
+/// </remarks>
 /// <param name="Checksum">That of the training rows.</param>
 /// <param name="Splits">The number of each candidate's members.</param>
 /// <param name="Steps">The members of the candidates so far.</param>

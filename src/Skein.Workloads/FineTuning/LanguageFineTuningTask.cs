@@ -5,6 +5,10 @@ using Skein.Workloads.Tasks;
 namespace Skein.Workloads.FineTuning;
 
 /// <summary>Fine-tunes a pretrained causal language model.</summary>
+/// <remarks>
+/// If <c>--test-data</c> is the training file, nothing is held out, training does not stop early, and the last step is saved. This lets a
+/// model memorize its examples. <c>--packing</c> trains faster on short examples, but needs more memory.
+/// </remarks>
 internal sealed class LanguageFineTuningTask : FineTuningTask
 {
     private const string Summary =

@@ -5,6 +5,7 @@ using Skein.Data.Series;
 namespace Skein.Workloads.Forecasting;
 
 /// <summary>The data of a forecast's page: for the largest series, their latest values, their last backtest and their future.</summary>
+/// <remarks>The charts show at most 50 series, and 1,500 forecast values in all.</remarks>
 internal static class ForecastCharts
 {
     // They bound the size of summary.json.

@@ -9,6 +9,11 @@ using static TorchSharp.torch;
 namespace Skein.Workloads.Images;
 
 /// <summary>Classifies images, from scratch or from a pretrained ResNet.</summary>
+/// <remarks>
+/// With <c>--local-data</c>, the hosts should have similar numbers of images, and for a ResNet a similar mix of classes. Each worker
+/// computes its own batch norm statistics, so a ResNet's losses depend on the number of workers. The default <c>--augment shift</c> moves
+/// each training image by a small random offset.
+/// </remarks>
 internal sealed class ImageClassificationTask : LearningTask
 {
     // Smaller sets cost little on every rank, and each of many ranks would have too few images.

@@ -13,6 +13,8 @@ namespace Skein.Workloads.Images;
 /// a strategy that divides data, a worker keeps, trains on and scores only that share, which mixes all classes. Otherwise the workers
 /// exchange their pixels if all fit into memory, or else decode their part of every batch. With <c>--local-data</c>, a large set is not
 /// streamed, and its images stay on their hosts.
+/// A worker keeps up to 512 MiB of decoded pixels, or <c>SKEIN_DATA_MEMORY</c>, and otherwise decodes its images in every epoch. Most sets
+/// of over 20,000 files or 8 MiB of shards are streamed. A compressed DICOM frame may have 256 MiB, and a COCO annotation 64 MiB.
 /// </remarks>
 /// <param name="Name">The path of the training images.</param>
 /// <param name="Target">The classes.</param>

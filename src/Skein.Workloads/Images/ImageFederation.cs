@@ -15,6 +15,9 @@ namespace Skein.Workloads.Images;
 /// not augment. Under differential privacy, the default is two epochs of SGD without augmentation. A pretrained ResNet keeps ImageNet's
 /// scaling. <c>--lora</c> is refused, because sites receive the whole model.
 /// </para>
+/// <para>
+/// If the sites together have ten thousand images or more, the <c>cnn</c> does better with <c>--weight-decay 0.01</c>.
+/// </para>
 /// </remarks>
 internal static class ImageFederation
 {

@@ -7,6 +7,7 @@ namespace Skein.Workloads.Language;
 /// Generates text with a trained language model, one token at a time. Skein's own models use a key-value cache; other models reprocess the
 /// whole context for each token. Not thread-safe.
 /// </summary>
+/// <remarks>One text may have at most 1 million generated tokens. A process generates 16 texts at once, and the others wait.</remarks>
 /// <param name="model">Token ids [n, t] to logits [n, t, vocabulary]; remains the caller's.</param>
 /// <param name="tokenizer">What it was trained with.</param>
 /// <param name="context">

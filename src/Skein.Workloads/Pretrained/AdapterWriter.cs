@@ -9,6 +9,10 @@ namespace Skein.Workloads.Pretrained;
 /// <remarks>
 /// A run keeps its adapters in <c>model/adapter</c>, or in <c>model-adapter</c> if the merged model cannot be written. The base folder may
 /// move once training has begun, but a resume needs it at its original path.
+/// <para>
+/// For the same logits as Skein's, peft must load the base model with <c>dtype=torch.float32</c>. A classifier's folder also has
+/// <c>labels.json</c>, whose fields are keyword arguments for loading the base model.
+/// </para>
 /// </remarks>
 internal sealed class AdapterWriter
 {

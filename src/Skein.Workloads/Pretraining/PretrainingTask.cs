@@ -13,6 +13,11 @@ namespace Skein.Workloads.Pretraining;
 /// Its model has no chat template. Fine-tuning adds ChatML, and extends the context to <c>--context</c>, by default 512. A job trains a
 /// built-in GPT instead if <c>--model</c> names one, or if it has <c>--tokenizer bytes</c>, <c>--tokenizer gpt2</c> or <c>--lora</c>
 /// without a size, a budget or a vocabulary.
+/// <para>
+/// The default vocabulary has 512 to 32,768 tokens, depending on the model and the corpus. The default context has 64 to 2,048, depending
+/// on the model and <c>--tokens</c>. Every host needs the file of <c>--tokenizer</c>. The weights with the lowest validation loss are
+/// saved.
+/// </para>
 /// </remarks>
 internal sealed class PretrainingTask : FineTuningTask
 {

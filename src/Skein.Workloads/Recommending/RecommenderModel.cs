@@ -81,6 +81,7 @@ internal sealed record RecommenderOptions(AlsConstants Constants, double Regular
 }
 
 /// <summary>A recommender's weights. It keeps nothing about users, whose vectors follow from their histories.</summary>
+/// <remarks><c>--factors</c> may be at most 256.</remarks>
 internal sealed class RecommenderModel : nn.Module<Tensor, Tensor>
 {
     // A checkpoint has a few settings beside the vectors.

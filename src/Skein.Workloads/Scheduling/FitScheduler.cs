@@ -9,6 +9,10 @@ namespace Skein.Workloads.Scheduling;
 /// Runs independent fits side by side, each on the next free team or thread, and gives every rank each result as soon as it exists. The
 /// fits run in the background while the ranks exchange heartbeats, so one may take longer than a collective waits. Not thread-safe.
 /// </summary>
+/// <remarks>
+/// Every rank learns which fits have finished, and computes the same assignments from that information. No single rank hands out the fits,
+/// so scheduling has no single point of failure.
+/// </remarks>
 internal sealed class FitScheduler
 {
     // A free team waits for its next fit until the busy ranks send a heartbeat. Each takes a millisecond or so from their own fits.

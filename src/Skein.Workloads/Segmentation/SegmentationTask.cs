@@ -14,6 +14,12 @@ namespace Skein.Workloads.Segmentation;
 /// <remarks>
 /// Training shifts, turns, stretches and shades the images. It crops scans with a known spacing, and zooms other images. <c>--init-from</c>
 /// needs the same channels. A resume refuses changed masks, also held-out ones, except those of <c>--test-data</c>.
+/// <para>
+/// The decoded slices are kept on disk, so the data may exceed the memory. Each channel after the first gets a range from its own
+/// percentiles. An oblique scan's axes are only swapped and flipped. With several foreground classes, each gets its own <c>dice_NAME</c>
+/// and <c>iou_NAME</c>. A model scores almost as well on a cropped or resampled scan, unless it was trained briefly or without
+/// augmentation, or the crop removes a landmark that tells two classes apart. <c>--init-from</c> accepts masks with new classes.
+/// </para>
 /// </remarks>
 internal sealed class SegmentationTask : LearningTask
 {

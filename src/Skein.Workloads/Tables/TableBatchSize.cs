@@ -12,6 +12,7 @@ namespace Skein.Workloads.Tables;
 /// MLP doubles it, up to 6,144, while an epoch keeps 48 steps, and raises the learning rate by the square root of that factor. Tables of
 /// text alone or of episodes keep the smaller batch. On five tables that had no part in choosing this rule, the AUC or RMSE stayed within
 /// 0.5% of that with a batch of 384.
+/// The default batch grows with the table up to 6,144 rows, but not with the number of workers, so each of many workers gets few rows.
 /// </remarks>
 internal static class TableBatchSize
 {

@@ -6,6 +6,9 @@ using Skein.Data.Preprocessing;
 namespace Skein.Workloads.Tasks;
 
 /// <summary>The predictions of cross-validation, which give a run's metrics and threshold.</summary>
+/// <remarks>
+/// At most 2.1 million values (rows times classes) are scored, but at least 50,000 rows. Beyond that, a sample is scored, with a note.
+/// </remarks>
 /// <param name="Key">Identifies the options and the data, so that a resumed run can reuse the folds.</param>
 /// <param name="Folds">The result of each fold.</param>
 internal sealed record OutOfFold(string Key, FoldResult[] Folds)

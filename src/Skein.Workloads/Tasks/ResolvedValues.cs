@@ -24,6 +24,10 @@ namespace Skein.Workloads.Tasks;
 internal sealed class ResolvedValues
 {
     /// <summary>Stands for the values of a run from a release that stored none.</summary>
+    /// <remarks>
+    /// Releases up to 0.2d stored no defaults. Their checkpoints, run directories, studies and coordinators' states count as if they had
+    /// stored <c>defaults=released</c>. A job with <c>--data-rules</c> of 5 or lower gets the same old defaults.
+    /// </remarks>
     public const string OfEarlierRelease = $"{DefaultsName}={Released}";
 
     private const string DefaultsName = "defaults", Released = "released", GroupSuffix = "-for";
@@ -111,6 +115,9 @@ internal sealed class ResolvedValues
     }
 
     /// <summary>Returns the values for a fold. It has the job's model, but where the job took a default, that of its own rows.</summary>
+    /// <remarks>
+    /// If a later release has changed a default of the recipe, the folds of a resumed run use the value that the run stored.
+    /// </remarks>
     public ResolvedValues CreateForFold()
     {
         var fold = new ResolvedValues();

@@ -25,6 +25,7 @@ internal readonly record struct TreeSplit(int Feature, float Threshold, bool IsM
 }
 
 /// <summary>One tree in LightGBM's text format. It keeps the fields that prediction does not need. Immutable.</summary>
+/// <remarks>The header or one tree of <c>trees.txt</c> may have at most 268 million characters.</remarks>
 internal sealed class Tree
 {
     // The bits of a split's decision_type. Bits 2 and 3 say which value is missing: none, zero or NaN.

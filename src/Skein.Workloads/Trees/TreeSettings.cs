@@ -6,6 +6,12 @@ using Skein.Workloads.Tasks;
 namespace Skein.Workloads.Trees;
 
 /// <summary>The checked <c>--trees</c> and <c>--tree-option</c> of a job. It needs no native library. Immutable.</summary>
+/// <remarks>
+/// Some defaults differ from LightGBM's. <c>early_stopping_round</c> is 30, on a tenth of the training rows, and is off if that would be
+/// fewer than 30 rows. <c>min_data_in_leaf</c> is 1. <c>min_sum_hessian_in_leaf</c> is 20 for regression and 1 for classification, and
+/// lower for fewer than 400 rows. <c>min_data_per_group</c> and <c>cat_smooth</c> are at most a twentieth of the number of rows, except in
+/// a forecast. The number of workers does not change the trees, unless the job uses bagging, class weights or a non-default objective.
+/// </remarks>
 internal sealed class TreeSettings
 {
     // LightGBM's own defaults.

@@ -1,6 +1,7 @@
 namespace Skein.Cli.Tests.Faults;
 
 /// <summary>Runs every strategy and compressor at two sizes. A rank's costs may grow with the logarithm of the ranks.</summary>
+/// <remarks><c>--output detailed</c> prints the costs. <c>GROWTH_TEST_RANKS</c> sets the larger number of ranks, up to 64.</remarks>
 [Trait("Tier", "Full")]
 [Trait("Duration", "Long")]
 public sealed class GrowthTests : IDisposable

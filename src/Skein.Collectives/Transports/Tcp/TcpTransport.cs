@@ -15,6 +15,12 @@ namespace Skein.Collectives.Transports.Tcp;
 /// connections per direction might help on fast networks; that is untested.
 /// <para>A rank opens its connections concurrently when a collective first needs them, which takes four round trips.</para>
 /// <para>The sockets' buffer sizes are left to the kernel, because a fixed size turns off its tuning.</para>
+/// <para>
+/// Data parallel training uses up to four groups, each with its own connections. Among N ranks, a rank needs up to about 4 log₂N sockets
+/// for a group's barriers, all-reduces and broadcasts. All-to-all and small all-gathers need 2(N − 1) on up to 64 ranks, and all-to-all
+/// needs about 4√N on more. The root of a gather or scatter needs N − 1. Failure detection and the store need one each, but N on rank 0 and
+/// in the store's process. Each socket uses a file descriptor, and the .NET runtime needs about 150 more.
+/// </para>
 /// </remarks>
 /// <param name="rank">This process's rank in the group.</param>
 /// <param name="isLocal">For each rank whether it is on this host.</param>

@@ -6,6 +6,11 @@ using Microsoft.Win32.SafeHandles;
 
 namespace Skein.Core.Platform;
 
+/// <summary>Starts, signals and identifies processes on Windows.</summary>
+/// <remarks>
+/// Workers always end when their launcher ends. If Windows asks "Terminate batch job (Y/N)?" after Ctrl-C, neither answer loses the job's
+/// checkpoint.
+/// </remarks>
 [SupportedOSPlatform("windows")]
 internal sealed partial class WindowsProcesses : SystemProcesses
 {

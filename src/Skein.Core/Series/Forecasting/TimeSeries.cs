@@ -15,6 +15,10 @@ internal sealed record History(
 /// One series with a value at every step, from its first known target to its last. Gaps are NaN. The times and columns reach a horizon
 /// further. Immutable.
 /// </summary>
+/// <remarks>
+/// A forecast needs at least 8 time steps, of which 4 remain for training. With <c>--frequency</c>, a gap of over 100,000 periods is
+/// refused. One worker holds at most 2.1 billion rows.
+/// </remarks>
 internal sealed class TimeSeries
 {
     /// <summary>A gap of up to this many steps is always plausible.</summary>

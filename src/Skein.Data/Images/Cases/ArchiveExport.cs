@@ -8,6 +8,9 @@ namespace Skein.Data.Images;
 /// or, for MRI, a series description such as "localizer" or "survey". A dose screen or screenshot has an image type such as SCREEN SAVE.
 /// Scouts and screens are kept if their split has no other DICOM images. Other secondary captures and dose maps are kept if their study has
 /// no ordinary images.
+/// <para>
+/// A file that is labeled individually, with a box, a mask or a row in a table of labels, is never skipped.
+/// </para>
 /// </remarks>
 internal static class ArchiveExport
 {

@@ -3,6 +3,7 @@ using Skein.Core.Units;
 namespace Skein.Data.Images;
 
 /// <summary>Limits the volumes that a process has open by its memory, however many cores it has. Thread-safe.</summary>
+/// <remarks>The open scans of a worker take a sixteenth of the memory, and at most 4 GiB. Further scans wait.</remarks>
 /// <param name="capacity">The most bytes in use. A larger volume is opened alone.</param>
 internal sealed class VolumeBudget(long capacity)
 {

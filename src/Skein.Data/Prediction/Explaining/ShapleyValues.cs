@@ -9,6 +9,9 @@ namespace Skein.Data.Prediction;
 /// permutations for Shapley value estimation"). Either way the values add up, and a player without effect gets zero.
 /// The mean of several games is exact for fewer players, and otherwise takes one order and its reverse for each game.
 /// </summary>
+/// <remarks>
+/// A table model's contributions are therefore exact for up to four input columns, and may be estimates for more.
+/// </remarks>
 internal static class ShapleyValues
 {
     private const int MostExactPlayers = 8, Coalitions = 1 << MostExactPlayers, FewestOrders = 2;

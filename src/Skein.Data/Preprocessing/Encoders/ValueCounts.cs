@@ -7,6 +7,9 @@ namespace Skein.Data.Preprocessing;
 /// distinct strings than <c>capacity</c>, the counts are too low and depend on the order, but every string that makes up more than
 /// 1 / <c>capacity</c> of the stream is still present. Counting those again, with <see cref="Recount"/>, gives an exact result.
 /// </summary>
+/// <remarks>
+/// A rank keeps 128 MiB of counts in memory, or 8 MiB per column. Further counts go to a temporary file in the cache's folder.
+/// </remarks>
 internal sealed class ValueCounts(int capacity = 1 << 16) : IMergeable
 {
     private readonly Dictionary<string, long> counts = new(StringComparer.Ordinal);

@@ -4,6 +4,9 @@ namespace Skein.Data.Preprocessing;
 /// Decides how a model reads text beside other columns, from a <see cref="TextProbe"/> of the training rows. The type of a text's encoder
 /// records the choice, so a retraining keeps it.
 /// </summary>
+/// <remarks>
+/// The probe uses at most 4,000 rows, or fewer of a wide table, and 1,000 characters from the start and the end of each text.
+/// </remarks>
 internal sealed class TextProbeStage : StatisticStage<RowSample>
 {
     /// <summary>The most classes for which a linear model can be the default.</summary>

@@ -4,6 +4,10 @@ using Skein.Data.Preprocessing;
 namespace Skein.Data.Segmentation;
 
 /// <summary>Chooses among the series of an archive's export, where a study has several and a mask was drawn on one.</summary>
+/// <remarks>
+/// The mask of <c>images/7/STUDY/SERIES/</c> is <c>masks/7/STUDY/SERIES.nii.gz</c>. It can also be <c>masks/7.nii.gz</c>, if exactly one
+/// series in <c>images/7/</c> has the size of that mask.
+/// </remarks>
 internal static class SeriesMasks
 {
     /// <summary>Returns the images without the other series of the patients and studies that have a mask, and counts those.</summary>

@@ -1,6 +1,11 @@
 namespace Skein.Data;
 
 /// <summary>Chooses a file's reader from its first bytes, and then from its extension.</summary>
+/// <remarks>
+/// Text in a multibyte encoding other than UTF-8, and JSON with <c>--encoding</c>, are divided among ranks only between files. A folder's
+/// <c>.zst</c> and <c>.bz2</c> files are read only if it has no other table files. <c>skein data</c> reads a set of images as a table with
+/// the columns <c>path</c> and <c>label</c>.
+/// </remarks>
 internal static class FileFormats
 {
     /// <summary>The extension in lower case, without a final <c>.gz</c>.</summary>

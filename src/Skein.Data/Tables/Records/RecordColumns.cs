@@ -6,6 +6,12 @@ using Apache.Arrow.Types;
 namespace Skein.Data.Records;
 
 /// <summary>Stores a program's records in columns, whose types follow from the members alone. Thread-safe.</summary>
+/// <remarks>
+/// An integer is stored as int64, a <c>ulong</c> as uint64, and a wider integer as text. A <c>double</c> is float64, a <c>float</c> or
+/// <c>Half</c> is float32, and a <c>decimal</c> is decimal(38, 18). An array or list of numbers, except <c>byte[]</c>, is a list.
+/// <c>DateTime</c>, <c>TimeOnly</c> and <c>TimeSpan</c> have a precision of one microsecond. A local <c>DateTime</c> is converted to UTC,
+/// and so is a <c>DateTimeOffset</c>, which loses its offset. A string, an enum or a <c>Guid</c> is text.
+/// </remarks>
 internal sealed class RecordColumns<T>
 {
     private readonly ParameterExpression record = Expression.Parameter(typeof(T));

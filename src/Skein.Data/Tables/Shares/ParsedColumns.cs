@@ -7,6 +7,10 @@ namespace Skein.Data;
 /// Keeps the columns that a share has parsed, so that further passes do not read its files: in memory within a budget, and then in a spill
 /// file. Files for which neither has room are read again, and so are columns of long texts. Thread-safe.
 /// </summary>
+/// <remarks>
+/// A text file of over 4,096 columns is parsed again in each pass. So is a column of over 1 MiB whose cells average over about 1,000
+/// characters.
+/// </remarks>
 /// <param name="names">The table's columns.</param>
 /// <param name="missing">The values that are declared as missing.</param>
 /// <param name="memory">The budget in bytes; null for an eighth of each local rank's part of the free memory.</param>

@@ -4,6 +4,10 @@ using System.Text.RegularExpressions;
 namespace Skein.Data;
 
 /// <summary>The file names in a folder that a map writes, by which readers tell whether it is finished.</summary>
+/// <remarks>
+/// Inserted rows get new files, whose names may have a further number so that they still sort in the order of the rows. A name holds at
+/// most 30 numbers.
+/// </remarks>
 internal static partial class MappedParts
 {
     /// <summary>

@@ -21,6 +21,9 @@ namespace Skein.Hosting.Clusters;
 /// <c>address=</c> on a host's line sets its <c>--advertise</c>. If a host is lost, <c>skein jobs</c> names it and uses the others.
 /// Cancelling needs one reachable host, which for an elastic job must be the first.
 /// </para>
+/// <para>
+/// At most 8 logins run at once, and the others wait.
+/// </para>
 /// </remarks>
 /// <param name="hosts">The hosts, of which a job uses the first <see cref="ClusterJob.Nodes"/>. A submitted job knows its own.</param>
 public sealed class SshBackend(params IReadOnlyList<SshHost> hosts) : IClusterBackend, IDisposable

@@ -5,6 +5,10 @@ using Skein.Core.Runs;
 namespace Skein.Hosting.Observability;
 
 /// <summary>A run as the dashboard shows it, with what has been read of it. Thread-safe.</summary>
+/// <remarks>
+/// A metric keeps 16,384 points for rank 0 and 1,024 for each other rank, and beyond that shows means with a band. Above 64 ranks, only the
+/// histories of 24 ranks are shown. The dashboard lists the last 500 checkpoints.
+/// </remarks>
 /// <param name="name">What it is called there.</param>
 /// <param name="directory">Its folder.</param>
 internal sealed class RunFolder(string name, string directory)

@@ -13,6 +13,11 @@ namespace Skein.Jobs;
 /// score and a threshold are paid for if one sum with their whole budget has a signal of 20. Under <c>samples</c>, a coordinator counts
 /// only the held-out fifth for that, and two classes or a regression count 40% of the rows. A coordinator without <c>--clients</c> assumes
 /// the fewest sites that <c>--min-clients</c> allows.
+/// <para>
+/// The standard deviation is in multiples of the clipping norm. At ε = 3 and δ = 1e-5, with n sites of which each round samples a fraction
+/// f, a whole run's signal is 0.6 n under <c>clients</c>, 0.3 √(f n) under <c>updates</c>, and 0.6 √(f n) times <c>--device-samples</c>
+/// under <c>samples</c>.
+/// </para>
 /// </remarks>
 internal static class NoiseRule
 {

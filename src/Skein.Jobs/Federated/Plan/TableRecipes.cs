@@ -16,6 +16,10 @@ namespace Skein.Jobs;
 /// ε = 3, the default model becomes <c>mlp</c> from about 4,300 clients, or from as many samples at a single site with DP-SGD. Absent
 /// devices shrink the steps of <c>fedavg</c>, so a coordinator warns when fewer than half of its <c>--clients</c> are connected.
 /// </para>
+/// <para>
+/// <c>--strategy fedadam:RATE</c>, or <c>fednorm:RATE</c> for a linear model, tunes the server's learning rate without switching to the
+/// classic recipe. Under <c>--privacy samples</c>, every strategy except <c>fedavg</c> selects the classic recipe.
+/// </para>
 /// </remarks>
 internal static class TableRecipes
 {

@@ -6,6 +6,10 @@ using static TorchSharp.torch;
 namespace Skein.Jobs;
 
 /// <summary>Looks for signs that the shared model contradicts a site's labels. It sends nothing.</summary>
+/// <remarks>
+/// A real difference between populations can also cause <c>site-difference</c>. The warning <c>rare-class</c> means that the model has not
+/// learned one of the site's classes, for example because the site joined a run of trees too late for its rows to be used.
+/// </remarks>
 internal static class ModelChecks
 {
     private const int MostRows = 2000, FewestOfClass = 5, RareRows = 100;

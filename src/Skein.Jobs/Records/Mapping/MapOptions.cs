@@ -5,6 +5,10 @@ using Skein.Data;
 namespace Skein.Jobs;
 
 /// <summary>The settings of a map by <see cref="TableMapping"/>. Immutable.</summary>
+/// <remarks>
+/// A short map runs faster if the project turns off .NET's profile-guided optimization, by setting <c>TieredPGO</c> to false. A map that
+/// <c>skein submit</c> started resumes after Slurm's time limit, or after Kubernetes evicts it.
+/// </remarks>
 public sealed partial record MapOptions
 {
     private static readonly LibraryBoundary Boundary =

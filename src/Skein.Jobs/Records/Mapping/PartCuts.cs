@@ -5,6 +5,9 @@ namespace Skein.Jobs;
 /// <summary>Cuts the lines that no finished part covers into new parts, regardless of the files' borders.</summary>
 /// <remarks>
 /// Each thread gets about 25 parts, of at most 32 MiB of input. Files of every format are divided, and small ones are joined.
+/// If lines were added or removed at several places of one input file, the unchanged rows between those places are mapped again. In a table
+/// of over 625 GiB, or with over 1,000 copied columns, the parts are larger, so a failure repeats more rows. In compressed text, a
+/// workbook, a JSON array, an Arrow stream or a Parquet row group, a thread must first decode the rows before its range.
 /// </remarks>
 internal sealed class PartCuts(MapManifest manifest)
 {

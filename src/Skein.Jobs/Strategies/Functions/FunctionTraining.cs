@@ -19,6 +19,10 @@ namespace Skein.Jobs.Functions;
 /// driver resumes with the same <c>--run-dir</c>, <c>--storage</c> and <c>--workers</c>. The storage keeps any base model and the last two
 /// rounds. The reported seconds and costs cover a resumed job from its start. They exclude the lost round, process start-up and the driver.
 /// </para>
+/// <para>
+/// A resumed job repeats at most one round. The cost estimate excludes the charges for requests and storage. A job with <c>--workloads</c>
+/// needs that option on <c>skein function</c> too.
+/// </para>
 /// </remarks>
 internal sealed class FunctionTraining(FunctionSettings settings, LocalSgdRecipe recipe) : TrainStrategy(LocalSgdTraining.Kind.Name)
 {

@@ -12,6 +12,7 @@ namespace Skein.Jobs.Functions;
 /// An attempt is slow once it takes three times as long as the slowest so far, and at least 10 seconds. A throttled attempt counts as
 /// failed if no other invocation of the job is running. <c>function_seconds</c> adds the durations that the functions measured, or the
 /// driver's measurement for an attempt without an answer.
+/// An invocation gets 12 attempts, or 8 if the function has never answered. A function's process runs one invocation at a time.
 /// </remarks>
 /// <param name="client">Makes the attempts.</param>
 /// <param name="timeLimit">The platform's limit for one attempt.</param>

@@ -12,6 +12,9 @@ namespace Skein.Jobs.Tuning;
 /// Models learn at different speeds, so only trials of the same <c>--model</c> compete for promotion, and the best of each is trained to
 /// the end. A promoted trial ends with exactly the weights of an uninterrupted run. Parameter servers with <c>--balance</c> cannot pause,
 /// so their studies default to <c>--scheduler none</c>. Ctrl-C and SIGTERM stop the trials with a checkpoint.
+/// The study stops after 6 attempts of a trial whose node, job or storage fails. After 50 preemptions, each further one uses up an attempt.
+/// A trial is restarted twice after SIGKILL or a lost worker, and then fails. A busy or unreachable cluster is retried until one hour after
+/// the study's other jobs have ended, or for one minute if it has accepted none. A study searches at most 64 options.
 /// </remarks>
 internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, TuningMetric metric, StudyData data)
     : TrialRunner(metric.Name, metric.Maximizes)

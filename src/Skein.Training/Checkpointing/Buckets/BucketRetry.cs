@@ -13,6 +13,7 @@ namespace Skein.Training.Checkpointing;
 /// <remarks>
 /// Status 5xx, status 429 and broken connections are transient, and a warning is logged after 5 seconds of retries. An attempt without data
 /// for a third of <c>SKEIN_TIMEOUT_SECONDS</c> counts as stalled. A final failure names the bucket.
+/// An endpoint that has never accepted a connection is retried for only 5 seconds.
 /// </remarks>
 internal sealed class BucketRetry(Bucket bucket, BucketTimeouts timeouts)
 {

@@ -19,6 +19,10 @@ internal enum BalanceMode
 /// Implements <see cref="Trainer{TBatch}.Balance"/>. It times every step, and at rare reviews the ranks exchange their medians and all
 /// compute the same shares. It spans all fits. A resumed trainer starts with equal shares, because its ranks may be on other machines.
 /// </summary>
+/// <remarks>
+/// A worker's share is at least 1 sample. A micro-batch has at least 16 samples with batch norm, or 2 with <c>SyncBatchNorm</c>. A very
+/// slow worker therefore still delays every step.
+/// </remarks>
 internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
 {
     private const string ChoiceName = "batch_shares";

@@ -23,6 +23,10 @@ namespace Skein.Training;
 /// Streams, per-rank data and sorted image shards rule local steps out, as do a learning rate that follows the training loss and
 /// <c>MaxGradientValue</c>. Weights in bfloat16 are not compressed.
 /// </para>
+/// <para>
+/// Local SGD is considered only up to 2.12 billion trainable parameters, and with at most 64 steps and 10 seconds of computation between
+/// two synchronizations.
+/// </para>
 /// </remarks>
 public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTraits
 {

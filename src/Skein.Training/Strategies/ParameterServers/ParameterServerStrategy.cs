@@ -47,6 +47,10 @@ namespace Skein.Training;
 /// beyond it. A resume on several <c>ssp</c> or <c>async</c> workers repeats only the chunks that the saving worker did not know to be
 /// trained. Checkpoints keep only worker 0's compression residuals.
 /// </para>
+/// <para>
+/// The model's buffers may take at most 2.14 GB. A worker fails after waiting <c>SKEIN_TIMEOUT_SECONDS</c> plus 10 seconds for a stalled
+/// server.
+/// </para>
 /// </remarks>
 public sealed partial class ParameterServerStrategy : Strategy, IServedModel, IDeclaresTraits
 {

@@ -37,6 +37,10 @@ public enum ZeroStage
 /// (<c>create_graph</c>) keeps its units gathered until the step ends. <c>GatherParameters</c> keeps rank 0's changes. Moving or casting a
 /// sharded model with <c>to</c> throws.
 /// </para>
+/// <para>
+/// Stage 1 needs 4/N bytes per parameter more than the ZeRO paper states, because each rank keeps the averaged gradient of its shard in a
+/// separate buffer.
+/// </para>
 /// </remarks>
 public sealed record ShardedOptions
 {

@@ -4,6 +4,10 @@ using Skein.Workloads.Pretrained;
 namespace Skein.Workloads.FineTuning;
 
 /// <summary>The texts around the reasoning with which a model starts an answer.</summary>
+/// <remarks>
+/// A model that was fine-tuned on rows with <c>enable_thinking</c> set to false does not reason by default, and its GGUF export never
+/// reasons.
+/// </remarks>
 internal sealed partial record ReasoningTags(string Open, string Close)
 {
     /// <summary>The argument by which templates turn reasoning on or off.</summary>

@@ -23,6 +23,9 @@ internal sealed record CorpusRecipe<TFindings>(string? Settings, CorpusFiles[] S
 /// Fine-tuning examples and a BERT classifier's texts are cached in the same way, but every start checks and splits the classifier's table.
 /// At every start, a worker reads its segments once to check their CRC-32C. If the hosts see other paths or modification times, each worker
 /// reuses only its own host's segments.
+/// <para>
+/// Only one worker can read each compressed file, so a compressed corpus should have several files.
+/// </para>
 /// </remarks>
 internal static class CorpusCache
 {

@@ -3,6 +3,11 @@ using Skein.Data;
 namespace Skein.Workloads.Language;
 
 /// <summary>Tells the texts of a path from its tables and its other files.</summary>
+/// <remarks>
+/// If a folder has both a <c>.zst</c> or <c>.bz2</c> file and its decompressed copy, only the copy is read. A truncated file is refused. A
+/// model can also be trained from scratch on a table of prompts or chats without a column <c>text</c>. Such a table is treated as in
+/// fine-tuning, with a default context of 512 tokens.
+/// </remarks>
 /// <param name="path">A file, folder, pattern or URL.</param>
 /// <param name="unpacks">See <see cref="DataRuleSet.UnpacksCorpora"/>.</param>
 internal sealed class CorpusListing(string path, bool unpacks)

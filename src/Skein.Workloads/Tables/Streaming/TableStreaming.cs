@@ -10,6 +10,11 @@ namespace Skein.Workloads.Tables;
 /// depends only on the seed and the rows, not on the workers, the format or the files. Reading a table uses one core per process. Files
 /// that arrive after the folder is listed are ignored, and a file that changes while it is read is an error. <c>skein predict</c>,
 /// <c>skein evaluate</c> and <c>skein data</c> stream too, without writing encoded rows, except for forecasts, windows and recommendations.
+/// <para>
+/// Each worker reads only its own part of a table. If the table has up to 50,000 rows, all rows are then copied to every worker. A larger
+/// table stays divided, as do large image sets and text corpora. With <c>--partition</c> or serverless functions, every worker needs all
+/// rows.
+/// </para>
 /// </remarks>
 public sealed record TableStreaming
 {

@@ -6,6 +6,8 @@ namespace Skein.Workloads.Language;
 /// <summary>Converts the options of Microsoft.Extensions.AI, and refuses by name whatever would have no effect.</summary>
 /// <remarks>
 /// A <c>ModelId</c> must be the name of the model's folder, and each of the <c>AdditionalProperties</c> an argument of the chat template.
+/// <c>Instructions</c> become the start of the system message, and an answer ends just before the first of the <c>StopSequences</c>.
+/// <c>ToolMode</c> can hide the tools or force a call. If <c>AllowMultipleToolCalls</c> is false, only the first call is kept.
 /// </remarks>
 internal static class ChatInput
 {

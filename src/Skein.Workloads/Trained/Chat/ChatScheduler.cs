@@ -11,6 +11,7 @@ namespace Skein.Workloads.Language;
 /// <remarks>
 /// One dedicated thread runs the model, with all of LibTorch's threads. A thread for each request would read the weights once for each,
 /// and their teams would compete for the cores.
+/// On a CPU, an answer is the same whichever other requests share its batch.
 /// </remarks>
 internal sealed class ChatScheduler : IDisposable
 {
