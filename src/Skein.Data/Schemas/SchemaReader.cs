@@ -10,11 +10,6 @@ namespace Skein.Data.Schemas;
 /// Parses and validates a schema that a person may have edited. An unknown field is an error, since it is usually a typo.
 /// </summary>
 /// <remarks>A schema file may have at most 8 MiB.</remarks>
-/// <remarks>
-/// A column's <c>length</c>, <c>has_time</c> and <c>day_first</c> set the properties of the same names. <c>day_first</c> applies when the
-/// model predicts, and a site passes <c>--date-order</c> for its training file. A column of the type <c>identifier</c> may be missing from
-/// a site's data.
-/// </remarks>
 /// <param name="source">The file's name, for error messages.</param>
 internal sealed class SchemaReader(string source)
 {

@@ -17,7 +17,8 @@ namespace Skein.Jobs;
 /// <remarks>
 /// On Linux, a worker keeps the memory that a step frees. A language model returns its large blocks instead if it is partitioned, has
 /// <c>--activation-checkpointing</c>, or needs over a third of the free memory. glibc keeps blocks above 64 MiB only for the main thread,
-/// on which the workers train.
+/// on which the workers train. A user's program with such tensors is faster with <c>MALLOC_ARENA_MAX=1</c>, because each step can then
+/// reuse the previous step's memory.
 /// For trees with early stopping, the estimate counts at most 100 boosting rounds. It leaves out the default checkpoints if
 /// <c>--max-steps</c> is 20 or less and <c>--tokens</c> is not given.
 /// </remarks>

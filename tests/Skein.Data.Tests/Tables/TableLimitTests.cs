@@ -8,7 +8,7 @@ using Skein.TestKit;
 
 namespace Skein.Data.Tests;
 
-/// <summary>The limits that docs/reference/limits.md states.</summary>
+/// <summary>The limits on the size of a table.</summary>
 public sealed class TableLimitTests : TableTest
 {
     private static readonly string LargeCell = new('x', 9 << 20);

@@ -22,7 +22,8 @@ namespace Skein.Hosting.Clusters;
 /// Cancelling needs one reachable host, which for an elastic job must be the first.
 /// </para>
 /// <para>
-/// At most 8 logins run at once, and the others wait.
+/// By default, the other hosts connect to the first host at the IP address on which it received the SSH connection. At most 8 logins run
+/// at once, and the others wait.
 /// </para>
 /// </remarks>
 /// <param name="hosts">The hosts, of which a job uses the first <see cref="ClusterJob.Nodes"/>. A submitted job knows its own.</param>

@@ -5,8 +5,8 @@ using Skein.Workloads.Tasks;
 namespace Skein.Jobs;
 
 /// <summary>Derives a <see cref="TrainingPlan"/>. <see cref="Build"/> is a pure function, and refuses nothing.</summary>
-/// <remarks>It runs again when an elastic job gains or loses workers, and when <c>MicroBatchChoice</c> chooses a size.</remarks>
 /// <remarks>
+/// It runs again when an elastic job gains or loses workers, and when <c>MicroBatchChoice</c> chooses a size.
 /// A default warm-up that is at least as long as <c>--decay-steps</c> or as the run shrinks to a tenth of that length. A custom workload
 /// keeps its warm-up in a short run. Workers get unequal shares of a batch that does not divide evenly, which does not change the losses.
 /// With <c>--folds</c> or <c>--refit</c>, the defaults adapt to each model's rows, whereas an option applies to all models, so the printed

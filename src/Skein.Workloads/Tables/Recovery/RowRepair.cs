@@ -10,12 +10,10 @@ namespace Skein.Workloads.Tables;
 /// <remarks>
 /// A restarted job reuses the cached rows only if it has the same number of workers. On a replaced host, the data files must have the same
 /// paths and modification times as on the old one, as files in a bucket or a shared folder do.
-/// </remarks>
-/// <remarks>
 /// Rows are reused only up to 200 million, and not with <c>--local-data</c> or <c>--window</c>, nor if two hosts with consecutive ranks
-/// fail together. A resumed job needs the same number of workers to reuse them, and each worker's cache to continue an interrupted
-/// preparation. A forecast's series and a recommender's interactions are reused up to 2 GiB per shard, 16 GiB in all, and 128 MiB of item
-/// names. Otherwise the data is prepared again.
+/// fail together. To continue an interrupted preparation, a resumed job needs each worker's cache. A forecast's series and a
+/// recommender's interactions are reused up to 2 GiB per shard, 16 GiB in all, and 128 MiB of item names. Otherwise the data is prepared
+/// again.
 /// </remarks>
 /// <param name="cache">This rank's cache.</param>
 /// <param name="keyOf">Returns the key of a rank's part.</param>
