@@ -63,6 +63,7 @@ public sealed class DocumentedCodeTests : IDisposable
     {
         string assembly = Install(Compile(place, program), Path.Combine(directory, ".bin"));
         File.CreateSymbolicLink(Path.Combine(directory, "data"), Repository.PathOf("data"));
+        File.CreateSymbolicLink(Path.Combine(directory, "README.md"), Repository.PathOf("README.md"));
         string[] launcher = ranks == 1 ? [] : [SkeinProcess.Program, "launch", "-n", $"{ranks}", "--", "dotnet"];
 
         await using var process = SkeinProcess.StartIn(directory, "dotnet", [], [.. launcher, assembly]);
