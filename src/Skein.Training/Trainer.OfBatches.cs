@@ -423,7 +423,7 @@ public class Trainer<TBatch>
     /// tensors are views that the caller disposes; use <see cref="StateTensor.Copy"/> to keep them beyond the next step. Call it between
     /// fits or in <see cref="StepCompleted"/>, after the same step on all ranks.
     /// </summary>
-    /// <exception cref="InvalidOperationException">No fit has started, or the strategy has messages in flight.</exception>
+    /// <exception cref="InvalidOperationException">No fit has started.</exception>
     /// <exception cref="NotSupportedException">The optimizer does not expose its state.</exception>
     public IReadOnlyList<StateTensor> State() => Core.State();
 
