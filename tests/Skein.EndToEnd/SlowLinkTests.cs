@@ -33,7 +33,8 @@ public sealed class SlowLinkTests : IDisposable
     public async Task The_automatic_strategy_doubles_the_batch_on_a_slow_link_and_a_resume_without_it_keeps_that()
     {
         string[] training = ["language-model", "--strategy", "auto", "--context", "8", "--checkpoint-every", "2"];
-        JsonElement first = await LaunchAsync(2, "8Mbit", [.. training, "--max-steps", "2"]);
+        // So slow that the link dominates a step even on an overloaded machine. Two ranks never take more than twice the batch.
+        JsonElement first = await LaunchAsync(2, "1Mbit", [.. training, "--max-steps", "2"]);
         string? replayed = await ReplayAsync();
 
         JsonElement resumed = await LaunchAsync(2, "10Gbit", [.. training, "--max-steps", "3", "--resume"]);
