@@ -179,7 +179,13 @@ internal sealed class CompressedAverage
         // A shared codec makes the same random choices on all ranks.
         long seed = unchecked((options.Seed * 1_000_003) + index);
         Codec Shared() => Spec.CreateCodec(seed, options.WarmupSteps);
-        Codec Own() => Spec.CreateCodec(unchecked((seed * 1_000_003) + group.Rank + 1), options.WarmupSteps);
+        Codec Own()
+        {
+            Codec codec = Spec.CreateCodec(unchecked((seed * 1_000_003) + group.Rank + 1), options.WarmupSteps);
+            if (codec is QsgdCodec qsgd) qsgd.MayWriteRice = true;
+            return codec;
+        }
+
         CompressedAllReduce made = (Spec.IsCustom ? null : Spec.Name) switch
         {
             "none" => new PlainAllReduce(group),

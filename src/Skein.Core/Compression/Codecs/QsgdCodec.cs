@@ -9,15 +9,22 @@ namespace Skein.Training.Compression.Codecs;
 /// <summary>
 /// Encodes as QSGD does (Alistarh et al. 2017): every value becomes one of the two nearest multiples of its block's scale, at random so
 /// that the expected value is the value itself. The scale makes the block's largest magnitude 2^(bits-1) - 1, as in the paper's
-/// experiments. Levels are written in a fixed number of bits, or in Elias' gamma code (1975) where that is shorter.
+/// experiments. Levels are written in a fixed number of bits, or in a <see cref="PrefixCode"/> where that is shorter.
 /// </summary>
 /// <remarks>Makes a codec with 2 to 8 bits for each value, its sign included.</remarks>
 internal sealed class QsgdCodec(int bits, long seed) : LevelCodec
 {
     private const byte Fixed = 0;
     private const byte Elias = 1;
+    private const byte Rice = 2;
 
     private readonly int largestLevel = (1 << (bits - 1)) - 1;
+
+    /// <summary>
+    /// Whether levels may be written in Rice's code, which makes typical gradients of 4 bits 8 % shorter. Releases up to 0.4.0 cannot read
+    /// it, so it is only for the ranks of one job, which run the same release.
+    /// </summary>
+    public bool MayWriteRice { get; set; }
 
     public override bool HasFixedLength => false;
 
@@ -60,10 +67,8 @@ internal sealed class QsgdCodec(int bits, long seed) : LevelCodec
                 scales[block] = Round(values.Slice(start, count), levels.Slice(start, count), ref random);
             }
 
-            bool elias = EliasGamma.Bits(levels) < 8L * PackedBits.Length(levels.Length, bits);
-            payload[0] = elias ? Elias : Fixed;
-            return payload.Length - body.Length
-                + (elias ? EliasGamma.Write(levels, body) : PackedBits.Write(levels, bits, largestLevel, body));
+            payload[0] = ChooseCode(levels);
+            return payload.Length - body.Length + WriteLevels(payload[0], levels, body);
         }
         finally
         {
@@ -111,6 +116,22 @@ internal sealed class QsgdCodec(int bits, long seed) : LevelCodec
         }
     }
 
+    private byte ChooseCode(ReadOnlySpan<sbyte> levels)
+    {
+        long fixedBits = 8L * PackedBits.Length(levels.Length, bits);
+        long eliasBits = PrefixCode.EliasGamma.CountBits(levels);
+        bool allowsRice = MayWriteRice && largestLevel <= PrefixCode.Rice.LargestMagnitude;
+        if (allowsRice && PrefixCode.Rice.CountBits(levels) < Math.Min(fixedBits, eliasBits)) return Rice;
+        return eliasBits < fixedBits ? Elias : Fixed;
+    }
+
+    private int WriteLevels(byte code, ReadOnlySpan<sbyte> levels, Span<byte> body) => code switch
+    {
+        Elias => PrefixCode.EliasGamma.Write(levels, body),
+        Rice => PrefixCode.Rice.Write(levels, body),
+        _ => PackedBits.Write(levels, bits, largestLevel, body),
+    };
+
     private void ReadLevels(byte code, ReadOnlySpan<byte> body, Span<sbyte> levels)
     {
         switch (code)
@@ -125,10 +146,13 @@ internal sealed class QsgdCodec(int bits, long seed) : LevelCodec
                 PackedBits.Read(body, bits, largestLevel, levels);
                 break;
             case Elias:
-                EliasGamma.Read(body, levels);
+                PrefixCode.EliasGamma.Read(body, levels);
+                break;
+            case Rice:
+                PrefixCode.Rice.Read(body, levels);
                 break;
             default:
-                throw Bad($"uses the unknown level encoding {code}; expected 0 or 1");
+                throw Bad($"uses the unknown level encoding {code}; expected 0, 1 or 2");
         }
 
         if (levels.IsEmpty) return;

@@ -142,7 +142,7 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
         int hops;
         if (method.Compression == SyncMethod.Qsgd)
         {
-            // Elias coding makes typical gradients this much shorter, and each of the two passes first sends the lengths.
+            // A prefix code makes typical gradients this much shorter, and each of the two passes first sends the lengths.
             sent /= 12;
             hops = 4;
         }

@@ -7,51 +7,80 @@ using System.Runtime.Intrinsics;
 namespace Skein.Training.Compression.Codecs;
 
 /// <summary>
-/// Writes small signed numbers in Elias' gamma code (1975), the ones near zero first: 0, -1, 1, -2, … take 1, 3, 3, 5, … bits.
+/// Writes small signed numbers with the shortest codes for those near zero. The ordinals 0, 1, 2, 3, … stand for 0, -1, 1, -2, …, and form
+/// groups. A code has as many zeros as there are groups before its own, then a one, and then the digits of its place in that group.
 /// </summary>
-internal static class EliasGamma
+internal sealed class PrefixCode
 {
     private const int LengthShift = 16;
-
-    /// <summary>The code of each number, taken as a byte, and above the code its length.</summary>
-    private static readonly uint[] Codes = [.. Enumerable.Range(0, 256).Select(static number => Code((sbyte)number))];
-
     private const int TableBits = 12;
     private const int TableSize = 1 << TableBits;
     private const int MostAtOnce = 6;
     private const int UsedShift = 8 * MostAtOnce, CountShift = UsedShift + 8;
-    private static readonly ulong[] Several = TabulateSeveral();
 
-    // Magnitudes up to 127 have ordinals up to 255.
-    private const int MostDigits = 7;
+    private readonly Group[] groups;
 
-    /// <summary>Returns the number of bits that <paramref name="numbers"/> take; none of them is -128.</summary>
-    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
-    public static long Bits(ReadOnlySpan<sbyte> numbers)
+    // The code of each number, taken as a byte, and above the code its length.
+    private readonly uint[] codeOfNumber = new uint[256];
+    private readonly ulong[] numbersOfWindow;
+
+    private PrefixCode(int[] digitsOfGroups)
     {
-        // A code has two bits more for each power of two, from 1 up, that the magnitude reaches.
-        long reached = 0;
-        int i = 0;
-        for (; i <= numbers.Length - Vector512<sbyte>.Count; i += Vector512<sbyte>.Count)
+        groups = new Group[digitsOfGroups.Length];
+        int ordinal = 0;
+        for (int zeros = 0; zeros < groups.Length; zeros++)
         {
-            Vector512<sbyte> magnitude = Vector512.Abs(Vector512.Create(numbers[i..]));
-            for (int power = 1; power <= 64; power *= 2)
+            var group = new Group(zeros, digitsOfGroups[zeros], ordinal);
+            groups[zeros] = group;
+            for (uint place = 0; place < 1 << group.Digits; place++)
             {
-                ulong those = Vector512.GreaterThanOrEqual(magnitude, Vector512.Create((sbyte)power)).ExtractMostSignificantBits();
-                if (those == 0) break;
-                reached += BitOperations.PopCount(those);
+                codeOfNumber[(byte)ToNumber(ordinal++)] = (1u << zeros) | (place << (zeros + 1)) | ((uint)group.Bits << LengthShift);
             }
         }
 
-        for (; i < numbers.Length; i++) reached += BitOperations.Log2(Ordinal(numbers[i]));
-        return numbers.Length + (2 * reached);
+        LargestMagnitude = (ordinal - 1) / 2;
+        numbersOfWindow = TabulateWindows();
+    }
+
+    /// <summary>Elias' gamma code (1975), whose codes take 1, 3, 3, 5, … bits. It suits numbers that are mostly zero.</summary>
+    public static PrefixCode EliasGamma { get; } = new([0, 1, 2, 3, 4, 5, 6, 7]);
+
+    /// <summary>Rice's code (1979) with one digit, whose codes take 2, 2, 3, 3, … bits. It suits a standard deviation of 1 to 3.</summary>
+    public static PrefixCode Rice { get; } = new([1, 1, 1, 1, 1, 1, 1, 1]);
+
+    /// <summary>The magnitude up to which every number has a code.</summary>
+    public int LargestMagnitude { get; }
+
+    /// <summary>Returns the number of bits that <paramref name="numbers"/> take.</summary>
+    [MethodImpl(MethodImplOptions.AggressiveOptimization)]
+    public long CountBits(ReadOnlySpan<sbyte> numbers)
+    {
+        long bits = 0;
+        int i = 0;
+        for (; i <= numbers.Length - Vector512<sbyte>.Count; i += Vector512<sbyte>.Count)
+        {
+            var block = Vector512.Create(numbers[i..]);
+            Vector512<byte> ordinals = ((block + block) ^ Vector512.LessThan(block, Vector512<sbyte>.Zero)).AsByte();
+            // Each group that an ordinal reaches makes its code longer than that of the group before.
+            int shorter = 0;
+            foreach (Group group in groups)
+            {
+                ulong reached = Vector512.GreaterThanOrEqual(ordinals, Vector512.Create((byte)group.First)).ExtractMostSignificantBits();
+                if (reached == 0) break;
+                bits += BitOperations.PopCount(reached) * (group.Bits - shorter);
+                shorter = group.Bits;
+            }
+        }
+
+        for (; i < numbers.Length; i++) bits += codeOfNumber[(byte)numbers[i]] >> LengthShift;
+        return bits;
     }
 
     /// <returns>The bytes used.</returns>
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
-    public static int Write(ReadOnlySpan<sbyte> numbers, Span<byte> target)
+    public int Write(ReadOnlySpan<sbyte> numbers, Span<byte> target)
     {
-        uint[] codes = Codes;
+        uint[] codes = codeOfNumber;
         ulong pending = 0;
         int pendingBits = 0, written = 0, i = 0;
         // Three codes and the rest of a byte fit; writing them whole each time spares a branch that none can predict.
@@ -82,9 +111,9 @@ internal static class EliasGamma
 
     /// <exception cref="InvalidDataException">The bytes end too early, go on for too long, or hold a number that is too large.</exception>
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
-    public static void Read(ReadOnlySpan<byte> source, Span<sbyte> numbers)
+    public void Read(ReadOnlySpan<byte> source, Span<sbyte> numbers)
     {
-        ulong[] several = Several;
+        ulong[] several = numbersOfWindow;
         ulong window = 0;
         int windowBits = 0, position = 0;
         for (int i = 0; i < numbers.Length;)
@@ -113,48 +142,48 @@ internal static class EliasGamma
                 continue;
             }
 
-            int digits = BitOperations.TrailingZeroCount(window);
-            if (digits > MostDigits || (2 * digits) + 1 > windowBits)
+            if (!TryReadOne(window, windowBits, out numbers[i], out bits))
             {
                 throw new InvalidDataException($"the compressed payload is corrupt: quantization level {i} is truncated or too large");
             }
 
-            uint ordinal = (1u << digits) | ((uint)(window >> (digits + 1)) & ((1u << digits) - 1));
-            numbers[i++] = Number(ordinal);
-            window >>= (2 * digits) + 1;
-            windowBits -= (2 * digits) + 1;
+            i++;
+            window >>= bits;
+            windowBits -= bits;
         }
 
         long unused = windowBits + (8L * (source.Length - position));
         if (unused >= 8) throw new InvalidDataException($"the compressed payload has {unused / 8} unexpected trailing bytes");
     }
 
-    /// <summary>The leading one of an ordinal ends the zeros that tell its digits; the digits below it follow.</summary>
-    private static uint Code(sbyte number)
+    private static sbyte ToNumber(int ordinal) => (sbyte)(ordinal % 2 == 0 ? ordinal / 2 : -((ordinal + 1) / 2));
+
+    /// <summary>Reads the code at the start of a window; returns false if its bits hold no whole code.</summary>
+    private bool TryReadOne(ulong window, int windowBits, out sbyte number, out int bits)
     {
-        uint ordinal = Ordinal(number);
-        int digits = BitOperations.Log2(ordinal);
-        return (1u << digits) | ((ordinal - (1u << digits)) << (digits + 1)) | ((uint)((2 * digits) + 1) << LengthShift);
+        (number, bits) = (0, 0);
+        int zeros = BitOperations.TrailingZeroCount(window);
+        if (zeros >= groups.Length || groups[zeros].Bits > windowBits) return false;
+        Group group = groups[zeros];
+        int place = (int)(window >> (zeros + 1)) & ((1 << group.Digits) - 1);
+        (number, bits) = (ToNumber(group.First + place), group.Bits);
+        return true;
     }
 
     /// <summary>
     /// Makes the table of what the lowest bits of a window begin with: up to six numbers, the bits they take together, and their count.
     /// </summary>
-    private static ulong[] TabulateSeveral()
+    private ulong[] TabulateWindows()
     {
         var table = new ulong[TableSize];
-        for (int window = 0; window < TableSize; window++)
+        for (uint window = 0; window < TableSize; window++)
         {
             int used = 0, count = 0;
             ulong numbers = 0;
-            while (count < MostAtOnce && window >> used != 0)
+            while (count < MostAtOnce && TryReadOne(window >> used, TableBits - used, out sbyte number, out int bits))
             {
-                int digits = BitOperations.TrailingZeroCount(window >> used);
-                int length = (2 * digits) + 1;
-                if (used + length > TableBits) break;
-                uint ordinal = (1u << digits) | ((uint)(window >> (used + digits + 1)) & ((1u << digits) - 1));
-                numbers |= (ulong)(byte)Number(ordinal) << (8 * count++);
-                used += length;
+                numbers |= (ulong)(byte)number << (8 * count++);
+                used += bits;
             }
 
             table[window] = numbers | ((ulong)used << UsedShift) | ((ulong)count << CountShift);
@@ -163,8 +192,9 @@ internal static class EliasGamma
         return table;
     }
 
-    private static sbyte Number(uint ordinal) => (sbyte)((ordinal & 1) == 0 ? -(int)(ordinal / 2) : (int)(ordinal / 2));
-
-    /// <summary>Returns 1, 2, 3, 4, 5, … for 0, -1, 1, -2, 2, …</summary>
-    private static uint Ordinal(sbyte number) => number >= 0 ? (uint)((2 * number) + 1) : (uint)(-2 * number);
+    /// <summary>The ordinals from <paramref name="First"/> on whose codes have the same zeros.</summary>
+    private readonly record struct Group(int Zeros, int Digits, int First)
+    {
+        public int Bits => Zeros + 1 + Digits;
+    }
 }
