@@ -77,17 +77,19 @@ internal static class Gradients
     public static double SquaredNorm(IEnumerable<(Tensor? Gradient, double Weight)> parts)
     {
         using DisposeScope scope = NewDisposeScope();
-        List<(Tensor, double)>? onGpu = null;
-        double sum = 0;
+        List<(Tensor, double)> onGpu = [];
+        List<(Tensor Gradient, double Weight)> onCpu = [];
         foreach ((Tensor? gradient, double weight) in parts)
         {
             if (gradient is null) continue;
             // An alias, because the enumerator may dispose its tensor when it moves on.
-            if (gradient.device_type != DeviceType.CUDA) sum += weight * Math.Pow(gradient.norm().ReadNumber(), 2);
-            else if (gradient.numel() > 0) (onGpu ??= []).Add((gradient.alias(), weight));
+            if (gradient.device_type != DeviceType.CUDA) onCpu.Add((gradient.alias(), weight));
+            else if (gradient.numel() > 0) onGpu.Add((gradient.alias(), weight));
         }
 
-        return onGpu is null ? sum : sum + SquaredNormOnDevice(onGpu).ReadNumber();
+        double[] norms = ParallelNorms.Compute([.. onCpu.Select(static part => part.Gradient)]);
+        double sum = onCpu.Zip(norms, static (part, norm) => part.Weight * Math.Pow(norm, 2)).Sum();
+        return onGpu.Count == 0 ? sum : sum + SquaredNormOnDevice(onGpu).ReadNumber();
     }
 
     /// <summary>Returns the same sum as a float64 scalar on the gradients' GPU, without waiting.</summary>
