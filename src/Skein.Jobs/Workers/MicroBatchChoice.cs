@@ -29,8 +29,9 @@ internal static class MicroBatchChoice
     // On a CPU, more tokens do not speed up the matrix products, and only take memory.
     private const int EfficientTokens = 1000, EfficientTokensPerThread = 512;
 
-    // Activations of this size, or of this share of the other memory, are not worth another pass over the weights.
-    private const double SmallActivations = 256 << 20, SmallShare = 0.25;
+    // Activations of this size for each thread, or of this share of the other memory, are not worth another pass. Its operator calls take
+    // as long however many threads there are.
+    private const double SmallActivationsPerThread = 256 << 20, SmallShare = 0.25;
 
     /// <summary>Returns the job with micro-batches that fit this host. A job on GPUs waits for <see cref="Agree"/>.</summary>
     public static PreparedJob FitToHost(PreparedJob job)
@@ -77,8 +78,9 @@ internal static class MicroBatchChoice
         int largest = batch;
         double allowed = least + Math.Max(FewestBytes, UsedShare * (memory - least));
         while (largest > 1 && EstimatePeak(largest) > allowed) largest = Halve(largest);
-        int efficient = CountEfficientSamples(job) ?? batch;
-        double small = least + Math.Max(SmallActivations, SmallShare * least);
+        int threads = ProcessTuning.CountThreads(WorkerMemory.LocalWorkers(job));
+        int efficient = CountEfficientSamples(job, threads) ?? batch;
+        double small = least + Math.Max(SmallActivationsPerThread * threads, SmallShare * least);
         while (largest > efficient && EstimatePeak(largest) > small) largest = Math.Max(efficient, Halve(largest));
         return largest < batch ? largest : null;
 
@@ -98,11 +100,10 @@ internal static class MicroBatchChoice
     private static int Halve(int samples) => ((samples - 1) / 2) + 1;
 
     /// <summary>Returns the smallest micro-batch that trains a language model at full speed; null if any split may cost time.</summary>
-    private static int? CountEfficientSamples(PreparedJob job)
+    private static int? CountEfficientSamples(PreparedJob job, int threads)
     {
         // A sharded model communicates for each micro-batch.
         if (job.Device != "cpu" || job.Strategy.Traits.DividesModel || job.Size.TokensPerSample is not { } length) return null;
-        int threads = ProcessTuning.CountThreads(WorkerMemory.LocalWorkers(job));
         return (int)Math.Ceiling(Math.Max(EfficientTokens, (double)EfficientTokensPerThread * threads) / length);
     }
 

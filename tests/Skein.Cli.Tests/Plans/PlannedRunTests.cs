@@ -232,7 +232,9 @@ public sealed class PlannedRunTests : IDisposable
 
         PreparedJob split = JobResolver.Replan(job with { LargestMicroBatch = MicroBatchChoice.Choose(job, memory: 1e13) });
 
-        Assert.InRange(job.Data.EstimateMemory(WorkerMemory.UseOf(split))!.Value.Peak, 0.3e9, 2e9);
+        // Each thread may keep 256 MiB of activations.
+        double most = Math.Max(2e9, 1e9 + ((256 << 20) * (double)Environment.ProcessorCount));
+        Assert.InRange(job.Data.EstimateMemory(WorkerMemory.UseOf(split))!.Value.Peak, 0.3e9, most);
     }
 
     private JobSpec CreateJob(string task) =>
