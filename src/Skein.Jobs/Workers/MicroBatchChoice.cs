@@ -29,8 +29,8 @@ internal static class MicroBatchChoice
     // On a CPU, more tokens do not speed up the matrix products, and only take memory.
     private const int EfficientTokens = 1000, EfficientTokensPerThread = 512;
 
-    // Activations of this size for each thread, or of this share of the other memory, are not worth another pass. Its operator calls take
-    // as long however many threads there are.
+    // Activations of this size for each thread, or of this share of the other memory, are not worth another pass. A pass has the same
+    // overhead of operator calls on any number of threads.
     private const double SmallActivationsPerThread = 256 << 20, SmallShare = 0.25;
 
     /// <summary>Returns the job with micro-batches that fit this host. A job on GPUs waits for <see cref="Agree"/>.</summary>
@@ -61,7 +61,11 @@ internal static class MicroBatchChoice
     }
 
     /// <summary>Returns the largest micro-batch for a worker with so many bytes; null if its batch is not to be split.</summary>
-    public static int? Choose(PreparedJob job, double memory)
+    public static int? Choose(PreparedJob job, double memory) =>
+        Choose(job, memory, ProcessTuning.CountThreads(WorkerMemory.LocalWorkers(job)));
+
+    /// <summary>Returns the same for a worker with so many threads.</summary>
+    public static int? Choose(PreparedJob job, double memory, int threads)
     {
         if (!CanSplit(job) || job.Spec is not { GradientAccumulation: null, MicroBatches: null }) return null;
         MemoryUse use = WorkerMemory.UseOf(job);
@@ -78,7 +82,6 @@ internal static class MicroBatchChoice
         int largest = batch;
         double allowed = least + Math.Max(FewestBytes, UsedShare * (memory - least));
         while (largest > 1 && EstimatePeak(largest) > allowed) largest = Halve(largest);
-        int threads = ProcessTuning.CountThreads(WorkerMemory.LocalWorkers(job));
         int efficient = CountEfficientSamples(job, threads) ?? batch;
         double small = least + Math.Max(SmallActivationsPerThread * threads, SmallShare * least);
         while (largest > efficient && EstimatePeak(largest) > small) largest = Math.Max(efficient, Halve(largest));

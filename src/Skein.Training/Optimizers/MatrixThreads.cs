@@ -52,11 +52,20 @@ internal readonly record struct MatrixThreads(long LargestCost)
             else Call(work, index);
         }
 
-        if (single.Count == 0) return;
-        int[] indices = [.. single.OrderByDescending(index => shapes[index].Cost)];
-        var shares = new Shares(indices, Array.ConvertAll(indices, index => shapes[index].Cost), work);
         // However little work there is, because outside a parallel region the products would be divided.
-        IntraOpThreads.Run(shares, elements: long.MaxValue);
+        if (single.Count > 0) RunOnSingleThreads(single, index => shapes[index].Cost, elements: long.MaxValue, work);
+    }
+
+    /// <summary>Deals indices to the threads by their cost, and calls a function with each, as <see cref="ForEach"/> does.</summary>
+    /// <param name="indices">The indices.</param>
+    /// <param name="costOf">Returns the relative cost of an index.</param>
+    /// <param name="elements">The size of all the work. Small work stays on the calling thread.</param>
+    /// <param name="work">The function.</param>
+    public static void RunOnSingleThreads(IEnumerable<int> indices, Func<int, long> costOf, long elements, Action<int> work)
+    {
+        int[] descending = [.. indices.OrderByDescending(costOf)];
+        var shares = new Shares(descending, [.. descending.Select(costOf)], work);
+        IntraOpThreads.Run(shares, elements);
         shares.Failure?.Throw();
     }
 

@@ -230,11 +230,12 @@ public sealed class PlannedRunTests : IDisposable
         JobSpec spec = CreateJob("LanguageFineTuningTask") with { BatchSize = 1 << 20, Resolved = resolved };
         PreparedJob job = Planned.Resolve(spec).WithSamples(1 << 20);
 
-        PreparedJob split = JobResolver.Replan(job with { LargestMicroBatch = MicroBatchChoice.Choose(job, memory: 1e13) });
+        int onOne = MicroBatchChoice.Choose(job, memory: 1e13, threads: 1)!.Value;
+        int onFour = MicroBatchChoice.Choose(job, memory: 1e13, threads: 4)!.Value;
 
-        // Each thread may keep 256 MiB of activations.
-        double most = Math.Max(2e9, 1e9 + ((256 << 20) * (double)Environment.ProcessorCount));
-        Assert.InRange(job.Data.EstimateMemory(WorkerMemory.UseOf(split))!.Value.Peak, 0.3e9, most);
+        PreparedJob split = JobResolver.Replan(job with { LargestMicroBatch = onFour });
+        Assert.InRange(job.Data.EstimateMemory(WorkerMemory.UseOf(split))!.Value.Peak, 0.3e9, 2e9);
+        Assert.Equal(4 * onOne, onFour);
     }
 
     private JobSpec CreateJob(string task) =>

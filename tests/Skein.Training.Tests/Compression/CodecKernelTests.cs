@@ -43,6 +43,9 @@ public sealed class CodecKernelTests
             Assert.Equal(numbers, read);
             Assert.Equal(bits, code.CountBits(numbers));
             Assert.Equal((bits + 7) / 8, length);
+            if (count == 0) continue;
+            Assert.Throws<InvalidDataException>(() => code.Read(bytes.AsSpan(0, length - 1), read));
+            Assert.Throws<InvalidDataException>(() => code.Read([.. bytes[..length], 0], read));
         }
     }
 

@@ -358,6 +358,19 @@ public class CompressedAverageTests
         return true;
     });
 
+    [Fact]
+    public async Task Ranks_exchange_qsgd_in_the_shorter_code() => await RankThreads.Run(2, group =>
+    {
+        // Equal on both ranks, so that the average has the same levels. Rice's code takes 2.86 bits for each, and Elias' 3.46.
+        float[] values = [.. Enumerable.Range(0, 40_960).Select(static index => index % 512 == 0 ? 7f : (index % 5) - 2)];
+        var average = new CompressedAverage(
+            group, CompressionSpec.Parse("qsgd:4"), new CompressionOptions { Rules = CompressionRules.Parse("qsgd:4") },
+            [ParameterPlace.Of("weight", 0, [values.Length])], values.Length, 0);
+        average.Average(values);
+        Assert.Equal(32 / 2.86, average.Statistics.Ratio, tolerance: 0.3);
+        return true;
+    });
+
     private static float[] MeanGradient(int ranks, int step)
     {
         float[][] all = [.. Enumerable.Range(0, ranks).Select(rank => Gradients(rank, step))];

@@ -8,7 +8,7 @@ namespace Skein.Training.Compression.Codecs;
 
 /// <summary>
 /// Writes small signed numbers with the shortest codes for those near zero. The ordinals 0, 1, 2, 3, … stand for 0, -1, 1, -2, …, and form
-/// groups. A code has as many zeros as there are groups before its own, then a one, and then the digits of its place in that group.
+/// groups. A code has as many zeros as there are groups before its own, then a one, and then its place in that group in binary digits.
 /// </summary>
 internal sealed class PrefixCode
 {
@@ -48,7 +48,7 @@ internal sealed class PrefixCode
     /// <summary>Rice's code (1979) with one digit, whose codes take 2, 2, 3, 3, … bits. It suits a standard deviation of 1 to 3.</summary>
     public static PrefixCode Rice { get; } = new([1, 1, 1, 1, 1, 1, 1, 1]);
 
-    /// <summary>The magnitude up to which every number has a code.</summary>
+    /// <summary>The magnitude up to which every number has a code. Larger numbers must not be counted or written.</summary>
     public int LargestMagnitude { get; }
 
     /// <summary>Returns the number of bits that <paramref name="numbers"/> take.</summary>
@@ -113,7 +113,7 @@ internal sealed class PrefixCode
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     public void Read(ReadOnlySpan<byte> source, Span<sbyte> numbers)
     {
-        ulong[] several = numbersOfWindow;
+        ulong[] table = numbersOfWindow;
         ulong window = 0;
         int windowBits = 0, position = 0;
         for (int i = 0; i < numbers.Length;)
@@ -130,7 +130,7 @@ internal sealed class PrefixCode
                 for (; position < source.Length && windowBits < 56; windowBits += 8) window |= (ulong)source[position++] << windowBits;
             }
 
-            ulong entry = several[window & (TableSize - 1)];
+            ulong entry = table[window & (TableSize - 1)];
             int bits = (byte)(entry >> UsedShift);
             if (bits > 0 && bits <= windowBits && i <= numbers.Length - sizeof(ulong))
             {

@@ -21,8 +21,8 @@ internal sealed class QsgdCodec(int bits, long seed) : LevelCodec
     private readonly int largestLevel = (1 << (bits - 1)) - 1;
 
     /// <summary>
-    /// Whether levels may be written in Rice's code, which makes typical gradients of 4 bits 8 % shorter. Releases up to 0.4.0 cannot read
-    /// it, so it is only for the ranks of one job, which run the same release.
+    /// Whether levels may be written in Rice's code, which makes gradients of 4 bits up to 8 % shorter. Releases up to 0.4.0 cannot read
+    /// it, so it is only for the ranks of one job, which must run the same release.
     /// </summary>
     public bool MayWriteRice { get; set; }
 
@@ -152,7 +152,7 @@ internal sealed class QsgdCodec(int bits, long seed) : LevelCodec
                 PrefixCode.Rice.Read(body, levels);
                 break;
             default:
-                throw Bad($"uses the unknown level encoding {code}; expected 0, 1 or 2");
+                throw Bad($"uses the unknown level encoding {code}; check that all ranks run the same version of Skein");
         }
 
         if (levels.IsEmpty) return;
