@@ -164,15 +164,20 @@ public sealed class CommonTaskTests(CommonTaskTests.Runs runs) : IClassFixture<C
     [MemberData(nameof(Launched), nameof(TaskCheck.KilledRunResumes), "PretrainingTask")]
     public async Task A_killed_process_resumes_to_the_same_model(string task)
     {
-        (JobSpec job, TrainSummary whole) = await runs.OfAsync(task);
+        (JobSpec job, _) = await runs.OfAsync(task);
+        JobResult whole = await RunInNewProcessAsync(job with { RunDirectory = runs.PathOf(task, "undisturbed") });
         job = job with { RunDirectory = runs.PathOf(task, "killed"), CheckpointEvery = 2, CheckpointSync = true };
 
         JobResult killed =
             await NewTaskTests.Runner.RunAsync(job with { Chaos = "kill:rank=0,step=4" }, TestContext.Current.CancellationToken);
-        TrainSummary resumed = await NewTaskTests.TrainAsync(job with { Resume = true });
+        JobResult resumed = await RunInNewProcessAsync(job with { Resume = true });
 
-        Assert.Equal((1, 2), (killed.ExitCode, resumed.ResumedFromStep));
-        Assert.Equal(whole.ParameterChecksum, resumed.ParameterChecksum);
+        Assert.Equal((0, 1, 0), (whole.ExitCode, killed.ExitCode, resumed.ExitCode));
+        Assert.Equal((2, whole.Summary!.ParameterChecksum), (resumed.Summary!.ResumedFromStep, resumed.Summary.ParameterChecksum));
+
+        // On some processors, Skein's own processes multiply with oneDNN, which rounds differently from this process's MKL.
+        static Task<JobResult> RunInNewProcessAsync(JobSpec job) =>
+            NewTaskTests.Runner.RunIsolatedAsync(job, cancellationToken: TestContext.Current.CancellationToken);
     }
 
     // LaunchedMapTests does the same for a map, whose process exits.
