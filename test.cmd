@@ -1,3 +1,3 @@
 @echo off
 rem Builds and runs the tests; see .\test --help and CONTRIBUTING.md.
-"%~dp0eng\checkout.cmd" test %*
+"%~dp0eng\bootstrap.cmd" test %*

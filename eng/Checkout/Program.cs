@@ -1,4 +1,4 @@
-// The logic of ./skein, ./install and ./test. The scripts eng/checkout and eng/checkout.cmd build this program, and start it with
+// The logic of ./skein, ./install and ./test. The scripts eng/bootstrap and eng/bootstrap.cmd build this program, and start it with
 // the root of the checkout as its first argument.
 using Skein.Checkout;
 
