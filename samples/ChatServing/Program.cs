@@ -6,7 +6,7 @@
 using Microsoft.AspNetCore.RateLimiting;
 using Microsoft.Extensions.AI;
 
-const int MostBytes = 1 << 16, MostRequests = 64;
+const int MaxBytes = 1 << 16, MaxRequests = 64;
 
 WebApplicationBuilder builder = WebApplication.CreateSlimBuilder(args);
 if (builder.Configuration["model"] is not { } path)
@@ -16,9 +16,9 @@ if (builder.Configuration["model"] is not { } path)
 }
 
 builder.Services.AddSkeinChatClient(path);
-builder.Services.AddRateLimiter(limits => limits.AddConcurrencyLimiter("chat", limit => limit.PermitLimit = MostRequests));
+builder.Services.AddRateLimiter(limits => limits.AddConcurrencyLimiter("chat", limit => limit.PermitLimit = MaxRequests));
 builder.WebHost.UseUrls(builder.Configuration["urls"] ?? "http://127.0.0.1:5081");
-builder.WebHost.ConfigureKestrel(kestrel => kestrel.Limits.MaxRequestBodySize = MostBytes);
+builder.WebHost.ConfigureKestrel(kestrel => kestrel.Limits.MaxRequestBodySize = MaxBytes);
 
 WebApplication app = builder.Build();
 // Loading the weights now keeps the first request from waiting for them.

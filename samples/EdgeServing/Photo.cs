@@ -11,7 +11,7 @@ namespace EdgeServing;
 internal sealed record Photo(byte[] Pixels, int Height, int Width)
 {
     // A small file can declare a huge image.
-    private const int LongestSide = 10_000, MostPixels = 50_000_000;
+    private const int LongestSide = 10_000, MaxPixels = 50_000_000;
 
     private const int PngBitDepthOffset = 24;
 
@@ -22,10 +22,10 @@ internal sealed record Photo(byte[] Pixels, int Height, int Width)
         using var stream = new MemoryStream(file);
         using SKCodec codec = SKCodec.Create(stream) ?? throw new InvalidDataException("send a PNG, JPEG, WebP or BMP file as the body");
         var info = new SKImageInfo(codec.Info.Width, codec.Info.Height, SKColorType.Rgba8888, SKAlphaType.Unpremul);
-        if (Math.Max(info.Width, info.Height) > LongestSide || info.Width * info.Height > MostPixels)
+        if (Math.Max(info.Width, info.Height) > LongestSide || info.Width * info.Height > MaxPixels)
         {
             throw new InvalidDataException(
-                $"the image is {info.Width}x{info.Height}: send at most {MostPixels} pixels, and {LongestSide} on a side");
+                $"the image is {info.Width}x{info.Height}: send at most {MaxPixels} pixels, and {LongestSide} on a side");
         }
 
         // Skia would keep only the upper byte, so a scan of 12 bits, which training scales to white, would be nearly black.

@@ -13,7 +13,7 @@ using EdgeServing;
 using Microsoft.AspNetCore.Mvc;
 using Skein.Edge;
 
-const int MostRows = 1000, LongestText = 20_000, MostJsonBytes = 1 << 20, MostPhotoBytes = 20 << 20;
+const int MaxRows = 1000, LongestText = 20_000, MaxJsonBytes = 1 << 20, MaxPhotoBytes = 20 << 20;
 
 WebApplicationBuilder builder = WebApplication.CreateSlimBuilder(args);
 string? tableModel = builder.Configuration["model"];
@@ -32,7 +32,7 @@ if (textModel is not null) builder.Services.AddSkeinModel<Message>(textModel);
 if (photoModel is not null) builder.Services.AddSkeinModel(photoModel);
 builder.Services.ConfigureHttpJsonOptions(json => json.SerializerOptions.TypeInfoResolverChain.Insert(0, ServiceJson.Default));
 builder.WebHost.UseUrls(builder.Configuration["urls"] ?? "http://127.0.0.1:5080").UseKestrelHttpsConfiguration();
-builder.WebHost.ConfigureKestrel(kestrel => kestrel.Limits.MaxRequestBodySize = MostJsonBytes);
+builder.WebHost.ConfigureKestrel(kestrel => kestrel.Limits.MaxRequestBodySize = MaxJsonBytes);
 
 WebApplication app = builder.Build();
 byte[] expected = Encoding.UTF8.GetBytes($"Bearer {key}");
@@ -55,7 +55,7 @@ if (textModel is not null)
         model.PredictMany(CheckList(messages).Select(CheckLength)).ToArray());
 }
 
-if (photoModel is not null) app.MapPost("/photo", ClassifyPhotoAsync).WithMetadata(new RequestSizeLimitAttribute(MostPhotoBytes));
+if (photoModel is not null) app.MapPost("/photo", ClassifyPhotoAsync).WithMetadata(new RequestSizeLimitAttribute(MaxPhotoBytes));
 await app.RunAsync();
 return 0;
 
@@ -67,8 +67,8 @@ static async Task<Prediction> ClassifyPhotoAsync(Stream body, ServedModel model,
     return model.Predict(photo.Pixels, photo.Height, photo.Width);
 }
 
-static T[] CheckList<T>(T[] records) => records.Length > MostRows || Array.Exists(records, record => record is null)
-    ? throw new InvalidDataException($"send a list of at most {MostRows} records, none of which is null")
+static T[] CheckList<T>(T[] records) => records.Length > MaxRows || Array.Exists(records, record => record is null)
+    ? throw new InvalidDataException($"send a list of at most {MaxRows} records, none of which is null")
     : records;
 
 // A text is tokenized whole before it is truncated, which takes far more memory than the text.

@@ -6,19 +6,19 @@ namespace Skein.Core;
 internal static class LauncherGrace
 {
     private const string Variable = "SKEIN_GRACE_SECONDS";
-    private const double MostSeconds = 86_400;
+    private const double MaxSeconds = 86_400;
 
     /// <summary>Returns the environment variable for a worker.</summary>
     public static KeyValuePair<string, string> ToVariable(TimeSpan grace) =>
-        new(Variable, Math.Min(grace.TotalSeconds, MostSeconds).ToString(CultureInfo.InvariantCulture));
+        new(Variable, Math.Min(grace.TotalSeconds, MaxSeconds).ToString(CultureInfo.InvariantCulture));
 
     /// <summary>Returns this process's grace period; null if its launcher has named none.</summary>
     /// <exception cref="FormatException">The variable is not a number of seconds in range.</exception>
     public static TimeSpan? Read()
     {
         if (Environment.GetEnvironmentVariable(Variable) is not { Length: > 0 } text) return null;
-        bool isValid = double.TryParse(text, CultureInfo.InvariantCulture, out double seconds) && seconds is >= 0 and <= MostSeconds;
-        if (!isValid) throw new FormatException($"{Variable} is '{text}': it must be a number of seconds from 0 to {MostSeconds}");
+        bool isValid = double.TryParse(text, CultureInfo.InvariantCulture, out double seconds) && seconds is >= 0 and <= MaxSeconds;
+        if (!isValid) throw new FormatException($"{Variable} is '{text}': it must be a number of seconds from 0 to {MaxSeconds}");
         return TimeSpan.FromSeconds(seconds);
     }
 }

@@ -18,14 +18,14 @@ public sealed class EdgeDetector : IDisposable
     {
         this.model = model;
         if (PixelInput.Of(model) is not { Channels: RgbaPixels.Rgb } image
-            || model.Outputs.FirstOrDefault(static output => output.Name == Boxes) is not { Shape: [_, var most, _] })
+            || model.Outputs.FirstOrDefault(static output => output.Name == Boxes) is not { Shape: [_, var max, _] })
         {
             throw NoDetector(model.Name);
         }
 
         bool pads = model.ReadMetadata(OnnxModel.DescriptionKey, static json => InputCanvas.ReadKeepsProportions(json?["preprocessing"]));
         input = image with { IgnoresAlpha = true, KeepsProportions = pads };
-        MaxBoxes = (int)most;
+        MaxBoxes = (int)max;
         Labels = model.ReadLabels() is [_, ..] labels ? labels : throw NoDetector(model.Name);
     }
 

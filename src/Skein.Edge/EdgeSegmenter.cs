@@ -27,7 +27,7 @@ public sealed class EdgeSegmenter : IDisposable
         grid = model.ReadMetadata(OnnxModel.DescriptionKey, ReadGrid);
         modalities = model.ReadMetadata(OnnxModel.DescriptionKey, CountModalities);
         bool isDescribed = Labels.Count is > 1 and <= byte.MaxValue && MaskValues.Count == Labels.Count
-            && neighbors is >= 0 and <= SliceStack.MostNeighbors && modalities is > 0 and <= SliceStack.MostModalities;
+            && neighbors is >= 0 and <= SliceStack.MaxNeighbors && modalities is > 0 and <= SliceStack.MaxModalities;
         if (!isDescribed || PixelInput.Of(model, Depth) is not { } image)
         {
             throw new InvalidDataException(

@@ -12,7 +12,7 @@ namespace Skein.Federated.Server;
 internal static class CoordinatorLimits
 {
     // A round's roster takes up to 200 bytes per client in one message, between silos (100 MB) and to devices (64 MB).
-    private const int MostClientsPerRound = 250_000;
+    private const int MaxClientsPerRound = 250_000;
 
     // Leaves room for the folder's other files in one package, and in one value of PostgreSQL.
     private const long LargestPublished = 900_000_000;
@@ -28,8 +28,8 @@ internal static class CoordinatorLimits
             { SiloPort: < 0 or > ushort.MaxValue } => $"the silo port must be from 0 to {ushort.MaxValue}, but is {options.SiloPort}",
             { SiloAddress: { } address } when SiloEndpoint.IsWildcard(address) =>
                 $"the silo address is {address}, which other processes cannot connect to: give one address of this host",
-            _ when perRound > MostClientsPerRound =>
-                $"a round would have {perRound:0} clients, and the limit is {MostClientsPerRound}: lower the fraction of clients per round",
+            _ when perRound > MaxClientsPerRound =>
+                $"a round would have {perRound:0} clients, and the limit is {MaxClientsPerRound}: lower the fraction of clients per round",
             _ => null,
         };
         if (problem is not null) throw new ArgumentException(problem, nameof(options));

@@ -88,7 +88,7 @@ public sealed class FederatedOperator : IDisposable
     public async Task<IReadOnlyList<string>> IssueTicketsAsync(int count, CancellationToken cancellationToken = default)
     {
         ArgumentOutOfRangeException.ThrowIfLessThan(count, 1);
-        ArgumentOutOfRangeException.ThrowIfGreaterThan(count, EnrolmentTickets.MostPerRequest);
+        ArgumentOutOfRangeException.ThrowIfGreaterThan(count, EnrolmentTickets.MaxPerRequest);
         return await AskAsync<string[]>(HttpMethod.Post, $"/tickets/{count}", cancellationToken).ConfigureAwait(false);
     }
 

@@ -7,7 +7,7 @@ namespace Skein.Training.Checkpointing;
 /// <summary>Uploads large objects in parts, and aborts abandoned multipart uploads, whose parts are billed. Thread-safe.</summary>
 internal sealed class S3Uploads(Bucket bucket, IAmazonS3 client, string name)
 {
-    private const int MostRestarts = 2;
+    private const int MaxRestarts = 2;
 
     // S3's minimum for any part but the last, and a size that it copies well within a request's time limit.
     private const long SmallestCopy = 5 << 20, LargestCopy = 128 << 20;
@@ -24,7 +24,7 @@ internal sealed class S3Uploads(Bucket bucket, IAmazonS3 client, string name)
                 await WriteInPartsAsync(key, content).ConfigureAwait(false);
                 break;
             }
-            catch (IOException error) when (bucket.IsNotFound(error) && restarts < MostRestarts)
+            catch (IOException error) when (bucket.IsNotFound(error) && restarts < MaxRestarts)
             {
                 // The upload is gone: the answer to its completion was lost, or this rank began to write before rank 0 had the lock, and
                 // rank 0 took the upload for an abandoned one.

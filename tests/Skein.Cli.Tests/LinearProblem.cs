@@ -54,7 +54,7 @@ internal static class LinearProblem
         {
             update.zero_grad();
             Loss(model.call(tensor(Features, [Rows, 2])), tensor(Labels)).backward();
-            if (norm is { } most) nn.utils.clip_grad_norm_(model.parameters(), most);
+            if (norm is { } max) nn.utils.clip_grad_norm_(model.parameters(), max);
             update.step();
         }
 

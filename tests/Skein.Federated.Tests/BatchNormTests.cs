@@ -144,13 +144,13 @@ public sealed class BatchNormTests : IDisposable
     public async Task Stale_updates_keep_the_variance_among_those_measured()
     {
         using var simulation = new FederatedSimulation(Model, Loss, data, Clients) { Strategy = new FedBuff(1), Workers = 1 };
-        double least = Small.Min(VarianceOf);
+        double min = Small.Min(VarianceOf);
 
         // Adding the three clients' changes of the initial variance, 1, would make it negative.
         for (int round = 0; round < 8; round++)
         {
             await simulation.RunRoundAsync();
-            Assert.InRange(BufferOf(simulation.Model, "running_var")[1], least, 0.51);
+            Assert.InRange(BufferOf(simulation.Model, "running_var")[1], min, 0.51);
         }
     }
 

@@ -81,7 +81,7 @@ public sealed class ClientTests : IDisposable
     [InlineData("int8", 3.9, 4.0)]
     [InlineData("topk:0.05", 20, 40)]
     [Trait("Duration", "Long")]
-    public async Task Compressed_updates_take_fewer_bytes_and_teach_as_well(string method, double least, double most)
+    public async Task Compressed_updates_take_fewer_bytes_and_teach_as_well(string method, double min, double max)
     {
         using var simulation = new FederatedSimulation(
             static () => Digits.CreateModel("mlp", 1), Digits.Loss, data.Train, new EvenPartition().Divide(data.Train, 8, 1))
@@ -91,7 +91,7 @@ public sealed class ClientTests : IDisposable
             ModelCompression = CompressionSpec.Parse("fp16"),
         };
         FederatedRound round = await simulation.RunRoundAsync();
-        Assert.InRange(4.0 * 8 * Parameters / round.BytesUp, least, most);
+        Assert.InRange(4.0 * 8 * Parameters / round.BytesUp, min, max);
         Assert.InRange(4.0 * 8 * Parameters / round.BytesDown, 2.0 - 0.01, 2.0);
         for (int i = 0; i < 9; i++) await simulation.RunRoundAsync();
         Assert.InRange((await simulation.EvaluateAsync(data.Test)).Accuracy!.Value, 0.88, 1);

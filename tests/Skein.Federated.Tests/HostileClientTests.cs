@@ -42,7 +42,7 @@ public sealed class HostileClientTests : IDisposable
     [InlineData("trimmed-mean", 0.85, 1)]
     [InlineData("median", 0.85, 1)]
     [Trait("Duration", "Long")]
-    public async Task Robust_strategies_keep_their_accuracy(string name, double least, double most)
+    public async Task Robust_strategies_keep_their_accuracy(string name, double min, double max)
     {
         FederatedStrategy strategy = name switch
         {
@@ -60,7 +60,7 @@ public sealed class HostileClientTests : IDisposable
         for (int round = 0; round < 10; round++) await simulation.RunRoundAsync();
         EvaluationReport report = await simulation.EvaluateAsync(data.Test);
         TestContext.Current.TestOutputHelper?.WriteLine($"{name}: {report.Accuracy:0.000}");
-        Assert.InRange(report.Accuracy!.Value, least, most);
+        Assert.InRange(report.Accuracy!.Value, min, max);
     }
 
     private static Tensor Loss(Tensor output, Tensor labels)

@@ -10,10 +10,10 @@ public sealed class TimelineTests
     {
         // Client 0 takes longest.
         Timeline time = Create(clients: 10, perRound: 4, static client => 10 - client);
-        Turn turn = time.Wait(time.Draw(1, 10), Model, most: 4);
+        Turn turn = time.Wait(time.Draw(1, 10), Model, max: 4);
         Assert.Equal((10, 6, 4.0), (turn.Asked.Count, turn.Late, turn.Seconds));
         Assert.Equal([6, 7, 8, 9], turn.Arrivals.Select(static one => one.Client));
-        Assert.Equal(8, time.Wait(time.Draw(2, 10), Model, most: 4).Seconds);
+        Assert.Equal(8, time.Wait(time.Draw(2, 10), Model, max: 4).Seconds);
     }
 
     [Fact]

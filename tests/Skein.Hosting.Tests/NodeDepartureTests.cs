@@ -25,9 +25,9 @@ public sealed class NodeDepartureTests : IDisposable
     [InlineData(2, new[] { 0 })]
     [InlineData(1, new[] { 0, 1 })]
     [Trait("Platform", "Unix")]
-    public async Task Any_node_leaves_alone_unless_too_few_would_remain(int least, int[] leaving)
+    public async Task Any_node_leaves_alone_unless_too_few_would_remain(int min, int[] leaving)
     {
-        Task<LaunchOutcome>[] nodes = Start(least);
+        Task<LaunchOutcome>[] nodes = Start(min);
         int[] staying = [.. Enumerable.Range(0, nodes.Length).Except(leaving)];
 
         foreach (int node in leaving)
@@ -49,7 +49,7 @@ public sealed class NodeDepartureTests : IDisposable
     public async Task A_first_node_that_returns_to_a_finished_run_does_not_train_again()
     {
         await File.WriteAllTextAsync(Path.Combine(directory, "summary.json"), "{}");
-        LaunchOptions late = CreateOptions(least: 1) with { RunDirectory = directory, Clock = clock };
+        LaunchOptions late = CreateOptions(min: 1) with { RunDirectory = directory, Clock = clock };
 
         var error = await Assert.ThrowsAsync<LaunchException>(() => clock.AdvanceUntilAsync(Launcher.RunAsync(late)));
 
@@ -83,7 +83,7 @@ public sealed class NodeDepartureTests : IDisposable
         Assert.Equal([7], await waiting);
     }
 
-    private LaunchOptions CreateOptions(int least)
+    private LaunchOptions CreateOptions(int min)
     {
         string save = $"[ -e $SKEIN_STOP_FILE ] && touch {directory}/saved-$RANK; exit 75";
         return new LaunchOptions
@@ -95,16 +95,16 @@ public sealed class NodeDepartureTests : IDisposable
             RendezvousHost = "127.0.0.1",
             RendezvousPort = LoopbackPorts.Free(),
             Secret = JobSecret.Generate(),
-            Elastic = new ElasticSize(least, signals.Length),
+            Elastic = new ElasticSize(min, signals.Length),
             Preemptible = true,
             Grace = TimeSpan.FromSeconds(30),
             Output = LaunchOutput.None,
         };
     }
 
-    private Task<LaunchOutcome>[] Start(int least)
+    private Task<LaunchOutcome>[] Start(int min)
     {
-        LaunchOptions options = CreateOptions(least);
+        LaunchOptions options = CreateOptions(min);
         Task<LaunchOutcome>[] nodes =
             [.. signals.Select((signal, node) => Launcher.RunAsync(options with { NodeRank = node }, signal.Token))];
         Assert.True(SpinWait.SpinUntil(() => Directory.GetFiles(directory, "started-*").Length == nodes.Length, TimeSpan.FromMinutes(1)));

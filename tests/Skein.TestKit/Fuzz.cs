@@ -11,10 +11,10 @@ public static class Fuzz
     /// <param name="count">The number of mutants. Mutant N is the same on every run.</param>
     /// <param name="parse">Parses an input and asserts what must hold for an accepted one.</param>
     /// <param name="isRejection">Recognizes the expected exceptions; by default, <see cref="InvalidDataException"/>.</param>
-    /// <param name="mostBytes">The most memory that one call may allocate on its thread.</param>
+    /// <param name="maxBytes">The most memory that one call may allocate on its thread.</param>
     /// <exception cref="InvalidOperationException">A mutant broke a rule, or the mutants were all accepted or all rejected.</exception>
     public static void Run(
-        IReadOnlyList<byte[]> valid, int count, Action<byte[]> parse, Func<Exception, bool>? isRejection = null, long mostBytes = 1 << 20)
+        IReadOnlyList<byte[]> valid, int count, Action<byte[]> parse, Func<Exception, bool>? isRejection = null, long maxBytes = 1 << 20)
     {
         foreach (byte[] input in valid) parse(input);
         int rejected = 0;
@@ -33,7 +33,7 @@ public static class Fuzz
             }
 
             long allocated = GC.GetAllocatedBytesForCurrentThread() - before;
-            if (allocated > mostBytes) throw Failure(seed, mutant, $"allocated {allocated} bytes");
+            if (allocated > maxBytes) throw Failure(seed, mutant, $"allocated {allocated} bytes");
         }
 
         if (rejected == 0 || rejected == count) throw new InvalidOperationException($"{rejected} of {count} mutants were rejected");

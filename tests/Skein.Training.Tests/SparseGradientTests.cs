@@ -94,13 +94,13 @@ public class SparseGradientTests
         Assert.Equal(clipped[99].GradientNorm!.Value, measured.GradientNorm!.Value, 1e-5);
         Assert.Equal(clipped[100].Loss, free[100].Loss, sparse ? 1e-5 : 0);
 
-        static async Task<List<StepInfo>> TrainAsync(bool isSparse, double? most)
+        static async Task<List<StepInfo>> TrainAsync(bool isSparse, double? max)
         {
             using InMemoryDataset data = Bags(isSparse).Data();
             using Sequential model = Models.Seeded(1, () => Bag(isSparse));
             using var optimizer = optim.SGD(model.parameters(), 0.1);
             var steps = new List<StepInfo>();
-            await new Trainer(model, optimizer, Models.CrossEntropy) { BatchSize = 32, MaxGradientNorm = most, StepCompleted = steps.Add }
+            await new Trainer(model, optimizer, Models.CrossEntropy) { BatchSize = 32, MaxGradientNorm = max, StepCompleted = steps.Add }
                 .FitAsync(data, epochs: 101);
             return steps;
         }

@@ -19,7 +19,7 @@ internal static class LongRunBenchmark
 {
     private const int Steps = 1_000_000, SpikeStart = 400_000, SpikeSteps = 30;
     private const int RecorderBytes = 256 << 10;
-    private const double MostUploads = 2, MostSeconds = 3, MostPlotBytes = 1e6;
+    private const double MaxUploads = 2, MaxSeconds = 3, MaxPlotBytes = 1e6;
 
     private static readonly Option<double> StepSeconds = new("--step-seconds") { DefaultValueFactory = static _ => 0.6 };
     private static readonly Option<string> Plot = new("--output") { DefaultValueFactory = static _ => "artifacts/long-run.svg" };
@@ -45,18 +45,18 @@ internal static class LongRunBenchmark
         foreach (FileInfo file in run.GetFiles()) CheckObject(bucket, file);
         double recorded = run.GetFiles().Sum(static file => file.Length);
         double ratio = bucket.Received / recorded;
-        Console.WriteLine($"recorded {recorded / 1e6:f0} MB, uploaded {ratio:f2} times that (target {MostUploads})");
+        Console.WriteLine($"recorded {recorded / 1e6:f0} MB, uploaded {ratio:f2} times that (target {MaxUploads})");
 
         File.Delete(Path.Combine(run.FullName, RunFiles.RankRecorder(0)));
         (_, double plotting) = await MeasureAsync([skein, "plot", run.FullName, "--output", plot], token);
         long plotBytes = new FileInfo(plot).Length;
-        Console.WriteLine($"plot: {plotting:f2} CPU s (target {MostSeconds}), {plotBytes / 1e3:f0} kB");
+        Console.WriteLine($"plot: {plotting:f2} CPU s (target {MaxSeconds}), {plotBytes / 1e3:f0} kB");
         (string json, double diagnosing) = await MeasureAsync([skein, "diagnose", run.FullName, "--json"], token);
         double? since = JsonElement.Parse(json).GetProperty("findings").EnumerateArray()
             .Where(static finding => finding.Text("cause") == "loss-spike").Max(static finding => finding.Number("since_step"));
-        Console.WriteLine($"diagnose: {diagnosing:f2} CPU s (target {MostSeconds}), spike from step {since}");
-        bool isQuick = Math.Max(plotting, diagnosing) <= MostSeconds;
-        return ratio <= MostUploads && isQuick && plotBytes < MostPlotBytes && since == SpikeStart ? 0 : 1;
+        Console.WriteLine($"diagnose: {diagnosing:f2} CPU s (target {MaxSeconds}), spike from step {since}");
+        bool isQuick = Math.Max(plotting, diagnosing) <= MaxSeconds;
+        return ratio <= MaxUploads && isQuick && plotBytes < MaxPlotBytes && since == SpikeStart ? 0 : 1;
     }
 
     private static void Record(string directory, RunUploader uploader, TimeSpan stepTime)

@@ -86,7 +86,7 @@ internal static class CoordinatorBenchmark
             using CoordinatorProcess bare = await CoordinatorProcess.StartBareAsync(Path.Combine(folder, "bare"));
             using var same = new DeviceCrowd([bare], parsed.GetValue(Parallel));
             await crowd.EnrolAsync(devices);
-            List<double> accepted = [], used = [], whole = [], possible = [], least = [];
+            List<double> accepted = [], used = [], whole = [], possible = [], min = [];
             for (int round = 0; round < rounds; round++)
             {
                 await crowd.JoinAsync(length);
@@ -95,7 +95,7 @@ internal static class CoordinatorBenchmark
                 await servers[0].RoundIsOverAsync(cancellationToken);
                 whole.Add(Stopwatch.GetElapsedTime(began).TotalSeconds);
                 same.Imitate(crowd);
-                await SendAsync(same, [bare], possible, least);
+                await SendAsync(same, [bare], possible, min);
             }
 
             Console.WriteLine(
@@ -105,7 +105,7 @@ internal static class CoordinatorBenchmark
             double peak = servers.Max(static server => server.PeakMemory) / 1e6;
             string place = state.StartsWith(folder, StringComparison.Ordinal) ? "folder" : state.Split(':')[0];
             string speed = Invariant(
-                $"{TypicalOf(accepted):N0} | {TypicalOf(possible):N0} | {TypicalOf(used):0.00} | {TypicalOf(least):0.00}");
+                $"{TypicalOf(accepted):N0} | {TypicalOf(possible):N0} | {TypicalOf(used):0.00} | {TypicalOf(min):0.00}");
             Console.WriteLine(Invariant($"| {place} | {silos} | {devices:N0} | {speed} | {TypicalOf(whole):0.0} | {peak:N0} |"));
         }
         finally

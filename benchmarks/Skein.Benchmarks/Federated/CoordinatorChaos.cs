@@ -65,7 +65,7 @@ internal static class CoordinatorChaos
     }
 
     private static async Task<(string Checksum, int Kills)> TrainAsync(
-        string skein, string folder, string? shared, Random random, int most, CancellationToken cancellationToken)
+        string skein, string folder, string? shared, Random random, int max, CancellationToken cancellationToken)
     {
         // The silos, and the devices.
         int silos = shared is null ? 1 : Clients;
@@ -74,7 +74,7 @@ internal static class CoordinatorChaos
         int kills = 0;
         try
         {
-            while (kills < most)
+            while (kills < max)
             {
                 await Task.WhenAny(running[0].WaitForExitAsync(cancellationToken), Task.Delay(random.Next(500, 3000), cancellationToken));
                 int killed = random.Next(running.Length);

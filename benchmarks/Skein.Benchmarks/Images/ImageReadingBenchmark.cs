@@ -11,7 +11,7 @@ namespace Skein.Benchmarks.Images;
 /// <summary>Compares reading images into batches with PyTorch's DataLoader or with webdataset, on one core, by processor time.</summary>
 internal static class ImageReadingBenchmark
 {
-    private const int Batch = 48, Rounds = 5, LeastImages = 600;
+    private const int Batch = 48, Rounds = 5, MinImages = 600;
 
     public static Command Command()
     {
@@ -25,7 +25,7 @@ internal static class ImageReadingBenchmark
             bool areShards = Directory.EnumerateFiles(path, "*.tar").Any();
             ImageData images = areShards ? OpenShards(path) : ImageData.Of(new(path, new() { CacheBytes = 0 }), ImageAugmentation.None);
             ImageShape shape = images.Preprocessing.Shape;
-            int epochs = 1 + (LeastImages / images.Training.Count);
+            int epochs = 1 + (MinImages / images.Training.Count);
             string[] peer =
             [
                 Path.Combine(AppContext.BaseDirectory, "Images", "read_images.py"), images.Name, $"{shape.Height}", $"{shape.Width}",

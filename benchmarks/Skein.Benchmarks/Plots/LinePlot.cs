@@ -11,7 +11,7 @@ namespace Skein.Benchmarks.Plots;
 internal sealed record LinePlot(string Title, string XLabel, string YLabel, IReadOnlyList<PlotLine> Lines)
 {
     private const double Width = 760, Height = 440, Left = 70, Right = 20, Top = 44, Bottom = 56;
-    private const int MostPoints = 300, Ticks = 6;
+    private const int MaxPoints = 300, Ticks = 6;
 
     private static readonly string[] Colours = ["#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00"];
 
@@ -78,7 +78,7 @@ internal sealed record LinePlot(string Title, string XLabel, string YLabel, IRea
 
     private static void AppendLine(StringBuilder svg, PlotLine line, string colour, Func<PlotPoint, string> place)
     {
-        int every = Math.Max(1, line.Points.Count / MostPoints);
+        int every = Math.Max(1, line.Points.Count / MaxPoints);
         IEnumerable<PlotPoint> points =
             line.Points.Where((point, index) => (index % every == 0 || index == line.Points.Count - 1) && double.IsFinite(point.Y));
         svg.AppendLine(

@@ -20,7 +20,7 @@ internal static class BenchWorker
 
     // .NET replaces what is called often by faster code once it has met nothing new for up to a fifth of a second.
     private const double SecondsWithoutCompiling = 0.3;
-    private const double MostSecondsOfWarming = 3;
+    private const double MaxSecondsOfWarming = 3;
 
     public static async Task<int> RunAsync(BenchOptions options)
     {
@@ -92,7 +92,7 @@ internal static class BenchWorker
             Time(group, trial, Math.Min(iterations ?? 30, 300));
             if (JitInfo.GetCompiledMethodCount() is var now && now != methods) (methods, lastCompiled) = (now, Stopwatch.GetTimestamp());
             isWarm = iterations is not null || Stopwatch.GetElapsedTime(lastCompiled).TotalSeconds > SecondsWithoutCompiling
-                || Stopwatch.GetElapsedTime(start).TotalSeconds > MostSecondsOfWarming;
+                || Stopwatch.GetElapsedTime(start).TotalSeconds > MaxSecondsOfWarming;
         }
     }
 

@@ -10,7 +10,7 @@ internal static class MeshChecks
     private const string Name = "mesh";
 
     // Each is a thread that waits for the others.
-    private const int MostRanks = 64;
+    private const int MaxRanks = 64;
 
     public static readonly Option<string?> Mesh = NewOption.Text(
         "--mesh", "M", "Also test a device mesh, for example dp=2,pp=2, and print each rank's coordinates");
@@ -20,10 +20,10 @@ internal static class MeshChecks
     public static MeshShape Read(string text)
     {
         var shape = MeshShape.Parse(text);
-        return shape.WorldSize <= MostRanks
+        return shape.WorldSize <= MaxRanks
             ? shape
             : throw new UsageException(
-                $"{Mesh.Name} {shape} has {shape.WorldSize} ranks, but doctor can test at most {MostRanks}");
+                $"{Mesh.Name} {shape} has {shape.WorldSize} ranks, but doctor can test at most {MaxRanks}");
     }
 
     public static Finding Try(MeshShape shape)

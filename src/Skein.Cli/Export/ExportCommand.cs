@@ -16,7 +16,7 @@ namespace Skein.Cli.Export;
 /// <summary><c>skein export</c>: writes a trained model as one verified ONNX file, or in another format.</summary>
 internal static class ExportCommand
 {
-    private const int MostListedInputs = 12;
+    private const int MaxListedInputs = 12;
     private const string Onnx = "onnx";
 
     public static readonly TimeSpan InterruptGrace = TimeSpan.FromSeconds(10);
@@ -169,9 +169,9 @@ internal static class ExportCommand
     private static string? NameOf(Quantization format) => Formats.FirstOrDefault(known => known.Value == format).Key;
 
     private static string List(IReadOnlyList<OnnxValueInfo> values) =>
-        string.Join(", ", values.Take(MostListedInputs).Select(static value =>
+        string.Join(", ", values.Take(MaxListedInputs).Select(static value =>
             $"{Printable(value.Name)} {TypeOf(value)}[{string.Join(',', value.Shape.Select(static size => size < 0 ? "?" : $"{size}"))}]"))
-        + (values.Count > MostListedInputs ? $" and {values.Count - MostListedInputs} more" : "");
+        + (values.Count > MaxListedInputs ? $" and {values.Count - MaxListedInputs} more" : "");
 
     private static string Printable(string name) => name.Any(char.IsControl) ? JsonSerializer.Serialize(name) : name;
 

@@ -8,7 +8,7 @@ namespace Skein.Cli.Federated;
 internal static class LabelPlot
 {
     private const int Width = 800, Height = 480;
-    private const int MostApart = 50;
+    private const int MaxApart = 50;
     private const string Font = "DejaVu Sans";
 
     // Paul Tol's muted colours, which the colour-blind tell apart, in an order that alternates dark and light ones for print.
@@ -38,7 +38,7 @@ internal static class LabelPlot
                     Value = client[..(label + 1)].Sum(),
                     FillColor = labels <= Colours.Length ? Color.FromHex(Colours[label]) : new Viridis().GetColor((double)label / labels),
                     LineWidth = 0,
-                    Size = histograms.Length > MostApart ? 1 : 0.85,
+                    Size = histograms.Length > MaxApart ? 1 : 0.85,
                 }),
             ];
             plot.Add.Bars(bars).LegendText = $"{label}";

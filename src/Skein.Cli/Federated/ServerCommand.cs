@@ -73,10 +73,10 @@ internal static class ServerCommand
             Clients = parsed.GetValue(Clients),
             ChangesBudget = parsed.GetValue(ChangeBudget),
             RoundTime = TimeSpan.FromSeconds(Usage.Within(RoundTime.Name, parsed.GetValue(RoundTime), 0, 1e7)),
-            RoundInterval = ReadDuration(parsed, RoundInterval, allowsZero: false, mostHours: 720),
+            RoundInterval = ReadDuration(parsed, RoundInterval, allowsZero: false, maxHours: 720),
             PublishEvery = parsed.GetValue(PublishEvery),
             AlwaysPublish = parsed.GetValue(AlwaysPublish),
-            ServeFor = ReadDuration(parsed, ServeFor, allowsZero: true, mostHours: 100_000),
+            ServeFor = ReadDuration(parsed, ServeFor, allowsZero: true, maxHours: 100_000),
             State = parsed.GetRequiredValue(State),
             Updates = parsed.GetValue(Updates) is { } place ? CheckpointPlace.Open(place, parsed) : null,
             SiloPort = parsed.GetValue(SiloPort),
@@ -109,13 +109,13 @@ internal static class ServerCommand
         }
     }
 
-    private static TimeSpan? ReadDuration(ParseResult parsed, Option<string?> option, bool allowsZero, int mostHours)
+    private static TimeSpan? ReadDuration(ParseResult parsed, Option<string?> option, bool allowsZero, int maxHours)
     {
         if (parsed.GetValue(option) is not { } text) return null;
         double seconds = Quantity.ParseTimeLimit(text) ?? double.NaN;
         bool isLongEnough = allowsZero ? seconds >= 0 : seconds > 0;
-        if (isLongEnough && seconds <= 3600.0 * mostHours) return TimeSpan.FromSeconds(seconds);
-        throw new UsageException($"{option.Name} is '{text}': pass a duration such as 90s or 10m, up to {mostHours}h");
+        if (isLongEnough && seconds <= 3600.0 * maxHours) return TimeSpan.FromSeconds(seconds);
+        throw new UsageException($"{option.Name} is '{text}': pass a duration such as 90s or 10m, up to {maxHours}h");
     }
 
     private static IPAddress ParseSiloAddress(string text) => IPAddress.TryParse(text, out IPAddress? address)

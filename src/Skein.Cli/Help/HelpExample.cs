@@ -3,7 +3,7 @@ namespace Skein.Cli.Help;
 /// <summary>A command line and its purpose.</summary>
 internal sealed record HelpExample(string Purpose, string Command)
 {
-    private const int MostShown = 2;
+    private const int MaxShown = 2;
 
     // A page shows the first ones that match, so the commonest uses come first.
     private static readonly HelpExample[] All =
@@ -72,5 +72,5 @@ internal sealed record HelpExample(string Purpose, string Command)
 
     /// <summary>Returns the first examples that contain some words, such as <c>skein data</c> or <c>--task forecast</c>.</summary>
     public static IReadOnlyList<HelpExample> Find(string words) =>
-        [.. All.Where(example => $"{example.Command.Split(" -- ")[0]} ".Contains($"{words} ", StringComparison.Ordinal)).Take(MostShown)];
+        [.. All.Where(example => $"{example.Command.Split(" -- ")[0]} ".Contains($"{words} ", StringComparison.Ordinal)).Take(MaxShown)];
 }

@@ -10,7 +10,7 @@ namespace Skein.Cli.Observability;
 internal static class RunTable
 {
     private const int BarWidth = 40;
-    private const int MostRanks = 16;
+    private const int MaxRanks = 16;
 
     // Short enough for terminals of 80 columns.
     private static readonly (string Phase, string Column)[] Phases =
@@ -82,7 +82,7 @@ internal static class RunTable
         }
 
         var overview = new RankOverview(ranks);
-        foreach (RankState rank in overview.Choose(MostRanks))
+        foreach (RankState rank in overview.Choose(MaxRanks))
         {
             string time = expectsSteps && rank.Silence > Silence
                 ? $"[yellow]silent {Time(rank.Silence)}[/]"
@@ -94,7 +94,7 @@ internal static class RunTable
             ]);
         }
 
-        if (ranks.Count > MostRanks) table.Caption = new TableTitle(Text($"{MostRanks} of {ranks.Count:N0} ranks; {overview.Describe()}"));
+        if (ranks.Count > MaxRanks) table.Caption = new TableTitle(Text($"{MaxRanks} of {ranks.Count:N0} ranks; {overview.Describe()}"));
         return table;
     }
 

@@ -79,8 +79,8 @@ internal static class TraceCommand
         if (summary.Modules.Count > ModulesShown) yield return $"and {summary.Modules.Count - ModulesShown} more; use --json to see all";
     }
 
-    private static string Clock(RankSummary rank, int first) => rank is { ClockLeast: { } least, ClockMost: { } most }
-        ? $"the clock of rank {rank.Rank} is {least * 1e6:0.0} to {most * 1e6:0.0} µs behind that of rank {first}"
+    private static string Clock(RankSummary rank, int first) => rank is { ClockLeast: { } min, ClockMost: { } max }
+        ? $"the clock of rank {rank.Rank} is {min * 1e6:0.0} to {max * 1e6:0.0} µs behind that of rank {first}"
         : $"the clock offset of rank {rank.Rank} is unknown";
 
     private static string Time(double seconds) => seconds < 1e-3 ? $"{seconds * 1e6:0} µs" : $"{seconds * 1e3:0.00} ms";

@@ -5,11 +5,11 @@ namespace Skein.Cli.Predict;
 /// <summary>Formats the result of <c>skein explain</c> for a terminal.</summary>
 internal static class ImportanceTable
 {
-    private const int MostColumns = 40, LongestName = 40, LongestBar = 30;
+    private const int MaxColumns = 40, LongestName = 40, LongestBar = 30;
 
     public static string Format(ImportanceReport report, Target target)
     {
-        ColumnImportance[] shown = [.. report.Columns.Take(MostColumns)];
+        ColumnImportance[] shown = [.. report.Columns.Take(MaxColumns)];
         int width = Math.Clamp(shown.Max(static column => column.Name.Length), "column".Length, LongestName);
         string meaning = report.Measure switch
         {

@@ -24,7 +24,7 @@ namespace Skein.Cli.Predict;
 /// <summary><c>skein predict</c>, <c>skein evaluate</c> and <c>skein explain</c>: apply a trained model to data.</summary>
 internal static class PredictCommands
 {
-    private const int MostDefaultWorkers = 8;
+    private const int MaxDefaultWorkers = 8;
     private static readonly TimeSpan ProgressInterval = TimeSpan.FromSeconds(2), InterruptGrace = TimeSpan.FromSeconds(10);
 
     private static readonly Argument<string> Model =
@@ -37,7 +37,7 @@ internal static class PredictCommands
         + "segmentation masks, and under a launcher");
 
     private static readonly Option<int?> Workers = NewOption.Number<int?>(
-        "--workers", "N", $"Number of threads that run the model [default: the number of cores, at most {MostDefaultWorkers}]");
+        "--workers", "N", $"Number of threads that run the model [default: the number of cores, at most {MaxDefaultWorkers}]");
     private static readonly Option<bool> LocalData = NewOption.Flag("--local-data", "Each host has different files: read all of them");
     private static readonly Option<string?> Copy = NewOption.Text(
         "--copy", "A,B", "Input columns to copy to the output, such as an identifier");
@@ -187,7 +187,7 @@ internal static class PredictCommands
         var options = new PredictionOptions
         {
             Workers = parsed.GetValue(Workers)
-                ?? Math.Clamp(Environment.ProcessorCount / (group?.LocalWorldSize ?? 1), 1, MostDefaultWorkers),
+                ?? Math.Clamp(Environment.ProcessorCount / (group?.LocalWorldSize ?? 1), 1, MaxDefaultWorkers),
             LocalData = parsed.GetValue(LocalData),
             Threshold = parsed.GetValue(Threshold),
             Interval = parsed.GetValue(Interval),

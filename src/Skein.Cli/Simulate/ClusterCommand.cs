@@ -74,13 +74,13 @@ internal static class ClusterCommand
 
     private static int ShowTraining(ParseResult parsed)
     {
-        int most = parsed.GetValue(Ranks);
+        int max = parsed.GetValue(Ranks);
         double step = Usage.Within(StepSeconds.Name, parsed.GetValue(StepSeconds), 0, 1e6);
         long gradients = sizeof(float) * Usage.AtLeast(Parameters.Name, parsed.GetValue(Parameters), 1);
         long bucket = (long)(Usage.Within(BucketMib.Name, parsed.GetValue(BucketMib), 0, 2047) * (1 << 20));
         AllReduceAlgorithm algorithm = OptionNames.ParseAlgorithm(parsed.GetRequiredValue(Algorithm));
         string? picture = parsed.GetValue(Plot) is { } path ? Picture.Checked(Plot.Name, path) : null;
-        var results = Growth(most).Select(ranks => Read(parsed, ranks)).Select(cluster =>
+        var results = Growth(max).Select(ranks => Read(parsed, ranks)).Select(cluster =>
         {
             SimulatedRun run = cluster.DataParallelStep(TimeSpan.FromSeconds(step), gradients, bucket, algorithm);
             return new { cluster.Ranks, cluster.Hosts, StepSeconds = run.Seconds, Efficiency = step / run.Seconds, run.NetworkBytes };
@@ -112,9 +112,9 @@ internal static class ClusterCommand
     }
 
     /// <summary>Returns 1, 2, 4 and so on, and at last the number itself.</summary>
-    private static IEnumerable<int> Growth(int most)
+    private static IEnumerable<int> Growth(int max)
     {
-        for (int ranks = 1; ranks < most; ranks *= 2) yield return ranks;
-        yield return most;
+        for (int ranks = 1; ranks < max; ranks *= 2) yield return ranks;
+        yield return max;
     }
 }

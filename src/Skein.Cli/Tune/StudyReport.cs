@@ -5,7 +5,7 @@ namespace Skein.Cli.Tune;
 /// <summary>Formats the progress and the result of <c>skein tune</c>.</summary>
 internal static class StudyReport
 {
-    private const int MostRows = 10;
+    private const int MaxRows = 10;
 
     public static string Introduction(string metric, Trial first) =>
         $"comparing trials on validation data{(metric.StartsWith("test", StringComparison.Ordinal) ? ", never on the test data" : "")}; "
@@ -30,7 +30,7 @@ internal static class StudyReport
         string[][] rows =
         [
             ["trial", "state", measure, "steps", "parameters"],
-            .. result.Rank().Take(MostRows).Select(static trial =>
+            .. result.Rank().Take(MaxRows).Select(static trial =>
                 (string[])[$"{trial.Number}", StateOf(trial), $"{trial.Value:G5}", $"{trial.Steps}", trial.DescribeParameters()]),
         ];
         IEnumerable<string> table = Printing.Columns(rows);

@@ -16,10 +16,10 @@ namespace Skein.Collectives.Algorithms;
 /// </remarks>
 internal static unsafe class RelayedAllToAll
 {
-    private const int MostDirectRanks = 64;
+    private const int MaxDirectRanks = 64;
 
     /// <summary>Returns whether a group on these links relays. Shared memory and MPI need no descriptor for a peer.</summary>
-    public static bool IsUsedBy(Links links) => links.UsesSockets && links.WorldSize > MostDirectRanks;
+    public static bool IsUsedBy(Links links) => links.UsesSockets && links.WorldSize > MaxDirectRanks;
 
     /// <summary>Returns the parts that a rank sends in both hops together.</summary>
     public static int CountSentParts(int ranks)
@@ -106,8 +106,8 @@ internal static unsafe class RelayedAllToAll
 
             int from = (links.Rank + n - distance) % n;
             long room = call.ReceiveCounts[from] * call.ElementSize;
-            long least = call.Layout == CollectiveCall.LimitedCounts ? 0 : room;
-            if (received[distance] < least || received[distance] > room)
+            long min = call.Layout == CollectiveCall.LimitedCounts ? 0 : room;
+            if (received[distance] < min || received[distance] > room)
             {
                 throw links.DescribeMismatch(from, call.ReceiveCounts[from], received[distance] / call.ElementSize);
             }

@@ -9,7 +9,7 @@ internal static unsafe class Rounds
 {
     // Up to here the network's delay counts most; beyond it the number of connections, and of streams that share a host's line.
     private const nint LargestAtOnce = 256 * 1024;
-    private const int MostAtOnce = 64;
+    private const int MaxAtOnce = 64;
 
     /// <summary>
     /// All-gather. Small parts of a few ranks go from each to all others at once, and most other parts in log2 N steps. Large parts of
@@ -21,7 +21,7 @@ internal static unsafe class Rounds
         long[] counts = call.SendCounts;
         byte* own = Address(rank);
         if (own != call.Input) Copy(own, call.Input, Length(rank));
-        if (n <= MostAtOnce && counts.Max() * size <= LargestAtOnce)
+        if (n <= MaxAtOnce && counts.Max() * size <= LargestAtOnce)
         {
             AtOnce(links, call, counts, own);
             return;

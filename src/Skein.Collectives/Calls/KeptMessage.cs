@@ -26,14 +26,14 @@ internal sealed unsafe class KeptMessage(nint length)
         return copy;
     }
 
-    /// <summary>Returns up to <paramref name="most"/> bytes, within one block. The bytes before them must have been written.</summary>
-    public Span<byte> Slice(nint start, int most)
+    /// <summary>Returns up to <paramref name="max"/> bytes, within one block. The bytes before them must have been written.</summary>
+    public Span<byte> Slice(nint start, int max)
     {
         int index = (int)(start / BlockBytes);
         int offset = (int)(start % BlockBytes);
         int left = (int)Math.Min(BlockBytes - offset, length - start);
         if (index == blocks.Count) blocks.Add(ArrayPool<byte>.Shared.Rent(left));
-        return blocks[index].AsSpan(offset, Math.Min(most, left));
+        return blocks[index].AsSpan(offset, Math.Min(max, left));
     }
 
     /// <summary>Copies the whole message, and returns its blocks to the pool.</summary>

@@ -23,7 +23,7 @@ internal sealed class PendingHandshakes(int descriptorLimit, TimeProvider clock)
     private static int countInProcess;
 
     // A third, since a process may listen both as a store and as a rank.
-    private readonly int mostDisplaced = Math.Clamp((descriptorLimit - DescriptorsOfJob) / 3, 0, 4096);
+    private readonly int maxDisplaced = Math.Clamp((descriptorLimit - DescriptorsOfJob) / 3, 0, 4096);
     private readonly LinkedList<Entry> newest = new();
     private readonly LinkedList<Entry> displaced = new();
     private readonly object gate = new();
@@ -39,7 +39,7 @@ internal sealed class PendingHandshakes(int descriptorLimit, TimeProvider clock)
         {
             if ((displaced.First ?? newest.First) is { } oldest && FileDescriptors.AreScarce()) Drop(oldest);
             if (newest.Count == AuthenticatedListener.MaximumUnauthenticated) Displace(newest.First!);
-            if (displaced.Count > mostDisplaced) Drop(displaced.First!);
+            if (displaced.Count > maxDisplaced) Drop(displaced.First!);
             return newest.AddLast(new Entry(client, clock.GetTimestamp()));
         }
     }

@@ -19,7 +19,7 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
 {
     // After the loss of up to a host of eight ranks, the last survivor still decides at once.
     private const int LastArrivals = 9;
-    private const int MostNamed = 16;
+    private const int MaxNamed = 16;
 
     // An entry's first character is the state of its process, so that the state ends with the process.
     private const char Waiting = '+', AcceptingFewer = '<', GivingUp = '-';
@@ -189,8 +189,8 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
     private CollectiveTimeoutException TooFew(Attendance attendance)
     {
         int[] missing = attendance.Missing;
-        string who = missing.Length > 0 ? $"; missing: process {string.Join(", ", missing.Take(MostNamed))}" : "";
-        if (missing.Length > MostNamed) who += $" and {missing.Length - MostNamed} more";
+        string who = missing.Length > 0 ? $"; missing: process {string.Join(", ", missing.Take(MaxNamed))}" : "";
+        if (missing.Length > MaxNamed) who += $" and {missing.Length - MaxNamed} more";
         return new CollectiveTimeoutException(string.Create(
             CultureInfo.InvariantCulture,
             $"process {self.Process} waited {options.Timeout.TotalSeconds:0.###} s for an elastic job of {size} ranks to form, but "

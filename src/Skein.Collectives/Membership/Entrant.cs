@@ -26,7 +26,7 @@ internal readonly record struct Entrant(int Process, int Restarts, RankAddress A
             int restarts = ParseNumber(Take(ref text, ' '));
             ReadOnlySpan<char> place = Take(ref text, '\n');
             RankAddress address = i > 0 && place.StartsWith(SameHost, StringComparison.Ordinal)
-                ? entrants[i - 1].Address with { Port = ParseNumber(place[SameHost.Length..], most: ushort.MaxValue) }
+                ? entrants[i - 1].Address with { Port = ParseNumber(place[SameHost.Length..], max: ushort.MaxValue) }
                 : RankAddress.Parse(place.ToString());
             entrants[i] = new Entrant(process, restarts, address);
         }
@@ -71,9 +71,9 @@ internal readonly record struct Entrant(int Process, int Restarts, RankAddress A
         return taken;
     }
 
-    private static int ParseNumber(ReadOnlySpan<char> text, int most = int.MaxValue)
+    private static int ParseNumber(ReadOnlySpan<char> text, int max = int.MaxValue)
     {
-        if (int.TryParse(text, NumberStyles.None, CultureInfo.InvariantCulture, out int number) && number <= most) return number;
+        if (int.TryParse(text, NumberStyles.None, CultureInfo.InvariantCulture, out int number) && number <= max) return number;
         throw new RendezvousException(
             "the rendezvous store contains a malformed entry; check that all ranks run the same version of Skein");
     }

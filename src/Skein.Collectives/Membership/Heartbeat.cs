@@ -31,10 +31,10 @@ internal sealed class Heartbeat : IAsyncDisposable
 
     // Of all processes together, as long as each still beats several times before it would count as silent.
     private const double BeatsPerSecond = 2000;
-    private const int LeastBeatsPerSilence = 4;
+    private const int MinBeatsPerSilence = 4;
 
     // Where a program blocks all threads of the pool, that makes a new one only every half second, and meanwhile nobody would be heard.
-    private const int LeastThreads = 64;
+    private const int MinThreads = 64;
 
     private readonly Store store;
     private readonly string job;
@@ -57,10 +57,10 @@ internal sealed class Heartbeat : IAsyncDisposable
         this.job = job;
         Silence = TimeSpan.FromSeconds(
             Math.Clamp(timeout.TotalSeconds / 150, ShortestSilence.TotalSeconds, LongestSilence.TotalSeconds));
-        Pace = TimeSpan.FromSeconds(Math.Min(processes / BeatsPerSecond, Silence.TotalSeconds / LeastBeatsPerSilence));
+        Pace = TimeSpan.FromSeconds(Math.Min(processes / BeatsPerSecond, Silence.TotalSeconds / MinBeatsPerSilence));
         Interval = new[] { ShortestInterval, Silence / 20, Pace }.Max();
         ThreadPool.GetMinThreads(out int threads, out int ports);
-        ThreadPool.SetMinThreads(Math.Max(threads, LeastThreads), ports);
+        ThreadPool.SetMinThreads(Math.Max(threads, MinThreads), ports);
         beating = BeatAsync(process);
     }
 

@@ -14,7 +14,7 @@ namespace Skein.Collectives.Rendezvous;
 internal sealed class Punctuality
 {
     // Fewer say nothing.
-    private const int LeastSigns = 50;
+    private const int MinSigns = 50;
 
     // With ten signs a second, a delay counts half after half a minute.
     private const double Fading = 0.998;
@@ -41,7 +41,7 @@ internal sealed class Punctuality
             longest *= Fading;
             // Beyond that it was an absence, for which nobody would have waited, and no delay.
             if (gap > longest && gap < silence) longest = gap;
-            return ++signs >= LeastSigns && Margin * longest < silence ? Margin * longest : silence;
+            return ++signs >= MinSigns && Margin * longest < silence ? Margin * longest : silence;
         }
     }
 }

@@ -43,8 +43,8 @@ public sealed record ElasticSize
     {
         ArgumentNullException.ThrowIfNull(text);
         string[] parts = text.Split(':');
-        return parts.Length == 2 && Number(parts[0]) is { } least && Number(parts[1]) is { } most && least >= 1 && most >= least
-            ? new ElasticSize(least, most)
+        return parts.Length == 2 && Number(parts[0]) is { } min && Number(parts[1]) is { } max && min >= 1 && max >= min
+            ? new ElasticSize(min, max)
             : throw new FormatException($"invalid elastic size '{text}': expected MIN:MAX workers, for example 2:8");
 
         static int? Number(string text) =>

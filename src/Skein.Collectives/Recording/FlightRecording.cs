@@ -16,7 +16,7 @@ namespace Skein.Collectives.Recording;
 public sealed record FlightRecording
 {
     private const int LongestPath = 1024;
-    private const long MostCalls = long.MaxValue / 2;
+    private const long MaxCalls = long.MaxValue / 2;
 
     // The full rings of 64 ranks. Those of 1,024 would take a gigabyte as objects.
     private const int RecentCallsOfAllRanks = 64 * RecordLayout.Capacity;
@@ -182,7 +182,7 @@ public sealed record FlightRecording
         var links = new List<RecordedLink>();
         foreach (LinkRecord link in MemoryMarshal.Cast<byte, LinkRecord>(bytes.AsSpan(RecordLayout.LinksOffset)))
         {
-            if (link.Peer is <= 0 or > GroupTable.MostProcesses) continue;
+            if (link.Peer is <= 0 or > GroupTable.MaxProcesses) continue;
             links.Add(new RecordedLink((int)link.Peer - 1, link.Bytes, link.BusyNanoseconds / 1e9));
         }
 
@@ -244,15 +244,15 @@ public sealed record FlightRecording
     {
         RankRecord own = MemoryMarshal.Read<RankRecord>(bytes.AsSpan(RecordLayout.RankOffset));
         // A restarted rank maps the file, and uses these as offsets into it.
-        Check("calls", own.Calls, 0, MostCalls);
-        Check("messages", own.Messages, 0, MostCalls);
+        Check("calls", own.Calls, 0, MaxCalls);
+        Check("messages", own.Messages, 0, MaxCalls);
         Check("names", own.Names, 0, RecordLayout.NamesBytes);
         string ending = RecordLayout.NameAt(bytes, own.Ending);
         var groups = new GroupTable();
         return new FlightRecording
         {
-            Rank = (int)Number("rank", 0, GroupTable.MostProcesses - 1),
-            WorldSize = (int)Number("world_size", 1, GroupTable.MostProcesses),
+            Rank = (int)Number("rank", 0, GroupTable.MaxProcesses - 1),
+            WorldSize = (int)Number("world_size", 1, GroupTable.MaxProcesses),
             Host = Field("host", static field => field.GetString() ?? ""),
             ProcessId = (int)Number("process_id", 0, int.MaxValue),
             Started = Number("started", long.MinValue, long.MaxValue),
@@ -268,11 +268,11 @@ public sealed record FlightRecording
             Links = ReadLinks(bytes),
         };
 
-        long Number(string name, long least, long most) => Check(name, Field(name, static field => field.GetInt64()), least, most);
+        long Number(string name, long min, long max) => Check(name, Field(name, static field => field.GetInt64()), min, max);
 
-        long Check(string name, long value, long least, long most) => value >= least && value <= most
+        long Check(string name, long value, long min, long max) => value >= min && value <= max
             ? value
-            : throw new InvalidDataException($"{path} is damaged: '{name}' is {value}, but must be from {least} to {most}");
+            : throw new InvalidDataException($"{path} is damaged: '{name}' is {value}, but must be from {min} to {max}");
 
         T Field<T>(string name, Func<JsonElement, T> read)
         {

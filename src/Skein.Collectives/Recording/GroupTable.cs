@@ -9,14 +9,14 @@ namespace Skein.Collectives.Recording;
 internal sealed class GroupTable
 {
     /// <summary>The limit for the ranks of a job, and for the number of a process.</summary>
-    public const int MostProcesses = 1 << 20;
+    public const int MaxProcesses = 1 << 20;
 
     private static readonly RecordedGroup Unknown = new("", 0, []);
 
     private readonly Dictionary<int, RecordedGroup> groups = [];
 
     // Counts members, and characters of names.
-    private long budget = 4 * MostProcesses;
+    private long budget = 4 * MaxProcesses;
 
     /// <summary>Returns the group whose text, from <see cref="RecordedGroup.ToText"/>, has the given number in the file.</summary>
     public RecordedGroup Find(int number, Func<int, string> textOf)
@@ -44,7 +44,7 @@ internal sealed class GroupTable
         {
             ReadOnlySpan<char> range = text[place];
             int dash = range.IndexOf('-'), first = Number(dash < 0 ? range : range[..dash]), last = Number(range[(dash + 1)..]);
-            if (first < 0 || last < first || last >= MostProcesses || (budget -= last - first + 1) < 0) return [];
+            if (first < 0 || last < first || last >= MaxProcesses || (budget -= last - first + 1) < 0) return [];
             members.AddRange(Enumerable.Range(first, last - first + 1));
         }
 

@@ -61,9 +61,9 @@ public sealed record RankTrace(int Rank, string Host, int ProcessId, IReadOnlyLi
     {
         LocalPath.Checked(path);
         using var file = new FileStream(path, FileMode.Open, FileAccess.Read, FileShare.ReadWrite | FileShare.Delete, 1 << 16);
-        if (file.Length > TraceFile.MostBytes)
+        if (file.Length > TraceFile.MaxBytes)
         {
-            throw new InvalidDataException($"{path} has {file.Length} bytes, but a trace file may have at most {TraceFile.MostBytes}");
+            throw new InvalidDataException($"{path} has {file.Length} bytes, but a trace file may have at most {TraceFile.MaxBytes}");
         }
 
         var processes = new List<RankTrace>();
@@ -120,7 +120,7 @@ public sealed record RankTrace(int Rank, string Host, int ProcessId, IReadOnlyLi
                 var trace = new RankTrace(
                     root.GetProperty("rank").GetInt32(), root.GetProperty("host").GetString() ?? "",
                     root.GetProperty("process_id").GetInt32(), events);
-                if (trace.Rank is >= 0 and < GroupTable.MostProcesses) return trace;
+                if (trace.Rank is >= 0 and < GroupTable.MaxProcesses) return trace;
             }
         }
         catch (Exception error) when (error is JsonException or KeyNotFoundException or InvalidOperationException or FormatException)
@@ -138,9 +138,9 @@ public sealed record RankTrace(int Rank, string Host, int ProcessId, IReadOnlyLi
         Span<byte> bytes = MemoryMarshal.AsBytes(head);
         if (file.ReadAtLeast(bytes, bytes.Length, throwOnEndOfStream: false) < bytes.Length) return null;
         if (head[1] < 0 || head[1] > file.Length - file.Position) return null;
-        if (head[1] > TraceFile.MostBlockBytes)
+        if (head[1] > TraceFile.MaxBlockBytes)
         {
-            throw new InvalidDataException($"{path} is damaged: a block has {head[1]} bytes, but the limit is {TraceFile.MostBlockBytes}");
+            throw new InvalidDataException($"{path} is damaged: a block has {head[1]} bytes, but the limit is {TraceFile.MaxBlockBytes}");
         }
 
         byte[] content = new byte[head[1]];

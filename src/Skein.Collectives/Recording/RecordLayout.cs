@@ -138,11 +138,11 @@ internal static class RecordLayout
     }
 
     /// <summary>Returns the name at an offset; empty where there is none.</summary>
-    public static string NameAt(ReadOnlySpan<byte> file, int offset, int mostBytes = NamesBytes)
+    public static string NameAt(ReadOnlySpan<byte> file, int offset, int maxBytes = NamesBytes)
     {
         if (offset <= 0 || offset > NamesBytes - sizeof(ushort)) return "";
         ReadOnlySpan<byte> name = file.Slice(NamesOffset + offset, NamesBytes - offset);
-        int length = Math.Min(MemoryMarshal.Read<ushort>(name), mostBytes);
+        int length = Math.Min(MemoryMarshal.Read<ushort>(name), maxBytes);
         return Encoding.UTF8.GetString(name.Slice(sizeof(ushort), Math.Min(length, name.Length - sizeof(ushort))));
     }
 

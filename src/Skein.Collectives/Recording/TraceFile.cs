@@ -45,13 +45,13 @@ internal sealed class TraceFile : IDisposable
     public const int Version = 1;
 
     /// <summary>The largest file that is read: five million events, which take about twice as much memory.</summary>
-    public const int MostBytes = 256 << 20;
+    public const int MaxBytes = 256 << 20;
 
     /// <summary>The largest block that is read. The longest that are written are the names of huge groups.</summary>
-    public const int MostBlockBytes = 8 << 20;
+    public const int MaxBlockBytes = 8 << 20;
 
     // A record in a block of its own.
-    private const int MostBytesPerRecord = 56;
+    private const int MaxBytesPerRecord = 56;
 
     // Of all ranks together: a picture of about 300 MB, which viewers still open.
     private const int Capacity = 2_000_000;
@@ -61,7 +61,7 @@ internal sealed class TraceFile : IDisposable
     private readonly Dictionary<string, int> names = new(StringComparer.Ordinal);
     private readonly Dictionary<int, int> threads = [];
     private readonly TraceRecord[] next = new TraceRecord[4096];
-    private readonly int most;
+    private readonly int max;
     private int waiting;
     private int total;
 
@@ -73,7 +73,7 @@ internal sealed class TraceFile : IDisposable
         Directory.CreateDirectory(Path.GetDirectoryName(Path.GetFullPath(LocalPath.Checked(path)))!);
         file = new FileStream(path, FileMode.Append, FileAccess.Write, FileShare.ReadWrite | FileShare.Delete);
         // A rank that restarts often must not grow its file beyond what is read; one block is reserved for names.
-        most = (int)Math.Clamp((MostBytes - MostBlockBytes - file.Length) / MostBytesPerRecord, 0, Capacity / worldSize);
+        max = (int)Math.Clamp((MaxBytes - MaxBlockBytes - file.Length) / MaxBytesPerRecord, 0, Capacity / worldSize);
         Write(TraceBlock.Process, JsonSerializer.SerializeToUtf8Bytes(new
         {
             format = Format,
@@ -98,7 +98,7 @@ internal sealed class TraceFile : IDisposable
             record.Group = group.Length == 0 ? 0 : NameOf(group);
             record.Thread = ThisThread();
             next[waiting++] = record;
-            IsFull |= ++total >= most;
+            IsFull |= ++total >= max;
             if (waiting == next.Length || IsFull) WriteWaiting();
         }
     }

@@ -53,8 +53,8 @@ internal sealed class SimulatedNetwork(SimulatedCluster cluster, VirtualTime tim
     /// <summary>Takes what has arrived from a rank, and returns the number of bytes; of these only the header's are really there.</summary>
     public int Receive(int rank, int from, Span<byte> header, int payload)
     {
-        int received = 0, most = header.Length + payload;
-        while (received < most && First(rank, from) is { } message && message.Arrival <= time[rank])
+        int received = 0, max = header.Length + payload;
+        while (received < max && First(rank, from) is { } message && message.Arrival <= time[rank])
         {
             if (received < header.Length && message.Taken < message.Header.Length)
             {
@@ -62,7 +62,7 @@ internal sealed class SimulatedNetwork(SimulatedCluster cluster, VirtualTime tim
                 rest[..Math.Min(rest.Length, header.Length - received)].CopyTo(header[received..]);
             }
 
-            int taken = Math.Min(most - received, message.Length - message.Taken);
+            int taken = Math.Min(max - received, message.Length - message.Taken);
             received += taken;
             message.Taken += taken;
             if (message.Taken == message.Length) inboxes[rank][from].Dequeue();

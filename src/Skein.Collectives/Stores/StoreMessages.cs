@@ -121,7 +121,7 @@ internal sealed record StoreReply(int Id, StoreStatus Status, long Number = 0, R
 internal static class StoreTexts
 {
     /// <summary>So many of the longest keys fit into a value.</summary>
-    public const int Most = 512;
+    public const int Max = 512;
 
     public static ReadOnlyMemory<byte> Encode(string?[] texts)
     {
@@ -141,7 +141,7 @@ internal static class StoreTexts
     {
         var reader = new FrameReader(value);
         int count = reader.ReadInt32();
-        if (count is < 0 or > Most) throw new InvalidDataException($"{count} texts were announced; at most {Most} are allowed");
+        if (count is < 0 or > Max) throw new InvalidDataException($"{count} texts were announced; at most {Max} are allowed");
         var texts = new string?[count];
         for (int i = 0; i < count; i++) texts[i] = reader.ReadByte() == 0 ? null : reader.ReadText(Store.MaximumValueLength);
         reader.End();

@@ -129,7 +129,7 @@ public sealed class TcpStore : Store
 
     internal override async Task<string?[]> ReadAllAsync(IReadOnlyList<string> keys, CancellationToken cancellationToken)
     {
-        StoreReply[] replies = await Task.WhenAll(keys.Chunk(StoreTexts.Most).Select(some => AskAsync(
+        StoreReply[] replies = await Task.WhenAll(keys.Chunk(StoreTexts.Max).Select(some => AskAsync(
             new StoreRequest(StoreOperation.Read, NextId(), some[0], Value: StoreTexts.Encode(some)), answerTimeout + AnswerGrace,
             cancellationToken))).ConfigureAwait(false);
         return [.. replies.SelectMany(static reply => StoreTexts.Decode(reply.Value.Span))];

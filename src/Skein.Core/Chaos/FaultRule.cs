@@ -6,7 +6,7 @@ namespace Skein.Collectives.Chaos;
 /// <summary>One fault as it is written, as in <c>stop:every=60s,for=10s</c>. Immutable.</summary>
 internal sealed class FaultRule
 {
-    private const double MostSlowdown = 1000;
+    private const double MaxSlowdown = 1000;
 
     // Eleven days: what timers can wait for.
     private const double LongestSeconds = 1e6;
@@ -129,21 +129,21 @@ internal sealed class FaultRule
             : throw Wrong(name, "a positive duration with a unit (us, ms, s or min)");
     }
 
-    private long? Number(string name, long least, long most)
+    private long? Number(string name, long min, long max)
     {
         if (!values.TryGetValue(name, out string? value)) return null;
-        return long.TryParse(value, NumberStyles.None, CultureInfo.InvariantCulture, out long number) && number >= least && number <= most
+        return long.TryParse(value, NumberStyles.None, CultureInfo.InvariantCulture, out long number) && number >= min && number <= max
             ? number
-            : throw Wrong(name, most == long.MaxValue ? $"an integer of at least {least}" : $"an integer from {least} to {most}");
+            : throw Wrong(name, max == long.MaxValue ? $"an integer of at least {min}" : $"an integer from {min} to {max}");
     }
 
     private double? Factor()
     {
         if (!values.TryGetValue("factor", out string? value)) return null;
         return double.TryParse(value, NumberStyles.AllowDecimalPoint, CultureInfo.InvariantCulture, out double factor)
-            && factor is >= 1 and <= MostSlowdown
+            && factor is >= 1 and <= MaxSlowdown
             ? factor
-            : throw Wrong("factor", $"a number from 1 to {MostSlowdown}");
+            : throw Wrong("factor", $"a number from 1 to {MaxSlowdown}");
     }
 
     private FormatException Lacks(string name) => new($"the fault '{text}' is missing {name}=, for example {name}={Examples[name]}");

@@ -39,19 +39,19 @@ public abstract class Codec
     /// <returns>The bytes used.</returns>
     public int Encode(ReadOnlySpan<float> values, Span<byte> payload)
     {
-        int most = MaxEncodedLength(values.Length);
-        if (payload.Length < most)
+        int max = MaxEncodedLength(values.Length);
+        if (payload.Length < max)
         {
             throw new ArgumentException(
-                $"the payload buffer is too small: encoding {values.Length} values may take {most} bytes, but it has "
+                $"the payload buffer is too small: encoding {values.Length} values may take {max} bytes, but it has "
                 + $"{payload.Length}", nameof(payload));
         }
 
-        int length = EncodeValues(values, payload[..most]);
-        if (length < 0 || length > most || (HasFixedLength && length != most))
+        int length = EncodeValues(values, payload[..max]);
+        if (length < 0 || length > max || (HasFixedLength && length != max))
         {
             throw new InvalidOperationException(
-                $"codec {this} encoded {values.Length} values in {length} bytes, but {nameof(MaxEncodedLength)} is {most}: return exactly "
+                $"codec {this} encoded {values.Length} values in {length} bytes, but {nameof(MaxEncodedLength)} is {max}: return exactly "
                 + $"that many bytes, or set {nameof(HasFixedLength)} to false to return fewer");
         }
 

@@ -56,9 +56,9 @@ internal sealed record CompressionMethod(string Name)
 /// <param name="Read">Reads it; null for what is no such number.</param>
 internal sealed record MethodParameter(string Name, string Range, Func<string?, double?> Read)
 {
-    public static MethodParameter Whole(string name, int least, int most) => new(
-        name, $"an integer from {least} to {most}",
-        text => int.TryParse(text, NumberStyles.None, CultureInfo.InvariantCulture, out int value) && value >= least && value <= most
+    public static MethodParameter Whole(string name, int min, int max) => new(
+        name, $"an integer from {min} to {max}",
+        text => int.TryParse(text, NumberStyles.None, CultureInfo.InvariantCulture, out int value) && value >= min && value <= max
             ? value
             : null);
 

@@ -7,7 +7,7 @@ namespace Skein.Data.Csv;
 internal static partial class TimeText
 {
     private const int Longest = 48, TickDigits = 7;
-    private const double MostSeconds = 999_999.0 * 3600;
+    private const double MaxSeconds = 999_999.0 * 3600;
     private const string Fraction = "(?:[.,](?<fraction>[0-9]{1,9}))?";
     private const string HalfOfDay = @"\s?(?<half>[AaPp])\.?[Mm]\.?";
     private const string MinutesAndSeconds = $":(?<minutes>[0-5][0-9])(?::(?<seconds>[0-5][0-9]){Fraction})?";
@@ -37,7 +37,7 @@ internal static partial class TimeText
     /// <summary>Writes seconds as 14:35:07, 26:10:00 or -00:05:00.25, or as a number if they are too many for that.</summary>
     public static string Format(double seconds)
     {
-        if (Math.Abs(seconds) >= MostSeconds) return seconds.ToString(CultureInfo.InvariantCulture);
+        if (Math.Abs(seconds) >= MaxSeconds) return seconds.ToString(CultureInfo.InvariantCulture);
         var time = new TimeSpan((long)Math.Round(Math.Abs(seconds) * TimeSpan.TicksPerSecond));
         string rest = time.ToString(@"mm\:ss\.FFFFFFF", CultureInfo.InvariantCulture).TrimEnd('.');
         return FormattableString.Invariant($"{(seconds < 0 ? "-" : "")}{time.Ticks / TimeSpan.TicksPerHour:00}:{rest}");

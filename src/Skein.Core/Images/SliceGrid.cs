@@ -23,7 +23,7 @@ internal readonly record struct SliceGrid(SlicePlane Plane, bool KeepsScale = fa
     public const string TurnField = "turns_scans";
 
     // Beyond these multiples of the input's side, a header's spacing is more likely wrong than right.
-    private const double LeastExtent = 0.1, MostExtent = 4;
+    private const double MinExtent = 0.1, MaxExtent = 4;
 
     // The scans of one protocol rarely differ more in their field of view.
     private const double UsualExtentFactor = 1.5;
@@ -59,7 +59,7 @@ internal readonly record struct SliceGrid(SlicePlane Plane, bool KeepsScale = fa
         if (!KeepsScale) return new(order, Letterbox.Stretch((height, width), input), input);
         Vector2 extent = new Vector2(width, height) * (spacing == Vector2.Zero ? Vector2.One : spacing);
         double fitting = (double)Math.Max(extent.X, extent.Y) / Math.Max(input.Height, input.Width);
-        bool isPlausible = spacing != Vector2.Zero && fitting / Spacing is >= LeastExtent and <= MostExtent;
+        bool isPlausible = spacing != Vector2.Zero && fitting / Spacing is >= MinExtent and <= MaxExtent;
         double pixel = isPlausible ? Spacing!.Value : fitting;
         (int Height, int Width) content = (Round(extent.Y / pixel, input.Height), Round(extent.X / pixel, input.Width));
         (int, int) canvas = (Math.Max(content.Height, input.Height), Math.Max(content.Width, input.Width));

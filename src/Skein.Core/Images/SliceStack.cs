@@ -9,7 +9,7 @@ internal static class SliceStack
     /// <summary>The field that names the channels of a scan, if it has several.</summary>
     public const string ModalitiesField = "modalities";
 
-    public const int MostNeighbors = 8, MostModalities = 16;
+    public const int MaxNeighbors = 8, MaxModalities = 16;
 
     /// <summary>Returns the range of one channel of a scan. Fixed values suit only the first, as for CT beside PET.</summary>
     public static PixelRange? ChooseRange(PixelRange? model, int modality) =>

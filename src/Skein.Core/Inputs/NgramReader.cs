@@ -30,7 +30,7 @@ internal ref struct NgramReader
     public static bool IsPiece(ReadOnlySpan<char> ngram) => ngram is [PieceMark, not ' ', ..];
 
     /// <summary>Returns the most n-grams that a text can have.</summary>
-    public static int CountMost(ReadOnlySpan<char> text) => 2 * text.Length;
+    public static int CountMax(ReadOnlySpan<char> text) => 2 * text.Length;
 
     public bool MoveNext()
     {

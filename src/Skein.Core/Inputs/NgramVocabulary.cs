@@ -32,7 +32,7 @@ internal sealed class NgramVocabulary
     /// </summary>
     public void Encode<T>(ReadOnlySpan<char> text, Span<T> destination) where T : INumberBase<T>
     {
-        int[] buffer = ArrayPool<int>.Shared.Rent(NgramReader.CountMost(text));
+        int[] buffer = ArrayPool<int>.Shared.Rent(NgramReader.CountMax(text));
         Span<int> found = SortDistinct(buffer.AsSpan(0, FindAll(text, buffer)));
         int written = 0;
         foreach (int lastId in lastIds)

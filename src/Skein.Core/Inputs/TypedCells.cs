@@ -13,7 +13,7 @@ namespace Skein.Data;
 internal sealed class TypedCells(IEnumerable<string> categories, bool holdsNumbers)
 {
     // Bounds the memory for a member whose values are mostly unseen.
-    private const int MostKept = 10_000;
+    private const int MaxKept = 10_000;
 
     private readonly string[] values = [.. categories.Where(static value => value.Length > 0)];
     private readonly ConcurrentDictionary<(Type, string), string> cells = new();
@@ -30,7 +30,7 @@ internal sealed class TypedCells(IEnumerable<string> categories, bool holdsNumbe
         if (values.Length == 0 && !(holdsNumbers && type.IsEnum)) return text;
         if (cells.TryGetValue((type, text), out string? cell)) return cell;
         cell = Find(text, type) ?? text;
-        if (kept < MostKept && cells.TryAdd((type, text), cell)) Interlocked.Increment(ref kept);
+        if (kept < MaxKept && cells.TryAdd((type, text), cell)) Interlocked.Increment(ref kept);
         return cell;
     }
 

@@ -6,7 +6,7 @@ namespace Skein;
 internal sealed class NoticeLog
 {
     // A coordinator may log events for months.
-    private const int MostEvents = 1000;
+    private const int MaxEvents = 1000;
 
     private static readonly AsyncLocal<NoticeLog?> Flowing = new();
 
@@ -51,7 +51,7 @@ internal sealed class NoticeLog
         lock (notices)
         {
             if (notices.Contains(notice)) return false;
-            if (notice.Kind == NoticeCode.RuntimeEvent && ++events > MostEvents) return true;
+            if (notice.Kind == NoticeCode.RuntimeEvent && ++events > MaxEvents) return true;
             notices.Add(notice);
             Added?.Invoke(notice);
             return true;

@@ -5,7 +5,7 @@ namespace Skein;
 /// <summary>Keeps a message about many ranks or hosts short.</summary>
 internal static class RankList
 {
-    private const int MostItems = 8;
+    private const int MaxItems = 8;
     private const int ShortestRange = 4;
 
     /// <summary>Returns ranks in order, such as "0-511, 513, 514". After eight numbers or ranges, it only counts the rest.</summary>
@@ -14,7 +14,7 @@ internal static class RankList
         int[] sorted = [.. ranks.Order()];
         var items = new List<string>();
         int next = 0;
-        while (next < sorted.Length && items.Count < MostItems)
+        while (next < sorted.Length && items.Count < MaxItems)
         {
             int first = sorted[next];
             int length = 1;
@@ -31,13 +31,13 @@ internal static class RankList
     public static string Abridge(IEnumerable<string> items, string separator = ", ")
     {
         string[] all = [.. items];
-        return string.Join(separator, all.Take(MostItems)) + CountRest(all.Length - MostItems);
+        return string.Join(separator, all.Take(MaxItems)) + CountRest(all.Length - MaxItems);
     }
 
     /// <summary>Lists each rank's size. For many ranks it groups equal sizes, largest first, so that an odd one is not cut off.</summary>
     public static string FormatSizes<T>(T[] sizes)
     {
-        if (sizes.Length <= MostItems) return string.Join(", ", sizes);
+        if (sizes.Length <= MaxItems) return string.Join(", ", sizes);
         var bySize = Enumerable.Range(0, sizes.Length).GroupBy(rank => sizes[rank]).OrderByDescending(static same => same.Key);
         return Abridge(bySize.Select(static same => $"{same.Key} (rank {Format(same)})"));
     }

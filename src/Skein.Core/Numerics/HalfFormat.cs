@@ -42,7 +42,7 @@ internal readonly struct Float16Format : IHalfFormat
     private const float Lower = 1f / (1L << 56) / (1L << 56);
 
     private const uint SingleMagnitudeMask = 0x7FFF_FFFF, ExponentMask = 0x7F80_0000, TwoTo16 = 143u << 23;
-    private const uint LeastExponent = 113u << 23, FractionShift = 13u << 23, Bias = FractionShift + (113u << 10);
+    private const uint MinExponent = 113u << 23, FractionShift = 13u << 23, Bias = FractionShift + (113u << 10);
 
     [MethodImpl(MethodImplOptions.AggressiveInlining)]
     public static Vector<float> Widen(Vector<uint> bits)
@@ -73,7 +73,7 @@ internal readonly struct Float16Format : IHalfFormat
     {
         Vector<uint> bits = value.As<float, uint>();
         Vector<uint> magnitude = Vector.Min(bits & Vector.Create(SingleMagnitudeMask), Vector.Create(TwoTo16));
-        Vector<uint> exponent = Vector.Max(magnitude & Vector.Create(ExponentMask), Vector.Create(LeastExponent));
+        Vector<uint> exponent = Vector.Max(magnitude & Vector.Create(ExponentMask), Vector.Create(MinExponent));
         Vector<float> aligned = magnitude.As<uint, float>() + (exponent + Vector.Create(FractionShift)).As<uint, float>();
         Vector<uint> result = aligned.As<float, uint>() - exponent + (exponent >>> 13) - Vector.Create(Bias);
         Vector<uint> isNumber = Vector.Equals(value, value).As<int, uint>();
@@ -85,7 +85,7 @@ internal readonly struct Float16Format : IHalfFormat
     {
         Vector512<uint> bits = value.AsUInt32();
         Vector512<uint> magnitude = Vector512.Min(bits & Vector512.Create(SingleMagnitudeMask), Vector512.Create(TwoTo16));
-        Vector512<uint> exponent = Vector512.Max(magnitude & Vector512.Create(ExponentMask), Vector512.Create(LeastExponent));
+        Vector512<uint> exponent = Vector512.Max(magnitude & Vector512.Create(ExponentMask), Vector512.Create(MinExponent));
         Vector512<float> aligned = magnitude.AsSingle() + (exponent + Vector512.Create(FractionShift)).AsSingle();
         Vector512<uint> result = aligned.AsUInt32() - exponent + (exponent >>> 13) - Vector512.Create(Bias);
         Vector512<uint> isNumber = Vector512.Equals(value, value).AsUInt32();

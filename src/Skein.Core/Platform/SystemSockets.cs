@@ -14,8 +14,8 @@ internal abstract class SystemSockets
     /// <summary>The most files and sockets that this process may hold open; <see cref="int.MaxValue"/> without a limit.</summary>
     public virtual int DescriptorLimit => int.MaxValue;
 
-    /// <summary>Returns how many more files and sockets this process can open, counting no further than <paramref name="most"/>.</summary>
-    public virtual int CountFreeDescriptors(int most) => most;
+    /// <summary>Returns how many more files and sockets this process can open, counting no further than <paramref name="max"/>.</summary>
+    public virtual int CountFreeDescriptors(int max) => max;
 
     /// <summary>Sends from two buffers in one call. Returns the number of bytes sent, which is 0 if the socket is full.</summary>
     /// <exception cref="IOException">The connection is broken.</exception>

@@ -10,13 +10,13 @@ namespace Skein.Core.Runs;
 /// </content>
 public sealed partial class MetricParser
 {
-    private const int MostSought = 4;
+    private const int MaxSought = 4;
 
     private static ReadOnlySpan<byte> LineStart => "{\"step\":"u8;
 
     private static SoughtField[]? ChooseSought(IReadOnlyCollection<string>? names)
     {
-        if (names is not { Count: <= MostSought }) return null;
+        if (names is not { Count: <= MaxSought }) return null;
         // JSON may escape other characters.
         bool arePlain = names.All(static name => name.All(static letter => char.IsAsciiLetterOrDigit(letter) || letter == '_'));
         if (!arePlain) return null;

@@ -24,7 +24,7 @@ public readonly record struct MetricValue(int Id, string Name, double Value, dou
 public sealed partial class MetricParser(IReadOnlyCollection<string>? only = null)
 {
     // Further names are ignored, so that a foreign file cannot exhaust memory.
-    private const int MostNames = 50_000;
+    private const int MaxNames = 50_000;
 
     private static readonly Column Ignored = new("", Role.Ignored, 0);
 
@@ -177,7 +177,7 @@ public sealed partial class MetricParser(IReadOnlyCollection<string>? only = nul
     private Column ColumnOf(string name)
     {
         if (columns.TryGetValue(name, out Column? column)) return column;
-        if (columns.Count == MostNames) return Ignored;
+        if (columns.Count == MaxNames) return Ignored;
         Role role = RoleOf(name);
         if (role == Role.Metric && only?.Contains(name) == false) role = Role.Ignored;
         return columns[name] = new Column(name, role, columns.Count);

@@ -4,12 +4,12 @@ namespace Skein.Core.Runs;
 
 /// <summary>
 /// A file of metrics, events or log lines whose writes never throw. While the file cannot be opened or written, records wait in memory,
-/// and those beyond <see cref="MostWaitingBytes"/> are dropped. Each write must consist of whole records. Thread-safe.
+/// and those beyond <see cref="MaxWaitingBytes"/> are dropped. Each write must consist of whole records. Thread-safe.
 /// </summary>
 internal sealed class RecordStream : WriteOnlyStream
 {
     /// <summary>About two hours of metrics at a step a second.</summary>
-    public const int MostWaitingBytes = 4 << 20;
+    public const int MaxWaitingBytes = 4 << 20;
 
     private readonly Lock gate = new();
     private readonly ArrayBufferWriter<byte> waiting = new();
@@ -38,8 +38,8 @@ internal sealed class RecordStream : WriteOnlyStream
     {
         lock (gate)
         {
-            if (waiting.WrittenCount >= MostWaitingBytes) Flush();
-            if (waiting.WrittenCount >= MostWaitingBytes) return;
+            if (waiting.WrittenCount >= MaxWaitingBytes) Flush();
+            if (waiting.WrittenCount >= MaxWaitingBytes) return;
             waiting.Write(buffer);
             if (waiting.WrittenCount >= BufferBytes) Flush();
         }

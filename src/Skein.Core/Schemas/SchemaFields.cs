@@ -90,12 +90,12 @@ internal sealed class SchemaFields
         return flag;
     }
 
-    public int? Integer(string name, int least, int most)
+    public int? Integer(string name, int min, int max)
     {
         if (Text(name) is not { } text) return null;
         bool isNumber = decimal.TryParse(text, NumberStyles.Float, CultureInfo.InvariantCulture, out decimal value);
-        bool isAllowed = isNumber && decimal.IsInteger(value) && value >= least && value <= most;
-        if (!isAllowed) throw Wrong(name, $"a whole number from {least} to {most}");
+        bool isAllowed = isNumber && decimal.IsInteger(value) && value >= min && value <= max;
+        if (!isAllowed) throw Wrong(name, $"a whole number from {min} to {max}");
         return (int)value;
     }
 

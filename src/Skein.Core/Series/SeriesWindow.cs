@@ -44,7 +44,7 @@ internal sealed record SeriesWindow(
     int Rows, IReadOnlyList<string> Columns, IReadOnlyList<WindowStatistic> Statistics, string? GroupColumn = null,
     TimeColumn? TimeColumn = null) : IJsonOnDeserialized
 {
-    public const int MostRows = 10_000;
+    public const int MaxRows = 10_000;
 
     /// <summary>The statistics of a classifier or a regression.</summary>
     public static IReadOnlyList<WindowStatistic> Usual { get; } =
@@ -113,7 +113,7 @@ internal sealed record SeriesWindow(
 
     void IJsonOnDeserialized.OnDeserialized()
     {
-        if (Rows is < 1 or > MostRows || Columns.Contains(null) || Statistics.Count != Statistics.Distinct().Count(Enum.IsDefined))
+        if (Rows is < 1 or > MaxRows || Columns.Contains(null) || Statistics.Count != Statistics.Distinct().Count(Enum.IsDefined))
         {
             throw new JsonException("its 'window' is invalid");
         }

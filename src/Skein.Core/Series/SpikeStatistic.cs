@@ -14,7 +14,7 @@ internal static class SpikeStatistic
     /// <summary>The size from which a value is clearly a spike. Gaussian noise reaches it once in 16,000 values.</summary>
     public const float Clear = 4;
 
-    private const int MostIgnoredSpikes = 3;
+    private const int MaxIgnoredSpikes = 3;
 
     // These keep all squares finite and above zero, and a rounding error from counting as a change.
     private const double Largest = 1e60, FinestStep = 1e-60, FinestRelativeStep = 1e-12;
@@ -40,11 +40,11 @@ internal static class SpikeStatistic
         var line = Line.Fit(earlier);
         if (line.Count < FewestEarlier || double.IsNaN(values[^1])) return double.NaN;
 
-        double leastVariance = EstimateRoundingVariance(values);
-        line = RefitWithoutSpikes(earlier, line, leastVariance);
+        double minVariance = EstimateRoundingVariance(values);
+        line = RefitWithoutSpikes(earlier, line, minVariance);
         double error = values[^1] - line.ValueAt(earlier.Length);
         double square = error * error / (1 + line.LeverageAt(earlier.Length));
-        return Math.CopySign(ToNormal(square, line, leastVariance), error);
+        return Math.CopySign(ToNormal(square, line, minVariance), error);
     }
 
     /// <summary>
@@ -79,15 +79,15 @@ internal static class SpikeStatistic
     /// Returns the line without the clear spikes, which would inflate the noise and so hide the next one. They hide each other too, so the
     /// search continues past a value that is not clear, as the generalized ESD test does. It overwrites the values that it tries.
     /// </summary>
-    private static Line RefitWithoutSpikes(Span<double> values, Line line, double leastVariance)
+    private static Line RefitWithoutSpikes(Span<double> values, Line line, double minVariance)
     {
         Line accepted = line;
-        for (int tried = 0; tried < MostIgnoredSpikes; tried++)
+        for (int tried = 0; tried < MaxIgnoredSpikes; tried++)
         {
             (int place, double square) = FindFarthest(values, line);
             values[place] = double.NaN;
             line = Line.Fit(values);
-            if (ToNormal(square, line, leastVariance) > Clear) accepted = line;
+            if (ToNormal(square, line, minVariance) > Clear) accepted = line;
         }
 
         return accepted;
@@ -111,10 +111,10 @@ internal static class SpikeStatistic
     /// Returns the normal deviate that is as rare as Student's t of one squared error against the others (Wallace 1959, "Bounds on normal
     /// approximations to Student's and the chi-square distributions").
     /// </summary>
-    private static double ToNormal(double square, Line others, double leastVariance)
+    private static double ToNormal(double square, Line others, double minVariance)
     {
         int degreesOfFreedom = others.Count - 2;
-        double ratio = square / Math.Max(others.Squares, degreesOfFreedom * leastVariance);
+        double ratio = square / Math.Max(others.Squares, degreesOfFreedom * minVariance);
         return Math.Sqrt((degreesOfFreedom - 0.5) * Math.Log(1 + ratio));
     }
 

@@ -8,7 +8,7 @@ namespace Skein.Core.Video;
 internal sealed class NutReader(Stream stream)
 {
     private const int PacketStart = 'N', StartCodeBytes = 8, ChecksumBytes = 4, SmallBytes = 4096, LargestPacket = 1 << 20;
-    private const long MostPixels = 100_000_000;
+    private const long MaxPixels = 100_000_000;
 
     private readonly List<FrameCode> codes = [];
     private readonly Track[] tracks = [new(), new()];
@@ -155,9 +155,9 @@ internal sealed class NutReader(Stream stream)
         ReadBytes(packet, ReadNumber(packet));   // the codec's data
         long width = ReadNumber(packet);
         long height = ReadNumber(packet);
-        if ((double)width * height > MostPixels)
+        if ((double)width * height > MaxPixels)
         {
-            throw new InvalidDataException($"the video has {width}×{height} pixels, and the limit is {MostPixels} pixels");
+            throw new InvalidDataException($"the video has {width}×{height} pixels, and the limit is {MaxPixels} pixels");
         }
 
         long pixelWidth = ReadNumber(packet);

@@ -77,6 +77,6 @@ internal sealed class ContextStage : DecisionStage
         long[] values = [.. profile.Columns.Where(column => names.Contains(column.Name)).Select(static column => column.Distinct)];
         long machines = values.DefaultIfEmpty().Max();
         double combinations = values.Aggregate(1.0, static (product, count) => product * (count + 2));
-        return machines > 1 && machines * RowsPerMachine <= profile.Rows && combinations <= DetectorContext.MostCombinations / 2;
+        return machines > 1 && machines * RowsPerMachine <= profile.Rows && combinations <= DetectorContext.MaxCombinations / 2;
     }
 }

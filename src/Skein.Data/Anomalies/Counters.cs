@@ -13,7 +13,7 @@ namespace Skein.Data.Anomalies;
 /// <param name="Time">The column that orders the rows, or null.</param>
 internal sealed record Counters(ColumnProfile[] Numbers, string[] Keys, bool AreKeysDeclared, ColumnSpec? Time)
 {
-    private const int MostRows = 20_000, MostCells = 1 << 20, MostKeys = 8, RowsPerSeries = 10;
+    private const int MaxRows = 20_000, MaxCells = 1 << 20, MaxKeys = 8, RowsPerSeries = 10;
     private const int FewestSteps = 20, FewestOrderedSteps = 8, StepsPerReset = 5, StepsPerGlitch = 50;
 
     /// <summary>Plans the search among some columns. One whose type the user gave is not a counter.</summary>
@@ -35,7 +35,7 @@ internal sealed record Counters(ColumnProfile[] Numbers, string[] Keys, bool Are
         List<ColumnSpec> columns = [.. Numbers.Select(static column => column.ToSpec())];
         columns.AddRange(Keys.Select(static key => new ColumnSpec(key, ColumnKind.Text)));
         if (Time is not null) columns.Add(Time);
-        int rows = Math.Min(MostRows, MostCells / columns.Count);
+        int rows = Math.Min(MaxRows, MaxCells / columns.Count);
         return [.. columns.Select(column => new FirstCells(column, rows))];
     }
 
@@ -59,10 +59,10 @@ internal sealed record Counters(ColumnProfile[] Numbers, string[] Keys, bool Are
     [
         .. columns
             .Where(static column => column.Type == ColumnType.Category || (column.IsInteger && !IsCalendar(column)))
-            .Where(static column => column.Distinct is > 1 and <= MostRows / RowsPerSeries)
+            .Where(static column => column.Distinct is > 1 and <= MaxRows / RowsPerSeries)
             .OrderBy(static column => column.IsInteger)
             .ThenBy(static column => column.Distinct)
-            .Take(MostKeys)
+            .Take(MaxKeys)
             .Select(static column => column.Name),
     ];
 

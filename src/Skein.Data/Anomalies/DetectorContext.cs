@@ -9,7 +9,7 @@ namespace Skein.Data.Anomalies;
 internal sealed record DetectorContext(IReadOnlyList<string>? Machine = null, string? Clock = null)
 {
     /// <summary>The most combinations of values in the columns that name a machine.</summary>
-    public const int MostCombinations = 1 << 20;
+    public const int MaxCombinations = 1 << 20;
 
     /// <summary>The shortest span of a clock that shows a daily cycle.</summary>
     public const double FewestDays = 1.5;

@@ -9,7 +9,7 @@ namespace Skein.Data.Anomalies;
 /// </summary>
 internal sealed class RowNameStage : DecisionStage
 {
-    private const double LeastDistinctShare = 0.9;
+    private const double MinDistinctShare = 0.9;
 
     protected override void Apply(TableDraft draft)
     {
@@ -19,7 +19,7 @@ internal sealed class RowNameStage : DecisionStage
         [
             .. from column in UnscoredColumnStage.ListScored(draft)
                where column.Type == ColumnType.Category && !given.ContainsKey(column.Name)
-               where column.Distinct >= LeastDistinctShare * draft.Profile.Rows
+               where column.Distinct >= MinDistinctShare * draft.Profile.Rows
                select column.Name,
         ];
         if (names is []) return;

@@ -15,13 +15,13 @@ internal static class ReleasedWhiteLevel
     /// </summary>
     private static int? FindBrightest(IReadOnlyList<ImageEntry> images, ReadingGroup group)
     {
-        List<(int Most, int Usual)> found = ImageShares.Sample<(int, int)>(
+        List<(int Max, int Usual)> found = ImageShares.Sample<(int, int)>(
             images, FittedImages, group,
             static image => image.ReadDeep() is { } samples ? (samples.Max(), WithoutOutliers(samples)) : null);
         if (found.Count == 0) return null;
-        int most = found.Max(static image => image.Most);
+        int max = found.Max(static image => image.Max);
         int usual = found.Select(static image => image.Usual).Order().ElementAt(found.Count * 95 / 100);
-        return usual > 0 && most > TooDark * usual ? usual : most;
+        return usual > 0 && max > TooDark * usual ? usual : max;
     }
 
     /// <summary>Returns the shape with the white level that suits the images, and adds a notice if they need one.</summary>

@@ -6,8 +6,8 @@ namespace Skein.Data.Detection;
 /// COCO's average precision (Lin et al. 2014), as pycocotools computes it: at 101 levels of recall, from the best boxes of each class
 /// in each image, and averaged over the classes that have objects. Not thread-safe.
 /// </summary>
-/// <param name="mostPerClass">The number of those boxes: pycocotools' <c>maxDets</c>.</param>
-internal sealed class AveragePrecision(int mostPerClass = AveragePrecision.UsualPerClass)
+/// <param name="maxPerClass">The number of those boxes: pycocotools' <c>maxDets</c>.</param>
+internal sealed class AveragePrecision(int maxPerClass = AveragePrecision.UsualPerClass)
 {
     public const int UsualPerClass = 100;
 
@@ -39,7 +39,7 @@ internal sealed class AveragePrecision(int mostPerClass = AveragePrecision.Usual
         foreach (string label in objects.Concat(guesses).Select(static group => group.Key).Distinct())
         {
             if (!classes.TryGetValue(label, out Matches? matches)) classes[label] = matches = new();
-            matches.Add(objects[label], guesses[label].OrderByDescending(static box => box.Score).Take(mostPerClass), block);
+            matches.Add(objects[label], guesses[label].OrderByDescending(static box => box.Score).Take(maxPerClass), block);
         }
     }
 
@@ -116,14 +116,14 @@ internal sealed class AveragePrecision(int mostPerClass = AveragePrecision.Usual
                 int hits = 0, inCrowd = 0;
                 for (int overlap = 0; overlap < Overlaps; overlap++)
                 {
-                    (int best, double least) = (-1, 0.5 + (0.05 * overlap));
+                    (int best, double min) = (-1, 0.5 + (0.05 * overlap));
                     for (int i = 0; i < objects.Length; i++)
                     {
-                        if (!taken[overlap, i] && shared[i] >= least) (best, least) = (i, shared[i]);
+                        if (!taken[overlap, i] && shared[i] >= min) (best, min) = (i, shared[i]);
                     }
 
                     if (best >= 0) (taken[overlap, best], hits) = (true, hits | (1 << overlap));
-                    else if (covered >= least) inCrowd |= 1 << overlap;
+                    else if (covered >= min) inCrowd |= 1 << overlap;
                 }
 
                 guesses.Add(new(box.Score, block, hits, inCrowd));

@@ -6,8 +6,8 @@ namespace Skein.Data.Detection;
 /// <param name="pixels">[n, height, width, 3].</param>
 /// <param name="shape">Their shape: the detector's input, or that with swapped sides.</param>
 /// <param name="threshold">Null for the detector's own.</param>
-/// <param name="most">The limit of boxes in an image.</param>
-internal delegate Box[][] DetectBatch(byte[] pixels, ImageShape shape, float? threshold, int most);
+/// <param name="max">The limit of boxes in an image.</param>
+internal delegate Box[][] DetectBatch(byte[] pixels, ImageShape shape, float? threshold, int max);
 
 /// <summary>Takes images and frames to a detector's input, and its boxes back to them. Thread-safe.</summary>
 internal sealed class BoxFinder(ImageShape input, DetectBatch detect)
@@ -31,12 +31,12 @@ internal sealed class BoxFinder(ImageShape input, DetectBatch detect)
         }
     }
 
-    public Box[][] FindInImages(AnnotatedImage[] images, float? threshold, int most)
+    public Box[][] FindInImages(AnnotatedImage[] images, float? threshold, int max)
     {
         var found = new Box[images.Length][];
         foreach ((byte[] pixels, ImageShape shape, int[] indices) in Decode(images))
         {
-            foreach ((int at, Box[] boxes) in indices.Zip(detect(pixels, shape, threshold, most)))
+            foreach ((int at, Box[] boxes) in indices.Zip(detect(pixels, shape, threshold, max)))
             {
                 found[at] = ToImage(boxes, shape.Canvas.Plan(images[at].ChooseView(input)));
             }
@@ -46,11 +46,11 @@ internal sealed class BoxFinder(ImageShape input, DetectBatch detect)
     }
 
     /// <summary>Returns the boxes of frames of one size, whose pixels <see cref="ClipSet.Fit"/> has written.</summary>
-    public Box[][] FindInFrames(byte[] pixels, (int Height, int Width) size, float? threshold, int most)
+    public Box[][] FindInFrames(byte[] pixels, (int Height, int Width) size, float? threshold, int max)
     {
         ImageShape shape = input.Orient(size);
         ScanTransform transform = shape.Canvas.Plan(VoxelOrder.OfPicture(size));
-        return Array.ConvertAll(detect(pixels, shape, threshold, most), boxes => ToImage(boxes, transform));
+        return Array.ConvertAll(detect(pixels, shape, threshold, max), boxes => ToImage(boxes, transform));
     }
 
     private static Box[] ToImage(Box[] found, ScanTransform transform)

@@ -9,9 +9,9 @@ namespace Skein.Data.Detection;
 internal sealed class BoxHistogram(IReadOnlyList<string> labels, int overlaps = AveragePrecision.Overlaps)
 {
     // Up to 250 classes, the counts take at most 4 MB.
-    private const int FewestBins = 100, MostBins = 1000, BinsOfAllClasses = 25_000;
+    private const int FewestBins = 100, MaxBins = 1000, BinsOfAllClasses = 25_000;
 
-    private readonly int bins = Math.Clamp(BinsOfAllClasses / labels.Count, FewestBins, MostBins);
+    private readonly int bins = Math.Clamp(BinsOfAllClasses / labels.Count, FewestBins, MaxBins);
 
     /// <summary>The number of counts: each class's objects, and then [classes, overlaps, bins, right or wrong].</summary>
     public int Length => Locate(labels.Count, overlap: 0, bin: 0);

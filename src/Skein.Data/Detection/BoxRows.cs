@@ -5,10 +5,10 @@ namespace Skein.Data.Detection;
 
 /// <summary>Turns a detector's boxes into rows, and counts the images that have none or too many. Not thread-safe.</summary>
 /// <param name="unit">"image" or "frame".</param>
-/// <param name="most">The limit of boxes in each.</param>
+/// <param name="max">The limit of boxes in each.</param>
 /// <param name="canvas">The detector's input.</param>
 /// <param name="options">Receives the notices.</param>
-internal sealed class BoxRows(string unit, int most, InputCanvas canvas, PredictionOptions options)
+internal sealed class BoxRows(string unit, int max, InputCanvas canvas, PredictionOptions options)
 {
     private readonly ShapeCheck shapes = new(canvas, unit);
     private long seen, empty, capped;
@@ -25,7 +25,7 @@ internal sealed class BoxRows(string unit, int most, InputCanvas canvas, Predict
         foreach ((_, int height, int width) in images) shapes.Add((height, width));
         seen += images.Length;
         empty += images.Count(static image => image.Boxes.Length == 0);
-        capped += images.Count(image => image.Boxes.Length == most);
+        capped += images.Count(image => image.Boxes.Length == max);
         Row[] rows = [.. from image in images from box in image.Boxes select new Row(box, image.Height, image.Width)];
         return
         [
@@ -48,7 +48,7 @@ internal sealed class BoxRows(string unit, int most, InputCanvas canvas, Predict
         long none = options.Group.Total(empty);
         long full = options.Group.Total(capped);
         long all = options.Group.Total(seen);
-        if (full > 0) options.Notify(NoticeCode.BoxLimit, BoxSelection.DescribeLimit(full, all, most));
+        if (full > 0) options.Notify(NoticeCode.BoxLimit, BoxSelection.DescribeLimit(full, all, max));
         if (none == 0) return;
         options.Notify(NoticeCode.FewResults,
             $"nothing was found in {none:N0} of {Plural.Count(all, unit)}, which {Plural.Choose(none, "has", "have")} no rows");

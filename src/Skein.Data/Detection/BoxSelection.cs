@@ -7,9 +7,9 @@ internal static class BoxSelection
     public const float Threshold = 0.05f;
 
     /// <summary>Of two boxes of one class whose intersection over union exceeds this, the weaker one is suppressed.</summary>
-    public const float MostOverlap = 0.5f;
+    public const float MaxOverlap = 0.5f;
 
-    public const int MostBoxes = 300;
+    public const int MaxBoxes = 300;
 
     /// <summary>The number of a candidate's values that precede its logits: the left, top, right and bottom edge.</summary>
     public const int Edges = 4;
@@ -23,10 +23,10 @@ internal static class BoxSelection
     /// <summary>Returns the most boxes to keep in an image.</summary>
     /// <exception cref="ArgumentException">The requested number is below 1.</exception>
     public static int LimitOf(int? requested) =>
-        requested < 1 ? throw new ArgumentException($"--max-boxes is {requested}: it must be at least 1") : requested ?? MostBoxes;
+        requested < 1 ? throw new ArgumentException($"--max-boxes is {requested}: it must be at least 1") : requested ?? MaxBoxes;
 
-    public static string DescribeLimit(long capped, long images, int most) =>
-        $"{capped:N0} of {Plural.Count(images, "image")} reached the limit of {most} boxes, and may have more: "
+    public static string DescribeLimit(long capped, long images, int max) =>
+        $"{capped:N0} of {Plural.Count(images, "image")} reached the limit of {max} boxes, and may have more: "
         + "raise --max-boxes or --threshold";
 
     /// <summary>Returns each image's boxes, best first.</summary>
@@ -37,12 +37,12 @@ internal static class BoxSelection
     /// <param name="maxBoxes">Null for the default.</param>
     public static Box[][] Select(float[] candidates, int images, IReadOnlyList<string> labels, float? threshold, int? maxBoxes = null)
     {
-        int most = LimitOf(maxBoxes);
-        (int length, int width, float least) = (candidates.Length / images, Edges + labels.Count, LogitOf(threshold));
+        int max = LimitOf(maxBoxes);
+        (int length, int width, float min) = (candidates.Length / images, Edges + labels.Count, LogitOf(threshold));
         return
         [
-            .. Enumerable.Range(0, images).Select(image => labels.SelectMany((_, label) => Suppress(Read(image, label), most))
-                .OrderByDescending(static box => box.Score).Take(most)
+            .. Enumerable.Range(0, images).Select(image => labels.SelectMany((_, label) => Suppress(Read(image, label), max))
+                .OrderByDescending(static box => box.Score).Take(max)
                 .Select(static box => box with { Score = 1 / (1 + MathF.Exp(-box.Score)) }).ToArray()),
         ];
 
@@ -51,7 +51,7 @@ internal static class BoxSelection
             for (int at = image * length; at < (image + 1) * length; at += width)
             {
                 float logit = candidates[at + Edges + label];
-                if (logit <= least) continue;
+                if (logit <= min) continue;
                 var box = new Box(labels[label], candidates[at], candidates[at + 1], candidates[at + 2], candidates[at + 3], logit);
                 yield return box.Clip();
             }
@@ -59,13 +59,13 @@ internal static class BoxSelection
     }
 
     /// <summary>Applies non-maximum suppression to boxes of one class, and returns the best that remain.</summary>
-    public static List<Box> Suppress(IEnumerable<Box> boxes, int most)
+    public static List<Box> Suppress(IEnumerable<Box> boxes, int max)
     {
         List<Box> kept = [];
-        foreach (Box box in boxes.OrderByDescending(static box => box.Score).TakeWhile(_ => kept.Count < most))
+        foreach (Box box in boxes.OrderByDescending(static box => box.Score).TakeWhile(_ => kept.Count < max))
         {
             int better = 0;
-            while (better < kept.Count && kept[better].IntersectionOverUnion(box) <= MostOverlap) better++;
+            while (better < kept.Count && kept[better].IntersectionOverUnion(box) <= MaxOverlap) better++;
             if (better == kept.Count) kept.Add(box);
         }
 

@@ -7,7 +7,7 @@ namespace Skein.Data.Detection;
 /// <summary>What the report shows of a detector: each class's average precision, and a few held-out images with their boxes.</summary>
 internal static class DetectionCharts
 {
-    private const int Samples = 4, LongerSide = 320, JpegQuality = 60, MostBoxes = 100;
+    private const int Samples = 4, LongerSide = 320, JpegQuality = 60, MaxBoxes = 100;
     private const float ShownScore = 0.4f;
 
     private static readonly JsonSerializerOptions Json = new() { PropertyNamingPolicy = JsonNamingPolicy.SnakeCaseLower };
@@ -46,7 +46,7 @@ internal static class DetectionCharts
         };
     }
 
-    private static IEnumerable<object> Describe(IEnumerable<Box> boxes) => boxes.Take(MostBoxes).Select(static box => new
+    private static IEnumerable<object> Describe(IEnumerable<Box> boxes) => boxes.Take(MaxBoxes).Select(static box => new
     {
         box.Label,
         Score = Math.Round(box.Score, 2),

@@ -10,14 +10,14 @@ namespace Skein.Data.Detection;
 internal sealed class DetectionPredictor(DetectorSpec spec, DetectBatch detect, IDisposable? model = null)
     : TaskPredictor("detection", model, "--threshold", "--max-boxes", "--fps")
 {
-    private const int ChunkBytes = 1 << 20, MostChunkImages = 16, FewObjects = 10, MostNames = 3;
+    private const int ChunkBytes = 1 << 20, MaxChunkImages = 16, FewObjects = 10, MaxNames = 3;
 
     private static readonly ColumnSpec PathColumn = new("path", ColumnKind.Text);
 
     private readonly BoxFinder finder = new(spec.Input.Shape, detect);
 
     /// <summary>The default of <see cref="PredictionOptions.MaxBoxes"/>.</summary>
-    public int MostBoxes { get; init; } = BoxSelection.MostBoxes;
+    public int MaxBoxes { get; init; } = BoxSelection.MaxBoxes;
 
     /// <summary>Whether each process scores the images that it owns, which are then in the order of their owners.</summary>
     public bool ScoresOwnedImages { get; set; }
@@ -28,7 +28,7 @@ internal sealed class DetectionPredictor(DetectorSpec spec, DetectBatch detect, 
 
     private ImageShape Shape => spec.Input.Shape;
 
-    private int ChunkImages => Math.Clamp(ChunkBytes / Shape.Length, 1, MostChunkImages);
+    private int ChunkImages => Math.Clamp(ChunkBytes / Shape.Length, 1, MaxChunkImages);
 
     /// <summary>Returns the pixels of images, [n, height, width, 3], in batches that suit the model.</summary>
     public IEnumerable<(byte[] Pixels, ImageShape Shape)> Decode(IEnumerable<AnnotatedImage> images) =>
@@ -37,15 +37,15 @@ internal sealed class DetectionPredictor(DetectorSpec spec, DetectBatch detect, 
     /// <summary>Returns the boxes that <see cref="Score"/> counts in each image. Collective.</summary>
     public Box[][] FindAll(AnnotatedImage[] images, PredictionOptions options, ReadingGroup? peers = null)
     {
-        int most = LimitOf(options);
+        int max = LimitOf(options);
         peers ??= ReadingGroup.Alone;
         // Undivided images are dealt in whole chunks, so that each is in the same batch on any number of processes.
         IEnumerable<AnnotatedImage> share = ScoresOwnedImages
             ? images.Where(image => image.Entry.Owner == peers.Rank)
             : peers.ShareOf([.. Chunks(images)]).SelectMany(static chunk => chunk);
         // A threshold that was chosen for predictions would cut off the precision-recall curve.
-        float? least = options.Threshold ?? (spec.Threshold is null ? null : BoxSelection.Threshold);
-        IEnumerable<Box[][]> chunks = Run(share, options, chunk => finder.FindInImages(chunk, least, most));
+        float? min = options.Threshold ?? (spec.Threshold is null ? null : BoxSelection.Threshold);
+        IEnumerable<Box[][]> chunks = Run(share, options, chunk => finder.FindInImages(chunk, min, max));
         return Merge(peers.Together(() => chunks.SelectMany(static boxes => boxes).ToArray()), peers);
     }
 
@@ -66,7 +66,7 @@ internal sealed class DetectionPredictor(DetectorSpec spec, DetectBatch detect, 
     public TaskScore Score(
         AnnotatedImage[] images, PredictionOptions options, bool withCharts = false, ReadingGroup? peers = null, int[]? groups = null)
     {
-        (int most, int perClass) = (LimitOf(options), options.MaxBoxes ?? AveragePrecision.UsualPerClass);
+        (int max, int perClass) = (LimitOf(options), options.MaxBoxes ?? AveragePrecision.UsualPerClass);
         Box[][] found = FindAll(images, options, peers);
         AveragePrecision own = new(perClass), baseline = new(perClass);
         // One group says nothing about the next, but its images still give a lower bound of the uncertainty.
@@ -79,13 +79,13 @@ internal sealed class DetectionPredictor(DetectorSpec spec, DetectBatch detect, 
 
         string[] unknown = [.. own.ByClass.Select(static one => one.Label).Except(spec.Labels)];
         int dense = images.Count(
-            image => image.Boxes.Length > most || image.Boxes.CountBy(static box => box.Label).Any(one => one.Value > perClass));
+            image => image.Boxes.Length > max || image.Boxes.CountBy(static box => box.Label).Any(one => one.Value > perClass));
         Notice?[] warnings =
         [
             dense == 0 ? null : new(
                 NoticeCode.BoxLimit,
                 $"{Plural.Count(dense, "image has", "images have")} more objects than the metrics count (at most "
-                + $"{Math.Min(most, perClass)} of a class), and the rest count as missed: "
+                + $"{Math.Min(max, perClass)} of a class), and the rest count as missed: "
                 + $"pass --max-boxes {2 * images.Max(static image => image.Boxes.Length)} to evaluate and predict"),
             unknown.Length == 0 ? null : new(
                 NoticeCode.UnknownLabels, $"the model was not trained on {Some(unknown)}, whose boxes all count as missed"),
@@ -107,9 +107,9 @@ internal sealed class DetectionPredictor(DetectorSpec spec, DetectBatch detect, 
     {
         BoxSelection.LogitOf(options.Threshold);
         ReadingGroup group = options.Group;
-        int most = LimitOf(options);
-        if (ClipSet.Find(data, options) is { } clips) return TabulateClips(clips, most, options);
-        var rows = new BoxRows("image", most, Shape.Canvas, options);
+        int max = LimitOf(options);
+        if (ClipSet.Find(data, options) is { } clips) return TabulateClips(clips, max, options);
+        var rows = new BoxRows("image", max, Shape.Canvas, options);
         IReadOnlyList<ImageEntry> listed = group.Together(() => List(data, options));
         if (!AnnotatedFolder.IsDatasetFile(data)) listed = ArchiveExport.RemoveExtras(listed, data, group, options.Notify);
         ImageEntry[] images = ImageShares.ShareOf(listed, ChunkImages, data, group);
@@ -136,7 +136,7 @@ internal sealed class DetectionPredictor(DetectorSpec spec, DetectBatch detect, 
         AnnotatedImage[] Find(ImageEntry[] entries)
         {
             AnnotatedImage[] chunk = Array.ConvertAll(entries, static entry => new AnnotatedImage(entry, entry.ReadHeader(), []));
-            Box[][] found = finder.FindInImages(chunk, options.Threshold, most);
+            Box[][] found = finder.FindInImages(chunk, options.Threshold, max);
             return [.. chunk.Zip(found, static (image, boxes) => image with { Boxes = boxes })];
         }
     }
@@ -162,7 +162,7 @@ internal sealed class DetectionPredictor(DetectorSpec spec, DetectBatch detect, 
     private protected override long DrawClip(string data, string output, PredictionOptions options)
     {
         BoxSelection.LogitOf(Checked(options).Threshold);
-        int most = LimitOf(options);
+        int max = LimitOf(options);
         var shapes = new ShapeCheck(Shape.Canvas, "frame");
         long frames = ClipDrawing.Write(data, output, options, Shape, spec.Labels, Mark);
         shapes.Conclude(ReadingGroup.Alone, options.Notify);
@@ -171,7 +171,7 @@ internal sealed class DetectionPredictor(DetectorSpec spec, DetectBatch detect, 
         FrameMark[] Mark(byte[] pixels, (int Height, int Width) size)
         {
             lock (shapes) shapes.Add(size);
-            Box[] boxes = finder.FindInFrames(pixels, size, options.Threshold, most)[0];
+            Box[] boxes = finder.FindInFrames(pixels, size, options.Threshold, max)[0];
             return [.. boxes.Select(static box => new FrameMark(box.Label, box.Score, new(box.Left, box.Top, box.Right, box.Bottom)))];
         }
     }
@@ -182,18 +182,18 @@ internal sealed class DetectionPredictor(DetectorSpec spec, DetectBatch detect, 
             .DistinctBy(static image => image.Path)]
         : ImageSet.Open(data, groupColumn: null, notify: options.Notify);
 
-    private static string Some(string[] labels) => string.Join(", ", labels.Take(MostNames).Select(static label => $"'{label}'"))
-        + (labels.Length > MostNames ? $" and {labels.Length - MostNames} more classes" : "");
+    private static string Some(string[] labels) => string.Join(", ", labels.Take(MaxNames).Select(static label => $"'{label}'"))
+        + (labels.Length > MaxNames ? $" and {labels.Length - MaxNames} more classes" : "");
 
-    private PredictionTable TabulateClips(ClipSet clips, int most, PredictionOptions options)
+    private PredictionTable TabulateClips(ClipSet clips, int max, PredictionOptions options)
     {
-        var rows = new BoxRows("frame", most, Shape.Canvas, options);
+        var rows = new BoxRows("frame", max, Shape.Canvas, options);
         IEnumerable<Column[]> batches = InOrder(clips.ReadBatches(Shape, ChunkImages, Detect), options).Select(ToColumns);
         return new(clips.Files, [.. ClipSet.Columns, .. BoxRows.Columns], batches) { Conclude = Conclude };
 
         (int, (ClipFrame Frame, Box[] Boxes)[]) Detect(ClipFrame[] frames, byte[] pixels)
         {
-            Box[][] found = finder.FindInFrames(pixels, frames[0].Format.Size, options.Threshold, most);
+            Box[][] found = finder.FindInFrames(pixels, frames[0].Format.Size, options.Threshold, max);
             return (frames.Length, [.. frames.Zip(found)]);
         }
 
@@ -211,7 +211,7 @@ internal sealed class DetectionPredictor(DetectorSpec spec, DetectBatch detect, 
         }
     }
 
-    private int LimitOf(PredictionOptions options) => BoxSelection.LimitOf(options.MaxBoxes ?? MostBoxes);
+    private int LimitOf(PredictionOptions options) => BoxSelection.LimitOf(options.MaxBoxes ?? MaxBoxes);
 
     private Box[][] Merge(Box[][] own, ReadingGroup peers)
     {

@@ -119,7 +119,7 @@ internal sealed class PreparedDetection
     public double EstimateAnnotationBytes()
     {
         AnnotatedImage[] all = [.. Training, .. Validation, .. Test];
-        double found = (double)BoxSelection.MostBoxes * Math.Max(Validation.Length, Test.Length);
+        double found = (double)BoxSelection.MaxBoxes * Math.Max(Validation.Length, Test.Length);
         return (ImageBytes * all.Length) + (BoxBytes * (found + all.Sum(static image => (long)image.Boxes.Length)));
     }
 

@@ -24,7 +24,7 @@ internal static class ImageGroups
     private const double NotableShare = 0.05;
 
     // A mammogram has four views.
-    private const int MostViews = 4;
+    private const int MaxViews = 4;
 
     /// <summary>Returns the <see cref="ImageEntry.Group"/> of an image file.</summary>
     public static ulong HashSubfolder(string? subfolder, string? column) =>
@@ -77,7 +77,7 @@ internal static class ImageGroups
     public static void NoteSlices(IEnumerable<ImageEntry> images, Action<Notice> notify)
     {
         var counts = images.Where(static image => image.IsDicom).CountBy(static image => image.Group);
-        if (counts.All(static files => files.Value <= MostViews)) return;
+        if (counts.All(static files => files.Value <= MaxViews)) return;
         string use = images.First().Case is null ? "learned and scored" : "learned";
         notify.Invoke(NoticeCode.ScoreCaveat,
             $"each DICOM file is {use} by itself, not as part of a series, so each slice must show its class");

@@ -18,7 +18,7 @@ namespace Skein.Data.Images;
 public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[], float[]> predict, IDisposable? model = null)
     : Predictor(model)
 {
-    private const int ChunkBytes = 1 << 20, MostChunkImages = 64;
+    private const int ChunkBytes = 1 << 20, MaxChunkImages = 64;
 
     /// <inheritdoc/>
     public override Target Target => target;
@@ -32,7 +32,7 @@ public sealed class ImagePredictor(ImageShape shape, Target target, Func<byte[],
 
     private protected override bool OpensClips => true;
 
-    private int ChunkImages => Math.Clamp(ChunkBytes / shape.Length, 1, MostChunkImages);
+    private int ChunkImages => Math.Clamp(ChunkBytes / shape.Length, 1, MaxChunkImages);
 
     /// <summary>Classifies one image.</summary>
     /// <param name="encoded">The content of a PNG, JPEG or DICOM file.</param>

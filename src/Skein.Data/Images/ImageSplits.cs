@@ -11,7 +11,7 @@ internal sealed partial class ImageSplits
     public const string Unlabeled = "it has no labels; skein predict classifies such images";
 
     // Fewer pictures among DICOM files are previews.
-    private const int MostSlicesPerExport = 2;
+    private const int MaxSlicesPerExport = 2;
 
     /// <exception cref="InvalidDataException">There is nothing to train on, or the images are for segmentation.</exception>
     public ImageSplits(string path, ImageTask task, List<Notice> notices)
@@ -150,7 +150,7 @@ internal sealed partial class ImageSplits
     {
         int pictures = ofClass.Count(static image => !ScanNames.IsScan(image.Path));
         int slices = ofClass.Count(static image => image.IsDicom);
-        bool hasExports = pictures * MostSlicesPerExport >= slices;
+        bool hasExports = pictures * MaxSlicesPerExport >= slices;
         bool hasOthers = ofClass.Key is null || pictures + slices > 0;
         return ofClass.Where(image => ReleasedImageNames.Ignores(image.Path) && (image.IsDicom ? hasExports : hasOthers));
     }

@@ -19,7 +19,7 @@ namespace Skein.Data.Images;
 /// <param name="Pairs">Those that have a near-copy, each with the nearest one.</param>
 internal sealed record NearCopies(int Compared, (ImageEntry HeldOut, ImageEntry Trained)[] Pairs)
 {
-    private const int MostCompared = 256, FewestCompared = 5, FewestPairs = 3, NeighborsOneIn = 10, MostAtFullRatio = 10_000;
+    private const int MaxCompared = 256, FewestCompared = 5, FewestPairs = 3, NeighborsOneIn = 10, MaxAtFullRatio = 10_000;
     private const double DistanceRatio = 0.15, NotableShare = 0.05;
 
     /// <summary>Whether there are more pairs than unrelated images give.</summary>
@@ -29,7 +29,7 @@ internal sealed record NearCopies(int Compared, (ImageEntry HeldOut, ImageEntry 
     public static NearCopies Find(ScannedImage[] training, ScannedImage[] heldOut, ReadingGroup ranks)
     {
         ScannedImage[] sample =
-            [.. heldOut.Where(static image => !image.Sketch.Equals(default)).OrderBy(static image => image.Hash).Take(MostCompared)];
+            [.. heldOut.Where(static image => !image.Sketch.Equals(default)).OrderBy(static image => image.Hash).Take(MaxCompared)];
         if (sample.Length < FewestCompared) return new(0, []);
         int[] local = [.. Enumerable.Range(0, training.Length).Where(at => training[at].Entry.Owner == ranks.Rank)];
         ImageSketch[] sketches = Array.ConvertAll(local, at => training[at].Sketch);
@@ -93,7 +93,7 @@ internal sealed record NearCopies(int Compared, (ImageEntry HeldOut, ImageEntry 
 
     // Unlike Math.Pow, square roots are equal on every host.
     private static double ChooseSquaredRatio(int trained) =>
-        DistanceRatio * DistanceRatio * Math.Sqrt(Math.Sqrt((double)MostAtFullRatio / Math.Max(MostAtFullRatio, trained)));
+        DistanceRatio * DistanceRatio * Math.Sqrt(Math.Sqrt((double)MaxAtFullRatio / Math.Max(MaxAtFullRatio, trained)));
 
     private static int MeasureUsualDistance(ScannedImage image, ScannedImage[] sample)
     {

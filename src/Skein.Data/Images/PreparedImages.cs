@@ -9,7 +9,7 @@ namespace Skein.Data.Images;
 /// </summary>
 public sealed class PreparedImages
 {
-    private const double MostClassesPerImage = 0.75;
+    private const double MaxClassesPerImage = 0.75;
 
     private readonly List<Notice> notices = [];
 
@@ -41,7 +41,7 @@ public sealed class PreparedImages
         Dictionary<string, long> labels =
             all.CountBy(static image => image.Entry.Label!).ToDictionary(static entry => entry.Key, static entry => (long)entry.Value);
         (string Label, long Rows)[] classes = ImageClasses.Find(Name, labels, task);
-        if (task.Table?.Target is { } column && classes.Length > MostClassesPerImage * all.Length)
+        if (task.Table?.Target is { } column && classes.Length > MaxClassesPerImage * all.Length)
         {
             throw new InvalidDataException(
                 $"the target '{column}' has {classes.Length} different values for {all.Length} images, but Skein only sorts images into "

@@ -8,7 +8,7 @@ namespace Skein.Data.Prediction;
 public sealed record EvaluationCharts(
     IReadOnlyList<string> Labels, IReadOnlyList<IReadOnlyList<long>> Confusion, int OmittedClasses, IReadOnlyList<ClassCurve> Curves)
 {
-    private const int MostClasses = 20, MostCurves = 8, Digits = 4;
+    private const int MaxClasses = 20, MaxCurves = 8, Digits = 4;
 
     /// <summary>With two classes, the class that the curves and <see cref="Thresholds"/> refer to; otherwise null.</summary>
     public string? PositiveLabel { get; init; }
@@ -25,12 +25,12 @@ public sealed record EvaluationCharts(
         Dictionary<int, long> errors = evaluation.ErrorsByClass();
         int[] worst = [.. Enumerable.Range(0, labels.Count).OrderByDescending(errors.GetValueOrDefault)];
         int positive = evaluation.Target.PositiveClass;
-        int[] shown = [.. worst.Take(MostClasses).Order()];
+        int[] shown = [.. worst.Take(MaxClasses).Order()];
         return new(
             [.. shown.Select(label => labels[label])],
             [.. shown.Select(actual => shown.Select(predicted => evaluation.Confusion(actual, predicted)).ToArray())],
             labels.Count - shown.Length,
-            [.. worst.Take(MostCurves).Order().Select(CurveOf).Where(static curve => curve.Recall.Count > 0)])
+            [.. worst.Take(MaxCurves).Order().Select(CurveOf).Where(static curve => curve.Recall.Count > 0)])
         {
             PositiveLabel = labels.Count == 2 ? labels[positive] : null,
             Thresholds = labels.Count == 2 && evaluation.Curve(positive).Count > 0

@@ -20,8 +20,8 @@ namespace Skein.Data.Prediction;
 internal sealed record IntervalCalibration(int Rows, float[] Knots, float[] Scales, float[] Quantiles, bool IsNonNegative)
 {
     // Scales from fewer rows would fit their errors too closely, and the intervals would be too narrow.
-    private const int RowsPerKnot = 50, MostKnots = 10, MostQuantiles = 200;
-    private const double LeastScale = 0.05, Rounding = 1e-6;
+    private const int RowsPerKnot = 50, MaxKnots = 10, MaxQuantiles = 200;
+    private const double MinScale = 0.05, Rounding = 1e-6;
 
     /// <summary>The output columns.</summary>
     public static ColumnSpec[] Specs { get; } = [new("lower", ColumnKind.Number), new("upper", ColumnKind.Number)];
@@ -38,8 +38,8 @@ internal sealed record IntervalCalibration(int Rows, float[] Knots, float[] Scal
         float[] predictions = Array.ConvertAll(rows, static row => row.Predicted);
         double[] errors = Array.ConvertAll(rows, static row => Math.Abs(row.Residual));
         Array.Sort(predictions, errors);
-        double least = Math.Max(LeastScale * errors.Average(), float.Epsilon);
-        int size = Math.Max(RowsPerKnot, rows.Length / MostKnots);
+        double min = Math.Max(MinScale * errors.Average(), float.Epsilon);
+        int size = Math.Max(RowsPerKnot, rows.Length / MaxKnots);
         List<float> knots = [], scales = [];
         for (int start = 0, end; start < rows.Length; start = end)
         {
@@ -48,7 +48,7 @@ internal sealed record IntervalCalibration(int Rows, float[] Knots, float[] Scal
             while (end < rows.Length && predictions[end] == predictions[end - 1]) end++;
             if (end + size > rows.Length) end = rows.Length;
             knots.Add(predictions[start..end].Average());
-            scales.Add((float)Math.Max(least, errors[start..end].Average()));
+            scales.Add((float)Math.Max(min, errors[start..end].Average()));
         }
 
         // The targets were standardized in float32, so a zero may have become slightly negative.
@@ -64,7 +64,7 @@ internal sealed record IntervalCalibration(int Rows, float[] Knots, float[] Scal
     /// <summary>Returns the <see cref="Quantiles"/> of some rows, given the error at each place in their ascending order.</summary>
     public static float[] QuantilesOf(int rows, Func<long, double> errorAt)
     {
-        int count = Math.Min(rows, MostQuantiles);
+        int count = Math.Min(rows, MaxQuantiles);
         return [.. Enumerable.Range(1, count).Select(step => (float)errorAt((((long)step * rows) - 1) / count))];
     }
 
@@ -96,8 +96,8 @@ internal sealed record IntervalCalibration(int Rows, float[] Knots, float[] Scal
         return predicted =>
         {
             float margin = (float)(quantile * ScaleAt(predicted));
-            float least = IsNonNegative && (ClipsAtZero || predicted >= 0) ? 0 : float.NegativeInfinity;
-            return (Math.Max(least, predicted - margin), Math.Max(least, predicted + margin));
+            float min = IsNonNegative && (ClipsAtZero || predicted >= 0) ? 0 : float.NegativeInfinity;
+            return (Math.Max(min, predicted - margin), Math.Max(min, predicted + margin));
         };
     }
 

@@ -15,10 +15,10 @@ namespace Skein.Data.Prediction;
 /// <param name="owners">The processes that each have consecutive ones of the blocks, which makes this collective; or null.</param>
 internal sealed class MetricIntervals(Target target, int rows, byte[]? blocks, ReadingGroup? owners = null)
 {
-    private const int MostScores = 400_000, FewestRows = 1000;
+    private const int MaxScores = 400_000, FewestRows = 1000;
     private const double Normal = 1.959964;
 
-    private readonly int interval = 1 + (rows / Math.Max(FewestRows, MostScores / target.Width));
+    private readonly int interval = 1 + (rows / Math.Max(FewestRows, MaxScores / target.Width));
     private readonly byte[]? dependent = AreUsable(blocks ?? [], rows, owners ?? ReadingGroup.Alone) ? blocks : null;
     private readonly long firstRow = owners?.Starts(blocks?.Length ?? 0)[owners.Rank] ?? 0;
     private List<float> scores = [];

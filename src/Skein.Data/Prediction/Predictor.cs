@@ -9,7 +9,7 @@ namespace Skein.Data.Prediction;
 /// </summary>
 public abstract class Predictor : IDisposable
 {
-    private const int MostWorkers = 256;
+    private const int MaxWorkers = 256;
 
     private readonly IDisposable? model;
 
@@ -223,9 +223,9 @@ public abstract class Predictor : IDisposable
     /// <summary>Runs chunks, each of which also says how many rows it has done, and returns their results in order.</summary>
     internal static IEnumerable<T> InOrder<T>(IEnumerable<Func<(int Rows, T Result)>> chunks, PredictionOptions options)
     {
-        if (options.Workers is < 1 or > MostWorkers)
+        if (options.Workers is < 1 or > MaxWorkers)
         {
-            throw new ArgumentException($"the number of workers is {options.Workers}: it must be from 1 to {MostWorkers}");
+            throw new ArgumentException($"the number of workers is {options.Workers}: it must be from 1 to {MaxWorkers}");
         }
 
         var running = new Queue<Task<(int Rows, T Result)>>();

@@ -10,7 +10,7 @@ namespace Skein.Data.Prediction;
 /// </param>
 public sealed record ResidualCharts(IReadOnlyList<ResidualGroup> ByPrediction, double Limit, IReadOnlyList<int> Histogram)
 {
-    private const int MostRows = 10_000, MostGroups = 20, FewestGroupRows = 20, Bins = 21;
+    private const int MaxRows = 10_000, MaxGroups = 20, FewestGroupRows = 20, Bins = 21;
 
     /// <summary>Returns the charts of an evaluation; null for classes, or if it has kept no rows.</summary>
     internal static ResidualCharts? Of(Evaluation evaluation) =>
@@ -20,10 +20,10 @@ public sealed record ResidualCharts(IReadOnlyList<ResidualGroup> ByPrediction, d
     internal static ResidualCharts? Of(IEnumerable<(float Predicted, double Residual)> all)
     {
         (float Predicted, double Residual)[] rows = [.. all.Where(static row => float.IsFinite(row.Predicted))];
-        if (rows.Length > MostRows) new SplitMix64(0, 0).Shuffle(rows.AsSpan());
-        rows = [.. rows.Take(MostRows).OrderBy(static row => row.Predicted)];
+        if (rows.Length > MaxRows) new SplitMix64(0, 0).Shuffle(rows.AsSpan());
+        rows = [.. rows.Take(MaxRows).OrderBy(static row => row.Predicted)];
         if (rows.Length == 0) return null;
-        int groups = Math.Clamp(rows.Length / FewestGroupRows, 1, MostGroups);
+        int groups = Math.Clamp(rows.Length / FewestGroupRows, 1, MaxGroups);
         double limit = Quantile([.. rows.Select(static row => Math.Abs(row.Residual)).Order()], 0.99);
         var histogram = new int[Bins];
         foreach ((_, double residual) in rows)

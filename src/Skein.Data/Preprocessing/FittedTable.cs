@@ -30,7 +30,7 @@ internal sealed record FittedTable(
     }
 
     private IEnumerable<(EncodedRows Rows, bool[] IsHeldOut)> Read(
-        (RowRole Least, RowRole Most) chosen, double? unitWeight, Action<RowBlock>? begin)
+        (RowRole Min, RowRole Max) chosen, double? unitWeight, Action<RowBlock>? begin)
     {
         var places = Columns.Index().ToDictionary(static column => column.Item.Name, static column => column.Index);
         IEnumerable<ColumnSpec> weightAndTarget = unitWeight is null ? [] : Columns.TakeLast(2);

@@ -75,8 +75,8 @@ internal static class KeptColumns
                 case (CategoryEncoder old, CategoryEncoder found):
                     Append("values", [.. found.Values.Where(value => old.IdOf(value) == 0)]);
                     break;
-                case (NumberEncoder { Range: [var low, var high] } old, NumberEncoder { Range: [var least, var most] } found):
-                    json["columns"]![index]!["range"] = new JsonArray(Math.Min(low, least), Math.Max(high, most));
+                case (NumberEncoder { Range: [var low, var high] } old, NumberEncoder { Range: [var min, var max] } found):
+                    json["columns"]![index]!["range"] = new JsonArray(Math.Min(low, min), Math.Max(high, max));
                     if (old.IsLinear && found.SkipsInfinite) json["columns"]![index]!["skips_infinite"] = true;
                     break;
                 case (SequenceEncoder old, SequenceEncoder found) when !old.Vocabulary.Any(static token => token.Any(char.IsLower)):

@@ -13,7 +13,7 @@ namespace Skein.Data.Preprocessing;
 internal static class ReferenceRows
 {
     // Each reference row costs two predictions per column.
-    private const int Most = 16, Fewest = 4, MostCells = 1024;
+    private const int Max = 16, Fewest = 4, MaxCells = 1024;
     private const double RarestShare = 0.005;
     private const string UnknownCategory = "\uFFFD\uFFFD";
 
@@ -39,7 +39,7 @@ internal static class ReferenceRows
     /// <summary>Returns such an entry for a quantile function. A value that nearly all rows share leaves room for the others.</summary>
     public static double?[] QuantilesOf(Func<double, double> valueAt)
     {
-        double[] quantiles = [.. Enumerable.Range(0, Most).Select(at => valueAt((at + 0.5) / Most))];
+        double[] quantiles = [.. Enumerable.Range(0, Max).Select(at => valueAt((at + 0.5) / Max))];
         if (quantiles[0] == quantiles[^1]) (quantiles[0], quantiles[^1]) = (valueAt(RarestShare), valueAt(1 - RarestShare));
         return Array.ConvertAll(quantiles, static value => double.IsFinite(value) ? value : (double?)null);
     }
@@ -49,7 +49,7 @@ internal static class ReferenceRows
     {
         // A model without quantiles keeps the contributions that its release gave.
         if (preprocessor.Quantiles is not { } quantiles) return [.. preprocessor.Columns.Select(CreateNeutralCell)];
-        int count = Math.Clamp(MostCells / preprocessor.Columns.Count, Fewest, Most);
+        int count = Math.Clamp(MaxCells / preprocessor.Columns.Count, Fewest, Max);
         var random = new SplitMix64(0, 1);
         return [.. preprocessor.Columns.Select(column => new Column(column.Name, column.ToSpec().Kind, CellsOf(column)))];
 

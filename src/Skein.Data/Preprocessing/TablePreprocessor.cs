@@ -179,14 +179,14 @@ public sealed class TablePreprocessor
 
     /// <summary>Encodes the rows of a batch whose roles lie in a range, in chunks, each row with whether it is a validation row.</summary>
     internal IEnumerable<(EncodedRows Rows, bool[] IsHeldOut)> EncodeChosen(
-        LabeledRows batch, RowRole[] roles, (RowRole Least, RowRole Most) chosen, double? unitWeight)
+        LabeledRows batch, RowRole[] roles, (RowRole Min, RowRole Max) chosen, double? unitWeight)
     {
         int start = 0;
         foreach (LabeledRows chunk in batch.Chunks(Width))
         {
             RowRole[] ofChunk = roles[start..(start + chunk.Targets.Length)];
             start += ofChunk.Length;
-            int[] kept = RowKeys.FindRows(ofChunk, chosen.Least, chosen.Most);
+            int[] kept = RowKeys.FindRows(ofChunk, chosen.Min, chosen.Max);
             if (kept is []) continue;
             bool[] isHeldOut = Array.ConvertAll(kept, row => ofChunk[row] == RowRole.Validation);
             yield return (EncodeWeighted(chunk.Take(kept), unitWeight), isHeldOut);

@@ -113,9 +113,9 @@ internal sealed record LabeledRows(IReadOnlyList<Column> Columns, double[] Targe
 
     public IEnumerable<LabeledRows> Chunks(int width)
     {
-        for (int start = 0, most = ChunkRows(width); start < Targets.Length; start += most)
+        for (int start = 0, max = ChunkRows(width); start < Targets.Length; start += max)
         {
-            int count = Math.Min(most, Targets.Length - start);
+            int count = Math.Min(max, Targets.Length - start);
             yield return new([.. Columns.Select(column => column.Slice(start, count))], Targets[start..(start + count)]);
         }
     }

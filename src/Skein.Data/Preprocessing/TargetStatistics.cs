@@ -9,7 +9,7 @@ internal static class TargetStatistics
     /// <summary>An extreme value is so many times as far from the middle as all others.</summary>
     public const double ExtremeGap = 10;
 
-    private const double MostExtremeShare = 0.01;
+    private const double MaxExtremeShare = 0.01;
 
     // That of a log-normal amount whose logarithm has a standard deviation of 2/3.
     private const double SkewRatio = 3;
@@ -35,7 +35,7 @@ internal static class TargetStatistics
     }
 
     /// <summary>Returns whether so many outliers are clamped. A larger share may be a real group of rows.</summary>
-    public static bool AreFew(long outliers, long rows) => outliers <= Math.Max(2, MostExtremeShare * rows);
+    public static bool AreFew(long outliers, long rows) => outliers <= Math.Max(2, MaxExtremeShare * rows);
 
     /// <summary>Warns of a range of values that the model cannot predict.</summary>
     public static void CheckRange(Target target, NumberSketch values, List<Notice> warnings)

@@ -20,8 +20,8 @@ internal static class UnusedValues
     /// <summary>Returns a copy of a preprocessing without the values of some columns.</summary>
     /// <param name="preprocessing">That of a table model.</param>
     /// <param name="used">The names of the columns that keep their values.</param>
-    /// <param name="mostWords">The number of a text's words that are features, and so need a placeholder.</param>
-    public static JsonObject Remove(JsonObject preprocessing, IReadOnlySet<string> used, int mostWords)
+    /// <param name="maxWords">The number of a text's words that are features, and so need a placeholder.</param>
+    public static JsonObject Remove(JsonObject preprocessing, IReadOnlySet<string> used, int maxWords)
     {
         JsonObject json = preprocessing.DeepClone().AsObject();
         foreach (JsonObject column in json["columns"]!.AsArray().Cast<JsonObject>())
@@ -34,7 +34,7 @@ internal static class UnusedValues
             json["quantiles"]?.AsObject().Remove(name);
             // A sequence has only its alphabet, which decides the type of an export's input.
             if ((string?)column["type"] == "sequence") continue;
-            foreach (string field in Fields.Where(column.ContainsKey)) column[field] = CreateBlank(field, column[field], mostWords);
+            foreach (string field in Fields.Where(column.ContainsKey)) column[field] = CreateBlank(field, column[field], maxWords);
         }
 
         return json;
@@ -67,7 +67,7 @@ internal static class UnusedValues
         return json;
     }
 
-    private static JsonNode? CreateBlank(string field, JsonNode? value, int mostWords) => field switch
+    private static JsonNode? CreateBlank(string field, JsonNode? value, int maxWords) => field switch
     {
         "center" or "start" => 0.0,
         // Any offset keeps an export's input in float64.
@@ -77,7 +77,7 @@ internal static class UnusedValues
         // The empty string says that missing values are usual.
         "values" when value!.AsArray().Any(static category => (string?)category is "") => new JsonArray((JsonNode)""),
         // No text has such tokens.
-        "vocabulary" => new JsonArray([.. value!.AsArray().Take(mostWords).Select(static (_, at) => (JsonNode)$"#{at}")]),
+        "vocabulary" => new JsonArray([.. value!.AsArray().Take(maxWords).Select(static (_, at) => (JsonNode)$"#{at}")]),
         _ => new JsonArray(),
     };
 }

@@ -34,7 +34,7 @@ internal sealed record MaskSchema(MaskClasses Classes, int Neighbors, int? Patch
             Threshold = fields.Integer("threshold", 1, byte.MaxValue),
             IgnoredValue = fields.Text("ignored") is { } ignored ? ParseValue(ignored) : null,
         };
-        int neighbors = fields.Integer(SliceStack.Field, 0, image.Channels == 1 ? SliceStack.MostNeighbors : 0) ?? 0;
+        int neighbors = fields.Integer(SliceStack.Field, 0, image.Channels == 1 ? SliceStack.MaxNeighbors : 0) ?? 0;
         var masks = new MaskSchema(classes, neighbors, fields.Integer("patch", SegmenterSpec.SideStep, ImagePreprocessing.MaxSide))
         {
             Grid = SliceGrid.Parse(fields.Text, Invalid),
@@ -80,10 +80,10 @@ internal sealed record MaskSchema(MaskClasses Classes, int Neighbors, int? Patch
 
     private string? FindDefect(ImageShape image)
     {
-        if (Classes.Count != Classes.Labels.Count || Classes.Count > MaskClasses.Most)
+        if (Classes.Count != Classes.Labels.Count || Classes.Count > MaskClasses.Max)
         {
             return $"'masks' has {Plural.Count(Classes.Count, "value")} for {Classes.Labels.Count} labels: list one for each of at most "
-                + $"{MaskClasses.Most} labels, the background first";
+                + $"{MaskClasses.Max} labels, the background first";
         }
 
         bool areReachable = Classes.Values.Index().All(one => Classes.FindIndex(one.Item) == one.Index);

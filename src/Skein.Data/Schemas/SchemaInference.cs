@@ -10,7 +10,7 @@ internal static class SchemaInference
 {
     public const int MinimumCount = SchemaFields.DefaultMinimumCount;
 
-    private const int MostValues = 5000, LongestText = 256;
+    private const int MaxValues = 5000, LongestText = 256;
     private const double Day = 86_400, Tail = 0.01;
 
     public static DataSchema OfTable(TablePlan plan, Table table)
@@ -101,7 +101,7 @@ internal static class SchemaInference
         /// <param name="shared">The values that enough groups have; null without groups.</param>
         public SchemaColumn ToColumn(SharedValues? shared)
         {
-            IEnumerable<string> values = counts.MostFrequent(MostValues, MinimumCount).Where(value => shared?.Contains(value) != false);
+            IEnumerable<string> values = counts.FindTopByCount(MaxValues, MinimumCount).Where(value => shared?.Contains(value) != false);
             SchemaColumn plain = column with { Length = 0, Values = [.. values.Order(StringComparer.Ordinal)] };
             if (profile.Type is ColumnType.Text or ColumnType.Sequence)
             {

@@ -15,7 +15,7 @@ internal sealed class SchemaReader(string source)
 {
     public const string Anomaly = "anomaly";
 
-    private const int MostColumns = 10_000, LongestVector = 1 << 16;
+    private const int MaxColumns = 10_000, LongestVector = 1 << 16;
 
     public DataSchema Read(string json) => SchemaFields.Read(json, source, Read);
 
@@ -84,7 +84,7 @@ internal sealed class SchemaReader(string source)
             throw Invalid($"'{SliceGrid.TurnField}' applies only to classification and detection");
         }
 
-        if (schema.Columns.Count > MostColumns) throw Invalid($"it has {schema.Columns.Count} columns, and the limit is {MostColumns}");
+        if (schema.Columns.Count > MaxColumns) throw Invalid($"it has {schema.Columns.Count} columns, and the limit is {MaxColumns}");
         IEnumerable<string> names = schema.Columns.Append(schema.Target).Select(static column => column.Name);
         if (names.CountBy(static name => name).FirstOrDefault(static one => one.Value > 1).Key is { } twice)
         {

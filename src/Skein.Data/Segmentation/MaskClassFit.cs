@@ -112,7 +112,7 @@ internal sealed class MaskClassFit(MaskScan masks, IReadOnlyDictionary<int, stri
 
     private MaskClasses Check(MaskClasses classes)
     {
-        if (classes.Count > MaskClasses.Most) throw MaskScan.RefuseValues(FindRichest().Masks[0]);
+        if (classes.Count > MaskClasses.Max) throw MaskScan.RefuseValues(FindRichest().Masks[0]);
         if (classes.Count < 2) throw new InvalidDataException("the masks have only background and ignored pixels: mark the objects");
         if (classes.Labels.Contains(Ignore, StringComparer.OrdinalIgnoreCase))
         {

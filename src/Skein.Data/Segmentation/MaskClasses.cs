@@ -12,7 +12,7 @@ internal sealed record MaskClasses(IReadOnlyList<string> Labels, int[] Values)
     /// <summary>The index of a pixel that is neither learned nor scored.</summary>
     public const byte Ignored = byte.MaxValue;
 
-    public const int Most = Ignored;
+    public const int Max = Ignored;
 
     /// <summary>For two classes, the gray value from which a pixel belongs to the brighter one; null if values must be exact.</summary>
     public int? Threshold { get; init; }

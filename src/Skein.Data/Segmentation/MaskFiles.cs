@@ -9,7 +9,7 @@ internal readonly record struct MaskRun(int Value, int Length);
 /// <summary>The files of a mask, opened in the view of their image.</summary>
 internal sealed class MaskFiles
 {
-    private const int MostValues = 256;
+    private const int MaxValues = 256;
 
     private readonly ImageVolume view, stored;
     private readonly ImageVolume[] files;
@@ -50,7 +50,7 @@ internal sealed class MaskFiles
         {
             read(slice, labels);
             AddRuns(labels, runs, values);
-            if (values.Count > MostValues) throw MaskScan.RefuseValues(current.Source!);
+            if (values.Count > MaxValues) throw MaskScan.RefuseValues(current.Source!);
         }
 
         return [.. runs];
@@ -78,7 +78,7 @@ internal sealed class MaskFiles
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     private static void AddRuns(ReadOnlySpan<int> labels, List<MaskRun> runs, HashSet<int> values)
     {
-        while (!labels.IsEmpty && values.Count <= MostValues)
+        while (!labels.IsEmpty && values.Count <= MaxValues)
         {
             var run = new MaskRun(labels[0], MaskLabels.MeasureRun(labels));
             runs.Add(run);

@@ -7,7 +7,7 @@ namespace Skein.Data.Segmentation;
 /// <summary>Draws one slice of each of the best and the worst scored images, for the report.</summary>
 internal sealed class MaskGallery(SegmentationPredictor predictor, SegmenterSpec spec)
 {
-    private const int MostOfKind = 4, LongerSide = 256, JpegQuality = 70, Digits = 3;
+    private const int MaxOfKind = 4, LongerSide = 256, JpegQuality = 70, Digits = 3;
 
     // Enough for a subfolder and a file, without the rest of the user's path.
     private const int NameParts = 2;
@@ -20,8 +20,8 @@ internal sealed class MaskGallery(SegmentationPredictor predictor, SegmenterSpec
         // An image that is rightly left empty has a perfect score, but nothing to show.
         int[] ranked = [.. Enumerable.Range(0, images.Length).Where(at => results[at].ByClass.Any()).OrderBy(at => results[at].Dice)];
         ranked = peers.Together(() => Array.FindAll(ranked, at => !ArchiveExport.MayShowText(images[at].Image)));
-        int[] worst = ranked[..Math.Min(MostOfKind, (ranked.Length + 1) / 2)];
-        int[] chosen = [.. worst, .. ranked.Skip(worst.Length).Reverse().Take(MostOfKind)];
+        int[] worst = ranked[..Math.Min(MaxOfKind, (ranked.Length + 1) / 2)];
+        int[] chosen = [.. worst, .. ranked.Skip(worst.Length).Reverse().Take(MaxOfKind)];
         ShownMask[] local = peers.Together(
             () => Array.ConvertAll(peers.ShareOf(chosen), at => Show(images[at], results[at].Dice, showsErrors: worst.Contains(at))));
         ShownMask[][] ofRanks = peers.AllGather(local);

@@ -83,7 +83,7 @@ internal sealed record MaskScan(MaskedImage[] Images, Dictionary<int, long> Pixe
     /// <summary>Returns the error for a mask whose values cannot be classes.</summary>
     public static InvalidDataException RefuseValues(ImageEntry mask) => new(
         $"the mask {mask.Path} has too many different values, as JPEG and smoothed edges cause: save masks as PNG with one value or "
-        + $"color for each of at most {MaskClasses.Most} classes");
+        + $"color for each of at most {MaskClasses.Max} classes");
 
     /// <exception cref="InvalidDataException">The threshold of a model would erase every object of these masks.</exception>
     public void CheckThreshold(MaskClasses classes)

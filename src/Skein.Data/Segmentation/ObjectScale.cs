@@ -15,7 +15,7 @@ namespace Skein.Data.Segmentation;
 /// <param name="thickest">The same for its thickest class.</param>
 internal sealed class ObjectScale(MaskedImage[] images, double thinnest, double thickest)
 {
-    private const int MeasuredImages = 16, UsualSide = 128, LargestSide = 512, WantedThickness = 16, LeastThickness = 2;
+    private const int MeasuredImages = 16, UsualSide = 128, LargestSide = 512, WantedThickness = 16, MinThickness = 2;
     private const int SmallestPatch = 96, PatchPerThickness = 8;
 
     /// <summary>Whether most images have several slices.</summary>
@@ -40,8 +40,8 @@ internal sealed class ObjectScale(MaskedImage[] images, double thinnest, double 
         MaskedImage[] sample = [.. marked.Chunk(1 + (marked.Length / MeasuredImages)).Select(static chunk => chunk[0])];
         var found = ImageShares.Map(
             MaskedImages.ListEntries(sample), group, at => CaseReader.Read(sample[at], reader => MeasureThickness(reader, classes)));
-        found = [.. found.Where(static one => one.Least > 0).DefaultIfEmpty((1, 1))];
-        return new(images, Median(found.Select(static one => one.Least)), Median(found.Select(static one => one.Greatest)));
+        found = [.. found.Where(static one => one.Min > 0).DefaultIfEmpty((1, 1))];
+        return new(images, Median(found.Select(static one => one.Min)), Median(found.Select(static one => one.Greatest)));
     }
 
     /// <summary>Returns a shape with the size of the network's input, whose longer side may be requested.</summary>
@@ -61,7 +61,7 @@ internal sealed class ObjectScale(MaskedImage[] images, double thinnest, double 
             notices.Add(NoticeCode.AdjustedImages, $"images are resized to {width}×{height}{reason}");
         }
 
-        if (thinnest * side < LeastThickness && side + SegmenterSpec.SideStep <= original)
+        if (thinnest * side < MinThickness && side + SegmenterSpec.SideStep <= original)
         {
             notices.Add(NoticeCode.SmallObjects,
                 $"usual objects are only {thinnest * side:0.#} pixels thick at that size, so many will be missed: raise --image-size");
@@ -86,14 +86,14 @@ internal sealed class ObjectScale(MaskedImage[] images, double thinnest, double 
         int side = Math.Max(input.Height, input.Width);
         if (side <= UsualSide) return side;
         // In a scan, a small structure is known by its place in the body.
-        int least = Math.Max(SmallestPatch, AreVolumes ? side / 2 : 0);
-        return SegmenterSpec.RoundSide(Math.Max(least, PatchPerThickness * thickest * side));
+        int min = Math.Max(SmallestPatch, AreVolumes ? side / 2 : 0);
+        return SegmenterSpec.RoundSide(Math.Max(min, PatchPerThickness * thickest * side));
     }
 
     /// <summary>Returns the least and the greatest thickness of a mask's classes, as fractions of its longer side; 0 without any.</summary>
     /// <remarks>A class's thickness is the mean length of its horizontal and vertical runs.</remarks>
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
-    private static (double Least, double Greatest) MeasureThickness(CaseReader reader, MaskClasses classes)
+    private static (double Min, double Greatest) MeasureThickness(CaseReader reader, MaskClasses classes)
     {
         byte[] mask = reader.ReadClasses(classes);
         (int height, int width) = reader.Outline.Size;

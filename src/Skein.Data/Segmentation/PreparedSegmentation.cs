@@ -122,7 +122,7 @@ internal sealed record PreparedSegmentation(SegmenterSpec Spec, SplitSides<Maske
 
     private static double[] MeasureShares(MaskScan training, MaskClasses classes, List<Notice> notices)
     {
-        const double MostObjectShare = 0.8;
+        const double MaxObjectShare = 0.8;
         double total = training.Pixels.Values.Sum();
         ILookup<int, long> pixels = training.Pixels.ToLookup(one => classes.FindIndex(one.Key), static one => one.Value);
         double[] shares = [.. Enumerable.Range(0, classes.Count).Select(label => pixels[label].Sum() / total)];
@@ -132,7 +132,7 @@ internal sealed record PreparedSegmentation(SegmenterSpec Spec, SplitSides<Maske
             notices.Add(NoticeCode.RareClass, $"no training mask has {NameLookup.List(absent)}, so the model will not find it: add some");
         }
 
-        int dominant = Array.FindIndex(shares, static share => share > MostObjectShare);
+        int dominant = Array.FindIndex(shares, static share => share > MaxObjectShare);
         if (dominant > 0)
         {
             notices.Add(NoticeCode.SuspectLabels,

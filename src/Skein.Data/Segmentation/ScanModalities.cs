@@ -35,8 +35,8 @@ internal sealed record ScanModalities(string[] Names)
     /// <summary>Says why a model with this input cannot have them, or returns null.</summary>
     public string? FindDefect(ImageShape input)
     {
-        bool isValid = Count == 1 || (Count is > 1 and <= SliceStack.MostModalities && input.Channels == 1);
-        return isValid ? null : $"'{SliceStack.ModalitiesField}' must name 1 to {SliceStack.MostModalities} channels of gray scans";
+        bool isValid = Count == 1 || (Count is > 1 and <= SliceStack.MaxModalities && input.Channels == 1);
+        return isValid ? null : $"'{SliceStack.ModalitiesField}' must name 1 to {SliceStack.MaxModalities} channels of gray scans";
     }
 
     /// <summary>Returns images whose scan will require these channels.</summary>

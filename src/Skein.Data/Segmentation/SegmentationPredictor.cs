@@ -12,7 +12,7 @@ namespace Skein.Data.Segmentation;
 internal sealed class SegmentationPredictor(SegmenterSpec spec, Func<byte[], float[]> run, IDisposable? model = null)
     : TaskPredictor("segmentation", model)
 {
-    private const int ChunkPixels = 1 << 16, MostChunkSlices = 16;
+    private const int ChunkPixels = 1 << 16, MaxChunkSlices = 16;
 
     internal override bool DividesRows => true;
 
@@ -23,7 +23,7 @@ internal sealed class SegmentationPredictor(SegmenterSpec spec, Func<byte[], flo
     private ImageShape Shape => spec.Input.Shape;
 
     // Batches do not depend on the other volumes.
-    private int BatchSize => Math.Clamp(ChunkPixels / (Shape.Height * Shape.Width), 1, MostChunkSlices);
+    private int BatchSize => Math.Clamp(ChunkPixels / (Shape.Height * Shape.Width), 1, MaxChunkSlices);
 
     /// <summary>Returns the predicted counterpart of <see cref="CaseReader.ReadClasses"/>.</summary>
     public byte[] Segment(CaseReader reader) => Segment(spec.Plan(reader.Outline), reader.Decode(spec));

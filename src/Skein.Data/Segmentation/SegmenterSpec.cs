@@ -17,7 +17,7 @@ internal sealed record SegmenterSpec(ImagePreprocessing Input, MaskClasses Class
     public const int SideStep = 8;
 
     // Stretching a photo of 16:9 to 4:3 stays below this.
-    private const double MostDistortion = 1.4;
+    private const double MaxDistortion = 1.4;
 
     private const string ValuesField = "mask_values", ThresholdField = "mask_threshold", IgnoredField = "ignored_value";
 
@@ -101,7 +101,7 @@ internal sealed record SegmenterSpec(ImagePreprocessing Input, MaskClasses Class
         ScanTransform transform = Plan(view);
         ScanFlaws flaws = view.Flaws;
         if (SlicePlanes.Differ(view.Plane, Grid.Plane)) flaws |= ScanFlaws.OtherPlane;
-        if (!Grid.KeepsScale && transform.Box.Distortion > MostDistortion) flaws |= ScanFlaws.Stretched;
+        if (!Grid.KeepsScale && transform.Box.Distortion > MaxDistortion) flaws |= ScanFlaws.Stretched;
         if (transform.GuessesScale) flaws |= ScanFlaws.GuessedScale;
         if (Grid.DoubtsSpacing(view.Spacing, transform)) flaws |= ScanFlaws.DefaultSpacing;
         return flaws;
@@ -111,10 +111,10 @@ internal sealed record SegmenterSpec(ImagePreprocessing Input, MaskClasses Class
     {
         ImageShape shape = Input.Shape;
         if (shape.Height % SideStep != 0 || shape.Width % SideStep != 0) return $"a segmenter's sides must be multiples of {SideStep}";
-        int most = shape.Channels == 1 ? SliceStack.MostNeighbors : 0;
-        if (Neighbors < 0 || Neighbors > most) return $"'{SliceStack.Field}' must be from 0 to {most}";
+        int max = shape.Channels == 1 ? SliceStack.MaxNeighbors : 0;
+        if (Neighbors < 0 || Neighbors > max) return $"'{SliceStack.Field}' must be from 0 to {max}";
         if (Modalities.FindDefect(shape) is { } defect) return defect;
-        bool hasClasses = Classes.Count is > 1 and <= MaskClasses.Most && Classes.Count == Classes.Labels.Count;
-        return hasClasses ? null : $"a segmenter needs 2 to {MaskClasses.Most} labels, and as many '{ValuesField}'";
+        bool hasClasses = Classes.Count is > 1 and <= MaskClasses.Max && Classes.Count == Classes.Labels.Count;
+        return hasClasses ? null : $"a segmenter needs 2 to {MaskClasses.Max} labels, and as many '{ValuesField}'";
     }
 }

@@ -12,7 +12,7 @@ namespace Skein.Data;
 internal static class ByKey
 {
     // Taking an eighth of the keys at a time keeps the buffers small.
-    private const int Slices = 8, MostUnsliced = 1 << 16;
+    private const int Slices = 8, MaxUnsliced = 1 << 16;
 
     /// <summary>Replaces each value by the sum for its key, and returns the number of distinct keys on all ranks.</summary>
     public static long Sum(ReadingGroup group, ulong[] keys, int[] values) => Reduce(group, keys, values, isSum: true);
@@ -39,7 +39,7 @@ internal static class ByKey
     }
 
     /// <summary>Returns the most frequent values of all ranks, in that order; of equally frequent ones, the least comes first.</summary>
-    public static T[] MostFrequent<T>(
+    public static T[] FindTopByCount<T>(
         ReadingGroup group, IEnumerable<T> values, Func<T, ulong> keyOf, int count, IComparer<T>? comparer = null)
         where T : notnull
     {
@@ -66,7 +66,7 @@ internal static class ByKey
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     private static long Reduce(ReadingGroup group, ulong[] keys, int[] values, bool isSum)
     {
-        int mask = group.Total(keys.Length) / group.Size > MostUnsliced ? Slices - 1 : 0;
+        int mask = group.Total(keys.Length) / group.Size > MaxUnsliced ? Slices - 1 : 0;
         var slices = new byte[keys.Length];
         var sizes = new int[mask + 1];
         for (int row = 0; row < keys.Length; row++) sizes[slices[row] = (byte)((int)(SplitMix64.Hash(keys[row]) >> 32) & mask)]++;

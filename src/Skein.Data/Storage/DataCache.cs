@@ -147,19 +147,19 @@ public sealed class DataCache(string folder, long? limit = null)
         FileInfo[] files = [.. new DirectoryInfo(folder).GetFiles()
             .Where(static file => file.Exists && file.Name.Length >= KeyLength).OrderBy(static file => file.LastWriteTimeUtc)];
         long used = files.Sum(static file => file.Length);
-        long most = ComputeCapacity(used), wanted = Math.Max(length, most / ScansPerLimit);
-        foreach (FileInfo file in length <= most ? files : [])
+        long max = ComputeCapacity(used), wanted = Math.Max(length, max / ScansPerLimit);
+        foreach (FileInfo file in length <= max ? files : [])
         {
             bool isLeftover = file.Name.Length > KeyLength && file.Name != $"{own}.lock";
-            bool isStale = used + wanted > most || DateTime.UtcNow - file.LastWriteTimeUtc > Lifetime;
+            bool isStale = used + wanted > max || DateTime.UtcNow - file.LastWriteTimeUtc > Lifetime;
             if ((isLeftover || isStale) && TryRemove(file, own)) used -= file.Length;
         }
 
-        return length <= most - used
-            ? Math.Min(wanted, most - used)
+        return length <= max - used
+            ? Math.Min(wanted, max - used)
             : throw new IOException(
-                $"{Quantity.FormatBytes(length)} do not fit into the cache {folder}, whose limit is {Quantity.FormatBytes(most)}"
-                + $"{(length <= most ? $" with {Quantity.FormatBytes(used)} in use" : "")}: raise {LimitVariable}, or set XDG_CACHE_HOME "
+                $"{Quantity.FormatBytes(length)} do not fit into the cache {folder}, whose limit is {Quantity.FormatBytes(max)}"
+                + $"{(length <= max ? $" with {Quantity.FormatBytes(used)} in use" : "")}: raise {LimitVariable}, or set XDG_CACHE_HOME "
                 + "to a folder on a larger disk");
     }
 

@@ -6,7 +6,7 @@ namespace Skein.Data;
 /// <summary>Gives one cause one note, however many columns it affects.</summary>
 internal static partial class ColumnNotices
 {
-    private const int MostNames = 8;
+    private const int MaxNames = 8;
     private const string Quoted = @"'.*?'(?=[ ,;:)]|$)";
 
     /// <summary>
@@ -18,8 +18,8 @@ internal static partial class ColumnNotices
     /// <summary>Returns "column 'a'" or "columns 'a', 'b'", and counts the rest of a long list.</summary>
     public static string Name(IReadOnlyList<string> columns)
     {
-        string listed = $"{Plural.Inflect(columns.Count, "column")} {NameLookup.List([.. columns.Take(MostNames)])}";
-        return columns.Count > MostNames ? $"{listed} and {Plural.Count(columns.Count - MostNames, "other")}" : listed;
+        string listed = $"{Plural.Inflect(columns.Count, "column")} {NameLookup.List([.. columns.Take(MaxNames)])}";
+        return columns.Count > MaxNames ? $"{listed} and {Plural.Count(columns.Count - MaxNames, "other")}" : listed;
     }
 
     private static (string Code, string Text) FindCause(Notice notice)

@@ -35,8 +35,8 @@ internal sealed class NearCopyCheck : StatisticStage<NearCopyCheck.Keys>
     /// <summary>Returns a hash that texts with nearly the same words probably share; null for a text without words.</summary>
     private static ulong? HashWords(ReadOnlySpan<char> text)
     {
-        Span<ulong> least = stackalloc ulong[Bins];
-        least.Fill(ulong.MaxValue);
+        Span<ulong> min = stackalloc ulong[Bins];
+        min.Fill(ulong.MaxValue);
         ulong previous = 0;
         ulong word = 0;
         for (int at = 0; at <= text.Length; at++)
@@ -49,7 +49,7 @@ internal sealed class NearCopyCheck : StatisticStage<NearCopyCheck.Keys>
 
             if (word == 0) continue;
             ulong pair = ValidationSplit.Mix(ValidationSplit.Mix(previous) + word);
-            ref ulong bin = ref least[(int)(pair % Bins)];
+            ref ulong bin = ref min[(int)(pair % Bins)];
             bin = Math.Min(bin, pair);
             previous = word;
             word = 0;
@@ -57,7 +57,7 @@ internal sealed class NearCopyCheck : StatisticStage<NearCopyCheck.Keys>
 
         if (previous == 0) return null;
         ulong hash = 0;
-        foreach (ulong pair in least) hash = ValidationSplit.Mix(hash + pair);
+        foreach (ulong pair in min) hash = ValidationSplit.Mix(hash + pair);
         return hash;
     }
 

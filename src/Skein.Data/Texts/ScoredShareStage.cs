@@ -4,9 +4,9 @@ using Skein.Data.Preprocessing;
 namespace Skein.Data.Texts;
 
 /// <summary>How much text a job holds out unless the user chooses.</summary>
-/// <param name="MostTokens">The number of tokens that are worth scoring.</param>
+/// <param name="MaxTokens">The number of tokens that are worth scoring.</param>
 /// <param name="Context">The number of tokens to which a text is truncated.</param>
-internal sealed record ScoringBudget(int MostTokens, int Context);
+internal sealed record ScoringBudget(int MaxTokens, int Context);
 
 /// <summary>Lowers the default share of held-out rows to the budget, so that all others are trained on.</summary>
 /// <remarks>The split precedes the tokenizer, so the tokens are estimated from the texts' lengths.</remarks>
@@ -27,7 +27,7 @@ internal sealed class ScoredShareStage(ScoringBudget? budget) : StatisticStage<S
     protected override void Apply(TableDraft draft, Tokens[] statistics)
     {
         if (statistics is not [var tokens]) return;
-        double affordable = (double)budget!.MostTokens / tokens.Count;
+        double affordable = (double)budget!.MaxTokens / tokens.Count;
         draft.DefaultShare = Math.Min(PreparedTable.DefaultSplit, affordable);
     }
 

@@ -8,7 +8,7 @@ internal sealed class TextBatch(OnnxModel model, PredictionOutputs outputs, Bert
     : InputBatch(rows)
 {
     // Attention needs memory for each row's length squared, so few rows run at once.
-    private const int MostRows = 16, MostTokens = 1024;
+    private const int MaxRows = 16, MaxTokens = 1024;
 
     private readonly int[][] tokens = [.. Enumerable.Repeat<int[]>([0], rows)];
     private readonly Prediction[] results = new Prediction[rows];
@@ -27,7 +27,7 @@ internal sealed class TextBatch(OnnxModel model, PredictionOutputs outputs, Bert
         int[] longestFirst = [.. Enumerable.Range(0, tokens.Length).OrderByDescending(row => tokens[row].Length)];
         for (int start = 0; start < longestFirst.Length;)
         {
-            int fitting = Math.Clamp(MostTokens / tokens[longestFirst[start]].Length, 1, MostRows);
+            int fitting = Math.Clamp(MaxTokens / tokens[longestFirst[start]].Length, 1, MaxRows);
             int end = Math.Min(start + fitting, longestFirst.Length);
             RunGroup(longestFirst[start..end]);
             start = end;

@@ -23,7 +23,7 @@ internal sealed class AxisSearch(ModuleRunner runner, InputSampler sampler, doub
     /// <summary>How many different sizes of an axis are traced. Five leave three checks on a formula with two coefficients.</summary>
     public const int TracedSizes = 5;
 
-    private const int WantedSizes = TracedSizes + 2, FewestSizes = 4, FewestDeclaredSizes = 2, MostEqualAxes = 8;
+    private const int WantedSizes = TracedSizes + 2, FewestSizes = 4, FewestDeclaredSizes = 2, MaxEqualAxes = 8;
 
     // For the tensors of one pass. It does not depend on the machine, so that the export does not either.
     private const double BudgetBytes = 128 << 20;
@@ -82,7 +82,7 @@ internal sealed class AxisSearch(ModuleRunner runner, InputSampler sampler, doub
         return groups;
     }
 
-    private static IEnumerable<(int Input, int Axis)[]> Subsets((int Input, int Axis)[] axes) => axes.Length > MostEqualAxes
+    private static IEnumerable<(int Input, int Axis)[]> Subsets((int Input, int Axis)[] axes) => axes.Length > MaxEqualAxes
         ? [.. axes.Select(static axis => new[] { axis }), .. axes.GroupBy(static axis => axis.Axis).Select(static same => same.ToArray())]
         : Enumerable.Range(1, (1 << axes.Length) - 1).OrderBy(static bits => BitOperations.PopCount((uint)bits))
             .Select(bits => axes.Where((_, index) => (bits >> index & 1) == 1).ToArray());

@@ -14,7 +14,7 @@ internal static class BlendGraph
     /// <param name="capture">Returns such a graph for a member.</param>
     public static ModelProto Of(BlendModel blend, Func<nn.Module<Tensor, Tensor>, ModelProto> capture)
     {
-        long bytes = blend.Members.Sum(static member => CountLeastBytes(member.Model));
+        long bytes = blend.Members.Sum(static member => CountMinBytes(member.Model));
         OnnxFormat.RequireFits(bytes, "use the model folder, or train one --model instead of the blend");
 
         var graph = new GraphBuilder("features", "scores") { Scope = "blend" };
@@ -25,7 +25,7 @@ internal static class BlendGraph
         return graph.Build();
     }
 
-    private static long CountLeastBytes(nn.Module member) => member is TreeModel trees
-        ? TreeGraph.CountLeastBytes(trees)
+    private static long CountMinBytes(nn.Module member) => member is TreeModel trees
+        ? TreeGraph.CountMinBytes(trees)
         : member.parameters().Sum(static parameter => parameter.numel() * parameter.element_size());
 }

@@ -41,7 +41,7 @@ internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
 
     public override bool Quantizes => true;
 
-    private float LeastScore => Threshold ?? spec.Threshold ?? BoxSelection.Threshold;
+    private float MinScore => Threshold ?? spec.Threshold ?? BoxSelection.Threshold;
 
     private ImageShape Shape => spec.Input.Shape;
 
@@ -63,28 +63,28 @@ internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
 
     private ModelProto BuildAround(ModelProto network, Dictionary<string, string> metadata)
     {
-        float least = BoxSelection.LogitOf(LeastScore);
+        float min = BoxSelection.LogitOf(MinScore);
         var image = new ImageFormat(description);
         var graph = new GraphBuilder([.. image.Names, Boxes, Scores, Classes, Candidates]) { Scope = "preprocessing" };
         Value candidates = CandidateGraph.Build(image.StandardizeRows(graph), network, Shape);
 
-        long width = BoxSelection.Edges + spec.Labels.Count, most = Math.Min(BoxSelection.LimitOf(MaxBoxes), Cells * spec.Labels.Count);
+        long width = BoxSelection.Edges + spec.Labels.Count, max = Math.Min(BoxSelection.LimitOf(MaxBoxes), Cells * spec.Labels.Count);
         Value boxes = candidates.Slice(2, 0, BoxSelection.Edges).Op("Clip", candidates.Like(0), candidates.Like(1));
         Value logits = candidates.Slice(2, BoxSelection.Edges, width).Transpose(0, 2, 1);   // [batch, classes, cells]
-        Value overlap = graph.Floats(BoxSelection.MostOverlap);
-        Value kept = boxes.Op("NonMaxSuppression", logits, graph.Ints(most), overlap, graph.Floats(least)) with { Type = DataType.Int64 };
+        Value overlap = graph.Floats(BoxSelection.MaxOverlap);
+        Value kept = boxes.Op("NonMaxSuppression", logits, graph.Ints(max), overlap, graph.Floats(min)) with { Type = DataType.Int64 };
         // The operator lists the boxes of all images together. Scattering them back gives every image the same number of places.
         Value remaining = logits.Like(Suppressed).Expand(logits.Sizes()).Op("ScatterND", kept, logits.Op("GatherND", kept));
-        Value[] best = graph.Op("TopK", 2, [remaining.Reshape(0, -1), graph.Ints(most)]);
-        Value place = best[1] with { Type = DataType.Int64 }, label = place / Cells, isFound = best[0] > least;
+        Value[] best = graph.Op("TopK", 2, [remaining.Reshape(0, -1), graph.Ints(max)]);
+        Value place = best[1] with { Type = DataType.Int64 }, label = place / Cells, isFound = best[0] > min;
         Value chosen = graph.Op("GatherND", [boxes, (place - (label * Cells)).Unsqueeze(2)], ("batch_dims", 1));
 
-        graph.Output(Boxes, chosen * isFound.Cast(DataType.Float).Unsqueeze(2), ModelGraph.BatchAxis, most, (long)BoxSelection.Edges);
-        graph.Output(Scores, best[0].Op("Sigmoid") * isFound.Cast(DataType.Float), ModelGraph.BatchAxis, most);
-        graph.Output(Classes, isFound.Where(label, label.Like(-1)), ModelGraph.BatchAxis, most);
+        graph.Output(Boxes, chosen * isFound.Cast(DataType.Float).Unsqueeze(2), ModelGraph.BatchAxis, max, (long)BoxSelection.Edges);
+        graph.Output(Scores, best[0].Op("Sigmoid") * isFound.Cast(DataType.Float), ModelGraph.BatchAxis, max);
+        graph.Output(Classes, isFound.Where(label, label.Like(-1)), ModelGraph.BatchAxis, max);
         graph.Output(Candidates, candidates, ModelGraph.BatchAxis, Cells, width);
         metadata["labels"] = JsonSerializer.Serialize(spec.Labels);
-        metadata[ThresholdKey] = JsonSerializer.Serialize(LeastScore);
+        metadata[ThresholdKey] = JsonSerializer.Serialize(MinScore);
         metadata[ModelGraph.ImageResizeKey] = Shape.KeepsProportions ? PaddedResize : ModelGraph.ImageResize;
         return graph.Build(metadata);
     }
@@ -96,14 +96,14 @@ internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
         (AnnotatedImage[] images, _, string? notice) = FindImages(model, options);
         byte[] synthetic = new ImageFormat(description).Synthesize(2).Inputs.Values.Single().As<byte>();
         using DetectionPredictor original = DetectionTask.PredictorOf(model.Module, spec), exported = PredictorOf(export, owned: null);
-        (double difference, int most, int capped) = (0, BoxSelection.LimitOf(MaxBoxes), 0);
+        (double difference, int max, int capped) = (0, BoxSelection.LimitOf(MaxBoxes), 0);
         var noise = CandidateGraph.ListShapes(Shape).Select(shape => (synthetic, shape));
         foreach ((byte[] pixels, ImageShape shape) in original.Decode(images).Concat(noise))
         {
             options.CancellationToken.ThrowIfCancellationRequested();
             (float[] candidates, Box[][] boxes) = Run(export, pixels, shape);
-            Box[][] expected = BoxSelection.Select(candidates, boxes.Length, spec.Labels, LeastScore, MaxBoxes);
-            if (pixels != synthetic) capped += boxes.Count(found => found.Length == most);
+            Box[][] expected = BoxSelection.Select(candidates, boxes.Length, spec.Labels, MinScore, MaxBoxes);
+            if (pixels != synthetic) capped += boxes.Count(found => found.Length == max);
             ModelComparison.RequireEqual(Difference.Between<float>(Flatten(expected), Flatten(boxes)));
             // Noise lies outside the calibrated ranges, and says little about an approximation.
             if (pixels == synthetic && images is not [] && options.Quantization != Quantization.None) continue;
@@ -116,10 +116,10 @@ internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
             : new(new Dictionary<string, double>(), new Dictionary<string, double>());
         return new(
             difference, images.Length, metrics, TimedRows: 2,
-            () => BoxSelection.Select(DetectionTask.Run(model.Module, spec, synthetic, Shape), 2, spec.Labels, LeastScore, MaxBoxes),
+            () => BoxSelection.Select(DetectionTask.Run(model.Module, spec, synthetic, Shape), 2, spec.Labels, MinScore, MaxBoxes),
             () => Run(export, synthetic, Shape))
         {
-            Notices = notice is not null ? [notice] : capped > 0 ? [BoxSelection.DescribeLimit(capped, images.Length, most)] : [],
+            Notices = notice is not null ? [notice] : capped > 0 ? [BoxSelection.DescribeLimit(capped, images.Length, max)] : [],
         };
 
         float[] Flatten(Box[][] boxes)
@@ -138,20 +138,20 @@ internal sealed class DetectionFormat(ModelDescription description) : TaskFormat
         int places = new EdgeDetector(export).MaxBoxes;
         // A small grid has fewer candidates than the limit.
         bool isLimited = places < Cells * spec.Labels.Count;
-        return new(spec, Detect, owned) { MostBoxes = isLimited ? places : int.MaxValue };
+        return new(spec, Detect, owned) { MaxBoxes = isLimited ? places : int.MaxValue };
 
-        Box[][] Detect(byte[] pixels, ImageShape shape, float? threshold, int most)
+        Box[][] Detect(byte[] pixels, ImageShape shape, float? threshold, int max)
         {
             (float[] candidates, Box[][] boxes) = Run(export, pixels, shape);
-            if (isLimited && most > places && boxes.Any(found => found.Length == places))
+            if (isLimited && max > places && boxes.Any(found => found.Length == places))
             {
                 threshold ??= export.ReadMetadata(ThresholdKey, static value => (float?)value) ?? throw new ArgumentException(
                     $"{export.Name} does not record its threshold: for more than {places} boxes, pass --threshold or export it again");
             }
 
             return threshold is null
-                ? Array.ConvertAll(boxes, found => found[..Math.Min(most, found.Length)])
-                : BoxSelection.Select(candidates, boxes.Length, spec.Labels, threshold, most);
+                ? Array.ConvertAll(boxes, found => found[..Math.Min(max, found.Length)])
+                : BoxSelection.Select(candidates, boxes.Length, spec.Labels, threshold, max);
         }
     }
 

@@ -10,7 +10,7 @@ namespace Skein.Export.Models;
 /// <param name="Notice">Says why there are none; otherwise null.</param>
 internal sealed record DetectionImages(AnnotatedImage[] Scored, AnnotatedImage[] Calibrating, string? Notice = null)
 {
-    private const int MostScored = 500, MostCalibrating = 128;
+    private const int MaxScored = 500, MaxCalibrating = 128;
 
     /// <summary>Lists the given images, or else those of the run that wrote a model folder.</summary>
     public static DetectionImages Find(string folder, DetectorSpec spec, ModelExportOptions options)
@@ -18,7 +18,7 @@ internal sealed record DetectionImages(AnnotatedImage[] Scored, AnnotatedImage[]
         if (options.CalibrationData is { } given)
         {
             AnnotatedImage[] images = AnnotatedImages.OpenHeldOut(given, skipBad: false, static _ => { });
-            return new(Sample(images, MostScored), Sample(images, MostCalibrating));
+            return new(Sample(images, MaxScored), Sample(images, MaxCalibrating));
         }
 
         try
@@ -26,7 +26,7 @@ internal sealed record DetectionImages(AnnotatedImage[] Scored, AnnotatedImage[]
             var run = TaskOptions.OfRun(folder) with { ImageProgress = options.Progress };
             if (run.Data == "") return new([], [], ExportData.NoticeOfMissingData(null));
             var data = new PreparedDetection(run.Data, DetectionTask.SettingsOf(run) with { CacheBytes = 0 }, spec);
-            return new(Sample(data.Test.Length > 0 ? data.Test : data.Validation, MostScored), Sample(data.Training, MostCalibrating));
+            return new(Sample(data.Test.Length > 0 ? data.Test : data.Validation, MaxScored), Sample(data.Training, MaxCalibrating));
         }
         catch (Exception error) when (ExportData.IsUnreadable(error))
         {
@@ -34,6 +34,6 @@ internal sealed record DetectionImages(AnnotatedImage[] Scored, AnnotatedImage[]
         }
     }
 
-    private static AnnotatedImage[] Sample(AnnotatedImage[] all, int most) =>
-        [.. TensorFormat.Spread(all.Length, most).Select(index => all[index])];
+    private static AnnotatedImage[] Sample(AnnotatedImage[] all, int max) =>
+        [.. TensorFormat.Spread(all.Length, max).Select(index => all[index])];
 }

@@ -16,10 +16,10 @@ namespace Skein.Export.Models;
 /// <param name="Notices">Says so if there are no labeled rows, or if the model has fitted them.</param>
 internal sealed record ExportData(IReadOnlyList<Batch> Real, Batch Synthetic, IReadOnlyList<string> Notices)
 {
-    private const int SyntheticRows = 32, FewestRows = 4, MostRows = 100_000, CalibrationRows = 512;
+    private const int SyntheticRows = 32, FewestRows = 4, MaxRows = 100_000, CalibrationRows = 512;
 
     // Bounds on the memory (input values) and the time (rows times parameters) that real rows may take.
-    private const long MostValues = 1 << 26, MostWork = 20_000_000_000;
+    private const long MaxValues = 1 << 26, MaxWork = 20_000_000_000;
 
     private const string FittedNotice =
         "the model was trained on these rows too, so the metrics only compare the two versions: the run's summary has its held-out score";
@@ -37,13 +37,13 @@ internal sealed record ExportData(IReadOnlyList<Batch> Real, Batch Synthetic, IR
         long parameters = model.Module.parameters().Sum(static one => one.numel());
         // A lookup in a large table of embeddings costs nothing.
         long work = format is ImageFormat or TokenFormat or TextFormat ? Math.Max(1, parameters * passes) : 1;
-        int limit = (int)Math.Clamp(Math.Min(MostValues / format.Width, MostWork / work), FewestRows, MostRows);
+        int limit = (int)Math.Clamp(Math.Min(MaxValues / format.Width, MaxWork / work), FewestRows, MaxRows);
         ExportData data = await LoadMeasuredAsync(model, format, options, limit).ConfigureAwait(false);
         bool fineTunes = options is { Prune: > 0, FineTuningSteps: not 0 };
         if (!fineTunes && options is not { Quantization: Quantization.Int8, CalibrationData: null }) return data;
 
         // Fine-tuning holds several copies of its rows.
-        limit = (int)Math.Clamp(fineTunes || work == 1 ? MostValues / 4 / format.Width : CalibrationRows, FewestRows, limit);
+        limit = (int)Math.Clamp(fineTunes || work == 1 ? MaxValues / 4 / format.Width : CalibrationRows, FewestRows, limit);
         try
         {
             RunSplit training = SplitOf(model, options, isTraining: true);
@@ -103,7 +103,7 @@ internal sealed record ExportData(IReadOnlyList<Batch> Real, Batch Synthetic, IR
 
     private static async Task<ExportData> LoadMeasuredAsync(TrainedModel model, InputFormat format, ModelExportOptions options, int limit)
     {
-        Batch synthetic = format.Synthesize((int)Math.Clamp(MostValues / 64 / format.Width, 2, SyntheticRows));
+        Batch synthetic = format.Synthesize((int)Math.Clamp(MaxValues / 64 / format.Width, 2, SyntheticRows));
         if (options.CalibrationData is { } data)
         {
             List<Batch> given = await format.ReadAsync(data, limit, options.CancellationToken).ConfigureAwait(false);

@@ -13,7 +13,7 @@ namespace Skein.Export.Models;
 /// <summary>Runs a model and its exported file on the same raw rows, and compares their results, quality and speed.</summary>
 internal sealed class ModelComparison(nn.Module<Tensor, Tensor> module, OnnxModel export, ModelGraph graph, CancellationToken token)
 {
-    private const int FewestTimings = 3, MostTimings = 41;
+    private const int FewestTimings = 3, MaxTimings = 41;
     private const double Worse = 1e-3;
 
     private static readonly TimeSpan TimingBudget = TimeSpan.FromSeconds(1);
@@ -86,7 +86,7 @@ internal sealed class ModelComparison(nn.Module<Tensor, Tensor> module, OnnxMode
     {
         List<double> original = [], exported = [];
         for (long start = Stopwatch.GetTimestamp();
-            original.Count < FewestTimings || (original.Count < MostTimings && Stopwatch.GetElapsedTime(start) < TimingBudget);)
+            original.Count < FewestTimings || (original.Count < MaxTimings && Stopwatch.GetElapsedTime(start) < TimingBudget);)
         {
             original.Add(Seconds(runOriginal));
             exported.Add(Seconds(runExport));

@@ -20,7 +20,7 @@ namespace Skein.Export.Models;
 /// <summary>A segmenter's file: it takes slices at the model's size, each with its neighbors, and returns their logits.</summary>
 internal sealed class SegmentationFormat(ModelDescription description) : TaskFormat
 {
-    private const int MostPhotos = 100, MostVolumes = 10, SyntheticSlices = 1, TracedSlices = 2;
+    private const int MaxPhotos = 100, MaxVolumes = 10, SyntheticSlices = 1, TracedSlices = 2;
 
     private readonly SegmenterSpec spec = SegmentationTask.SpecOf(description);
 
@@ -48,8 +48,8 @@ internal sealed class SegmentationFormat(ModelDescription description) : TaskFor
         // The tuned allocator would keep the activations of whole slices while ONNX Runtime allocates its own.
         if (ProcessTuning.IsOn) NativePages.ReturnLargeBlocks();
         (MaskedImage[] all, string? notice) = FindImages(model, options);
-        int most = spec.Neighbors > 0 ? MostVolumes : MostPhotos;
-        MaskedImage[] images = [.. TensorFormat.Spread(all.Length, most).Select(index => all[index] with { Grid = spec.Grid })];
+        int max = spec.Neighbors > 0 ? MaxVolumes : MaxPhotos;
+        MaskedImage[] images = [.. TensorFormat.Spread(all.Length, max).Select(index => all[index] with { Grid = spec.Grid })];
         byte[] synthetic = Input.Synthesize(SyntheticSlices).Inputs.Values.Single().As<byte>();
         Func<byte[], float[]> runExport = new EdgeSegmenter(export).ComputeLogits;
         using var original = new SegmentationPredictor(spec, RunOriginal);

@@ -12,12 +12,12 @@ namespace Skein.Export.Models;
 /// </remarks>
 internal static class SequenceGraph
 {
-    private const int MostPatterns = 600;
+    private const int MaxPatterns = 600;
 
     // The characters for which char.IsWhiteSpace holds.
     private const string Spaces = @"\t-\r \x{85}\x{A0}\x{1680}\x{2000}-\x{200A}\x{2028}\x{2029}\x{202F}\x{205F}\x{3000}";
 
-    public static bool CanTokenize(TokenEncoder column) => column is SequenceEncoder && column.Length * BitsOf(column) <= MostPatterns;
+    public static bool CanTokenize(TokenEncoder column) => column is SequenceEncoder && column.Length * BitsOf(column) <= MaxPatterns;
 
     /// <summary>Maps strings [batch] to token ids: float32 [batch, length].</summary>
     public static Value Tokenize(SequenceEncoder column, Value input)

@@ -8,7 +8,7 @@ namespace Skein.Export.Models;
 internal sealed class TreeGraph
 {
     // A node's entries in the ensemble's attributes take at least so much.
-    private const int LeastNodeBytes = 16;
+    private const int MinNodeBytes = 16;
 
     private readonly TreeModel model;
 
@@ -30,7 +30,7 @@ internal sealed class TreeGraph
     /// <summary>Returns a graph from encoded rows [batch, width] to the model's outputs [batch, outputs].</summary>
     public static ModelProto Of(TreeModel model)
     {
-        OnnxFormat.RequireFits(CountLeastBytes(model), "use the model folder, or train with fewer --trees or leaves");
+        OnnxFormat.RequireFits(CountMinBytes(model), "use the model folder, or train with fewer --trees or leaves");
 
         var graph = new GraphBuilder("features", "scores") { Scope = "trees" };
         Value rows = graph.Input("features", DataType.Float, ModelGraph.BatchAxis, (long)model.Features.Width);
@@ -39,7 +39,7 @@ internal sealed class TreeGraph
     }
 
     /// <summary>Returns a lower bound of the graph's size. Its nodes take far more memory than their file, so check that first.</summary>
-    public static long CountLeastBytes(TreeModel model) => LeastNodeBytes * TreeSizes.CountOnnxNodes(model.Content.Trees);
+    public static long CountMinBytes(TreeModel model) => MinNodeBytes * TreeSizes.CountOnnxNodes(model.Content.Trees);
 
     private Value Apply(Value rows)
     {

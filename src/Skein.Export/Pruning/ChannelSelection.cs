@@ -8,7 +8,7 @@ internal sealed record AxisCut(string Tensor, int Axis, long[] Kept, bool Reads)
 /// <summary>The channels to remove from a module.</summary>
 internal sealed record ChannelSelection(IReadOnlyList<AxisCut> Cuts, IReadOnlyList<PrunedLayer> Layers, IReadOnlyList<string> Notices)
 {
-    private const int MostListedLayers = 3;
+    private const int MaxListedLayers = 3;
 
     /// <summary>
     /// Chooses the same share of the channels of every group of coupled layers: those with the smallest weights (Li et al. 2017, "Pruning
@@ -42,12 +42,12 @@ internal sealed record ChannelSelection(IReadOnlyList<AxisCut> Cuts, IReadOnlyLi
         string[] spared = [.. all.Where(static set => set.Reason is { Length: > 0 }).SelectMany(static set => set.Layers).Distinct()];
         string[] notices =
         [
-            .. spared.Take(MostListedLayers).Select(layer => $"the channels of '{layer}' were not pruned, because "
+            .. spared.Take(MaxListedLayers).Select(layer => $"the channels of '{layer}' were not pruned, because "
                 + all.First(set => set.Reason is { Length: > 0 } && set.Layers.Contains(layer)).Reason),
         ];
-        if (spared.Length > MostListedLayers)
+        if (spared.Length > MaxListedLayers)
         {
-            notices = [.. notices, $"also not pruned: {string.Join(", ", spared.Skip(MostListedLayers))}"];
+            notices = [.. notices, $"also not pruned: {string.Join(", ", spared.Skip(MaxListedLayers))}"];
         }
 
         return new(

@@ -11,11 +11,11 @@ namespace Skein.Export.Pruning;
 internal sealed class Distillation
 {
     private const double LearningRate = 2e-3, WarmupShare = 0.1, Temperature = 2;
-    private const int SmallestBatch = 4, LargestBatch = 64, FewestSteps = 100, MostSteps = 1500;
+    private const int SmallestBatch = 4, LargestBatch = 64, FewestSteps = 100, MaxSteps = 1500;
 
     // In multiply-adds of the unpruned model's forward passes: about a minute of one core.
     private const double Budget = 2e12;
-    private const long MostOutputValues = 1 << 26;
+    private const long MaxOutputValues = 1 << 26;
 
     private readonly nn.Module<Tensor, Tensor> module;
     private readonly PruningOptions options;
@@ -31,11 +31,11 @@ internal sealed class Distillation
     {
         (this.module, this.options) = (module, options);
         batch = Math.Min(data.shape[0], (long)Math.Clamp(Budget / 200 / work, SmallestBatch, LargestBatch));
-        Steps = options.FineTuningSteps ?? (int)Math.Clamp(Budget / work / batch, FewestSteps, MostSteps);
+        Steps = options.FineTuningSteps ?? (int)Math.Clamp(Budget / work / batch, FewestSteps, MaxSteps);
         using var modes = TrainingModes.Evaluate(module);
         using var noGradients = no_grad();
         List<Tensor> outputs = [];
-        for (long row = 0, values = 0; row < Math.Min(data.shape[0], Steps * batch) && values < MostOutputValues; row += batch)
+        for (long row = 0, values = 0; row < Math.Min(data.shape[0], Steps * batch) && values < MaxOutputValues; row += batch)
         {
             options.CancellationToken.ThrowIfCancellationRequested();
             using var scope = NewDisposeScope();

@@ -30,7 +30,7 @@ internal sealed class JointSweep(
     private void Grow(int[] growing, TraceCost smallest, List<string> notices)
     {
         long[] sizes =
-            [.. verifier.Smallest.Select((least, index) => Within(index, growing.Contains(index) ? sampler.SizeOf(axes[index]) : least))];
+            [.. verifier.Smallest.Select((min, index) => Within(index, growing.Contains(index) ? sampler.SizeOf(axes[index]) : min))];
         (long[] Sizes, TraceCost Cost) measured = (verifier.Smallest, smallest);
         while (true)
         {

@@ -81,8 +81,8 @@ internal sealed class Verifier(OnnxModel export, ModuleRunner runner, InputSampl
     {
         // Beyond twice any size that the module has seen, a table that it grows on demand is too short in the export.
         long seen = Math.Max(group.Sizes.Max(), 2 * sampler.SizeOf(group));
-        long most = Math.Max(affordable, group.Sizes.Max() + 1);
-        long[] far = group.Maximum is { } maximum ? [maximum] : [Math.Min((2 * seen) + 3, most), Math.Min(3 * seen, most)];
+        long max = Math.Max(affordable, group.Sizes.Max() + 1);
+        long[] far = group.Maximum is { } maximum ? [maximum] : [Math.Min((2 * seen) + 3, max), Math.Min(3 * seen, max)];
         if (reached.GetValueOrDefault(group) >= far[0]) return;
         long accepted = far.FirstOrDefault(size => RequireAt(Only(group, size), ExportFailure.SizeDependent), group.Sizes.Max());
         reached[group] = Math.Max(accepted, sampler.SizeOf(group));
@@ -92,7 +92,7 @@ internal sealed class Verifier(OnnxModel export, ModuleRunner runner, InputSampl
     public long Reached(AxisGroup group) => reached[group];
 
     /// <summary>Returns the sizes of all axes, of which one is changed.</summary>
-    public long[] Only(AxisGroup changed, long size) => [.. axes.Zip(Smallest, (group, least) => group == changed ? size : least)];
+    public long[] Only(AxisGroup changed, long size) => [.. axes.Zip(Smallest, (group, min) => group == changed ? size : min)];
 
     /// <summary>Requires equal results. Returns false if the module itself refuses the inputs.</summary>
     /// <exception cref="ExportException">The export fails or differs.</exception>

@@ -126,7 +126,7 @@ internal sealed record Release(PrivacyScope Scope, double SamplingRate, double N
     internal (PrivacyScope Scope, string Unit) Kind => (Scope, Unit);
 
     public bool IsValid() =>
-        SamplingRate is > 0 and <= 1 && NoiseMultiplier is >= SampledGaussian.LeastNoise and < double.PositiveInfinity && Steps > 0;
+        SamplingRate is > 0 and <= 1 && NoiseMultiplier is >= SampledGaussian.MinNoise and < double.PositiveInfinity && Steps > 0;
 
     public SampledGaussian ToMechanism() => new(SamplingRate, NoiseMultiplier);
 }

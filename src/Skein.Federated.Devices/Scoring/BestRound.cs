@@ -19,15 +19,15 @@ namespace Skein.Federated.Devices;
 internal sealed record BestRound(int Round = 0, int Stale = 0, int Excuses = 0)
 {
     // One failed sum must not discard the best model, but sites that have left must not freeze it.
-    private const int MostExcuses = 2;
+    private const int MaxExcuses = 2;
 
     /// <summary>Returns the state after a round that has changed the model.</summary>
     /// <param name="round">The round.</param>
     /// <param name="isBetter">Whether its model has a lower loss than the best one; null if nobody has compared them.</param>
     public BestRound After(int round, bool? isBetter) => isBetter switch
     {
-        true => new(round, 0, MostExcuses),
-        false => new(Round, Stale + 1, MostExcuses),
+        true => new(round, 0, MaxExcuses),
+        false => new(Round, Stale + 1, MaxExcuses),
         null => Excuses > 0 ? this with { Excuses = Excuses - 1 } : new(round),
     };
 

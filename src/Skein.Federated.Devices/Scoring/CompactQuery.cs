@@ -33,7 +33,7 @@ internal sealed partial record CompactQuery(
     public const int HeldOutOneIn = 5;
 
     /// <summary>The most classes or bins.</summary>
-    public const int MostBins = 1000;
+    public const int MaxBins = 1000;
 
     /// <summary>The standardized error at which a regression's rows are clipped under noise.</summary>
     public const double LargestNoisyError = 3;
@@ -59,7 +59,7 @@ internal sealed partial record CompactQuery(
         try
         {
             CompactQuery? query = JsonSerializer.Deserialize(json, CompactJson.Default.CompactQuery);
-            bool isValid = query is { Classes: 0 or (>= 2 and <= MostBins), Positive: 0 or 1, Edges.Length: < MostBins };
+            bool isValid = query is { Classes: 0 or (>= 2 and <= MaxBins), Positive: 0 or 1, Edges.Length: < MaxBins };
             return isValid && query!.Noise?.IsValid != false ? query : throw new JsonException("a setting is out of range");
         }
         catch (JsonException error)

@@ -36,13 +36,13 @@ internal abstract record CategorySum(string Column, IReadOnlyList<string> Known,
     {
         HashSet<string> known = [.. Known];
         Dictionary<long, int> blocks = Prefixes.Index().ToDictionary(static one => one.Item, static one => one.Index);
-        (KeyValuePair<string, int>[] counts, int mostPerRow) = columns.CategoriesOf(Column);
+        (KeyValuePair<string, int>[] counts, int maxPerRow) = columns.CategoriesOf(Column);
         foreach ((string category, int rows) in counts)
         {
             byte[] spelling = Encoding.UTF8.GetBytes(category);
             if (spelling.Length > StatisticsPlan.LongestCategory || known.Contains(category)) continue;
             if (!blocks.TryGetValue(PrefixOf(spelling, Depth), out int block)) continue;
-            Add(sum.Slice(block * BlockLength, BlockLength), spelling, rows, unit / mostPerRow);
+            Add(sum.Slice(block * BlockLength, BlockLength), spelling, rows, unit / maxPerRow);
         }
     }
 

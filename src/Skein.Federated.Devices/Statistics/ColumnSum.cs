@@ -100,7 +100,7 @@ internal sealed record ExactMoments(string Column) : ColumnSum
 internal sealed record BoundedMoments(string Column, double Minimum, double Maximum) : ColumnSum
 {
     // A count below so many standard deviations of the noise gives a worse estimate than the range alone.
-    private const double LeastSignal = 4;
+    private const double MinSignal = 4;
 
     internal override long Length => 3;
 
@@ -128,7 +128,7 @@ internal sealed record BoundedMoments(string Column, double Minimum, double Maxi
     public (double Mean, double Deviation)? Read(ReadOnlySpan<long> sum, double noise)
     {
         double count = sum[0];
-        if (count < LeastSignal * noise) return null;
+        if (count < MinSignal * noise) return null;
         double mean = Math.Clamp(sum[1] / count, -1, 1);
         // A variance that noise made too small would blow the feature up, so it is at least its own standard error.
         double variance = Math.Clamp((((sum[2] / count) + 1) / 2) - (mean * mean), noise / count, 1);

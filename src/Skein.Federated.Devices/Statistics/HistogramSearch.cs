@@ -18,7 +18,7 @@ internal sealed class HistogramSearch(string column, int minimumCount, bool isSh
 
     // A short search ends with buckets of 2^-11 of their value, unless a standard deviation spans too few of them.
     private const int FineWidth = 1 << 12, BucketsPerDeviation = 64;
-    private const long CoarseWidth = 1 << 20, InfinityBits = 0x7F80_0000, MostValues = 1L << 40;
+    private const long CoarseWidth = 1 << 20, InfinityBits = 0x7F80_0000, MaxValues = 1L << 40;
 
     private readonly List<Bucket> settled = [];
     private Bucket[] open = [new(int.MinValue, 1L << 32, 0)];
@@ -54,7 +54,7 @@ internal sealed class HistogramSearch(string column, int minimumCount, bool isSh
         {
             for (int part = 0; part < Parts; part++)
             {
-                long count = Math.Min(isShort ? totals[part] : totals[part + 1] - totals[part], MostValues);
+                long count = Math.Min(isShort ? totals[part] : totals[part + 1] - totals[part], MaxValues);
                 if (count > 0) settled.Add(Round(new(parent.Start + (width * part), width, count), deviation));
             }
 

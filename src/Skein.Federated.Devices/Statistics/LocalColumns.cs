@@ -7,7 +7,7 @@ public sealed class LocalColumns
     private const int CachedNumbers = 1 << 20;
 
     private readonly Dictionary<string, double[]> numbers = [], ungrouped = [];
-    private readonly Dictionary<string, (KeyValuePair<string, int>[] Rows, int MostPerRow)> categories = [];
+    private readonly Dictionary<string, (KeyValuePair<string, int>[] Rows, int MaxPerRow)> categories = [];
     private readonly Func<string, IEnumerable<double>> readNumbers = static name => throw Missing(name);
     private readonly Func<string, IEnumerable<string?>> readCategories = static name => throw Missing(name);
     private (string? Name, float[] Values) sorted = (null, []);
@@ -55,13 +55,13 @@ public sealed class LocalColumns
     internal static LocalColumns CreateEmpty() => new(rows: 1, static _ => [], static _ => []) { Rows = 0 };
 
     /// <summary>Like <see cref="AddTokens"/>, but a category counts once for each group. A row changes a count by at most 1.</summary>
-    internal void AddGroupedTokens(string name, IEnumerable<IEnumerable<string>> rows, int mostPerRow, string[] groups)
+    internal void AddGroupedTokens(string name, IEnumerable<IEnumerable<string>> rows, int maxPerRow, string[] groups)
     {
         IEnumerable<(string Token, string Group)> pairs =
             from row in Checked(name, rows).Index()
-            from token in row.Item.Distinct().Take(mostPerRow)
+            from token in row.Item.Distinct().Take(maxPerRow)
             select (token, groups[row.Index]);
-        categories.Add(name, ([.. pairs.Distinct().CountBy(static pair => pair.Token)], mostPerRow));
+        categories.Add(name, ([.. pairs.Distinct().CountBy(static pair => pair.Token)], maxPerRow));
     }
 
     /// <summary>For a column with one value of each group, adds all values. Only its exact mean and deviation use them.</summary>
@@ -100,7 +100,7 @@ public sealed class LocalColumns
     }
 
     /// <summary>Returns each category with its number of rows, and the largest number of categories in one row.</summary>
-    internal (KeyValuePair<string, int>[] Rows, int MostPerRow) CategoriesOf(string name)
+    internal (KeyValuePair<string, int>[] Rows, int MaxPerRow) CategoriesOf(string name)
     {
         if (!categories.ContainsKey(name)) AddCategories(name, readCategories(name));
         return categories[name];

@@ -33,7 +33,7 @@ public sealed record StatisticsNoise(PrivacyScope Scope, double Multiplier, bool
     /// <summary>True if the coordinator is trusted to add the noise, as it is for the updates of the same run.</summary>
     internal bool IsCentral => Scope == PrivacyScope.Clients && !IsSecure;
 
-    internal bool IsValid => Enum.IsDefined(Scope) && Multiplier is >= SampledGaussian.LeastNoise and <= LargestMultiplier;
+    internal bool IsValid => Enum.IsDefined(Scope) && Multiplier is >= SampledGaussian.MinNoise and <= LargestMultiplier;
 
     /// <summary>Adds the cost of a survey to an accountant, and returns the accountant.</summary>
     public static PrivacyAccountant SpendOn(PrivacyAccountant accountant, double multiplier)

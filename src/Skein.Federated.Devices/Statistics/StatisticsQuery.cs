@@ -25,10 +25,10 @@ public sealed partial class StatisticsQuery
                 $"the column statistics need {length} numbers, and the limit is {LargestLength}: use fewer columns");
         }
 
-        if (noise is { Multiplier: not (>= SampledGaussian.LeastNoise and <= StatisticsNoise.LargestMultiplier) })
+        if (noise is { Multiplier: not (>= SampledGaussian.MinNoise and <= StatisticsNoise.LargestMultiplier) })
         {
             throw new ArgumentException(
-                $"the noise multiplier of the column statistics is {noise.Multiplier}: it must be from {SampledGaussian.LeastNoise} to "
+                $"the noise multiplier of the column statistics is {noise.Multiplier}: it must be from {SampledGaussian.MinNoise} to "
                 + $"{StatisticsNoise.LargestMultiplier}");
         }
 

@@ -31,7 +31,7 @@ public sealed class StatisticsSurvey
     private const int FewRows = 100_000;
 
     // Limits a query to a few megabytes.
-    private const int MostBounds = 50_000;
+    private const int MaxBounds = 50_000;
 
     // Rare categories can add up to a frequent prefix, so more prefixes are followed than categories are kept.
     private const int SparePrefixes = 4096;
@@ -122,10 +122,10 @@ public sealed class StatisticsSurvey
         ArgumentOutOfRangeException.ThrowIfNotEqual(sum.Length, query.Length);
         double deviation = noise?.Scale * noise?.DeviationOfSum(devices) ?? 0;
         // A device's mean over its rows is no count, so only the noise sets a threshold for it.
-        double least = noise is null or { Scope: PrivacyScope.Samples } ? plan.MinimumCount * Math.Floor(query.Unit) : 0;
+        double min = noise is null or { Scope: PrivacyScope.Samples } ? plan.MinimumCount * Math.Floor(query.Unit) : 0;
         foreach (ColumnSum part in query.Sums.SkipLast(asked.Sum(static search => search.Sums.Count())))
         {
-            Read(part, sum[..(int)part.Length], deviation, Math.Max(least, BucketSignal * deviation));
+            Read(part, sum[..(int)part.Length], deviation, Math.Max(min, BucketSignal * deviation));
             sum = sum[(int)part.Length..];
         }
 
@@ -217,7 +217,7 @@ public sealed class StatisticsSurvey
         if (noise is not null) pending.Clear();
         asked.Clear();
         long room = FitsRequests ? limit - sums.Sum(static sum => sum.Length) : UsualLength;
-        while (sums.Count < MostBounds && searches.TryPeek(out HistogramSearch? search) && (search.Length <= room || sums is []))
+        while (sums.Count < MaxBounds && searches.TryPeek(out HistogramSearch? search) && (search.Length <= room || sums is []))
         {
             room -= searches.Dequeue().Length;
             asked.Add(search);

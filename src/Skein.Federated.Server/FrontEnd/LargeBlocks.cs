@@ -14,7 +14,7 @@ namespace Skein.Federated.Server.FrontEnd;
 /// </remarks>
 internal sealed class LargeBlocks : MemoryPool<byte>, IMemoryPoolFactory<byte>
 {
-    private const int BlockBytes = 64 << 10, MostBlocks = 1024;
+    private const int BlockBytes = 64 << 10, MaxBlocks = 1024;
 
     private readonly ConcurrentQueue<byte[]> free = new();
     private int created;
@@ -25,7 +25,7 @@ internal sealed class LargeBlocks : MemoryPool<byte>, IMemoryPoolFactory<byte>
     {
         if (minBufferSize > BlockBytes) return Shared.Rent(minBufferSize);
         if (free.TryDequeue(out byte[]? content)) return new Block(this, content);
-        if (Volatile.Read(ref created) >= MostBlocks) return Shared.Rent(minBufferSize);
+        if (Volatile.Read(ref created) >= MaxBlocks) return Shared.Rent(minBufferSize);
         Interlocked.Increment(ref created);
 
         // The collector never copies a pinned block, so its unused pages stay untouched.

@@ -35,7 +35,7 @@ internal sealed class OperatorPages(CoordinatorStore store, ModelSlot model, Fed
         routes.MapDelete("/devices/{client:int}", Page(context => RevokeAsync(grains, context)));
         routes.MapPost("/token", Page(_ => RotateTokenAsync(grains)));
         routes.MapPost(
-            $"/tickets/{{count:range(1,{EnrolmentTickets.MostPerRequest})}}",
+            $"/tickets/{{count:range(1,{EnrolmentTickets.MaxPerRequest})}}",
             Page(context => grains.GetGrain<IPopulationGrain>(0).IssueTicketsAsync(ReadNumber(context, "count"))));
     }
 

@@ -18,7 +18,7 @@ internal sealed class UpdateReceiver(
     IGrainFactory grains, TrainingWatch watch, CoordinatorStore store, Uploads uploads, Aggregation aggregation, BranchSum branch,
     FederatedServerOptions options)
 {
-    private const int MostMetrics = 4096, LongestMetricName = 64;
+    private const int MaxMetrics = 4096, LongestMetricName = 64;
 
     private static readonly TimeSpan LongestWait = TimeSpan.FromSeconds(10);
 
@@ -95,7 +95,7 @@ internal sealed class UpdateReceiver(
             ? new EvaluationReport(evaluation.Loss, evaluation.HasAccuracy ? evaluation.Accuracy : null, evaluation.Samples)
             {
                 Metrics = evaluation.Metrics.Where(static one => one.Key.Length <= LongestMetricName && double.IsFinite(one.Value))
-                    .Take(MostMetrics).ToDictionary(),
+                    .Take(MaxMetrics).ToDictionary(),
             }
             : null;
 
@@ -199,7 +199,7 @@ internal sealed class UpdateReceiver(
     private async Task<Arrival?> CountAgainAsync(int client, IDeviceGrain device, DeviceUpdate update)
     {
         if (update.Hash is null) return Arrival.Late;
-        bool isIn = await Training.RoundsAsync(update.Round - 1, most: 1).ConfigureAwait(false) is [{ Round: var over }, ..]
+        bool isIn = await Training.RoundsAsync(update.Round - 1, max: 1).ConfigureAwait(false) is [{ Round: var over }, ..]
             && over.Members.Contains(client) && !over.Dropped.Contains(client);
         return isIn ? Arrival.Known : KeepsUpdates ? await CountAsync(client, device, update).ConfigureAwait(false) : null;
     }
@@ -257,11 +257,11 @@ internal sealed class UpdateReceiver(
         }
 
         // So that no client can use up what all of a round may weigh together.
-        long most = FixedPointSum.LargestWeight / Math.Max(1, watch.Current.Open?.Clients.Length ?? 1);
-        if (Math.Min(update.Samples, options.MaxClientWeight ?? int.MaxValue) > most)
+        long max = FixedPointSum.LargestWeight / Math.Max(1, watch.Current.Open?.Clients.Length ?? 1);
+        if (Math.Min(update.Samples, options.MaxClientWeight ?? int.MaxValue) > max)
         {
             throw new ArgumentException(
-                $"client {client} trained on {update.Samples} samples, but a round of this size allows a weight of at most {most}: "
+                $"client {client} trained on {update.Samples} samples, but a round of this size allows a weight of at most {max}: "
                 + "set a lower --max-client-weight on the coordinator");
         }
     }

@@ -6,7 +6,7 @@ namespace Skein.Federated.Server.Grains;
 /// <summary>Tokens that enrol one device each. A ticket is a random serial and its HMAC, so an unused one takes no storage.</summary>
 internal static class EnrolmentTickets
 {
-    public const int MostPerRequest = 100_000;
+    public const int MaxPerRequest = 100_000;
 
     private const int SerialDigits = 32;
 

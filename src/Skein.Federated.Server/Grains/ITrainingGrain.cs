@@ -36,7 +36,7 @@ internal interface ITrainingGrain : IRoundsGrain
     Task<TrainingView> FollowAsync(long seen);
 
     /// <summary>Returns the next page of completed rounds after the first <paramref name="seen"/>; empty if there are none.</summary>
-    Task<RoundRecord[]> RoundsAsync(int seen, int most);
+    Task<RoundRecord[]> RoundsAsync(int seen, int max);
 
     /// <summary>Says that a client could take part in the next round, if that begins before the time is over.</summary>
     /// <remarks>A visitor does one round, and is not expected back after it.</remarks>

@@ -25,13 +25,13 @@ internal sealed class RoundHistory(CoordinatorStore store)
         return state with { Archived = state.Completed, ArchivedPrivacy = Merge(state.Spent), Recent = [] };
     }
 
-    /// <summary>Returns up to <paramref name="most"/> rounds after the first <paramref name="seen"/>.</summary>
+    /// <summary>Returns up to <paramref name="max"/> rounds after the first <paramref name="seen"/>.</summary>
     /// <exception cref="FileNotFoundException">The store has lost one.</exception>
-    public async Task<RoundRecord[]> ReadAsync(TrainingState state, int seen, int most)
+    public async Task<RoundRecord[]> ReadAsync(TrainingState state, int seen, int max)
     {
         List<RoundRecord> page = [];
         long members = 0;
-        for (int index = seen; index < state.Completed && page.Count < most && members < MembersPerPage; index++)
+        for (int index = seen; index < state.Completed && page.Count < max && members < MembersPerPage; index++)
         {
             page.Add(index < state.Archived ? await ReadArchivedAsync(index + 1) : state.Recent[index - state.Archived]);
             members += page[^1].Round.Selected;

@@ -62,7 +62,7 @@ internal abstract partial class RoundsGrain
         Query?.Round is { } open && open.Number == round && Array.BinarySearch(open.Clients, client) >= 0;
 
     /// <summary>Forgets who answered the last query, and returns a new one about the content with this hash.</summary>
-    protected async Task<OpenRound> PlanQueryAsync(int number, int[] clients, int least, string hash, FederatedServerOptions options)
+    protected async Task<OpenRound> PlanQueryAsync(int number, int[] clients, int min, string hash, FederatedServerOptions options)
     {
         answered.Clear();
         return new OpenRound
@@ -71,7 +71,7 @@ internal abstract partial class RoundsGrain
             Clients = clients,
             Present = clients.Length,
             Local = options.Local,
-            Minimum = options.SecureAggregation ? Math.Max(least, ProtectedSum.MinimumUpdates(null, true, clients.Length)) : least,
+            Minimum = options.SecureAggregation ? Math.Max(min, ProtectedSum.MinimumUpdates(null, true, clients.Length)) : min,
             Enough = clients.Length,
             Model = hash,
             ModelBytes = 0,

@@ -122,23 +122,23 @@ internal sealed class StatisticsGrain(
     /// <summary>Waits for the expected number of devices, and after a while only for the minimum. A sample of them takes part.</summary>
     private async Task<OpenRound> OpenAsync()
     {
-        int least = FewestInSum(options);
+        int min = FewestInSum(options);
         int[] clients;
         attendance.BeginWait();
         while (true)
         {
             int awaited = await CountAwaitedAsync();
             clients = ListAvailable();
-            if (clients.Length >= least && attendance.IsComplete(clients.Length, state.Expected, awaited)) break;
+            if (clients.Length >= min && attendance.IsComplete(clients.Length, state.Expected, awaited)) break;
             await arrival.WaitAsync(Pause, end.Token);
         }
 
-        SurveyAudience audience = state.Completed == 0 ? ChooseAudience(clients, least) : state.Audience;
+        SurveyAudience audience = state.Completed == 0 ? ChooseAudience(clients, min) : state.Audience;
         if (survey is not null) clients = Sample(clients, audience, survey);
 
         // A site's record tells held-out sums from column statistics by the query's number.
         int first = survey is null ? ScoringMember.FirstQuery : -1;
-        OpenRound round = await PlanQueryAsync(first - state.Attempts, clients, least, CoordinatorStore.HashOf(DescribeQuery()), options);
+        OpenRound round = await PlanQueryAsync(first - state.Attempts, clients, min, CoordinatorStore.HashOf(DescribeQuery()), options);
         deadline.Begin([]);
         await ReplaceAsync(state with { Attempts = state.Attempts + 1, Open = round, Audience = audience });
         attendance.Open(clients, clients);
@@ -152,11 +152,11 @@ internal sealed class StatisticsGrain(
         ? [.. attendance.Available(attendance.Waiting > answered.Count ? answered : []).Except(earlierDevices)]
         : attendance.Available([]);
 
-    private SurveyAudience ChooseAudience(int[] clients, int least)
+    private SurveyAudience ChooseAudience(int[] clients, int min)
     {
         int earlier = clients.Count(earlierDevices.Contains);
         int current = clients.Length - earlier;
-        if (current >= Math.Max(SmallestFleet, least) && current > earlier && survey is { Query.Noise: null }) return SurveyAudience.Fleet;
+        if (current >= Math.Max(SmallestFleet, min) && current > earlier && survey is { Query.Noise: null }) return SurveyAudience.Fleet;
         return earlier > 0 ? SurveyAudience.EarlierDevices : SurveyAudience.Sites;
     }
 

@@ -84,10 +84,10 @@ internal sealed partial class TrainingGrain
         };
         DeviceRecord?[] devices = await GrainFactory.DescribeAsync(asked);
         int[] clients = [.. asked.Where((_, place) => devices[place]?.Answers(isCompact: false) == true)];
-        int least = CountFewest(devices);
+        int min = CountFewest(devices);
         // Two sums over the same validation rows would differ by those of a site that is in only one.
-        if (scoring.WithTrainingRows && options.SecureAggregation) least = Math.Max(least, asked.Length);
-        await AskAsync(stage, clients, least, length, compact: null);
+        if (scoring.WithTrainingRows && options.SecureAggregation) min = Math.Max(min, asked.Length);
+        await AskAsync(stage, clients, min, length, compact: null);
     }
 
     // A secure sum of fewer devices than a round's would hide less, and a device's policy might refuse it.
@@ -95,12 +95,12 @@ internal sealed partial class TrainingGrain
         options.SecureAggregation ? Math.Max(FewestInSum(options), devices.Max(static one => one?.FewestInSum) ?? 0) : 1;
 
     /// <summary>Stores a query with its privacy cost, and then shows it to the clients, unless they are too few.</summary>
-    private async Task AskAsync(ScoringStage stage, int[] clients, int least, int length, CompactQuery? compact)
+    private async Task AskAsync(ScoringStage stage, int[] clients, int min, int length, CompactQuery? compact)
     {
-        if (clients.Length < least) return;
+        if (clients.Length < min) return;
         ScoringState scoring = state.Scoring!;
         double spent = scoring.SpentShare + (compact?.Noise is { } noise ? new ScoreBudget(options.ScoreNoise!).ShareOf(noise) : 0);
-        OpenRound round = await PlanQueryAsync(scoring.NextNumber(), clients, options.SecureAggregation ? least : 0, state.Model, options);
+        OpenRound round = await PlanQueryAsync(scoring.NextNumber(), clients, options.SecureAggregation ? min : 0, state.Model, options);
         deadline.Begin(state.Working);
         await ReplaceAsync(state with { Scoring = scoring with { Open = new(stage, round, length, compact), SpentShare = spent } });
         deadline.Expect(clients, isResumed: attendance.Waiting == 0 && visitors.Count == 0);

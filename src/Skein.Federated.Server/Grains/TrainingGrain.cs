@@ -106,7 +106,7 @@ internal sealed partial class TrainingGrain(
         return View;
     }
 
-    public Task<RoundRecord[]> RoundsAsync(int seen, int most) => history.ReadAsync(state, seen, most);
+    public Task<RoundRecord[]> RoundsAsync(int seen, int max) => history.ReadAsync(state, seen, max);
 
     public Task<CoordinatorStatus> DescribeAsync() => Task.FromResult(new CoordinatorStatus(
         state.Completed, options.Rounds, state.Open?.Number, state.Open?.Clients.Length ?? 0, arrived.Count, attendance.Waiting)

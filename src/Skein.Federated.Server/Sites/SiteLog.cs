@@ -59,9 +59,9 @@ internal sealed class SiteLog(CoordinatorStore store)
     /// <summary>Returns the records that follow the first ones, as many as suit one message.</summary>
     public SiteRecord[] After(int known)
     {
-        const int MostBytes = 1 << 20;
+        const int MaxBytes = 1 << 20;
         long bytes = 0;
-        return [.. records.Skip(known).TakeWhile((record, index) => (bytes += record.Content.Length) <= MostBytes || index == 0)];
+        return [.. records.Skip(known).TakeWhile((record, index) => (bytes += record.Content.Length) <= MaxBytes || index == 0)];
     }
 
     private static byte[] Serialize<T>(T value) =>

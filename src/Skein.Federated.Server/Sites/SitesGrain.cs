@@ -56,7 +56,7 @@ internal sealed class SitesGrain(CoordinatorStore store, FederatedServerOptions 
     : Grain, ISitesGrain, IDisposable
 {
     // A site that is always too slow would otherwise interrupt the others forever.
-    private const int FewestSecureSites = 3, MostDrops = 3;
+    private const int FewestSecureSites = 3, MaxDrops = 3;
 
     private readonly SiteLog log = new(store);
     private readonly SemaphoreSlim gate = new(1);
@@ -216,7 +216,7 @@ internal sealed class SitesGrain(CoordinatorStore store, FederatedServerOptions 
             members.UnionWith((await GrainFactory.ListAsync()).Where(static one => !one.IsRevoked).Select(static one => one.Client)
                 .Except(drops.Keys));
         }
-        else if (!members.Contains(client) && (options.SecureAggregation || drops.GetValueOrDefault(client) >= MostDrops))
+        else if (!members.Contains(client) && (options.SecureAggregation || drops.GetValueOrDefault(client) >= MaxDrops))
         {
             return;
         }

@@ -11,7 +11,7 @@ namespace Skein.Federated;
 /// </summary>
 internal sealed partial class ClientModel
 {
-    private const int MostMeasured = 512, SmallestMeasuredBatch = 4, LargestMeasuredBatch = 32;
+    private const int MaxMeasured = 512, SmallestMeasuredBatch = 4, LargestMeasuredBatch = 32;
 
     /// <summary>Returns a client's part of the sum that <see cref="StatisticsAveraging.ApplyMeasured"/> takes.</summary>
     /// <param name="vector">The global model.</param>
@@ -40,7 +40,7 @@ internal sealed partial class ClientModel
     // Images are listed by class, so every batch takes its samples from the whole list.
     private static IEnumerable<long[]> SpreadBatches(IReadOnlyList<int> samples, int batchSize)
     {
-        int count = Math.Min(samples.Count, MostMeasured);
+        int count = Math.Min(samples.Count, MaxMeasured);
         int batches = (count + batchSize - 1) / batchSize;
         return Enumerable.Range(0, count)
             .GroupBy(place => place % batches, place => (long)samples[(int)((long)place * samples.Count / count)])

@@ -13,7 +13,7 @@ namespace Skein.Federated;
 internal sealed partial class ClientModel
 {
     // Bounds the memory of a large group's backward pass.
-    private const int MostRowsInPass = 64;
+    private const int MaxRowsInPass = 64;
 
     private BatchedClipping? batched;
 
@@ -113,7 +113,7 @@ internal sealed partial class ClientModel
         using DisposeScope scope = NewDisposeScope();
         model.zero_grad();
         double losses = 0;
-        foreach (long[] batch in samples.Chunk(MostRowsInPass))
+        foreach (long[] batch in samples.Chunk(MaxRowsInPass))
         {
             using DisposeScope pass = NewDisposeScope();
             (Tensor features, Tensor labels) = data.Gather(batch, CPU);

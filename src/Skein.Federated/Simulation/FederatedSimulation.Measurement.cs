@@ -116,8 +116,8 @@ public sealed partial class FederatedSimulation
 
     private float[] CombineFor(int client) => PersonalTraining.Combine(parameters, personalParameters.GetValueOrDefault(client));
 
-    private static IEnumerable<int> Spread(int count, int most) =>
-        Enumerable.Range(0, Math.Min(count, most)).Select(index => (int)((long)index * count / Math.Min(count, most)));
+    private static IEnumerable<int> Spread(int count, int max) =>
+        Enumerable.Range(0, Math.Min(count, max)).Select(index => (int)((long)index * count / Math.Min(count, max)));
 
     private async Task<Measurement> JudgeAsync(
         Dataset<(Tensor Features, Tensor Labels)> test, Func<Tensor, Tensor, Tensor>? otherLoss, CancellationToken cancellationToken)

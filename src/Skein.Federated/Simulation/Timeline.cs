@@ -22,13 +22,13 @@ internal sealed class Timeline(
     /// <summary>Lets clients begin together, and waits for some of them: those who are done first.</summary>
     /// <param name="drawn">Who begins, and which of them drop out.</param>
     /// <param name="model">What they begin with.</param>
-    /// <param name="most">For how many it waits; it goes on with fewer when the others have dropped out.</param>
-    public Turn Wait(IReadOnlyList<(int Client, bool DropsOut)> drawn, float[] model, int most)
+    /// <param name="max">For how many it waits; it goes on with fewer when the others have dropped out.</param>
+    public Turn Wait(IReadOnlyList<(int Client, bool DropsOut)> drawn, float[] model, int max)
     {
         (int Client, double Seconds)[] first =
         [
             .. drawn.Where(static entry => !entry.DropsOut).Select(entry => (entry.Client, Seconds: seconds(entry.Client)))
-                .OrderBy(static entry => entry.Seconds).ThenBy(static entry => entry.Client).Take(most),
+                .OrderBy(static entry => entry.Seconds).ThenBy(static entry => entry.Client).Take(max),
         ];
         if (first.Length > 0) now += first[^1].Seconds;
         int[] asked = [.. drawn.Select(static entry => entry.Client)], arrived = [.. first.Select(static entry => entry.Client).Order()];

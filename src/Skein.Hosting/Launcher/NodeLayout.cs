@@ -70,7 +70,7 @@ public sealed class NodeLayout(Func<string, string?>? variable = null)
 
     private string? Text(string name) => (variable ?? Environment.GetEnvironmentVariable)(name) is { Length: > 0 } text ? text : null;
 
-    private int? Number(string name, int least, string expected, int most = int.MaxValue) => Text(name) is not { } text ? null
-        : int.TryParse(text, NumberStyles.None, CultureInfo.InvariantCulture, out int number) && number >= least && number <= most ? number
+    private int? Number(string name, int min, string expected, int max = int.MaxValue) => Text(name) is not { } text ? null
+        : int.TryParse(text, NumberStyles.None, CultureInfo.InvariantCulture, out int number) && number >= min && number <= max ? number
         : throw new FormatException($"{name} is '{text}': expected {expected}");
 }

@@ -15,7 +15,7 @@ internal sealed class NodeReplacement(LaunchOptions options, Interruption interr
     private const string PresentKey = "launcher/present", BeginKey = "launcher/begin";
 
     // Consecutive short attempts that end without a known preemption, as when the network keeps failing.
-    private const int MostLosses = 10;
+    private const int MaxLosses = 10;
     private static readonly TimeSpan Healthy = TimeSpan.FromMinutes(10);
 
     // Several times what a launcher needs to hear of a failure and stop its workers.
@@ -41,7 +41,7 @@ internal sealed class NodeReplacement(LaunchOptions options, Interruption interr
 
             if (!outcome.HasLostNode) return outcome;
             losses = IsPreemption(outcome) || options.Clock.GetElapsedTime(start) > Healthy ? 0 : losses + 1;
-            if (losses > MostLosses) return outcome with { Failure = $"{outcome.Failure}; the job lost a node {losses} times in a row" };
+            if (losses > MaxLosses) return outcome with { Failure = $"{outcome.Failure}; the job lost a node {losses} times in a row" };
             options.LossSurvived($"{outcome.Failure}; the job restarts when the missing node has been replaced");
         }
     }

@@ -41,13 +41,13 @@ internal sealed record WorkerPlacement(int Workers, string Description)
     {
         int[][] bySize = [.. nodes.OrderByDescending(static cores => cores.Length)];
         int best = 0;
-        int mostThreads = 0;
+        int maxThreads = 0;
         for (int count = 1; count <= bySize.Length; count++)
         {
             int threads = count * Math.Min(bySize[count - 1].Length, usable / count);
-            if (threads <= mostThreads) continue;
+            if (threads <= maxThreads) continue;
             best = count;
-            mostThreads = threads;
+            maxThreads = threads;
         }
 
         return bySize[..best];

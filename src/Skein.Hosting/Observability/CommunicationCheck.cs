@@ -3,11 +3,11 @@ namespace Skein.Hosting.Observability;
 /// <summary>Judges whether all ranks of a run wait for the network, and lists the remedies that its strategy accepts.</summary>
 internal sealed class CommunicationCheck(RunRecord run, StepReplay replay)
 {
-    private const double LeastSeconds = 0.5;
-    private const double LeastGain = 0.05;
+    private const double MinSeconds = 0.5;
+    private const double MinGain = 0.05;
 
     // Shares of the time. The stages of a pipeline wait for each other by design.
-    private const double NotableShare = 0.25, NotableShareOfStages = 0.75, MostShare = 0.5;
+    private const double NotableShare = 0.25, NotableShareOfStages = 0.75, MaxShare = 0.5;
 
     // Seconds per step. On one host, the messages of a tiny model can take much of a step, but not this long.
     private const double NotableWait = 0.002;
@@ -31,7 +31,7 @@ internal sealed class CommunicationCheck(RunRecord run, StepReplay replay)
         if (!WaitsMuch() || FindOtherReason() is not null) return null;
         Remedy[] all = [.. ListRemedies().Select(way => new Remedy(way.What, replay.Gain(static line => line.OwnSeconds, way.Left)))];
         // Compression gains nothing where the latency takes the time.
-        Remedy[] remedies = [.. all.Where(static remedy => remedy.ExpectedGain >= LeastGain).DefaultIfEmpty(all[^1])];
+        Remedy[] remedies = [.. all.Where(static remedy => remedy.ExpectedGain >= MinGain).DefaultIfEmpty(all[^1])];
         return new Finding(
             "communication-bound",
             $"all ranks spend at least {Share:0%} of the time on communication that does not overlap with computation{DescribeCost()}",
@@ -52,10 +52,10 @@ internal sealed class CommunicationCheck(RunRecord run, StepReplay replay)
 
     private bool WaitsMuch()
     {
-        if (seconds < LeastSeconds || Share < (replay.DividesModel ? NotableShareOfStages : NotableShare)) return false;
+        if (seconds < MinSeconds || Share < (replay.DividesModel ? NotableShareOfStages : NotableShare)) return false;
         bool spansHosts = run.Recordings.DistinctBy(static rank => rank.Host).Count() > 1;
         if (spansHosts || WaitPerStep >= NotableWait) return true;
-        return cost is not null && (cost.HasLargeCalls || Share >= MostShare);
+        return cost is not null && (cost.HasLargeCalls || Share >= MaxShare);
     }
 
     private string? FindOtherReason()

@@ -27,7 +27,7 @@ internal sealed class GradientCheck
     private const double Tiny = 1e-30, LargestLogRatio = 5;
 
     // The end of each file that is read: about 30 to 500 measurements.
-    private const long BytesOfAllRanks = 256 << 20, FewestBytes = 2 << 20, MostBytes = 32 << 20;
+    private const long BytesOfAllRanks = 256 << 20, FewestBytes = 2 << 20, MaxBytes = 32 << 20;
 
     private readonly RunRecord run;
     private readonly (int Rank, Measurement[] Measured)[] members;
@@ -181,7 +181,7 @@ internal sealed class GradientCheck
         if (files.Count < 2) yield break;
         RunTimeline.Generation? generation = RunTimeline.Generations(run.Directory) is [.., var latest] ? latest : null;
         long after = generation?.Step ?? 0;
-        long bytes = Math.Clamp(BytesOfAllRanks / files.Count, FewestBytes, MostBytes);
+        long bytes = Math.Clamp(BytesOfAllRanks / files.Count, FewestBytes, MaxBytes);
         foreach ((int place, int rank) in (generation?.Members ?? files.Keys).Index())
         {
             // Whichever process comes first writes the metrics of rank 0.

@@ -26,7 +26,7 @@ internal static class LossChecks
     private const double SteadyRange = 1.25;
 
     // Near 0 a healthy loss varies by any factor.
-    private const double LeastRise = 1;
+    private const double MinRise = 1;
 
     /// <summary>Returns the finding, still without a way back, and its steps; null for a healthy loss.</summary>
     public static (Finding Finding, LossSpike Steps)? Find(RunRecord run)
@@ -47,7 +47,7 @@ internal static class LossChecks
     private static (Finding, LossSpike)? FindDivergence(RunRecord run, ReadOnlySpan<StepPoint> points, Block[] blocks)
     {
         double reached = Math.Min(points[0].Value, blocks.Min(static block => block.HighestMean));
-        double limit = reached + Math.Max(Math.Abs(reached), LeastRise);
+        double limit = reached + Math.Max(Math.Abs(reached), MinRise);
         int since = points.Length;
         while (points[since - 1].Value > limit) since--;
         if (points.Length - since < BlockLines) return null;
@@ -73,7 +73,7 @@ internal static class LossChecks
             int end = (at / BlockLines) - 1;
             if (end != baselineEnd) baseline = Merge(blocks.AsSpan(end - BaselineBlocks, BaselineBlocks));
             baselineEnd = end;
-            double limit = baseline.Max + Math.Max(SpikeRise * Math.Abs(baseline.Max), LeastRise);
+            double limit = baseline.Max + Math.Max(SpikeRise * Math.Abs(baseline.Max), MinRise);
             if (points[at].Max <= limit) continue;
 
             int first = at;

@@ -18,7 +18,7 @@ internal sealed class MetricsServer : IDisposable
     public const string TokenVariable = "SKEIN_METRICS_TOKEN";
 
     private const int ShortestToken = 16;
-    private const int MostConnections = 64;
+    private const int MaxConnections = 64;
     private static readonly TimeSpan StopTimeout = TimeSpan.FromSeconds(1);
 
     private readonly WebApplication application;
@@ -32,7 +32,7 @@ internal sealed class MetricsServer : IDisposable
         if (Token.Length > 0) authorization = Encoding.UTF8.GetBytes($"Bearer {Token}");
         application = EmbeddedServer.CreateBuilder(StopTimeout, kestrel =>
         {
-            kestrel.Limits.MaxConcurrentConnections = MostConnections;
+            kestrel.Limits.MaxConcurrentConnections = MaxConnections;
             if (listen.Address.Equals(IPAddress.Loopback)) kestrel.ListenLocalhost(listen.Port);
             else kestrel.Listen(listen);
         }).Build();

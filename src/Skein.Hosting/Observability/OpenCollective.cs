@@ -91,17 +91,17 @@ public sealed record OpenCollective(
 
     private static (int Rank, RecordedCall Call)? FindLeftOut(Dictionary<int, Dictionary<long, RecordedCall>> ranks)
     {
-        Dictionary<long, RecordedCall> most = ranks.Values.MaxBy(static calls => calls.Keys.Max())!;
+        Dictionary<long, RecordedCall> max = ranks.Values.MaxBy(static calls => calls.Keys.Max())!;
         foreach ((int rank, Dictionary<long, RecordedCall> own) in ranks.OrderBy(static rank => rank.Key))
         {
-            if (own == most) continue;
-            long[] common = [.. own.Keys.Where(most.ContainsKey).Order()];
-            foreach (long at in common.Where(at => !IsSame(own[at], most[at])))
+            if (own == max) continue;
+            long[] common = [.. own.Keys.Where(max.ContainsKey).Order()];
+            foreach (long at in common.Where(at => !IsSame(own[at], max[at])))
             {
                 // Ranks may well make the same call in different places; one call later it then is another.
                 bool isLate = common.Where(later => later >= at)
-                    .All(later => most.TryGetValue(later + 1, out RecordedCall? next) && IsSame(own[later], next));
-                if (isLate) return (rank, most[at]);
+                    .All(later => max.TryGetValue(later + 1, out RecordedCall? next) && IsSame(own[later], next));
+                if (isLate) return (rank, max[at]);
             }
         }
 

@@ -10,7 +10,7 @@ internal static class OutcomeChecks
     public const string LikelyCause = "the likely cause is ";
 
     // A loss has stalled if its last tenth is not this much below its first, after so many lines.
-    private const double LeastFall = 0.02;
+    private const double MinFall = 0.02;
     private const int FewestLines = 200;
 
     public static Finding? Find(RunRecord run)
@@ -40,7 +40,7 @@ internal static class OutcomeChecks
         double first = Median(losses[..tenth]);
         double last = Median(losses[^tenth..]);
         // A fit may also converge within its first tenth.
-        if (last < (1 - LeastFall) * Math.Max(first, losses[0])) return null;
+        if (last < (1 - MinFall) * Math.Max(first, losses[0])) return null;
         return AddLossyMethods(run, $"the loss began near {first:g3} and is still {last:g3}: check the data and the learning rate");
 
         static double Median(double[] values) => values.Order().ElementAt(values.Length / 2);

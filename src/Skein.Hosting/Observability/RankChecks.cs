@@ -9,11 +9,11 @@ namespace Skein.Hosting.Observability;
 /// </remarks>
 internal static class RankChecks
 {
-    private const double LeastSeconds = 0.5;
-    private const double LeastGain = 0.1;
+    private const double MinSeconds = 0.5;
+    private const double MinGain = 0.1;
 
     // For a core, as a share of the time.
-    private const double LeastWait = 0.15;
+    private const double MinWait = 0.15;
 
     private const string SeeHost = "check the rank's host for competing processes, a lower clock speed or fewer cores";
 
@@ -55,13 +55,13 @@ internal static class RankChecks
         if (fair <= 0 || samples[place] < SlowSpell.Slower * fair) return null;
         // Where slow ranks are given less on purpose, nothing is gained by the same for all.
         double[] own = [.. replay.Lines.Select(static rank => rank.Average(static line => line.OwnSeconds))];
-        if (own[place] < (1 + (LeastGain / 2)) * own.Average()) return null;
+        if (own[place] < (1 + (MinGain / 2)) * own.Average()) return null;
         // A part of the time is there for any number of samples; of the mean number a step takes the mean. Steps still vary, and
         // each waits for the longest of the ranks'.
         double mean = own.Average();
         double gain = replay.Gain((rank, line) => line.OwnSeconds * mean / own[rank]);
         // That the parts are uneven is no noise, so that less of a gain is worth a word.
-        return gain < LeastGain / 2
+        return gain < MinGain / 2
             ? null
             : new Finding(
                 "uneven-batch",
@@ -85,12 +85,12 @@ internal static class RankChecks
         // Ranks that share cores with each other get unlike parts of them by chance: one has to stand out from all. Else several may
         // be disturbed, as all those of one host.
         (double others, double times) = haveOwnCores ? (waits[^1].Item.Share, 1.5) : (waits[1].Item.Share, 2);
-        double limit = Math.Max(others + LeastWait, times * others);
-        if (share < limit || seconds < LeastSeconds) return null;
+        double limit = Math.Max(others + MinWait, times * others);
+        if (share < limit || seconds < MinSeconds) return null;
         int[] more = [.. waits.Skip(1).Where(rank => rank.Item.Share >= limit).Select(rank => replay.Ranks[rank.Index]).Order()];
         // Every rank waits for its own other threads, and would go on to.
         double gain = replay.GainOfCores(staying: waits[^1].Item.Share);
-        if (gain < LeastGain) return null;
+        if (gain < MinGain) return null;
         return new Finding(
             "busy-core",
             $"rank {replay.Ranks[place]} waited {seconds:0.0} s ({share:0%} of the time) for a CPU core"
@@ -131,8 +131,8 @@ internal static class RankChecks
             : [.. replay.Lines.Where((_, other) => !byPlace.ContainsKey(other))];
         // The next slowest would still be waited for.
         double nextSlowest = Enumerable.Range(first, slow.Length).Sum(at => others.Max(other => SlowSpell.Running(other[at])));
-        double least = replay.Width * (worst.Seconds - nextSlowest);
-        if (least < LeastSeconds || least < LeastGain * replay.Seconds) return null;
+        double min = replay.Width * (worst.Seconds - nextSlowest);
+        if (min < MinSeconds || min < MinGain * replay.Seconds) return null;
         double gain = replay.GainOf((rank, line, at) => byPlace.GetValueOrDefault(rank)?.Shorten(line, at) ?? line.OwnSeconds);
         string orEarlier = first == 0 && slow[0].FirstStep < run.DetailedSince + replay.Width ? " or earlier" : "";
         string company = Locate(run, [.. spells.Select(spell => replay.Ranks[spell.Place])]);

@@ -10,13 +10,13 @@ namespace Skein.Hosting.Observability;
 /// </remarks>
 internal static class RollbackAdvice
 {
-    private const int LeastMargin = 2, LargestMargin = 100;
+    private const int MinMargin = 2, LargestMargin = 100;
     private const int StepsPerMargin = 20;
 
     /// <summary>Returns the finding with the rollback at the end of its remedy. A task without batches has none.</summary>
     public static Finding AddTo(Finding finding, RunRecord run, LossSpike spike)
     {
-        if (!StepPlan.Read(run.Configuration).HasBatches || spike.First <= LeastMargin) return finding;
+        if (!StepPlan.Read(run.Configuration).HasBatches || spike.First <= MinMargin) return finding;
         return finding with { Remedy = $"{finding.Remedy}; {Describe(run, spike)}" };
     }
 
@@ -29,7 +29,7 @@ internal static class RollbackAdvice
 
         // A job that prunes refuses to skip steps.
         bool canSkip = RunReader.ReadObject(run.Directory, RunFiles.Job).Number("sparsity") is null;
-        long margin = Math.Clamp(spike.First / StepsPerMargin, LeastMargin, LargestMargin);
+        long margin = Math.Clamp(spike.First / StepsPerMargin, MinMargin, LargestMargin);
         long first = spike.First - margin;
         long last = Math.Min(spike.Last, spike.First + (2 * margin) - 1);
         IEnumerable<StoredStep> current = ListCheckpoints(run).ExceptBy(ListSuperseded(run), static saved => saved.Step);

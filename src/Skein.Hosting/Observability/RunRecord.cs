@@ -18,12 +18,12 @@ internal sealed record RunRecord(
     private const int LogEnd = 1 << 20;
 
     // Over all ranks: about a hundred thousand lines, and half a second.
-    private const long MostRead = 64 << 20;
-    private const int MostLinesPerRank = 20_000;
+    private const long MaxRead = 64 << 20;
+    private const int MaxLinesPerRank = 20_000;
 
     // The checks of trends need 40 lines that all ranks have, however many ranks share the budget.
     private const int FewestLinesPerRank = 64;
-    private const int MostUnreadableNamed = 8;
+    private const int MaxUnreadableNamed = 8;
 
     /// <param name="directory">The folder.</param>
     /// <param name="leftOut">Told of what is not read.</param>
@@ -36,9 +36,9 @@ internal sealed record RunRecord(
         IReadOnlyDictionary<int, string> files = RunReader.MetricFiles(directory);
         List<StepPoint> losses = ReadLosses(files.Values);
         // The same part of each file covers about the same steps.
-        double part = Math.Min(1, (double)MostRead / files.Values.Sum(static path => new FileInfo(path).Length));
+        double part = Math.Min(1, (double)MaxRead / files.Values.Sum(static path => new FileInfo(path).Length));
         if (losses.Count > 0) part = Math.Clamp((double)FewestLinesPerRank / losses.Count, part, 1);
-        if (losses.Count > MostLinesPerRank) part = Math.Min(part, (double)MostLinesPerRank / losses.Count);
+        if (losses.Count > MaxLinesPerRank) part = Math.Min(part, (double)MaxLinesPerRank / losses.Count);
         foreach ((int rank, string path) in files)
         {
             IReadOnlyList<StepLine> lines = RunReader.ReadSteps(path, (long)((1 - part) * new FileInfo(path).Length));
@@ -59,8 +59,8 @@ internal sealed record RunRecord(
     {
         List<string> errors = [];
         var recordings = FlightRecording.ReadRecent(RunFiles.Find(directory, RunFiles.RankRecorder).Values, errors.Add);
-        foreach (string error in errors.Take(MostUnreadableNamed)) leftOut?.Invoke(error);
-        int unnamed = errors.Count - MostUnreadableNamed;
+        foreach (string error in errors.Take(MaxUnreadableNamed)) leftOut?.Invoke(error);
+        int unnamed = errors.Count - MaxUnreadableNamed;
         if (unnamed > 0) leftOut?.Invoke($"{Plural.Count(unnamed, "more flight recorder")} could not be read");
         return recordings;
     }
@@ -85,7 +85,7 @@ internal sealed record RunRecord(
     public IEnumerable<(int Rank, string Line)> LogLines()
     {
         SortedDictionary<int, string> logs = RunFiles.Find(Directory, RunFiles.RankLog);
-        long tail = Math.Min(LogEnd, MostRead / Math.Max(1, logs.Count));
+        long tail = Math.Min(LogEnd, MaxRead / Math.Max(1, logs.Count));
         foreach ((int rank, string path) in logs)
         {
             string recorder = Path.Combine(Directory, RunFiles.RankRecorder(rank));

@@ -15,7 +15,7 @@ internal sealed record SlowSpell(int Place, int First, StepLine[] Lines, double[
     private const int FewestSteps = 20;
 
     // Caps the weight of one step, in usual step times, so that a single pause does not count as a slow spell.
-    private const double MostOfOneStep = 5;
+    private const double MaxOfOneStep = 5;
 
     public int End => First + Lines.Length;
 
@@ -33,7 +33,7 @@ internal sealed record SlowSpell(int Place, int First, StepLine[] Lines, double[
             double[] usual = replay.DividesModel
                 ? Array.ConvertAll(RepeatFirstSteps(own), static line => line.OwnSeconds)
                 : [.. own.Select((line, at) => MedianWithout(sorted[at], line.OwnSeconds))];
-            double limit = MostOfOneStep * Median(usual);
+            double limit = MaxOfOneStep * Median(usual);
             (int first, int last) = LargestSum([.. own.Select((step, at) => Math.Min(step.OwnSeconds - (Slower * usual[at]), limit))]);
             var spell = new SlowSpell(place, first, own[first..(last + 1)], usual[first..(last + 1)]);
             if (spell.Lines.Length >= FewestSteps && spell.Seconds >= Slower * spell.Usual.Sum()) yield return spell;

@@ -9,8 +9,8 @@ internal static class SpeedChecks
     /// <summary>The share of the time from which a rank's waits for a core matter.</summary>
     public const double CoreWaitShare = 0.15;
 
-    private const double LeastSeconds = 0.5;
-    private const double LeastGain = 0.1;
+    private const double MinSeconds = 0.5;
+    private const double MinGain = 0.1;
     private const double InputShare = 0.25;
     private const double CheckpointShare = 0.2;
 
@@ -38,7 +38,7 @@ internal static class SpeedChecks
 
     /// <summary>Says so if all ranks have waited for their cores, which is no fault of the run; else null.</summary>
     public static string? SharedCores(StepReplay replay) =>
-        replay.CoreWaits.MinBy(static rank => rank.Share) is ( >= LeastSeconds, >= 2 * CoreWaitShare and var share)
+        replay.CoreWaits.MinBy(static rank => rank.Share) is ( >= MinSeconds, >= 2 * CoreWaitShare and var share)
             ? $"every rank waited for a CPU core for at least {share:0%} of the time: there are more running processes than cores"
             : null;
 
@@ -47,7 +47,7 @@ internal static class SpeedChecks
         // Where only some ranks wait for their data, they are stragglers.
         (double seconds, double share) =
             replay.Lines.Select(static steps => StepReplay.Spent(steps, static step => step.DataSeconds)).MinBy(static rank => rank.Share);
-        return share < InputShare || seconds < LeastSeconds
+        return share < InputShare || seconds < MinSeconds
             ? null
             : new Finding(
                 "input-bound", $"every rank waits for data loading for at least {share:0%} of the time",
@@ -77,7 +77,7 @@ internal static class SpeedChecks
         // What a collective takes besides its bytes is the same over any link.
         double left = CollectiveCost.Of(run.Recordings) is { HasLargeCalls: true } calls ? calls.Left(1, part) : part;
         double gain = replay.Gain(static line => line.OwnSeconds, left);
-        return cost < LeastSeconds || gain < LeastGain
+        return cost < MinSeconds || gain < MinGain
             ? null
             : new Finding(
                 "slow-link",
@@ -99,7 +99,7 @@ internal static class SpeedChecks
             .Select((rank, place) => (Place: place, Spent: StepReplay.Spent(rank, static step => step.CheckpointSeconds)))
             .OrderByDescending(static rank => rank.Spent.Seconds).ToArray();
         (int place, (double seconds, double share)) = spent[0];
-        if (share < CheckpointShare || seconds < LeastSeconds) return null;
+        if (share < CheckpointShare || seconds < MinSeconds) return null;
         bool isOne = spent.Length > 1 && seconds > 2 * spent[1].Spent.Seconds;
         // What other threads do while ranks wait for the disk has to be done on a fast one too, on the cores that train.
         StepLine last = replay.Lines[0][^1];
@@ -123,7 +123,7 @@ internal static class SpeedChecks
         StepLine line = replay.Lines[0][^1];
         (double seconds, double share) = replay.CoreWaits.MaxBy(static rank => rank.Share);
         // With one thread each there is nothing to take back.
-        if (line.Threads <= 1 || HaveOwnCores(run, replay) || share < CoreWaitShare || seconds < LeastSeconds) return null;
+        if (line.Threads <= 1 || HaveOwnCores(run, replay) || share < CoreWaitShare || seconds < MinSeconds) return null;
         return new Finding(
             "too-many-threads",
             $"{ranks} ranks with {line.Threads} threads each share {line.Cores} cores; their training threads waited up to {seconds:0.0} s "

@@ -130,9 +130,9 @@ internal sealed class StepReplay
         double[] spared = [.. CoreWaits.Select(rank => (rank.Share - staying) * Seconds)];
         // All wait for the rank that waits most. What the others took is no measure of the work, since a core that rests for half of each
         // step computes more slowly: their usual step only tells how quick it cannot get.
-        double least = Lines.Select((rank, place) => AllAt(0.5, rank.Select(static line => line.OwnSeconds)) - spared[place]).Max()
+        double min = Lines.Select((rank, place) => AllAt(0.5, rank.Select(static line => line.OwnSeconds)) - spared[place]).Max()
             + AllAt(Quickest, Enumerable.Range(0, Lines[0].Length).Select(Communication));
-        return Math.Clamp(Math.Min(spared.Max(), Seconds - least) / Seconds, 0, 1);
+        return Math.Clamp(Math.Min(spared.Max(), Seconds - min) / Seconds, 0, 1);
 
         // The time of all steps, if each took as long as a quantile of them.
         double AllAt(double quantile, IEnumerable<double> steps)

@@ -5,13 +5,13 @@ namespace Skein.Hosting.Observability;
 /// <summary>Reads evenly spaced lines of a long metrics file, for trends that are too slow to show in its latest steps.</summary>
 internal static class StepSample
 {
-    private const int MostPlaces = 128, FewestPlaces = 64, PlacesOfAllRanks = 32_768;
+    private const int MaxPlaces = 128, FewestPlaces = 64, PlacesOfAllRanks = 32_768;
     private const int BytesPerPlace = 16 << 10;
 
     /// <summary>Returns the sampled lines since the rank's last restart, in order.</summary>
     public static StepLine[] Read(string path, int ranks)
     {
-        int places = Math.Clamp(PlacesOfAllRanks / ranks, FewestPlaces, MostPlaces);
+        int places = Math.Clamp(PlacesOfAllRanks / ranks, FewestPlaces, MaxPlaces);
         using var file = new FileStream(path, FileMode.Open, FileAccess.Read, FileShare.ReadWrite | FileShare.Delete, bufferSize: 0);
         var parser = new MetricParser();
         var buffer = new byte[BytesPerPlace];

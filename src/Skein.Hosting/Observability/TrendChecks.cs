@@ -8,8 +8,8 @@ internal static class TrendChecks
     private const int FewestSteps = 40;
 
     // What compilers, allocators and caches take at first is no leak.
-    private const long LeastGrowth = 96L << 20;
-    private const double LeastPart = 0.15;
+    private const long MinGrowth = 96L << 20;
+    private const double MinPart = 0.15;
 
     // No good batch has a loss like this, not even the first.
     private const double Spike = 5;
@@ -68,7 +68,7 @@ internal static class TrendChecks
             lines[(part * lines.Length / Parts)..((part + 1) * lines.Length / Parts)].Min(static line => line.RssBytes))];
         long growth = memory[^1] - memory[1];
         bool isSteady = memory[3] - memory[2] > growth / 4 && memory[2] - memory[1] > growth / 4;
-        return memory[0] > 0 && isSteady && growth >= LeastGrowth && growth >= LeastPart * memory[1]
+        return memory[0] > 0 && isSteady && growth >= MinGrowth && growth >= MinPart * memory[1]
             ? growth * (double)Parts / (2.0 * CountSteps(lines))
             : 0;
     }
@@ -80,20 +80,20 @@ internal static class TrendChecks
         for (int place = 0; place < replay.Ranks.Count; place++)
         {
             StepLine[] lines = replay.Lines[place];
-            double most = 0;
+            double max = 0;
             // Lines that begin late, as after a restart, lack the initial loss that sets the scale. Near 0 a loss varies by any factor.
             double margin = lines is [{ Step: > StepsBefore }, ..] ? 1 : 0;
             for (int at = 0; at < lines.Length; at++)
             {
                 (double loss, long step) = lines[at].PeakOwnLoss;
                 // Where all ranks have it, it is the model.
-                if (at >= StepsBefore && most > 0 && loss > Spike * most && loss > most + margin
+                if (at >= StepsBefore && max > 0 && loss > Spike * max && loss > max + margin
                     && replay.Lines.Where((_, other) => other != place).All(other => other[at].PeakOwnLoss.Loss * Spike < loss))
                 {
                     return new Finding(
                         "bad-batch",
                         $"the loss of rank {replay.Ranks[place]} spiked to {loss:0.###} in step {step}; before that it never "
-                        + $"exceeded {most:0.###}",
+                        + $"exceeded {max:0.###}",
                         "check the samples of that step for wrong units, mismatched labels or a corrupt file")
                     {
                         Rank = replay.Ranks[place],
@@ -101,7 +101,7 @@ internal static class TrendChecks
                     };
                 }
 
-                most = Math.Max(most, loss);
+                max = Math.Max(max, loss);
             }
         }
 

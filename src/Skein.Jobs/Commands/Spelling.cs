@@ -11,8 +11,8 @@ internal static class Spelling
     /// <summary>Returns the likeliest of the known names, or null if none is close.</summary>
     public static string? Suggest(string typed, IEnumerable<string> known)
     {
-        double mostDistance = Simplify(typed).Length > 3 ? Containment : 1;
-        return known.Where(name => Compare(typed, name) <= mostDistance).MinBy(name => Compare(typed, name));
+        double maxDistance = Simplify(typed).Length > 3 ? Containment : 1;
+        return known.Where(name => Compare(typed, name) <= maxDistance).MinBy(name => Compare(typed, name));
     }
 
     /// <summary>Returns about the number of typos between two names. The initials of a name, such as "lr", count as one.</summary>

@@ -32,7 +32,7 @@ internal static class ReleasedRecipes
     public static string? FindClassicOption(ValidatedJob job, Recipe muon)
     {
         JobSpec spec = job.Spec;
-        if (spec.Epochs > muon.MostEpochs) return $"more than {muon.MostEpochs} epochs on so little data";
+        if (spec.Epochs > muon.MaxEpochs) return $"more than {muon.MaxEpochs} epochs on so little data";
         if (spec.BatchSize < muon.SmallestBatch) return $"a --batch-size below {muon.SmallestBatch}";
         CompressionSpec? strong = job.Compression?.Rules.Specs.FirstOrDefault(static method => !MildCompressions.Contains(method.Name));
         if (strong is not null) return $"--compression {strong}";

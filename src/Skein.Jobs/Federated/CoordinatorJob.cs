@@ -191,8 +191,8 @@ public sealed record CoordinatorJob : FederatedJob
     // The least size at which a round gets its updates. Only a large one says anything about the federation.
     private int? CountImpliedClients()
     {
-        int least = (int)(MinimumClients / Fraction);
-        return least > FederationSize.MostSites ? least : null;
+        int min = (int)(MinimumClients / Fraction);
+        return min > FederationSize.MaxSites ? min : null;
     }
 
     private CoordinatorJob WithDefaultsOf(EarlierDefaultsException training)
@@ -339,7 +339,7 @@ public sealed record CoordinatorJob : FederatedJob
 
         var options = new FederatedServerOptions
         {
-            Rounds = task.Learner?.MostRounds(stopsEarly: true) ?? Rounds,
+            Rounds = task.Learner?.MaxRounds(stopsEarly: true) ?? Rounds,
             GrowsTrees = GrowsTrees,
             OnlyScores = OnlyScores,
             MinimumClients = MinimumClients,

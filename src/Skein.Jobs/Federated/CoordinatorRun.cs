@@ -229,7 +229,7 @@ internal sealed partial class CoordinatorRun(CoordinatorJob job, FederatedTask t
         {
             NoticeLog.Raise(NoticeCode.ScoreCaveat, "the result has no held-out metrics, because "
                 + (heldOut is null ? "an earlier version of Skein began this federation"
-                    : Scoring.ScoreLength == 0 ? $"there are more than {PooledScoring.MostClasses:N0} classes"
+                    : Scoring.ScoreLength == 0 ? $"there are more than {PooledScoring.MaxClasses:N0} classes"
                     : "too few devices sent sums over held-out rows (earlier versions of Skein send none)"));
         }
         else if (absent.Length > 0)

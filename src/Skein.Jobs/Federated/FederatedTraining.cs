@@ -89,10 +89,10 @@ internal static class FederatedTraining
     // Nobody reviews a drafted schema.
     private static Notice? NoteUnusedColumns(DataSchema schema)
     {
-        const int MostNames = 10;
+        const int MaxNames = 10;
         string[] names = [.. schema.Columns.Except(schema.Inputs).Select(static column => $"'{column.Name}'")];
         if (names.Length == 0) return null;
-        return new(NoticeCode.UnusedColumn, $"left out {DataReport.Some(names, MostNames)}: an identifier, or of a type that the task "
+        return new(NoticeCode.UnusedColumn, $"left out {DataReport.Some(names, MaxNames)}: an identifier, or of a type that the task "
             + "does not read; --column NAME:TYPE overrides the type");
     }
 

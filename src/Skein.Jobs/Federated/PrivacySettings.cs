@@ -203,7 +203,7 @@ public sealed record PrivacySettings
     {
         if (run.ScoreSums == 0) return null;
         double multiplier = (statistics ?? ChooseStatisticsNoise()) / Math.Sqrt(run.ScoreSums * StatisticsNoise.Queries);
-        var noise = new StatisticsNoise(Scope!.Value, Math.Max(SampledGaussian.LeastNoise, multiplier), SecureAggregation);
+        var noise = new StatisticsNoise(Scope!.Value, Math.Max(SampledGaussian.MinNoise, multiplier), SecureAggregation);
         bool drowns = run.Scored is { } scored && NoiseRule.DrownsScore(noise, scored.Clients, scored.UnitsPerClient);
 
         // A given noise multiplier may leave too little of a given budget. The rounds must get at least as much as the score.
@@ -228,8 +228,8 @@ public sealed record PrivacySettings
         (double rate, int steps) = PlanRound(run, samples);
         // Two clipped updates can be 2 × clip apart.
         double sensitivity = Scope == PrivacyScope.Updates ? 2 : 1;
-        double least = PrivacyAccountant.NoiseFor(() => CreateAccountant(statistics, score), rate, (long)run.Rounds * steps, Delta, Budget);
-        return new(sensitivity * least, statistics, score);
+        double min = PrivacyAccountant.NoiseFor(() => CreateAccountant(statistics, score), rate, (long)run.Rounds * steps, Delta, Budget);
+        return new(sensitivity * min, statistics, score);
     }
 
     private sealed record RunNoise(double Training, double? Statistics, StatisticsNoise? Score);

@@ -28,7 +28,7 @@ public sealed record SimulationJob : FederatedJob
         .. OptionProperty.ListOf<TableOptions>("TableOptions."),
     ]);
 
-    private const int MostCompared = 100;
+    private const int MaxCompared = 100;
 
     /// <summary>
     /// A table or images to split across the clients, as <see cref="FederatedJob.Schema"/> describes them, or a folder with <c>train</c>
@@ -255,9 +255,9 @@ public sealed record SimulationJob : FederatedJob
             throw new UsageException($"--secure-aggregation needs 3 or more clients, and there are {clients}");
         }
 
-        if (Compare && clients > MostCompared)
+        if (Compare && clients > MaxCompared)
         {
-            throw new UsageException($"--compare trains a model for each client, and there are {clients}: use at most {MostCompared}");
+            throw new UsageException($"--compare trains a model for each client, and there are {clients}: use at most {MaxCompared}");
         }
 
         FederatedStrategy strategy = CreateStrategy(clients);
@@ -290,7 +290,7 @@ public sealed record SimulationJob : FederatedJob
     private Func<int, ClientProfile>? ProfilesOf(IReadOnlyList<IReadOnlyList<int>> clients)
     {
         if (Selection == "uniform" && Speeds == 1 && Availability == 1 && LocalWork == 1) return null;
-        double most = Selection == "importance" ? clients.Max(static samples => samples.Count) : 1;
+        double max = Selection == "importance" ? clients.Max(static samples => samples.Count) : 1;
         return client =>
         {
             var random = new SplitMix64(Seed, long.MaxValue - client);
@@ -300,7 +300,7 @@ public sealed record SimulationJob : FederatedJob
                 Speed = new ClientProfile().Speed / slowness,
                 Availability = Availability + ((1 - Availability) * random.NextDouble()),
                 Work = LocalWork + ((1 - LocalWork) * random.NextDouble()),
-                Weight = Selection switch { "capability" => 1 / slowness, "importance" => clients[client].Count / most, _ => 1 },
+                Weight = Selection switch { "capability" => 1 / slowness, "importance" => clients[client].Count / max, _ => 1 },
             };
         };
     }

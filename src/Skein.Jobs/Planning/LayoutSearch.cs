@@ -63,9 +63,9 @@ internal sealed class LayoutSearch(PreparedJob job, ModelProfile profile, Collec
         if (job.Spec.GradientAccumulation is { } given) return plan with { MicroBatches = Math.Min(given, share) };
         if (!MicroBatchChoice.CanSplit(job) || plan.MicroBatches == share) return plan;
 
-        double least = EstimateMemory(plan with { MicroBatches = share });
-        double limit = Math.Max(UsableShare * memoryBytes, NearlyLeast * least);
-        if (least <= memoryBytes) limit = Math.Min(limit, memoryBytes);
+        double min = EstimateMemory(plan with { MicroBatches = share });
+        double limit = Math.Max(UsableShare * memoryBytes, NearlyLeast * min);
+        if (min <= memoryBytes) limit = Math.Min(limit, memoryBytes);
         while (EstimateMemory(plan) > limit) plan = plan with { MicroBatches = (int)Math.Min(share, 2L * plan.MicroBatches) };
         return plan;
     }

@@ -16,11 +16,11 @@ internal static class Measurements
     private const int SmallKib = 4;
 
     // What is larger than caches takes longer for each byte.
-    private const int LeastLargeKib = 4 << 10;
-    private const int MostLargeKib = 64 << 10;
+    private const int MinLargeKib = 4 << 10;
+    private const int MaxLargeKib = 64 << 10;
 
     // The costs of more ranks follow from the formulas.
-    private const int MostMeasuredRanks = 8;
+    private const int MaxMeasuredRanks = 8;
 
     // A process that times collectives, or a transformer's stand-in.
     private const double ProcessBytes = 1 << 30;
@@ -57,14 +57,14 @@ internal static class Measurements
     {
         var measured = new Dictionary<CollectiveKind, ((double, double), (double, double))>();
         bool sharedMemory = true;
-        int ranks = Math.Max(2, CountFitting(Math.Min(workers, MostMeasuredRanks), ProcessBytes));
+        int ranks = Math.Max(2, CountFitting(Math.Min(workers, MaxMeasuredRanks), ProcessBytes));
         if (workers > 1)
         {
             foreach ((CollectiveKind kind, string name, string buffers) in Collectives)
             {
                 // What each rank contributes is a part of what an all-gather collects.
                 int factor = kind == CollectiveKind.AllGather ? ranks : 1;
-                string sizes = $"{SmallKib}KiB,{Math.Clamp(modelBytes >> 10, LeastLargeKib, MostLargeKib) / factor}KiB";
+                string sizes = $"{SmallKib}KiB,{Math.Clamp(modelBytes >> 10, MinLargeKib, MaxLargeKib) / factor}KiB";
                 string[] arguments = ["bench", name, "--sizes", sizes, "--iterations", Iterations, "--buffers", buffers];
                 string json = await RunAsync(runner, arguments, new JobSpec(), ranks, "bench.json");
                 BenchReport report = JsonSerializer.Deserialize<BenchReport>(json, TrainSummary.Json)!;
@@ -78,7 +78,7 @@ internal static class Measurements
         return CollectiveCosts.Measured(ranks, sharedMemory, measured);
     }
 
-    private static int CountFitting(int most, double processBytes) => (int)Math.Clamp(HostMemory.MeasureFree() / processBytes, 1, most);
+    private static int CountFitting(int max, double processBytes) => (int)Math.Clamp(HostMemory.MeasureFree() / processBytes, 1, max);
 
     private static async Task<string> RunAsync(JobRunner runner, string[] arguments, JobSpec spec, int processes, string file)
     {

@@ -19,7 +19,7 @@ internal static class PlanWorker
     public const string ProfileFile = "profile.json";
 
     // A larger batch repeats its samples.
-    private const int MostSamples = 256;
+    private const int MaxSamples = 256;
 
     // The times of one and two sequences would be too close for a line through them.
     private const int FewestTimedSequences = 4;
@@ -49,13 +49,13 @@ internal static class PlanWorker
         DeferredWeights.Load(model);
         TensorParallelPlan? rules = workload.Choice(training.Model).TensorPlan?.Invoke(model);
         int microBatch = training.Plan.BatchSize / Math.Max(workers, training.Plan.GradientAccumulation);
-        using InMemoryDataset sample = NetworkData.SampleOf(data.Train, Math.Min(training.Plan.BatchSize, MostSamples));
+        using InMemoryDataset sample = NetworkData.SampleOf(data.Train, Math.Min(training.Plan.BatchSize, MaxSamples));
         if (miniature is null) return await ProfileAsync(data.Train as InMemoryDataset ?? sample, microBatch);
 
         int tokens = (int)sample.Features.shape[^1];
         using InMemoryDataset shrunk = miniature.Shrink(sample);
         int share = Math.Max(FewestTimedSequences, training.Plan.BatchSize / workers);
-        ModelProfile measured = await ProfileAsync(shrunk, Math.Min(share, miniature.CountMostSamples(tokens)));
+        ModelProfile measured = await ProfileAsync(shrunk, Math.Min(share, miniature.CountMaxSamples(tokens)));
         return miniature.Enlarge(measured, tokens);
 
         Task<ModelProfile> ProfileAsync(InMemoryDataset samples, int largest) => ModelProfiler.MeasureAsync(

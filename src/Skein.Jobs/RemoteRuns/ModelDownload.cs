@@ -7,7 +7,7 @@ namespace Skein.Jobs.RemoteRuns;
 internal static class ModelDownload
 {
     // One replacement changes the choice of objects three times at most.
-    private const int MostAttempts = 10;
+    private const int MaxAttempts = 10;
 
     /// <summary>Fills the mirror's directory with the model and its records.</summary>
     /// <exception cref="UsageException">There is no model.</exception>
@@ -15,7 +15,7 @@ internal static class ModelDownload
     public static void Run(RunMirror mirror)
     {
         Choice[] chosen = Choose(mirror);
-        for (int attempt = 0; attempt < MostAttempts; attempt++)
+        for (int attempt = 0; attempt < MaxAttempts; attempt++)
         {
             IOException? failure = TryDownload(mirror, chosen);
             // The objects belong together only if none has changed meanwhile.
@@ -31,7 +31,7 @@ internal static class ModelDownload
             chosen = now;
         }
 
-        throw new IOException($"the model in {mirror.Url} changed during each of {MostAttempts} downloads: try again");
+        throw new IOException($"the model in {mirror.Url} changed during each of {MaxAttempts} downloads: try again");
     }
 
     private static Choice[] Choose(RunMirror mirror)

@@ -11,7 +11,7 @@ namespace Skein.Jobs.RemoteRuns;
 public sealed class RunCopy : IDisposable
 {
     // As deep as the dashboard looks, and few enough requests for a prefix that turns out to hold a dataset.
-    private const int Depth = 3, MostFolders = 500;
+    private const int Depth = 3, MaxFolders = 500;
 
     private static readonly TimeSpan Interval = TimeSpan.FromSeconds(2);
 
@@ -121,7 +121,7 @@ public sealed class RunCopy : IDisposable
     private static IEnumerable<BucketFile> Records(RunMirror mirror)
     {
         var folders = new Queue<string>([""]);
-        for (int listed = 0; listed < MostFolders && folders.TryDequeue(out string? folder); listed++)
+        for (int listed = 0; listed < MaxFolders && folders.TryDequeue(out string? folder); listed++)
         {
             BucketListing found = mirror.List(folder);
             BucketFile[] records = [.. found.Files.Where(file => RunMirror.IsRecord(file.Key[folder.Length..]))];

@@ -12,7 +12,7 @@ namespace Skein.Jobs;
 internal static class BaseModel
 {
     private const string Name = "base-checksum";
-    private const int BlockBytes = 64 << 10, MostBlocks = 1024, ChecksumBytes = 8;
+    private const int BlockBytes = 64 << 10, MaxBlocks = 1024, ChecksumBytes = 8;
 
     /// <summary>Returns the checksum of the weights and their configuration; null for a job that trains from scratch.</summary>
     public static string? ComputeChecksum(JobSpec spec)
@@ -53,7 +53,7 @@ internal static class BaseModel
     private static void Append(IncrementalHash hash, string path)
     {
         using FileStream file = File.OpenRead(path);
-        long stride = Math.Max(BlockBytes, (file.Length + MostBlocks - 1) / MostBlocks);
+        long stride = Math.Max(BlockBytes, (file.Length + MaxBlocks - 1) / MaxBlocks);
         var block = new byte[BlockBytes];
         for (long start = 0; start < file.Length; start += stride)
         {

@@ -18,10 +18,10 @@ internal static class FitWorkerSettings
     public static void Check(ValidatedJob job)
     {
         int? asked = Read(job.Spec);
-        int most = job.Elastic?.Most ?? job.WorldSize;
-        if (asked < most && FindReasonForAll(job) is { } reason)
+        int max = job.Elastic?.Most ?? job.WorldSize;
+        if (asked < max && FindReasonForAll(job) is { } reason)
         {
-            throw new UsageException($"{Option} is {asked}, but all {most} workers must fit, because {reason}: pass {Option} auto");
+            throw new UsageException($"{Option} is {asked}, but all {max} workers must fit, because {reason}: pass {Option} auto");
         }
     }
 

@@ -11,7 +11,7 @@ namespace Skein.Jobs;
 internal sealed record OptionalGroup(string? Obstacle)
 {
     // The size from which image shards are streamed. Less is not worth connections that the job would otherwise not need.
-    private const int LeastMebibytes = 8;
+    private const int MinMebibytes = 8;
 
     public static OptionalGroup Formed { get; } = new(Obstacle: null);
 
@@ -40,7 +40,7 @@ internal sealed record OptionalGroup(string? Obstacle)
         if (spec.Folds is not null || spec.Refit) return "--folds and --refit need workers that synchronize: use --strategy ddp";
         try
         {
-            return IsWorthDividing(path) ? null : $"its files have less than {LeastMebibytes} MiB";
+            return IsWorthDividing(path) ? null : $"its files have less than {MinMebibytes} MiB";
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException || Usage.IsBadDataOrArgument(error))
         {
@@ -55,7 +55,7 @@ internal sealed record OptionalGroup(string? Obstacle)
         foreach (long length in ImageSet.Expand(path).SelectMany(static part => new FileListing(part).ListLengths()))
         {
             bytes += length;
-            if (bytes >= LeastMebibytes << 20) return true;
+            if (bytes >= MinMebibytes << 20) return true;
         }
 
         return false;

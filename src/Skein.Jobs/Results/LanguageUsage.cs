@@ -6,7 +6,7 @@ namespace Skein.Jobs;
 /// <summary>Adds to a summary what it says of a language model.</summary>
 internal static class LanguageUsage
 {
-    private const int MostShownSources = 12;
+    private const int MaxShownSources = 12;
 
     /// <summary>Returns the mean number of tokens in a language model's training sample; null for another kind of model.</summary>
     public static double? CountTokensPerSample(Workload? workload) => workload?.TokensPerSample ?? workload?.Language?.Context;
@@ -24,8 +24,8 @@ internal static class LanguageUsage
     {
         if (whole is null) return null;
         if (bySource is null) return $"{whole:0.000} bits per byte";
-        IEnumerable<string> shown = bySource.Take(MostShownSources).Select(static one => $"{Notice.Printable(one.Key)} {one.Value:0.000}");
-        string rest = bySource.Count > MostShownSources ? $", and {bySource.Count - MostShownSources} more in --json" : "";
+        IEnumerable<string> shown = bySource.Take(MaxShownSources).Select(static one => $"{Notice.Printable(one.Key)} {one.Value:0.000}");
+        string rest = bySource.Count > MaxShownSources ? $", and {bySource.Count - MaxShownSources} more in --json" : "";
         return $"{whole:0.000} bits per byte: {string.Join(", ", shown)}{rest}";
     }
 

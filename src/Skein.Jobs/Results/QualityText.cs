@@ -108,8 +108,8 @@ internal static class QualityText
     {
         null => null,
         // A classifier has no unit.
-        var least when run.TestUnit is not null => $"Its predictions must score above {least:G3}.",
-        var least => $"It predicts {NamePositive(run)} from a probability of {least:G3} upwards.",
+        var min when run.TestUnit is not null => $"Its predictions must score above {min:G3}.",
+        var min => $"It predicts {NamePositive(run)} from a probability of {min:G3} upwards.",
     };
 
     private static string NamePositive(TrainSummary run) =>

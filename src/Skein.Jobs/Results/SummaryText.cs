@@ -6,7 +6,7 @@ namespace Skein.Jobs;
 /// <summary>Writes a <see cref="TrainSummary"/> for a terminal, with only the figures that mean something for its task.</summary>
 internal static class SummaryText
 {
-    private const int MostColumns = 40;
+    private const int MaxColumns = 40;
 
     /// <summary>Returns the summary with its columns and notices, for a reader who has not seen the job's output.</summary>
     public static string WriteWhole(TrainSummary run) => Join(
@@ -68,7 +68,7 @@ internal static class SummaryText
     {
         if (columns is not { Count: > 0 }) return null;
         string[] entries = [.. columns.Select(static column => $"{column.Key} ({column.Value})")];
-        return Notice.Printable($"columns {heading}: {DataReport.Some(entries, MostColumns)}");
+        return Notice.Printable($"columns {heading}: {DataReport.Some(entries, MaxColumns)}");
     }
 
     private static IEnumerable<string> ListNotes(TrainSummary run)

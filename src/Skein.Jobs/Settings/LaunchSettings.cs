@@ -19,7 +19,7 @@ public static class LaunchSettings
     /// <summary>How often an elastic job restarts workers that exit with an error.</summary>
     public const int DefaultRestarts = 3;
 
-    private const double DefaultGrace = 30, MostSlowdown = 1000;
+    private const double DefaultGrace = 30, MaxSlowdown = 1000;
 
     /// <summary>True in one process of a job: the launching one, or rank 0 if a launcher such as srun started the workers.</summary>
     internal static bool SpeaksForJob => !LauncherEnvironment.HasRank()
@@ -67,13 +67,13 @@ public static class LaunchSettings
     public static (int Rank, double Factor) ReadStraggler(string text, int worldSize)
     {
         if (text.Split(':') is [var first, var second] && Usage.TryParseNumber(first, out int rank)
-            && Usage.TryParseNumber(second, out double factor) && rank >= 0 && rank < worldSize && factor is >= 1 and <= MostSlowdown)
+            && Usage.TryParseNumber(second, out double factor) && rank >= 0 && rank < worldSize && factor is >= 1 and <= MaxSlowdown)
         {
             return (rank, factor);
         }
 
         throw new UsageException(
-            $"--straggler is '{text}': expected RANK:FACTOR, with a rank from 0 to {worldSize - 1} and a factor from 1 to {MostSlowdown}");
+            $"--straggler is '{text}': expected RANK:FACTOR, with a rank from 0 to {worldSize - 1} and a factor from 1 to {MaxSlowdown}");
     }
 
     private static void RequireLauncher(string option, string variable)

@@ -11,7 +11,7 @@ public sealed partial record JobSpec
     [JobOption(
         HelpGroup.Data, Effect.Rows | Effect.Model, "--window", "N",
         "Give each row statistics of the N rows up to it in its series (--group-column, --time-column) [default: none, or 30 for "
-        + "--task anomaly --model spikes]", AtLeast = 1, AtMost = Data.Series.SeriesWindow.MostRows, For = Strategies.Workers)]
+        + "--task anomaly --model spikes]", AtLeast = 1, AtMost = Data.Series.SeriesWindow.MaxRows, For = Strategies.Workers)]
     public int? Window { get; init; }
 
     /// <summary>Number of steps, from 1 to 10,000, that the task <c>forecast</c> predicts for each series. That task needs it.</summary>

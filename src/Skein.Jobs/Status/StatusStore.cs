@@ -8,7 +8,7 @@ namespace Skein.Jobs;
 internal sealed class StatusStore(StatusPlace place)
 {
     // Only the few processes that end a job write at the same time.
-    private const int MostConflicts = 5;
+    private const int MaxConflicts = 5;
 
     private readonly Lazy<Bucket?> bucket = new(() => place.Url is { } url ? CheckpointLocation.Open(url, place.Endpoint).AsBucket : null);
 
@@ -28,7 +28,7 @@ internal sealed class StatusStore(StatusPlace place)
         }
 
         BucketTimeouts limits = isPatient ? storage.Timeouts : storage.Timeouts.Brief;
-        for (int conflicts = 0; conflicts < MostConflicts; conflicts++)
+        for (int conflicts = 0; conflicts < MaxConflicts; conflicts++)
         {
             BucketFile? listed = storage.Find(RunFiles.Status, limits);
             RunStatus? stored = listed is null ? null : RunStatus.Parse(storage.Get(listed, limits));

@@ -9,7 +9,7 @@ namespace Skein.Jobs;
 internal sealed record AutoForecast(string Options, double StepSeconds, double Gain)
 {
     // Anything less is within the error of the prediction.
-    private const double LeastGain = 1.15;
+    private const double MinGain = 1.15;
 
     /// <summary>Returns the forecast, or null if the automatic strategy would gain little.</summary>
     /// <param name="job">A job that trains a network.</param>
@@ -24,7 +24,7 @@ internal sealed record AutoForecast(string Options, double StepSeconds, double G
         SyncMethod method = costs.Choose(SyncChooser.CountSafeLocalSteps(steps / 2, fit));
         double seconds = costs.ComputeSeconds * costs.PredictSlowdown(method);
         double gain = defaultSeconds / seconds;
-        return gain >= LeastGain && !method.IsExact ? new(AutoTraining.FormatOptions(method), seconds, gain) : null;
+        return gain >= MinGain && !method.IsExact ? new(AutoTraining.FormatOptions(method), seconds, gain) : null;
     }
 
     public override string ToString() => $"--strategy auto would fit about {Gain:0.0} times as fast, with a lossy method ({Options})";

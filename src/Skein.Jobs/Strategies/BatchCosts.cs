@@ -21,7 +21,7 @@ internal sealed record BatchCosts(FitCost Step, LinkSpeed Link, int Ranks)
     private const double FewestSteps = 60;
 
     // The recipes of longer fits have larger batches, so those fits need a part of their steps.
-    private const double LeastShareOfSteps = 1.0 / 7;
+    private const double MinShareOfSteps = 1.0 / 7;
 
     // No larger one was measured.
     private const int LargestFactor = 8;
@@ -30,7 +30,7 @@ internal sealed record BatchCosts(FitCost Step, LinkSpeed Link, int Ranks)
     public int ChooseFactor(long steps)
     {
         SyncCosts usual = DescribeStep(factor: 1);
-        if (usual.PredictSlowdown(usual.Choose(mostLocalSteps: 1)) <= SyncCosts.NearFloor) return 1;
+        if (usual.PredictSlowdown(usual.Choose(maxLocalSteps: 1)) <= SyncCosts.NearFloor) return 1;
 
         // Up to this, a rank's share is at most a batch that its memory is known to hold.
         int largest = Math.Min(LargestFactor, Ranks / Step.FewestRanks);
@@ -49,10 +49,10 @@ internal sealed record BatchCosts(FitCost Step, LinkSpeed Link, int Ranks)
     // For each step of the recipe. A trial is too rough to tell how much of an exchange the backward pass would hide.
     private double PredictTime(int factor, long steps)
     {
-        double neededShare = Math.Max(LeastShareOfSteps, FewestSteps / steps);
+        double neededShare = Math.Max(MinShareOfSteps, FewestSteps / steps);
         double shareOfSteps = neededShare + ((1 - neededShare) / factor);
         SyncCosts costs = DescribeStep(factor);
-        double exchange = costs.ListMethods(mostLocalSteps: 1).Min(costs.PredictWork);
+        double exchange = costs.ListMethods(maxLocalSteps: 1).Min(costs.PredictWork);
         return shareOfSteps * (costs.ComputeSeconds + exchange);
     }
 

@@ -18,7 +18,7 @@ internal sealed class MeshTraining : TrainStrategy
 
     private const string Estimated = "estimated";
     private const string Profiled = "profiled";
-    private const int MostRanksListed = 16;
+    private const int MaxRanksListed = 16;
 
     /// <summary>The options that apply only if the mesh has a certain axis, with that axis.</summary>
     public static IReadOnlyDictionary<string, string> Needs { get; } = new Dictionary<string, string>
@@ -107,7 +107,7 @@ internal sealed class MeshTraining : TrainStrategy
             Strategy strategy = MeshStrategy.Create(mesh, worker.Model, Options(worker));
             return new JoinedStrategy(worker, strategy)
             {
-                Notice = worker.Options.Context.Host.Verbose ? mesh.Describe(MostRanksListed) : null,
+                Notice = worker.Options.Context.Host.Verbose ? mesh.Describe(MaxRanksListed) : null,
                 BytesSent = () => mesh.BytesSent,
                 Choice = () => worker.Options.Compression is null ? null : DataParallelTraining.Choice(worker.Options, Copies(strategy)),
                 Report = summary => Report(summary, strategy, worker.Options),

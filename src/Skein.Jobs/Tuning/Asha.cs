@@ -7,7 +7,7 @@ namespace Skein.Jobs.Tuning;
 /// </summary>
 public sealed record Asha
 {
-    private const int MostRungs = 10, LargestFactor = 100;
+    private const int MaxRungs = 10, LargestFactor = 100;
 
     /// <summary>One in this many trials is promoted, to this many times the budget. From 2 to 100. Default: 3.</summary>
     public int ReductionFactor { get; init; } = 3;
@@ -18,7 +18,7 @@ public sealed record Asha
     internal void Validate()
     {
         Usage.Within("--reduction-factor", ReductionFactor, 2, LargestFactor);
-        Usage.Within("--rungs", Rungs, 2, MostRungs);
+        Usage.Within("--rungs", Rungs, 2, MaxRungs);
     }
 
     internal double BudgetOf(int rung) => 1 / Math.Pow(ReductionFactor, Rungs - 1 - rung);

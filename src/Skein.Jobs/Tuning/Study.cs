@@ -7,7 +7,7 @@ namespace Skein.Jobs.Tuning;
 /// <param name="Space">The parameters to search.</param>
 public sealed record Study(SearchSpace Space)
 {
-    private const int DefaultTrials = 20, MostTrials = 100_000, MostParallel = 1024;
+    private const int DefaultTrials = 20, MaxTrials = 100_000, MaxParallel = 1024;
 
     /// <summary>
     /// The number of trials, from 1 to 100,000, including those before a resume. Default: 20, or the whole grid. No combination is tried
@@ -63,11 +63,11 @@ public sealed record Study(SearchSpace Space)
     internal void Validate()
     {
         if (!Enum.IsDefined(Sampler)) throw new UsageException($"unknown sampler {Sampler}");
-        Usage.Within("--trials", Trials ?? 1, 1, MostTrials);
-        Usage.Within("--parallel", Parallel, 1, MostParallel);
-        if (TrialCount > MostTrials)
+        Usage.Within("--trials", Trials ?? 1, 1, MaxTrials);
+        Usage.Within("--parallel", Parallel, 1, MaxParallel);
+        if (TrialCount > MaxTrials)
         {
-            throw new UsageException($"the grid has more than {MostTrials:N0} combinations: limit it with --trials");
+            throw new UsageException($"the grid has more than {MaxTrials:N0} combinations: limit it with --trials");
         }
 
         Scheduler?.Validate();

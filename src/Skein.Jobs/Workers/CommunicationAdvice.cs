@@ -16,7 +16,7 @@ internal static class CommunicationAdvice
     /// <summary>Explains a measured choice that leaves machines out of the fit.</summary>
     public static void NoteChoice(PreparedJob job, int teamSize, FitCost cost, Cluster cluster)
     {
-        int machines = CountMachines(teamSize * cost.MostTeams, cluster.WorkersPerHost);
+        int machines = CountMachines(teamSize * cost.MaxTeams, cluster.WorkersPerHost);
         if (machines >= CountMachines(cluster.Workers, cluster.WorkersPerHost)) return;
         AutoForecast? forecast = job.Network is null ? null : PredictAuto(job, teamSize, cost, cluster);
         NoticeLog.Raise(NoticeCode.CommunicationBound,

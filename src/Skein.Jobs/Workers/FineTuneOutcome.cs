@@ -103,7 +103,7 @@ internal sealed record FineTuneOutcome(long Samples, TestLosses Before, TestLoss
         {
             ["validation"] = new JsonArray([.. points]),
             ["answers"] = new JsonArray([.. answers]),
-            ["answer_tokens"] = BaseComparison.MostTokens,
+            ["answer_tokens"] = BaseComparison.MaxTokens,
             ["is_divided"] = job.Strategy.Traits.DividesModel,
             ["is_from_scratch"] = StartsUntrained(job),
             ["bits_per_byte_per_loss"] = Text?.Validation.ToBitsPerByte(loss: 1),

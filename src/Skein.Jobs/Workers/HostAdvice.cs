@@ -9,7 +9,7 @@ namespace Skein.Jobs;
 /// <param name="localWorkers">The number of its workers on this host.</param>
 internal sealed class HostAdvice(PreparedJob job, int localWorkers)
 {
-    private const int MostWorkers = 1024;
+    private const int MaxWorkers = 1024;
 
     private readonly MemoryUse asked = WorkerMemory.UseOf(job);
 
@@ -51,32 +51,32 @@ internal sealed class HostAdvice(PreparedJob job, int localWorkers)
             return $"with --strategy sharded, it would fit on {Plural.Count(shards, "worker")} {each}";
         }
 
-        double least = Estimate(WithReplicas(CountMostReplicas())).Peak;
-        return $"more workers would not help, because each needs about {Quantity.FormatBytes(least)}: use more memory, or a smaller model "
+        double min = Estimate(WithReplicas(CountMaxReplicas())).Peak;
+        return $"more workers would not help, because each needs about {Quantity.FormatBytes(min)}: use more memory, or a smaller model "
             + "or fewer columns, classes or items";
     }
 
     private int? FindFewestWorkers(double memory, int zero)
     {
-        int most = CountMostReplicas();
-        if (!Fits(most)) return null;
+        int max = CountMaxReplicas();
+        if (!Fits(max)) return null;
         // The workers of this host, each with its memory to itself, may be enough; fewer than that are not worth naming.
-        int least = Math.Min(most, asked.Mesh[MeshShape.Data]);
+        int min = Math.Min(max, asked.Mesh[MeshShape.Data]);
         // By bisection, because an estimate may visit every column or item.
-        while (least < most)
+        while (min < max)
         {
-            int middle = (least + most) / 2;
-            if (Fits(middle)) most = middle;
-            else least = middle + 1;
+            int middle = (min + max) / 2;
+            if (Fits(middle)) max = middle;
+            else min = middle + 1;
         }
 
-        return WithReplicas(most).Workers;
+        return WithReplicas(max).Workers;
 
         bool Fits(int count) => Estimate(WithReplicas(count) with { Zero = zero }).Peak <= memory;
     }
 
     // A network's worker needs a sample in every step.
-    private int CountMostReplicas() => Math.Min(MostWorkers, job.NetworkPlan?.BatchSize ?? MostWorkers);
+    private int CountMaxReplicas() => Math.Min(MaxWorkers, job.NetworkPlan?.BatchSize ?? MaxWorkers);
 
     private MemoryUse WithReplicas(int replicas)
     {

@@ -39,7 +39,7 @@ internal sealed class MemoryAdvice(ValidatedJob job, Func<MemoryUse, double> est
         var advice = new MemoryAdvice(job, estimate);
         double needed = estimate(advice.asked);
         string need = $"the job needs about {Quantity.FormatBytes(needed)} on each GPU";
-        if (capacity is not { } bytes) return $"{need}; {advice.DescribeLeast()}";
+        if (capacity is not { } bytes) return $"{need}; {advice.DescribeMin()}";
         string others = needed < UsableShare * bytes ? "stop other programs on it, or " : "";
         string room = $"about {Quantity.FormatBytes(UsableShare * bytes)} of this one are usable";
         return $"{need}, and {room}; {others}{advice.Advise(UsableShare * Math.Min(bytes, needed))}";
@@ -50,8 +50,8 @@ internal sealed class MemoryAdvice(ValidatedJob job, Func<MemoryUse, double> est
     {
         if (AdviseIfAny(memory) is { } options) return options;
         List<Saving> chosen = Choose(memory);
-        string least = Quantity.FormatBytes(Estimate(chosen));
-        return (chosen.Count == 0 ? "" : $"even with {Join(chosen)} it needs about {least}, so ") + LastResort;
+        string min = Quantity.FormatBytes(Estimate(chosen));
+        return (chosen.Count == 0 ? "" : $"even with {Join(chosen)} it needs about {min}, so ") + LastResort;
     }
 
     /// <summary>Names the options that bring the job within so many bytes; returns null if there are none.</summary>
@@ -70,7 +70,7 @@ internal sealed class MemoryAdvice(ValidatedJob job, Func<MemoryUse, double> est
 
     private static string Join(List<Saving> savings) => string.Join(' ', savings.Select(static one => one.Option));
 
-    private string DescribeLeast() => Choose(memory: 0) is [_, ..] all
+    private string DescribeMin() => Choose(memory: 0) is [_, ..] all
         ? $"the least is about {Quantity.FormatBytes(Estimate(all))}, with {Join(all)}"
         : LastResort;
 

@@ -52,9 +52,9 @@ internal static class MicroBatchChoice
         bool mayDiffer = isOnGpu || job.Elastic is not null || worker.Place.LocalWorldSize < worker.Place.WorldSize;
         if (mayDiffer && worker.Group is { WorldSize: > 1 } group)
         {
-            int[] least = [largest ?? int.MaxValue];
-            group.AllReduce<int>(least, Collectives.ReduceOperation.Min);
-            largest = least[0] == int.MaxValue ? null : least[0];
+            int[] min = [largest ?? int.MaxValue];
+            group.AllReduce<int>(min, Collectives.ReduceOperation.Min);
+            largest = min[0] == int.MaxValue ? null : min[0];
         }
 
         return Apply(job, largest);
@@ -71,7 +71,7 @@ internal static class MicroBatchChoice
         MemoryUse use = WorkerMemory.UseOf(job);
         int batch = job.Size.CountFilled(job.Plan.BatchSize);
         int share = job.Layout.CountLargestShare(batch);
-        if (EstimatePeak(1) is not { } least) return null;
+        if (EstimatePeak(1) is not { } min) return null;
 
         // Another split would change the last bits of a run.
         int? recorded = ReadRecorded(job);
@@ -80,10 +80,10 @@ internal static class MicroBatchChoice
 
         // From the whole batch, so that the choice still holds when an elastic job shrinks.
         int largest = batch;
-        double allowed = least + Math.Max(FewestBytes, UsedShare * (memory - least));
+        double allowed = min + Math.Max(FewestBytes, UsedShare * (memory - min));
         while (largest > 1 && EstimatePeak(largest) > allowed) largest = Halve(largest);
         int efficient = CountEfficientSamples(job, threads) ?? batch;
-        double small = least + Math.Max(SmallActivationsPerThread * threads, SmallShare * least);
+        double small = min + Math.Max(SmallActivationsPerThread * threads, SmallShare * min);
         while (largest > efficient && EstimatePeak(largest) > small) largest = Math.Max(efficient, Halve(largest));
         return largest < batch ? largest : null;
 

@@ -16,7 +16,7 @@ internal static class NetworkCost
     private const double OverlappingShare = 0.6;
 
     // Batch normalization needs two samples.
-    private const int FewestSamples = 2, LeastGrowth = 4;
+    private const int FewestSamples = 2, MinGrowth = 4;
 
     // A difference of so many seconds between two batches shows the time of a sample. In a longer step, the fixed costs hardly matter.
     private const double ClearDifference = 0.05, LongStep = 0.5;
@@ -55,19 +55,19 @@ internal static class NetworkCost
             OverlappingShare = OverlappingShare,
             // Only a table's step is short enough to be timed whole and many times.
             PrefersAllRanks = !options.Task.Traits.EncodesRows,
-            FewestRanks = (int)Math.Ceiling(microBatch / CountMostSamples(large, spareBytes)),
+            FewestRanks = (int)Math.Ceiling(microBatch / CountMaxSamples(large, spareBytes)),
         };
     }
 
-    /// <summary>Times batches of up to <paramref name="most"/> samples, and returns the first and the last.</summary>
-    internal static (TrialStep Small, TrialStep Large) TimeGrowingBatches(Func<int, TrialStep> time, int most, double spareBytes)
+    /// <summary>Times batches of up to <paramref name="max"/> samples, and returns the first and the last.</summary>
+    internal static (TrialStep Small, TrialStep Large) TimeGrowingBatches(Func<int, TrialStep> time, int max, double spareBytes)
     {
-        TrialStep small = time(Math.Min(FewestSamples, most));
+        TrialStep small = time(Math.Min(FewestSamples, max));
         TrialStep large = small;
         while (large.Seconds - small.Seconds < ClearDifference && large.Seconds < LongStep)
         {
-            double wanted = large.Samples * Math.Max(LeastGrowth, ClearDifference / large.Seconds);
-            int samples = (int)Math.Min(Math.Min(wanted, most), CountMostSamples(large, spareBytes));
+            double wanted = large.Samples * Math.Max(MinGrowth, ClearDifference / large.Seconds);
+            int samples = (int)Math.Min(Math.Min(wanted, max), CountMaxSamples(large, spareBytes));
             if (samples == large.Samples) break;
             large = time(samples);
         }
@@ -85,6 +85,6 @@ internal static class NetworkCost
         return Math.Clamp(slope, isPartOfBatch ? mean / 2 : 0, mean);
     }
 
-    private static double CountMostSamples(TrialStep step, double spareBytes) =>
+    private static double CountMaxSamples(TrialStep step, double spareBytes) =>
         Math.Floor(step.Samples * Math.Max(1, spareBytes / (MemoryMargin * Math.Max(1, step.Bytes))));
 }

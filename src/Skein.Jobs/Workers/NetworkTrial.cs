@@ -17,7 +17,7 @@ internal readonly record struct TrialStep(int Samples, double Seconds, long Byte
 internal sealed class NetworkTrial : IDisposable
 {
     // The update of a larger model takes time and memory to measure, and is the same on any number of ranks.
-    private const long MostUpdatedBytes = 16 << 20;
+    private const long MaxUpdatedBytes = 16 << 20;
 
     private readonly SingleProcess strategy = new();
     private readonly Dataset<(Tensor Features, Tensor Labels)> rows;
@@ -55,7 +55,7 @@ internal sealed class NetworkTrial : IDisposable
 
         objective = new(model, options.Workload.Objective);
         objective.Begin(strategy);
-        optimizer = GradientBytes <= MostUpdatedBytes && !isHalf ? OptimizerChoice.CreateForTrial(options, model, trained) : null;
+        optimizer = GradientBytes <= MaxUpdatedBytes && !isHalf ? OptimizerChoice.CreateForTrial(options, model, trained) : null;
         bytesBefore = Environment.WorkingSet;
     }
 

@@ -19,7 +19,7 @@ internal sealed class StartingScore(
     nn.Module<Tensor, Tensor>? answering)
     : ITrainerCallback, IDisposable
 {
-    private const int AnswerBytes = BaseComparison.MostPrompts * ((3 * BaseComparison.MostCharacters) + 1);
+    private const int AnswerBytes = BaseComparison.MaxPrompts * ((3 * BaseComparison.MaxCharacters) + 1);
 
     // No UTF-8 text has this byte.
     private const byte Padding = 0xFF;

@@ -13,7 +13,7 @@ namespace Skein.Jobs;
 internal sealed class TrainProgress(HostSettings host, string? directory, RunRecording recording, Func<string?> choice)
     : ITrainerCallback, IAsyncDisposable
 {
-    private const int MostSharesListed = 16;
+    private const int MaxSharesListed = 16;
     private static readonly TimeSpan Interval = TimeSpan.FromSeconds(2);
     private IJobView? view;
     private TimeSpan due = Interval;
@@ -83,7 +83,7 @@ internal sealed class TrainProgress(HostSettings host, string? directory, RunRec
 
     private static string DescribeCounts(IReadOnlyList<int> counts)
     {
-        if (counts.Count <= MostSharesListed) return string.Join(", ", counts);
+        if (counts.Count <= MaxSharesListed) return string.Join(", ", counts);
         int fewest = counts.Min();
         IEnumerable<int> slowest = Enumerable.Range(0, counts.Count).Where(rank => counts[rank] == fewest);
         return $"{fewest} (rank {RankList.Format(slowest)}) to {counts.Max()}";

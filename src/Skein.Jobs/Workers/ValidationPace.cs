@@ -13,10 +13,10 @@ internal static class ValidationPace
     // Validating then takes a few percent of the time, since a forward pass costs a third of a step.
     private const int TrainedPerValidated = 10;
 
-    private const int MostPerEpoch = 10, FewestPerBudget = 4;
+    private const int MaxPerEpoch = 10, FewestPerBudget = 4;
 
     // A long epoch is validated about this often, but its history must stay small enough for every checkpoint.
-    private const int LongInterval = 250, MostPerLongEpoch = 1000;
+    private const int LongInterval = 250, MaxPerLongEpoch = 1000;
 
     /// <summary>Returns settings that validate after whole epochs, about <paramref name="count"/> times within the recipe's.</summary>
     public static Validation<TBatch> Spread<TBatch>(Validation<TBatch> validation, PreparedJob job, int count)
@@ -33,10 +33,10 @@ internal static class ValidationPace
         int fewest = budget < 2L * trainingSamples ? FewestPerBudget : 1;
         trainingSamples = (int)Math.Min(trainingSamples, budget ?? long.MaxValue);
         int epochSteps = ((trainingSamples - 1) / job.Plan.BatchSize) + 1;
-        int most = Math.Clamp(epochSteps / LongInterval, MostPerEpoch, MostPerLongEpoch);
+        int max = Math.Clamp(epochSteps / LongInterval, MaxPerEpoch, MaxPerLongEpoch);
         // The validations choose the saved step, so an earlier run keeps its own.
-        if (!job.Data.Options.Rules.ValidatesLongEpochs) most = MostPerEpoch;
-        int perEpoch = Math.Clamp(trainingSamples / TrainedPerValidated / validation.Data.Count, fewest, most);
+        if (!job.Data.Options.Rules.ValidatesLongEpochs) max = MaxPerEpoch;
+        int perEpoch = Math.Clamp(trainingSamples / TrainedPerValidated / validation.Data.Count, fewest, max);
         int? interval = job.Spec.EvaluateEvery ?? (perEpoch > 1 ? ((epochSteps - 1) / perEpoch) + 1 : null);
         long patientEpochs = (job.Plan.Choice!.Recipe.Settings with { Epochs = job.Plan.EpochLimit }).Patience();
         long patience = patientEpochs * Math.Max(1, epochSteps / (interval ?? epochSteps));

@@ -30,7 +30,7 @@ internal static class WorkerMemory
     private const double Fragmentation = 3;
 
     // So short a run usually ends before its first default checkpoint.
-    private const long MostTrialSteps = 20;
+    private const long MaxTrialSteps = 20;
 
     /// <summary>Makes large blocks cheap to map, for a job that will return them at once. Call it before LibTorch is loaded.</summary>
     public static void Prepare(ValidatedJob options)
@@ -158,7 +158,7 @@ internal static class WorkerMemory
     {
         if (job.Spec is { CheckpointEvery: not null } or { CheckpointInterval: not (null or "off") }) return true;
         // A job with a budget of tokens also saves its last step.
-        bool isTrial = job.Spec is { MaxSteps: <= MostTrialSteps, Tokens: null };
+        bool isTrial = job.Spec is { MaxSteps: <= MaxTrialSteps, Tokens: null };
         return CheckpointSettings.SavesByDefault(job) && !isTrial;
     }
 
@@ -166,7 +166,7 @@ internal static class WorkerMemory
     private static double CountCertainBytes(MemoryNeed own, MemoryUse use, int localWorkers)
     {
         int fitting = Math.Min(localWorkers, use.Mesh.WorldSize);
-        return (fitting * own.Least) + ((localWorkers - fitting) * MemoryNeed.Runtime);
+        return (fitting * own.Min) + ((localWorkers - fitting) * MemoryNeed.Runtime);
     }
 
     /// <summary>Returns the number of the job's workers on this host.</summary>

@@ -6,7 +6,7 @@ namespace Skein.ParameterServer.Control;
 internal sealed partial class CoordinatorState
 {
     /// <summary>The most chunks that a worker takes in one call.</summary>
-    public const int MostChunks = 8;
+    public const int MaxChunks = 8;
 
     private readonly Queue<int> applicants = new();
     private readonly Dictionary<int, Admission> admissions = [];
@@ -30,7 +30,7 @@ internal sealed partial class CoordinatorState
             if (chunksOfFit?.Fit != fit) chunksOfFit = (fit, new ChunkQueue(options.Workers, isPinned));
             ChunkQueue queue = chunksOfFit.Value.Queue;
             ChunkGrant grant = queue.Take(worker, request);
-            for (int taken = 1; taken < Math.Min(count, MostChunks); taken++)
+            for (int taken = 1; taken < Math.Min(count, MaxChunks); taken++)
             {
                 grant = queue.Take(worker, request with { FirstUnfinished = 0 });
             }

@@ -122,14 +122,14 @@ public sealed class ServerPlacement
         }
 
         // A queue's order of equal priorities is undefined, so that the index belongs to the priority.
-        var leastLoaded = new PriorityQueue<int, (long, int)>(loads.Select((load, server) => (server, (load, server))));
+        var serversByLoad = new PriorityQueue<int, (long, int)>(loads.Select((load, server) => (server, (load, server))));
         var homes = new int[parameters.Count];
         IEnumerable<int> whole = Enumerable.Range(0, homes.Length).Where(index => !IsSplit(parameters[index]));
         foreach (int index in whole.OrderByDescending(index => parameters[index].Length))
         {
-            int server = homes[index] = leastLoaded.Dequeue();
+            int server = homes[index] = serversByLoad.Dequeue();
             loads[server] += parameters[index].Length;
-            leastLoaded.Enqueue(server, (loads[server], server));
+            serversByLoad.Enqueue(server, (loads[server], server));
         }
 
         return homes;

@@ -17,7 +17,7 @@ internal sealed unsafe class ShardConnection : IDisposable
 
     private const int MaximumLayoutBytes = 16 << 20;
     private const int MaximumRows = 1 << 22;
-    private const int MostOverhead = 64;
+    private const int MaxOverhead = 64;
     private const int MaximumRowValues = int.MaxValue / sizeof(float);
     private static readonly TimeSpan ToSayWhy = TimeSpan.FromSeconds(2);
 
@@ -232,7 +232,7 @@ internal sealed unsafe class ShardConnection : IDisposable
             if (!ShardLayout.Has(present, index)) continue;
             int length = ReadArray<int>(1, header, ref left)[0];
             long whole = (long)slice.Length * sizeof(float);
-            Require(length >= 0 && length <= whole + MostOverhead, header, $"{whole} bytes of '{slice.Parameter}' or fewer");
+            Require(length >= 0 && length <= whole + MaxOverhead, header, $"{whole} bytes of '{slice.Parameter}' or fewer");
             if (length == 0)
             {
                 left -= whole;

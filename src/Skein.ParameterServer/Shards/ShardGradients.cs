@@ -73,7 +73,7 @@ internal sealed class ShardGradients(ShardLayout layout, StagingPool pool)
 
     public void Clamp(StagedPush gradient, float limit)
     {
-        if (float.IsFinite(limit)) Change(gradient, limit, static (values, most) => TensorPrimitives.Clamp(values, -most, most, values));
+        if (float.IsFinite(limit)) Change(gradient, limit, static (values, max) => TensorPrimitives.Clamp(values, -max, max, values));
     }
 
     public double SumSquares(StagedPush gradient)

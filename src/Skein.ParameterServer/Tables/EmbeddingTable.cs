@@ -8,7 +8,7 @@ namespace Skein.ParameterServer;
 internal sealed class EmbeddingTable
 {
     // Of a message.
-    private const int MostValuesAtOnce = 1 << 20;
+    private const int MaxValuesAtOnce = 1 << 20;
 
     private readonly TableSpec table;
     private readonly UpdateRule rule;
@@ -69,7 +69,7 @@ internal sealed class EmbeddingTable
     public UpdatedRows Read(long from)
     {
         int first = (int)Math.Clamp(from, 0, rows.Count);
-        int count = Math.Min(rows.Count - first, Math.Max(1, MostValuesAtOnce / RowLength));
+        int count = Math.Min(rows.Count - first, Math.Max(1, MaxValuesAtOnce / RowLength));
         var stored = new UpdatedRows(new long[count], new long[count], new float[(long)count * RowLength]);
         for (int i = 0; i < count; i++)
         {

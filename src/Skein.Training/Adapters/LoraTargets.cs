@@ -7,7 +7,7 @@ namespace Skein.Training;
 /// <summary>Resolves the patterns of <see cref="LoraOptions"/> to a model's parameters and layers.</summary>
 internal static class LoraTargets
 {
-    private const int MostListed = 12;
+    private const int MaxListed = 12;
 
     /// <summary>Returns the parameters that stay trainable.</summary>
     /// <exception cref="ArgumentException">A pattern matches nothing.</exception>
@@ -76,7 +76,7 @@ internal static class LoraTargets
     private static string List(IEnumerable<string> names)
     {
         string[] all = [.. names];
-        string more = all.Length > MostListed ? $", and {all.Length - MostListed} more" : "";
-        return string.Join(", ", all.Take(MostListed).Select(static name => $"'{name}'")) + more;
+        string more = all.Length > MaxListed ? $", and {all.Length - MaxListed} more" : "";
+        return string.Join(", ", all.Take(MaxListed).Select(static name => $"'{name}'")) + more;
     }
 }

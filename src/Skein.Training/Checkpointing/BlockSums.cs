@@ -9,12 +9,12 @@ namespace Skein.Training.Checkpointing;
 /// </remarks>
 internal static class BlockSums
 {
-    public const int MostBlocks = 32;
+    public const int MaxBlocks = 32;
 
     private const long Unit = 16 << 10;
 
     /// <summary>The length of each block but the last, in a slice of so many bytes.</summary>
-    public static long BlockBytes(long bytes) => (((bytes - 1) / (MostBlocks * Unit)) + 1) * Unit;
+    public static long BlockBytes(long bytes) => (((bytes - 1) / (MaxBlocks * Unit)) + 1) * Unit;
 
     /// <summary>The number of blocks, 1 or more.</summary>
     public static int Count(long bytes) => (int)((bytes - 1) / BlockBytes(bytes)) + 1;

@@ -35,7 +35,7 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
     private const int LongestMarker = 64;
 
     // After this many jobs have crashed before writing a further checkpoint, the one they resumed from is the suspect.
-    private const int MostAttempts = 2;
+    private const int MaxAttempts = 2;
 
     private CheckpointRetention? retention;
 
@@ -123,9 +123,9 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
                     continue;
                 }
 
-                if (AttemptsOf(step) < MostAttempts) return index;
+                if (AttemptsOf(step) < MaxAttempts) return index;
                 suspect ??= index;
-                skipped($"{storage.Name}/{NameOf(step)} is skipped: the last {MostAttempts} jobs that resumed from it crashed");
+                skipped($"{storage.Name}/{NameOf(step)} is skipped: the last {MaxAttempts} jobs that resumed from it crashed");
             }
             catch (InvalidDataException error) when (!StoredFormat.IsNewer(error))
             {

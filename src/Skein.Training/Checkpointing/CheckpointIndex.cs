@@ -29,7 +29,7 @@ public sealed partial record CheckpointIndex
     internal const int MaxBytes = 512 << 20;
 
     // Up to 10 MB of JSON.
-    private const int MostPlainSlices = 20_000;
+    private const int MaxPlainSlices = 20_000;
 
     private static ReadOnlySpan<byte> Checksum => ",\"crc32c\":"u8;
 
@@ -179,7 +179,7 @@ public sealed partial record CheckpointIndex
 
     /// <summary>Returns the version in which an index of these tensors is written.</summary>
     internal static int ChooseVersion(IEnumerable<SavedTensor> tensors) =>
-        tensors.Sum(static tensor => tensor.Slices.Count) > MostPlainSlices ? PackedVersion : PlainVersion;
+        tensors.Sum(static tensor => tensor.Slices.Count) > MaxPlainSlices ? PackedVersion : PlainVersion;
 
     /// <summary>The bytes of the file. Its last member is the checksum of all that is before.</summary>
     internal byte[] Write()

@@ -9,7 +9,7 @@ namespace Skein.Training.Checkpointing;
 /// </summary>
 internal static class LearnedState
 {
-    private const int MostDifferences = 5;
+    private const int MaxDifferences = 5;
 
     /// <summary>This rank's parts of the model, the strategy's state and the optimizer's, as they are.</summary>
     /// <param name="strategy">Has the model attached.</param>
@@ -57,10 +57,10 @@ internal static class LearnedState
         ];
         if (differences.Length > 0)
         {
-            string more = differences.Length > MostDifferences ? $", and {differences.Length - MostDifferences} more" : "";
+            string more = differences.Length > MaxDifferences ? $", and {differences.Length - MaxDifferences} more" : "";
             if (strategy.FrozenBase is null && saved.Numbers(StateKinds.FrozenBase).Length > 0) more += "; it holds only LoRA adapters";
             throw new InvalidDataException(
-                $"the saved state does not match this model: {string.Join("; ", differences.Take(MostDifferences))}{more}");
+                $"the saved state does not match this model: {string.Join("; ", differences.Take(MaxDifferences))}{more}");
         }
 
         using DisposeScope scope = NewDisposeScope();

@@ -80,7 +80,7 @@ internal sealed class PackedSlices(SavedTensor tensor, string[] files) : IReadOn
         {
             int sums = reader.Read7BitEncodedInt();
             file = sums == NextCopy ? file + 1 : reader.Read7BitEncodedInt();
-            if (sums is < 0 or > BlockSums.MostBlocks || file < 0 || file >= files.Length || (sums == NextCopy && slice is null))
+            if (sums is < 0 or > BlockSums.MaxBlocks || file < 0 || file >= files.Length || (sums == NextCopy && slice is null))
             {
                 throw new InvalidDataException($"the 'packed_slices' of {tensor.Name} are invalid at byte {packed.Position}");
             }

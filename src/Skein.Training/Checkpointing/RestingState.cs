@@ -10,7 +10,7 @@ namespace Skein.Training.Checkpointing;
 /// </summary>
 internal sealed class RestingState
 {
-    private const int MostTurns = 4;
+    private const int MaxTurns = 4;
 
     // All survivors try to save. Later ranks wait a little, and then mostly find the work done.
     private static readonly TimeSpan Turn = TimeSpan.FromMilliseconds(200);
@@ -46,7 +46,7 @@ internal sealed class RestingState
     public long? Save()
     {
         if (!IsHeld) return null;
-        Task.Delay(Turn * Math.Min(Rank, MostTurns)).Block();
+        Task.Delay(Turn * Math.Min(Rank, MaxTurns)).Block();
         lock (gate)
         {
             using var scope = NewDisposeScope();

@@ -6,7 +6,7 @@ namespace Skein.Training.Checkpointing;
 /// <summary>Finds what a checkpoint folder holds besides checkpoints, so that no run restarts from step 0 beside saved work.</summary>
 internal static partial class UnrecognizedFiles
 {
-    private const int MostNamed = 5;
+    private const int MaxNamed = 5;
 
     /// <summary>Warns about such files, or refuses to resume if they may be the only saved state.</summary>
     /// <exception cref="InvalidDataException">There is no checkpoint to resume from, but files that look like one.</exception>
@@ -47,11 +47,11 @@ internal static partial class UnrecognizedFiles
 
     private static string Describe(CheckpointStorage storage, string[] names)
     {
-        string more = names.Length > MostNamed ? $" and {names.Length - MostNamed} more" : "";
+        string more = names.Length > MaxNamed ? $" and {names.Length - MaxNamed} more" : "";
         string hint = names.Any(CheckpointMigration.Reads) && !new CheckpointFolder(storage).CompletedSteps().Any()
             ? " (a checkpoint of an earlier release: 'skein train --resume', or a Trainer with CheckpointOptions.Resume, migrates it)"
             : "";
-        return $"{storage.Name} has files that belong to no current checkpoint: {string.Join(", ", names.Take(MostNamed))}{more}{hint}";
+        return $"{storage.Name} has files that belong to no current checkpoint: {string.Join(", ", names.Take(MaxNamed))}{more}{hint}";
     }
 
     // Hidden files and lost+found belong to the file system, trainer-N to a launched program's later trainers, and fold-N to folds.

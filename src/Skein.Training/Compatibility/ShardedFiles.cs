@@ -21,7 +21,7 @@ internal sealed class ShardedFiles
 
     private const ulong Magic = 0x_31_44_52_48_53_4E_4B_53;
     private const int AlignmentBytes = 64;
-    private const int MostIndexBytes = 1 << 26;
+    private const int MaxIndexBytes = 1 << 26;
 
     private static readonly StoredFormat Format = new("skein-sharded", 1);
 
@@ -39,7 +39,7 @@ internal sealed class ShardedFiles
             throw new InvalidDataException($"{storage.Name} has no complete checkpoint: {IndexName}, which is written last, is missing");
         }
 
-        byte[] json = storage.ReadAll("", IndexName, Math.Min(length, MostIndexBytes));
+        byte[] json = storage.ReadAll("", IndexName, Math.Min(length, MaxIndexBytes));
         Format.Check(path, json);
         try
         {

@@ -202,10 +202,10 @@ internal sealed class CompressedAverage
         return made;
     }
 
-    private static void Clip(Span<float> values, double most)
+    private static void Clip(Span<float> values, double max)
     {
         double norm = TensorPrimitives.Norm<float>(values);
-        if (norm > most) TensorPrimitives.Multiply(values, (float)(most / norm), values);
+        if (norm > max) TensorPrimitives.Multiply(values, (float)(max / norm), values);
     }
 
     /// <summary>

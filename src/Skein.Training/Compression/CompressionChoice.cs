@@ -20,7 +20,7 @@ internal sealed class CompressionChoice
         [.. new[] { "none", "fp16", "int8", "qsgd:4", "powersgd:4", "topk:0.01" }.Select(CompressionSpec.Parse)];
 
     private const int Repetitions = 3;
-    private const int MostValues = 1 << 20;
+    private const int MaxValues = 1 << 20;
 
     // A less faithful method has to be worth it.
     private const double WorthwhileGain = 1.2;
@@ -31,7 +31,7 @@ internal sealed class CompressionChoice
     private const double ChangedLine = 2;
 
     // Whatever the line does, no more than a fiftieth of the time goes into choosing.
-    private const double LeastPause = 50;
+    private const double MinPause = 50;
 
     private readonly ProcessGroup group;
     private readonly CompressionOptions options;
@@ -55,7 +55,7 @@ internal sealed class CompressionChoice
         {
             if (!parameter.requires_grad || options.Rules.Of(name) != CompressionSpec.Auto) continue;
             largestParameter = Math.Max(largestParameter, parameter.numel());
-            if (length + parameter.numel() > MostValues) continue;
+            if (length + parameter.numel() > MaxValues) continue;
             places.Add(ParameterPlace.Of("", length, parameter.shape));
             length += (int)parameter.numel();
         }
@@ -91,7 +91,7 @@ internal sealed class CompressionChoice
         group.AllReduce(agreed.AsSpan(), ReduceOperation.Min);
         double now = TensorPrimitives.Sum<double>(agreed.AsSpan(0, quickest.Length));
         if (expected == 0) expected = now;
-        if (agreed[^1] < LeastPause || (now <= expected * ChangedLine && now * ChangedLine >= expected)) return false;
+        if (agreed[^1] < MinPause || (now <= expected * ChangedLine && now * ChangedLine >= expected)) return false;
         CompressionSpec before = Method;
         Method = Choose();
         Expect(quickest.Length);
@@ -116,7 +116,7 @@ internal sealed class CompressionChoice
     }
 
     private bool FitsModel(CompressionSpec spec) =>
-        largestParameter <= VectorLimit.CountMostValues(spec, options.WarmupSteps, group.WorldSize);
+        largestParameter <= VectorLimit.CountMaxValues(spec, options.WarmupSteps, group.WorldSize);
 
     /// <summary>Returns the seconds of one average of a made-up gradient, the waiting for the network and the computing together.</summary>
     private double Measure(CompressionSpec spec)

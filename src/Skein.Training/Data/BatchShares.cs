@@ -6,12 +6,12 @@ namespace Skein.Training.Data;
 internal sealed class BatchShares
 {
     private readonly int[] counts;
-    private readonly int least;
+    private readonly int min;
 
-    private BatchShares(int[] counts, int least)
+    private BatchShares(int[] counts, int min)
     {
         this.counts = counts;
-        this.least = least;
+        this.min = min;
         Total = counts.Sum();
         Largest = counts.Max();
     }
@@ -27,16 +27,16 @@ internal sealed class BatchShares
     /// <summary>Returns the shares of <see cref="DistributedSampler"/>, from which all others derive.</summary>
     /// <param name="total">The size of a full global batch, at least <paramref name="ranks"/>.</param>
     /// <param name="ranks">The number of ranks.</param>
-    /// <param name="least">The fewest samples that derived shares give a rank, unless an equal share has fewer.</param>
-    public static BatchShares CreateEqual(int total, int ranks, int least) =>
-        new([.. Enumerable.Range(0, ranks).Select(rank => DistributedSampler.Split(total, ranks, rank).Count)], least);
+    /// <param name="min">The fewest samples that derived shares give a rank, unless an equal share has fewer.</param>
+    public static BatchShares CreateEqual(int total, int ranks, int min) =>
+        new([.. Enumerable.Range(0, ranks).Select(rank => DistributedSampler.Split(total, ranks, rank).Count)], min);
 
     /// <summary>Returns the shares of a batch with which the last rank finishes soonest.</summary>
     /// <param name="costs">Each rank's time for one sample, above 0.</param>
     /// <param name="total">The size of the batch.</param>
     public BatchShares FitTo(double[] costs, int total)
     {
-        int fewest = Math.Min(least, total / counts.Length);
+        int fewest = Math.Min(min, total / counts.Length);
         double speed = costs.Sum(static cost => 1 / cost);
         int[] fitted = Array.ConvertAll(costs, cost => Math.Max(fewest, (int)(total / cost / speed)));
         IEnumerable<int> ranks = Enumerable.Range(0, counts.Length);
@@ -46,7 +46,7 @@ internal sealed class BatchShares
             fitted[ranks.Where(rank => fitted[rank] > fewest).MaxBy(rank => fitted[rank] * costs[rank])]--;
         }
 
-        return new BatchShares(fitted, least);
+        return new BatchShares(fitted, min);
     }
 
     /// <summary>Returns the same proportions for a batch of another size, such as an epoch's last one.</summary>
@@ -71,7 +71,7 @@ internal sealed class BatchShares
     {
         int[] parsed = Array.ConvertAll(text.Split(','), ParseCount);
         bool fits = parsed.Length == counts.Length && parsed.Min() > 0 && parsed.Sum(static count => (long)count) == Total;
-        if (fits) return new BatchShares(parsed, least);
+        if (fits) return new BatchShares(parsed, min);
         throw new InvalidDataException(
             $"the recorded batch shares '{text}' do not divide {Total} samples among {counts.Length} ranks: restore choices.jsonl");
 

@@ -7,9 +7,9 @@ namespace Skein.Training.Data;
 internal static class LoaderSampler
 {
     // A sampler that repeats a dataset more often is taken to be endless.
-    private const int MostRepeats = 1000;
+    private const int MaxRepeats = 1000;
 
-    private const int MostSamples = 1 << 28;
+    private const int MaxSamples = 1 << 28;
 
     /// <summary>Returns the sampler's indices; null if it selects the whole dataset.</summary>
     /// <inheritdoc cref="ReadOrder"/>
@@ -35,7 +35,7 @@ internal static class LoaderSampler
 
         rewind();
         if (sampler.SequenceEqual(Enumerable.Sequence(0L, count - 1, 1))) return default;
-        int limit = (int)Math.Min(MostSamples, (long)MostRepeats * count);
+        int limit = (int)Math.Min(MaxSamples, (long)MaxRepeats * count);
         rewind();
         long[] indices = [.. sampler.Take(limit)];
         rewind();

@@ -8,7 +8,7 @@ namespace Skein.Training.Data;
 internal static class SampleChecksum
 {
     // Bounds the time that every fit spends on it to some tens of milliseconds.
-    private const long MostBytes = 64 << 20;
+    private const long MaxBytes = 64 << 20;
 
     /// <summary>Returns the checksum of tensors with a row for each sample; of one above 64 MiB, that of evenly spaced rows.</summary>
     public static uint Of(params ReadOnlySpan<Tensor> columns)
@@ -25,5 +25,5 @@ internal static class SampleChecksum
     }
 
     /// <summary>Returns the distance between the rows that count, in a column of so many bytes.</summary>
-    public static long ChooseStride(long bytes) => 1 + (bytes / MostBytes);
+    public static long ChooseStride(long bytes) => 1 + (bytes / MaxBytes);
 }

@@ -7,7 +7,7 @@ namespace Skein.Training.Data;
 /// </summary>
 public sealed class ShardPartition : DataPartition
 {
-    private const int MostDrawnShards = 1 << 24;
+    private const int MaxDrawnShards = 1 << 24;
 
     private readonly int shards;
 
@@ -27,7 +27,7 @@ public sealed class ShardPartition : DataPartition
     internal override Func<int, double, int> CreateLottery(int classes, int ranks, long seed)
     {
         long all = (long)shards * ranks;
-        if (all > MostDrawnShards) throw new ArgumentException($"{this} makes {all} shards, and the limit is {MostDrawnShards}: use fewer");
+        if (all > MaxDrawnShards) throw new ArgumentException($"{this} makes {all} shards, and the limit is {MaxDrawnShards}: use fewer");
         int[] owners = [.. Enumerable.Range(0, (int)all).Select(shard => shard / shards)];
         new SplitMix64(seed, 0).Shuffle<int>(owners);
         return (label, draw) => owners[((label * all) + (long)(draw * all)) / classes];

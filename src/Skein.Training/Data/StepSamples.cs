@@ -23,7 +23,7 @@ internal abstract class StepSamples<TBatch> : IDisposable
     public abstract int MicroBatches { get; }
 
     /// <summary>The number of micro-batches on the one of so many ranks that has the most.</summary>
-    public abstract int MostMicroBatches(int ranks);
+    public abstract int MaxMicroBatches(int ranks);
 
     /// <summary>The number of samples in a micro-batch; beyond the last one, that of what <see cref="Read"/> gives there.</summary>
     public abstract int SizeOf(int index);
@@ -75,7 +75,7 @@ internal sealed class SharedSamples<TBatch>(
     /// <summary>The samples of the rank that has the most; null if the shares are equal.</summary>
     public int? LargestShare { get; init; }
 
-    public override int MostMicroBatches(int ranks) =>
+    public override int MaxMicroBatches(int ranks) =>
         Math.Min(accumulation, LargestShare ?? DistributedSampler.Split(share.GlobalBatchSize, data.Division is null ? ranks : 1, 0).Count);
 
     public override int SizeOf(int index) => index < MicroBatches ? Slice(index).Count : 1;
@@ -149,10 +149,10 @@ internal sealed class SharedSamples<TBatch>(
 /// <summary>The samples that the streams of the ranks have given for a step.</summary>
 /// <param name="batches">This rank's, one a micro-batch; may be none.</param>
 /// <param name="globalCount">The samples of all ranks.</param>
-/// <param name="mostBatches">The number of micro-batches on the rank that has the most.</param>
+/// <param name="maxBatches">The number of micro-batches on the rank that has the most.</param>
 /// <param name="last">One that was used before, for passes that count nothing; null where this rank has had none.</param>
 internal sealed class StreamedSamples<TBatch>(
-    IReadOnlyList<ReadBatch<TBatch>> batches, int globalCount, int mostBatches, ReadBatch<TBatch>? last) : StepSamples<TBatch>
+    IReadOnlyList<ReadBatch<TBatch>> batches, int globalCount, int maxBatches, ReadBatch<TBatch>? last) : StepSamples<TBatch>
 {
     public override int Count { get; } = batches.Sum(static batch => batch.Size);
 
@@ -162,7 +162,7 @@ internal sealed class StreamedSamples<TBatch>(
 
     public override int MicroBatches => batches.Count;
 
-    public override int MostMicroBatches(int ranks) => mostBatches;
+    public override int MaxMicroBatches(int ranks) => maxBatches;
 
     public override int SizeOf(int index) => At(index).Size;
 
@@ -185,7 +185,7 @@ internal sealed class GivenBatch<TBatch> : StepSamples<TBatch>
 
     public override int MicroBatches => 1;
 
-    public override int MostMicroBatches(int ranks) => 1;
+    public override int MaxMicroBatches(int ranks) => 1;
 
     public override int SizeOf(int index) => 1;
 

@@ -46,8 +46,8 @@ public sealed record ElasticReport(IReadOnlyList<TrainingGeneration> Generations
         {
             TrainingGeneration[] stepped = [.. Generations.Where(static generation => generation.First is not null)];
             if (stepped.Length == 0) return double.NaN;
-            int most = stepped.Max(static generation => generation.WorldSize);
-            var whole = stepped.Where(generation => generation.WorldSize == most).Select(static generation =>
+            int max = stepped.Max(static generation => generation.WorldSize);
+            var whole = stepped.Where(generation => generation.WorldSize == max).Select(static generation =>
                 Rate(generation.First!, generation.Last!)).ToArray();
             double undisturbed = whole.Sum(static part => part.Samples) / whole.Sum(static part => part.Seconds);
             (double samples, double seconds) = Rate(stepped[0].First!, stepped[^1].Last!);

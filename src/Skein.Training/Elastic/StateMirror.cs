@@ -17,7 +17,7 @@ namespace Skein.Training.Elastic;
 internal sealed class StateMirror(Redundancy redundancy) : IAsyncDisposable
 {
     // Of the steps' time, where nobody says how often.
-    private const double MostTime = 0.02;
+    private const double MaxTime = 0.02;
 
     private readonly MirroredStep[] mirrors = [new(), new()];
     private ProcessGroup? group;
@@ -114,7 +114,7 @@ internal sealed class StateMirror(Redundancy redundancy) : IAsyncDisposable
         group!.AllReduce<double>(slowest, ReduceOperation.Max);
         if (slowest[0] > 0) (layout, made) = (MirrorLayout.Of(group, own, stripes!), made % 2);
         // The first ones touch their memory for the first time.
-        due = step + (redundancy.EverySteps ?? (made < 4 ? 1 : (int)Math.Clamp(Math.Ceiling(slowest[1] / MostTime), 1, int.MaxValue)));
+        due = step + (redundancy.EverySteps ?? (made < 4 ? 1 : (int)Math.Clamp(Math.Ceiling(slowest[1] / MaxTime), 1, int.MaxValue)));
     }
 
     /// <summary>Brings what can be had back to all ranks of a new generation. Collective.</summary>

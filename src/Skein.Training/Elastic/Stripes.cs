@@ -14,10 +14,10 @@ internal sealed unsafe class Stripes
     private const int PieceBytes = 1 << 20;
 
     // A rank connects to every other member of its stripes, and wider ones would save little memory.
-    private const int MostBlocks = 16;
+    private const int MaxBlocks = 16;
 
     // The limit of a Reed-Solomon code over bytes.
-    private const int MostMembers = 256;
+    private const int MaxMembers = 256;
 
     private readonly int ranks;
     private readonly ReedSolomon code;
@@ -27,12 +27,12 @@ internal sealed unsafe class Stripes
     {
         this.ranks = ranks;
         Losses = Math.Min(redundancy.Losses, ranks - 1);
-        if (Losses >= MostMembers)
+        if (Losses >= MaxMembers)
         {
-            throw new NotSupportedException($"the redundancy is {redundancy}: choose at most {MostMembers - 1} simultaneous failures");
+            throw new NotSupportedException($"the redundancy is {redundancy}: choose at most {MaxMembers - 1} simultaneous failures");
         }
 
-        Blocks = redundancy.UseParity ? Math.Min(MostBlocks, Math.Min(ranks, MostMembers) - Losses) : 1;
+        Blocks = redundancy.UseParity ? Math.Min(MaxBlocks, Math.Min(ranks, MaxMembers) - Losses) : 1;
         code = new ReedSolomon(Blocks, Losses);
     }
 

@@ -23,7 +23,7 @@ namespace Skein.Training;
 public static class PinnedMemory
 {
     // LibTorch caches pinned blocks until the process ends, which suits batches but not whole datasets.
-    private const long MostBytes = 1L << 30;
+    private const long MaxBytes = 1L << 30;
 
     private static readonly ConditionalWeakTable<Tensor, HostCopy> Uploaded = [];
     private static volatile bool isRefused;
@@ -38,7 +38,7 @@ public static class PinnedMemory
         ArgumentNullException.ThrowIfNull(host);
         ArgumentNullException.ThrowIfNull(device);
         if (device.type != DeviceType.CUDA || host is not { device_type: DeviceType.CPU, is_sparse: false, requires_grad: false }
-            || host.numel() * host.ElementSize is 0 or > MostBytes)
+            || host.numel() * host.ElementSize is 0 or > MaxBytes)
         {
             return host.to(device);
         }

@@ -19,10 +19,10 @@ namespace Skein.Training;
 internal sealed class BatchNormCalibration<TBatch>(TrainerState state, BatchSource<TBatch> source, Objective<TBatch> objective)
 {
     // Two ranks reach this if their scales differ by half, or their means by 0.6 standard deviations.
-    private const double MostDisagreement = 1.1;
+    private const double MaxDisagreement = 1.1;
 
     // With the usual momentum, so many batches replace more than half of the statistics.
-    private const int MostMissedBatches = 8;
+    private const int MaxMissedBatches = 8;
 
     // A single sample may have no variance.
     private const int SmallestBatch = 2;
@@ -117,14 +117,14 @@ internal sealed class BatchNormCalibration<TBatch>(TrainerState state, BatchSour
         // A rank whose stream has ended early has the statistics of earlier weights.
         double tracked = layers.Max(static layer => layer.Batches?.ReadNumber() ?? 0);
         double[][] trackedByRank = Strategy.Gather([tracked]);
-        double leastCurrent = trackedByRank.Max(static row => row[0]) - MostMissedBatches;
-        bool isMainStale = trackedByRank[0][0] < leastCurrent;
+        double minCurrent = trackedByRank.Max(static row => row[0]) - MaxMissedBatches;
+        bool isMainStale = trackedByRank[0][0] < minCurrent;
 
         var pooled = new BatchNormPool(layers);
-        if (tracked >= leastCurrent) pooled.Add(Strategy.RelativeShare);
+        if (tracked >= minCurrent) pooled.Add(Strategy.RelativeShare);
         pooled.SumOverRanks(Strategy);
         if (pooled.IsEmpty) return;
-        bool ranksDiffer = pooled.MeasureDisagreement() > MostDisagreement;
+        bool ranksDiffer = pooled.MeasureDisagreement() > MaxDisagreement;
         if (ranksDiffer || isMainStale) pooled.Apply();
         if (!ranksDiffer || hasWarned || !Strategy.IsMain) return;
         hasWarned = true;

@@ -9,7 +9,7 @@ namespace Skein.Training;
 /// <summary>Runs a trainer's model over a dataset, shared among the ranks, and gathers the outputs in dataset order.</summary>
 internal sealed class DatasetPredictor(TrainerState state, InferenceBatches batches, int prefetch, double padding)
 {
-    private const int MostDimensions = 8;
+    private const int MaxDimensions = 8;
     private const int PieceElements = 1 << 20;
 
     private Strategy Strategy => state.Strategy;
@@ -94,25 +94,25 @@ internal sealed class DatasetPredictor(TrainerState state, InferenceBatches batc
     private (long[] Shape, ScalarType Type) AgreeOnRows(Tensor[] parts, CancellationToken cancellationToken)
     {
         const int Cancelled = 0, Kinds = 1, Dimensions = 2, Type = 3, Sizes = 4;
-        var own = new double[Sizes + MostDimensions];
+        var own = new double[Sizes + MaxDimensions];
         own[Cancelled] = cancellationToken.IsCancellationRequested ? 1 : 0;
         own[Kinds] = parts.DistinctBy(static part => (part.dim(), part.dtype)).Count();
         foreach (Tensor part in parts)
         {
             own[Dimensions] = part.dim() - 1;
             own[Type] = (int)part.dtype;
-            foreach ((int i, long size) in part.shape.Skip(1).Take(MostDimensions).Index()) own[Sizes + i] = Math.Max(own[Sizes + i], size);
+            foreach ((int i, long size) in part.shape.Skip(1).Take(MaxDimensions).Index()) own[Sizes + i] = Math.Max(own[Sizes + i], size);
         }
 
         double[][] all = Strategy.Gather(own);
         if (all.Any(static rank => rank[Cancelled] > 0)) throw Preemption.SaveTogether(state, "the prediction", cancellationToken);
         double[][] distinct = [.. all.Where(static rank => rank[Kinds] > 0).DistinctBy(static rank => (rank[Dimensions], rank[Type]))];
         double kinds = Math.Max(distinct.Length, all.Max(static rank => rank[Kinds]));
-        if (kinds != 1 || distinct[0][Dimensions] > MostDimensions)
+        if (kinds != 1 || distinct[0][Dimensions] > MaxDimensions)
         {
             throw new InvalidOperationException(
                 $"the predictions have {kinds} different dtypes or numbers of dimensions: return rows of one dtype and one number of "
-                + $"dimensions, at most {MostDimensions}");
+                + $"dimensions, at most {MaxDimensions}");
         }
 
         long[] shape = [.. Enumerable.Range(Sizes, (int)distinct[0][Dimensions]).Select(index => (long)all.Max(rank => rank[index]))];

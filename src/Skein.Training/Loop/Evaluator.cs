@@ -93,6 +93,6 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
         }
     }
 
-    private IEnumerable<SampleRange> Shares(Dataset<TBatch> data, int most) =>
-        data is { IsOfThisRank: false, Division: null } ? batches.Share(Strategy, data.Count) : batches.Cut(Strategy, data.Owned, most);
+    private IEnumerable<SampleRange> Shares(Dataset<TBatch> data, int max) =>
+        data is { IsOfThisRank: false, Division: null } ? batches.Share(Strategy, data.Count) : batches.Cut(Strategy, data.Owned, max);
 }

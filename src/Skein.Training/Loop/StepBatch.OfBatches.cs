@@ -31,7 +31,7 @@ internal sealed class StepBatch<TBatch>(Objective<TBatch> objective) : StepBatch
     /// <inheritdoc/>
     public override (Tensor Features, Tensor Labels) MicroBatch(int index) => objective.Split(Read(index));
 
-    internal override int MostMicroBatches(int ranks) => samples!.MostMicroBatches(ranks);
+    internal override int MaxMicroBatches(int ranks) => samples!.MaxMicroBatches(ranks);
 
     internal override bool HasFiniteLoss(Strategy strategy)
     {

@@ -12,7 +12,7 @@ namespace Skein.Training;
 internal static class RowProducts
 {
     /// <summary>The most rows that it takes while <see cref="IsPreferred"/>. A BLAS is faster for many more.</summary>
-    public const int MostRows = 32;
+    public const int MaxRows = 32;
 
     // Otherwise it only saves widening a bfloat16 matrix for very few rows.
     private const int FewRows = 4;
@@ -38,7 +38,7 @@ internal static class RowProducts
         if (!takesWeight || weight is not { device_type: DeviceType.CPU, Dimensions: 2 } || !weight.is_contiguous()) return false;
         if (input is not { dtype: ScalarType.Float32, device_type: DeviceType.CPU, NumberOfElements: > 0 }) return false;
         long width = weight.size(1);
-        return input.size(-1) == width && input.NumberOfElements / width <= (isPreferred ? MostRows : FewRows);
+        return input.size(-1) == width && input.NumberOfElements / width <= (isPreferred ? MaxRows : FewRows);
     }
 
     /// <summary>Maps an input [..., inputs] and a weight [outputs, inputs] to [..., outputs].</summary>

@@ -8,7 +8,7 @@ namespace Skein.Training.Optimizers;
 internal readonly record struct MatrixStack(int[] Indices, MatrixShape Shape)
 {
     /// <summary>The most elements in a stack of several matrices. It bounds the memory, and its products far outlast a launch.</summary>
-    public const long MostElements = 1 << 26;
+    public const long MaxElements = 1 << 26;
 
     public long Length => Indices.Length * Shape.Length;
 
@@ -26,7 +26,7 @@ internal readonly record struct MatrixStack(int[] Indices, MatrixShape Shape)
         foreach (IGrouping<MatrixShape, int> alike in shapes.Index().GroupBy(static one => one.Item, static one => one.Index))
         {
             int share = (alike.Count() + ranks - 1) / ranks;
-            int height = (int)Math.Clamp(MostElements / alike.Key.Length, 1, share);
+            int height = (int)Math.Clamp(MaxElements / alike.Key.Length, 1, share);
             stacks.AddRange(alike.Chunk(height).Select(indices => new MatrixStack(indices, alike.Key)));
         }
 

@@ -16,7 +16,7 @@ namespace Skein.Training.Optimizers;
 internal readonly record struct MatrixThreads(long LargestCost)
 {
     // Each thread holds about five copies of its matrix.
-    private const long MostElements = 1 << 20;
+    private const long MaxElements = 1 << 20;
 
     // The calls for one matrix take at least as long as products of this cost. Symmetric products take several for each block.
     private const long CostOfCalls = 4_000_000, CostOfCallsInBlocks = 30_000_000;
@@ -69,7 +69,7 @@ internal readonly record struct MatrixThreads(long LargestCost)
         shares.Failure?.Throw();
     }
 
-    private static bool IsSmall(MatrixShape shape) => shape.Length <= MostElements;
+    private static bool IsSmall(MatrixShape shape) => shape.Length <= MaxElements;
 
     private static long EstimateCalls(MatrixShape shape) => shape.Shorter < SymmetricProduct.FewestRows ? CostOfCalls : CostOfCallsInBlocks;
 

@@ -14,7 +14,7 @@ internal sealed class ReachableCode
     private const BindingFlags Members = BindingFlags.Instance | BindingFlags.Public | BindingFlags.NonPublic;
 
     // The other elements of a long collection are taken to be like its first.
-    private const int MostElements = 64;
+    private const int MaxElements = 64;
 
     private readonly Dictionary<MethodBase, Instruction[]> bodies = [];
     private readonly HashSet<object> objects = new(ReferenceEqualityComparer.Instance);
@@ -99,6 +99,6 @@ internal sealed class ReachableCode
         }
 
         ICollection? elements = value is IDictionary dictionary ? dictionary.Values : value as ICollection;
-        foreach (object? element in elements?.Cast<object?>().Take(MostElements) ?? []) AddObject(element);
+        foreach (object? element in elements?.Cast<object?>().Take(MaxElements) ?? []) AddObject(element);
     }
 }

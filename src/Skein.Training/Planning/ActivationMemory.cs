@@ -44,16 +44,16 @@ internal static class ActivationMemory
     /// Returns for each of a stage's chunks the most micro-batches that wait for their backward pass at the same time, the one that comes
     /// last included. For 1F1B they are as many as stages come from here on.
     /// </summary>
-    public static int[] MostInFlight(PipelineSchedule schedule, int stages, int stage, int microBatches)
+    public static int[] MaxInFlight(PipelineSchedule schedule, int stages, int stage, int microBatches)
     {
         // Every other schedule repeats itself once the pipeline is full.
         if (schedule != PipelineSchedule.GPipe) microBatches = Math.Min(microBatches, 3 * stages);
         var inFlight = new int[schedule.Chunks];
-        int[] most = new int[schedule.Chunks];
+        int[] max = new int[schedule.Chunks];
         foreach (PipelineOperation operation in schedule.Operations(stages, stage, microBatches))
         {
             if (operation.Kind == PipelineOperationKind.Forward) inFlight[operation.Chunk]++;
-            if (inFlight.Sum() > most.Sum()) inFlight.CopyTo(most, 0);
+            if (inFlight.Sum() > max.Sum()) inFlight.CopyTo(max, 0);
             // A backward pass in two parts keeps what the second one needs.
             bool ends = schedule.SplitsBackward
                 ? operation.Kind == PipelineOperationKind.BackwardWeight
@@ -61,6 +61,6 @@ internal static class ActivationMemory
             if (ends) inFlight[operation.Chunk]--;
         }
 
-        return most;
+        return max;
     }
 }

@@ -15,7 +15,7 @@ public sealed class CollectiveCosts
     private const long LongestSimulated = 64 << 10;
 
     // The simulator starts a thread for each rank.
-    private const int MostSimulatedRanks = 16;
+    private const int MaxSimulatedRanks = 16;
 
     private readonly Dictionary<CollectiveKind, (double Latency, double PerByte)> costs = [];
 
@@ -75,7 +75,7 @@ public sealed class CollectiveCosts
         if (simulated is null || kind != CollectiveKind.AllReduce || bytes > LongestSimulated) return inParts;
 
         double recursiveDoubling = Math.Ceiling(Math.Log2(ranks)) * (latency + (bytes * perByte));
-        if (ranks > MostSimulatedRanks) return Math.Min(inParts, recursiveDoubling);
+        if (ranks > MaxSimulatedRanks) return Math.Min(inParts, recursiveDoubling);
         var cluster = new SimulatedCluster(ranks, ranks) { BytesPerSecond = 1 / perByte, Latency = TimeSpan.FromSeconds(latency) };
         return simulated.GetOrAdd((ranks, (long)bytes), key => cluster.AllReduce(key.Bytes).Seconds);
     }

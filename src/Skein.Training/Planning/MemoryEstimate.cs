@@ -98,7 +98,7 @@ internal static class MemoryEstimate
             return ActivationMemory.Peak(chunks[0], plan.ReducesInEveryPass ? FreshGradients.Leave : gradients);
         }
 
-        int[] inFlight = ActivationMemory.MostInFlight(schedule, plan.Stages, stage, plan.MicroBatches);
+        int[] inFlight = ActivationMemory.MaxInFlight(schedule, plan.Stages, stage, plan.MicroBatches);
         double all = chunks.SelectMany(static chunk => chunk).Sum(static share => share.GradientBytes);
         double held = 0, beyond = 0;
         foreach ((int chunk, LayerShare[] layers) in chunks.Index())

@@ -29,7 +29,7 @@ public sealed class ModelProfiler
     private const int StateRepetitions = 7;
 
     // Short passes are repeated more often: until the runtime has compiled their code again, and by chance less.
-    private const int MostRepetitions = 300;
+    private const int MaxRepetitions = 300;
     private static readonly TimeSpan Repeating = TimeSpan.FromSeconds(2.5);
 
     // As many as it takes until what is freed is torn into pieces as much as it will be.
@@ -169,7 +169,7 @@ public sealed class ModelProfiler
         {
             group.Barrier();
             passes.Add(Pass(samples, watchMemory: false));
-            bool isEnough = passes.Count >= Repetitions && (passes.Count == MostRepetitions || Stopwatch.GetElapsedTime(begin) > Repeating);
+            bool isEnough = passes.Count >= Repetitions && (passes.Count == MaxRepetitions || Stopwatch.GetElapsedTime(begin) > Repeating);
             goesOn = Agree(isEnough ? 0 : 1) > 0;
         }
 

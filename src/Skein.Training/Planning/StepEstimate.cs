@@ -12,7 +12,7 @@ internal readonly record struct StepEstimate(double Seconds, double BubbleFracti
     private const double NetworkCopies = 6;
 
     // Beyond so many micro-batches for each stage, a pipeline's time grows linearly.
-    private const int MostSimulatedRounds = 8;
+    private const int MaxSimulatedRounds = 8;
 
     /// <summary>Adds up what each part of a step takes; a pipeline's by <see cref="PipelineSimulation"/>.</summary>
     /// <param name="profile">The model.</param>
@@ -48,9 +48,9 @@ internal readonly record struct StepEstimate(double Seconds, double BubbleFracti
     {
         double busy = plan.MicroBatches * costs.Sum(static one => one.Forward + one.BackwardInput + one.BackwardWeight) / plan.Stages;
         if (plan.Schedule is not { } schedule) return (busy, busy);
-        int most = MostSimulatedRounds * plan.Stages;
-        if (plan.MicroBatches <= most) return (Simulate(plan.MicroBatches), busy);
-        return (LinearCost.Through(most / 2, Simulate(most / 2), most, Simulate(most)).At(plan.MicroBatches), busy);
+        int max = MaxSimulatedRounds * plan.Stages;
+        if (plan.MicroBatches <= max) return (Simulate(plan.MicroBatches), busy);
+        return (LinearCost.Through(max / 2, Simulate(max / 2), max, Simulate(max)).At(plan.MicroBatches), busy);
 
         double Simulate(int microBatches) => PipelineSimulation.Run(schedule, plan.Stages, microBatches, costs).Duration;
     }

@@ -88,8 +88,8 @@ internal sealed class UpdateEstimate(
     private UpdateCost EstimateRound(OwnedStack[] round)
     {
         ILookup<int, MatrixStack> byOwner = round.ToLookup(static owned => owned.Owner, static owned => owned.Stack);
-        double mostWork = byOwner.Max(static owned => owned.Sum(static stack => (double)stack.Cost));
-        UpdateCost work = new(Computing: mostWork * profile.OrthogonalizationSeconds);
+        double maxWork = byOwner.Max(static owned => owned.Sum(static stack => (double)stack.Cost));
+        UpdateCost work = new(Computing: maxWork * profile.OrthogonalizationSeconds);
         long[] bytes = [.. byOwner.Select(static owned => sizeof(float) * owned.Sum(static stack => stack.Length))];
         if (plan.Zero is null) return work + Call(CollectiveKind.AllGather, plan.Data, bytes.Sum());
 

@@ -28,9 +28,9 @@ public sealed class ReplicaMismatchException : SkeinException
 
     private static int[] Odd(IReadOnlyList<(int Rank, ulong Hash)> copies)
     {
-        IGrouping<ulong, int> most =
+        IGrouping<ulong, int> max =
             copies.GroupBy(static copy => copy.Hash, static copy => copy.Rank).MaxBy(static group => group.Count())!;
-        return 2 * most.Count() > copies.Count ? [.. copies.Select(static copy => copy.Rank).Except(most)] : [];
+        return 2 * max.Count() > copies.Count ? [.. copies.Select(static copy => copy.Rank).Except(max)] : [];
     }
 
     private static string Describe(long step, string tensor, IReadOnlyList<(int Rank, ulong Hash)> copies, int[] odd)

@@ -11,10 +11,10 @@ internal static class TensorBytes
     public static int Length(IEnumerable<Tensor> tensors)
     {
         long bytes = tensors.Sum(static tensor => tensor.numel() * tensor.element_size());
-        if (bytes <= VectorLimit.MostLength) return (int)bytes;
+        if (bytes <= VectorLimit.MaxLength) return (int)bytes;
         throw new NotSupportedException(
             $"the workers must share {bytes:N0} bytes of the model at once, but the limit of push gossip and parameter servers is "
-            + $"{VectorLimit.MostLength:N0}: use data parallelism or sharding");
+            + $"{VectorLimit.MaxLength:N0}: use data parallelism or sharding");
     }
 
     public static byte[] Read(params IReadOnlyCollection<Tensor> tensors)

@@ -22,7 +22,7 @@ public abstract class StepBatch
     public abstract int MicroBatches { get; }
 
     /// <summary>The number of micro-batches on the rank with the most samples, when <paramref name="ranks"/> share the batch.</summary>
-    internal abstract int MostMicroBatches(int ranks);
+    internal abstract int MaxMicroBatches(int ranks);
 
     /// <summary>The number of samples in the global batch, over all ranks.</summary>
     public abstract int GlobalSize { get; }
@@ -199,7 +199,7 @@ public abstract class StepBatch
     /// <summary>Returns the number of passes: one per micro-batch, and dummy passes if other ranks may wait in a collective.</summary>
     internal int CountPasses() => JointRanks == 1 ? MicroBatches : Collectives.AreCalled switch
     {
-        true => MostMicroBatches(JointRanks),
+        true => MaxMicroBatches(JointRanks),
         // A rank that has had no sample yet runs a forward pass to find out.
         null when HasDummy && !OffersLabels => Math.Max(1, MicroBatches),
         _ => MicroBatches,

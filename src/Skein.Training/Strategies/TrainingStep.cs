@@ -172,7 +172,7 @@ public class TrainingStep
     }
 
     /// <summary>The number of micro-batches on the rank that has the most.</summary>
-    internal int MostPasses => batch?.MostMicroBatches(Owner.WorldSize) ?? 0;
+    internal int MaxPasses => batch?.MaxMicroBatches(Owner.WorldSize) ?? 0;
 
     /// <summary>Runs the micro-batches, with a backward pass of the strategy's own.</summary>
     /// <param name="scale">Of the loss.</param>

@@ -27,7 +27,7 @@ internal sealed class ModuleSpans : IDisposable
     private bool isOn = true;
     private int looks;
     private long spent;
-    private long least = long.MaxValue;
+    private long min = long.MaxValue;
 
     // Until when the backward pass is told, and the module that it ends with: its input needs no gradient.
     private long told;
@@ -59,9 +59,9 @@ internal sealed class ModuleSpans : IDisposable
         bool isFirst = !trace.IsOn;
         trace.EndStep();
         // The first time is mostly compiling.
-        if (spent > 0 && ++looks > 1) least = Math.Min(least, spent);
+        if (spent > 0 && ++looks > 1) min = Math.Min(min, spent);
         spent = 0;
-        bool isNext = sampled.Next(looks > 1 ? (long)(TimesMeasured * least / LargestShare) : 0);
+        bool isNext = sampled.Next(looks > 1 ? (long)(TimesMeasured * min / LargestShare) : 0);
         isOn = trace.IsOn && (isFirst || isNext);
         calls.Clear();
         last = null;

@@ -29,7 +29,7 @@ public static class PeakFlops
     private const int GpuProducts = 8;
 
     // The first try of a size loads its kernel and allocates its memory.
-    private const int FewestTries = 2, MostTries = 4;
+    private const int FewestTries = 2, MaxTries = 4;
     private static readonly TimeSpan TimePerSize = TimeSpan.FromSeconds(0.2), LongProduct = TimeSpan.FromMilliseconds(5);
 
     /// <summary>
@@ -63,7 +63,7 @@ public static class PeakFlops
         {
             TimeSpan shortest = TimeSpan.MaxValue;
             long start = Stopwatch.GetTimestamp();
-            for (int tries = 1; tries <= MostTries; tries++)
+            for (int tries = 1; tries <= MaxTries; tries++)
             {
                 TimeSpan time = timeProduct(size);
                 if (time < shortest) shortest = time;

@@ -27,7 +27,7 @@ internal enum FieldKind
 internal sealed class StepWindow
 {
     // A program that invents a metric name in every step must not defeat the aggregation.
-    private const int MostFields = 1024;
+    private const int MaxFields = 1024;
 
     private readonly Dictionary<string, Field> known = [];
     private readonly List<Field> fields = [];
@@ -52,7 +52,7 @@ internal sealed class StepWindow
     {
         if (!known.TryGetValue(name, out Field? field) || field.IsEmpty)
         {
-            if (fields.Count == MostFields) return;
+            if (fields.Count == MaxFields) return;
             fields.Add(field ??= known[name] = new Field(name, kind));
         }
 
@@ -79,7 +79,7 @@ internal sealed class StepWindow
     {
         foreach (Field field in fields) field.Clear();
         fields.Clear();
-        if (known.Count > 2 * MostFields) known.Clear();
+        if (known.Count > 2 * MaxFields) known.Clear();
         (Steps, OwnLossIsFinite) = (0, true);
     }
 

@@ -26,7 +26,7 @@ internal sealed record AnomalyFeature(ColumnEncoder Column, int Index, int Sourc
 /// <summary>Lists the dimensions of a table's detector.</summary>
 internal static class AnomalyFeatures
 {
-    private const int MostFeatures = 2048, MostValues = 31;
+    private const int MaxFeatures = 2048, MaxValues = 31;
     private const float Noise = 0.003f, RangeInSpreads = 4;
 
     // Limits the score of a rare value, which would otherwise raise the threshold above all but extreme numbers.
@@ -37,11 +37,11 @@ internal static class AnomalyFeatures
     {
         AnomalyFeature[] all = [.. preprocessor.Columns.Where(column => !preprocessor.IsContext(column))
             .SelectMany(column => Of(column, preprocessor.OffsetOf(column)))];
-        return all.Length <= MostFeatures
+        return all.Length <= MaxFeatures
             ? all
             : throw new InvalidDataException(
-                $"the columns make {all.Length:N0} features (a category up to {MostValues + 1}), and --task anomaly takes at most "
-                + $"{MostFeatures:N0}: leave some out with --ignore");
+                $"the columns make {all.Length:N0} features (a category up to {MaxValues + 1}), and --task anomaly takes at most "
+                + $"{MaxFeatures:N0}: leave some out with --ignore");
     }
 
     private static IEnumerable<AnomalyFeature> Of(ColumnEncoder column, int source) => column switch
@@ -66,7 +66,7 @@ internal static class AnomalyFeatures
         }),
         BooleanEncoder => [new(column, 0, source, KnownValueNoise)],
         // The id 0 stands for all rare and unseen values.
-        CategoryEncoder category => Enumerable.Range(0, 1 + Math.Min(category.Values.Count, MostValues))
+        CategoryEncoder category => Enumerable.Range(0, 1 + Math.Min(category.Values.Count, MaxValues))
             .Select(id => new AnomalyFeature(column, id, source, id == 0 ? Noise : KnownValueNoise)),
         _ => throw new InvalidDataException($"--task anomaly cannot read the {column.Type} column '{column.Name}'"),
     };

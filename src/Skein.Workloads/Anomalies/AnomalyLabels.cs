@@ -6,7 +6,7 @@ namespace Skein.Workloads.Anomalies;
 /// <summary>Decides which labels of an evaluation's <c>--target</c> mark anomalies.</summary>
 internal static class AnomalyLabels
 {
-    private const int MostLabels = 1000;
+    private const int MaxLabels = 1000;
 
     /// <summary>
     /// Returns the spellings that mark anomalies: all but 0, false, no, normal, ok and benign, or else the rarer label of two. Collective.
@@ -16,7 +16,7 @@ internal static class AnomalyLabels
     {
         var rows = table.Group.Run(() => Count(table, column)).SelectMany(static share => share)
             .AggregateBy(static label => label.Key, 0L, static (sum, label) => sum + label.Value).ToDictionary();
-        if (rows.Count > MostLabels) throw Unclear($"has more than {MostLabels} labels");
+        if (rows.Count > MaxLabels) throw Unclear($"has more than {MaxLabels} labels");
         ILookup<string, string> meanings = rows.Keys.ToLookup(LabelLookup.MeaningOf);
         string[] normal = [.. meanings.Select(static same => same.Key).Intersect(["0", "normal", "ok", "benign"])];
         if (normal.Length == 0 && meanings.Count == 2)
@@ -44,7 +44,7 @@ internal static class AnomalyLabels
                 if (label is not null) rows[label] = rows.GetValueOrDefault(label) + 1;
             }
 
-            if (rows.Count > MostLabels) break;
+            if (rows.Count > MaxLabels) break;
         }
 
         return rows;

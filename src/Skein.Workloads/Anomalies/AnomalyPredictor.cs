@@ -35,14 +35,14 @@ internal sealed class AnomalyPredictor : TaskPredictor
 
     protected override PredictionTable Tabulate(string data, PredictionOptions options)
     {
-        float least = ThresholdFor(options);
+        float min = ThresholdFor(options);
         RowExplainer? explainer = options.Explain ? new(preprocessor, preprocessor.Target, score, options.CancellationToken) : null;
         PredictionInput input = Scores.OpenWithoutTarget(data, options);
         ColumnSpec[] own = [new(ScoreName, ColumnKind.Number), new("prediction", ColumnKind.Text), .. explainer?.Specs ?? []];
         return new(input.Files, [.. input.Columns, .. own], Apply<IReadOnlyList<Column>>(input, options, rows =>
         [
             .. rows.Columns, Column.FromNumbers(own[0].Name, Array.ConvertAll(rows.Predictions, Widen)),
-            Column.FromTexts(own[1].Name, Array.ConvertAll<float, string?>(rows.Predictions, one => one >= least ? Anomaly : Normal)),
+            Column.FromTexts(own[1].Name, Array.ConvertAll<float, string?>(rows.Predictions, one => one >= min ? Anomaly : Normal)),
             .. explainer?.ColumnsOf(rows) ?? [],
         ]))
         { Conclude = input.Conclude };

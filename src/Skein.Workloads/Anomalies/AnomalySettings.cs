@@ -28,7 +28,7 @@ internal sealed record AnomalySettings(double FalseAlarmRate)
     public static AnomalySettings Of(ModelDescription description) => ModelDescription.ReadPart<AnomalySettings>(
         description.Architecture.Options, $"the detector's options in {ModelFolder.DescriptionFile} are damaged",
         static settings => settings is { FalseAlarmRate: > 0 and < 1, Threshold: null or > 0 }
-            && settings.StoredRows is 0 or (> Neighbors.Surrounding and <= Neighbors.MostRows)
+            && settings.StoredRows is 0 or (> Neighbors.Surrounding and <= Neighbors.MaxRows)
             && (settings.Levels is not var (machines, cycles) || (machines > 0 && (cycles is 0 or 1 || cycles == machines)))
             && settings.Drift.Values.All(static allowance => allowance is >= 0 and <= 1000),
         "a value is missing or out of range");

@@ -28,7 +28,7 @@ internal sealed class AnomalyTask : DetectorTask
     private const string Gaussians = "gaussians";
 
     private const double LearningRate = 0.04, FederatedRate = 0.02;
-    private const int ManyRows = 1_000_000, LargestBatch = 12_288, MostValuesInBatch = 1 << 19;
+    private const int ManyRows = 1_000_000, LargestBatch = 12_288, MaxValuesInBatch = 1 << 19;
 
     public override TaskTraits Traits { get; } =
         DetectorTraits(ModelTasks.Anomaly, "--task anomaly learns from normal rows without labels");
@@ -39,7 +39,7 @@ internal sealed class AnomalyTask : DetectorTask
     /// </summary>
     public static int GrowBatch(int batch, long rows, int features)
     {
-        while (rows >= ManyRows && 2 * batch <= Math.Min(LargestBatch, MostValuesInBatch / features)) batch *= 2;
+        while (rows >= ManyRows && 2 * batch <= Math.Min(LargestBatch, MaxValuesInBatch / features)) batch *= 2;
         return batch;
     }
 
@@ -181,7 +181,7 @@ internal sealed class AnomalyTask : DetectorTask
     {
         Hyperparameters ofTable = TableWorkload.DefaultsFor(preprocessor, rows);
         int batch = rules.GrowsDetectorBatch ? GrowBatch(ofTable.BatchSize, rows, features) : ofTable.BatchSize;
-        batch = TableBatchSize.Grow(batch, preprocessor, rows, rules, MostValuesInBatch / features);
+        batch = TableBatchSize.Grow(batch, preprocessor, rows, rules, MaxValuesInBatch / features);
         Workload outline = Outline(ofTable with { BatchSize = batch });
         return new(outline.Defaults, outline.LearningRateSchedule);
     }

@@ -13,10 +13,10 @@ namespace Skein.Workloads.Anomalies;
 /// </summary>
 internal static class Drift
 {
-    private const int Periods = 4, MostRows = 20_000, FewestRows = 40;
+    private const int Periods = 4, MaxRows = 20_000, FewestRows = 40;
 
     // The allowance of a pure trend, in its standard deviations, and the least share of the variance between the periods that counts.
-    private const double Allowance = 10, LeastShare = 0.03;
+    private const double Allowance = 10, MinShare = 0.03;
 
     /// <summary>Returns how far each drifting column may move, as a standard deviation in its spreads. Collective.</summary>
     /// <param name="preprocessor">Has raw numbers.</param>
@@ -31,7 +31,7 @@ internal static class Drift
     {
         if (times is null || rows.Count < FewestRows) return [];
         using var scope = NewDisposeScope();
-        int count = Math.Min(rows.Count, MostRows);
+        int count = Math.Min(rows.Count, MaxRows);
         long[] sample = SampleByTime(times, rows.Owned.First, count, rows.OwnersAmong(peers), rules);
         AnomalyFeature[] features = AnomalyFeatures.Of(preprocessor);
         Tensor raw = rows.Collect(sample, peers).Features;
@@ -53,7 +53,7 @@ internal static class Drift
         return new(
             from number in numbers
             let share = numbers.GetValueOrDefault(sourceOf.GetValueOrDefault(number.Key, number.Key)).Share
-            where share >= LeastShare
+            where share >= MinShare
             select KeyValuePair.Create(number.Key, (float)(Allowance * share * number.Value.Deviation)));
 
         (double Share, double Deviation) Measure(int feature)

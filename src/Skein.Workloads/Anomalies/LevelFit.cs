@@ -11,11 +11,11 @@ namespace Skein.Workloads.Anomalies;
 /// </remarks>
 internal sealed class LevelFit
 {
-    private const int FewestRows = 8, MostRows = 200_000, MostSampledValues = 1 << 22, MostCycleValues = 1 << 21, Slots = UsualLevels.Slots;
+    private const int FewestRows = 8, MaxRows = 200_000, MaxSampledValues = 1 << 22, MaxCycleValues = 1 << 21, Slots = UsualLevels.Slots;
 
     // The interquartile range of a standard normal value, and the standard deviations within which an unseen machine's level may lie.
     private const double Quartiles = 1.35, UnseenWithin = 3;
-    private const double LeastSpread = 1e-4, LeastWidth = 0.02, OutlierShare = 0.002;
+    private const double MinSpread = 1e-4, MinWidth = 0.02, OutlierShare = 0.002;
 
     private readonly int features, machines;
 
@@ -34,7 +34,7 @@ internal sealed class LevelFit
         }
 
         int[] owners = Array.ConvertAll(keys, key => (int)Machines[key]);
-        int cycles = !context.HasClock ? 0 : 2L * machines * Slots * features <= MostCycleValues ? machines : 1;
+        int cycles = !context.HasClock ? 0 : 2L * machines * Slots * features <= MaxCycleValues ? machines : 1;
         WeeklyCycle? weekly = null;
         if (cycles > 0)
         {
@@ -70,7 +70,7 @@ internal sealed class LevelFit
     /// <summary>The shift and the width, in the machine's spreads: [cycles * slots, 2, d].</summary>
     public float[] Cycles { get; }
 
-    public static int SampleSize(TablePreprocessor preprocessor) => Math.Min(MostRows, MostSampledValues / preprocessor.Width);
+    public static int SampleSize(TablePreprocessor preprocessor) => Math.Min(MaxRows, MaxSampledValues / preprocessor.Width);
 
     private static double[] Sorted(IEnumerable<double> values) => [.. values.Where(double.IsFinite).Order()];
 
@@ -91,14 +91,14 @@ internal sealed class LevelFit
         ];
         if (known is []) return;
         double[] levels = [.. known.Select(static one => one.Level)], spreads = [.. known.Select(static one => one.Spread)];
-        double usual = Sorted(spreads.Where(static one => one > LeastSpread)) is [_, ..] varied ? varied[varied.Length / 2] : LeastWidth;
+        double usual = Sorted(spreads.Where(static one => one > MinSpread)) is [_, ..] varied ? varied[varied.Length / 2] : MinWidth;
         double middle = (levels.Min() + levels.Max()) / 2;
         double slack = Math.Max(levels.Max() - middle, UnseenWithin * Deviation(levels)) + (UnseenWithin * Deviation(spreads));
         for (int machine = 0; machine < machines; machine++) Set(Levels, machine, feature, middle, usual, slack / usual);
         foreach ((int machine, int rows, double level, double spread) in known)
         {
             // The spread of a few rows is mostly noise, so it moves towards that of the other machines.
-            double trust = spread > LeastSpread ? (double)rows / (rows + FewestRows) : 0;
+            double trust = spread > MinSpread ? (double)rows / (rows + FewestRows) : 0;
             Set(Levels, machine, feature, level, usual * Math.Pow(spread / usual, trust), 0);
         }
 
@@ -116,8 +116,8 @@ internal sealed class LevelFit
         int outliers = (int)(OutlierShare * sorted.Length);
         values = Array.ConvertAll(values, value => Math.Clamp(value, sorted[outliers], sorted[^(outliers + 1)]));
         if (weekly.Remove(values) is not { } shifts) return false;
-        double spread = Math.Max(LeastWidth, Quartiles * Deviation(Array.FindAll(values, double.IsFinite)));
-        double size = Math.Max(LeastSpread, values.Where(double.IsFinite).Average(Math.Abs));
+        double spread = Math.Max(MinWidth, Quartiles * Deviation(Array.FindAll(values, double.IsFinite)));
+        double size = Math.Max(MinSpread, values.Where(double.IsFinite).Average(Math.Abs));
         double[][]? sizes = weekly.Remove(Array.ConvertAll(values, value => Math.Abs(value) / size));
         for (int slot = 0; slot < RowContext.WeekSlots; slot++)
         {

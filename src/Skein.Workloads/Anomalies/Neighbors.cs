@@ -9,12 +9,12 @@ namespace Skein.Workloads.Anomalies;
 /// </summary>
 internal sealed class Neighbors : nn.Module
 {
-    public const int MostRows = 4096, Surrounding = 10;
+    public const int MaxRows = 4096, Surrounding = 10;
 
-    private const int Nearest = 3, MostValues = 1 << 20, MeasuredRows = 512;
+    private const int Nearest = 3, MaxValues = 1 << 20, MeasuredRows = 512;
 
     // In few dimensions, neighbours are so close that their distance alone would magnify noise.
-    private const float LeastDistance = 0.01f, Farthest = 30;
+    private const float MinDistance = 0.01f, Farthest = 30;
 
     public Neighbors(int rows, int features)
         : base(nameof(Neighbors))
@@ -26,7 +26,7 @@ internal sealed class Neighbors : nn.Module
 
     /// <summary>Returns how many of the training rows to store; 0 if they are too few.</summary>
     public static int CountFor(int rows, int features) =>
-        rows > Surrounding ? Math.Min(rows, Math.Min(MostRows, MostValues / features)) : 0;
+        rows > Surrounding ? Math.Min(rows, Math.Min(MaxRows, MaxValues / features)) : 0;
 
     /// <summary>Returns the memory of the stored rows while they are scaled, and of a batch's distances to them.</summary>
     public static double EstimateBytes(int rows, int features)
@@ -71,8 +71,8 @@ internal sealed class Neighbors : nn.Module
         Tensor near = distances.narrow(1, 0, Nearest).mean([1]);
 
         // The last neighbour has no weight, so ties may break either way. If all are equally far, the result is that distance.
-        Tensor weights = (distances.narrow(1, Surrounding - 1, 1) - distances).relu(), tie = ((near + LeastDistance) / 10).square();
+        Tensor weights = (distances.narrow(1, Surrounding - 1, 1) - distances).relu(), tie = ((near + MinDistance) / 10).square();
         Tensor toMean = ((offsets * weights.unsqueeze(2)).sum(1).square().sum(1) + (tie * near)) / (weights.sum(1).square() + tie);
-        return (stack([near, toMean], 1) / features) + LeastDistance;
+        return (stack([near, toMean], 1) / features) + MinDistance;
     }
 }

@@ -27,8 +27,8 @@ internal sealed class RowContext
         }
 
         double keys = machine.Aggregate(1.0, static (product, column) => product * column.Ids);
-        Keys = keys <= DetectorContext.MostCombinations ? (int)keys : throw new InvalidDataException(
-            $"the group columns have {keys:N0} combinations, and the limit is {DetectorContext.MostCombinations:N0}: join them into one");
+        Keys = keys <= DetectorContext.MaxCombinations ? (int)keys : throw new InvalidDataException(
+            $"the group columns have {keys:N0} combinations, and the limit is {DetectorContext.MaxCombinations:N0}: join them into one");
     }
 
     /// <summary>The number of different keys; 1 without a machine.</summary>

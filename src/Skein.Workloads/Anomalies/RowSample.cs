@@ -9,10 +9,10 @@ namespace Skein.Workloads.Anomalies;
 internal static class RowSample
 {
     /// <summary>Returns the raw features of at most so many rows, on every rank. Collective.</summary>
-    public static float[] Of(Dataset<(Tensor Features, Tensor Labels)> rows, int most, ReadingGroup peers)
+    public static float[] Of(Dataset<(Tensor Features, Tensor Labels)> rows, int max, ReadingGroup peers)
     {
-        if (most == 0) return [];
+        if (max == 0) return [];
         using var scope = NewDisposeScope();
-        return rows.Collect(SpreadRows.Choose(rows.Count, most), peers).Features.data<float>().ToArray();
+        return rows.Collect(SpreadRows.Choose(rows.Count, max), peers).Features.data<float>().ToArray();
     }
 }

@@ -18,7 +18,7 @@ internal sealed class ScoreHistogram
 
     private const string BinPrefix = "score_bin_";
     private const int BinsPerUnit = 128, TailRows = 30, RowsPerTailRow = 5;
-    private const double LeastScore = 1e-3, GreatestScore = 1e9;
+    private const double MinScore = 1e-3, GreatestScore = 1e9;
 
     // Limits the outliers among the held-out rows, and so the false alarms on data with a heavy tail.
     private const int OutliersPerAlarm = 3, ExtraOutliers = 3;
@@ -87,9 +87,9 @@ internal sealed class ScoreHistogram
     /// </summary>
     public float OutlierLimit(double rate)
     {
-        double mostOutliers = Math.Min(EnoughAlarms, ExtraOutliers + (OutliersPerAlarm * rate * Rows));
-        mostOutliers = Math.Min(mostOutliers, GreatestOutlierShare * Rows);
-        float rare = ReachedByAtMost(mostOutliers);
+        double maxOutliers = Math.Min(EnoughAlarms, ExtraOutliers + (OutliersPerAlarm * rate * Rows));
+        maxOutliers = Math.Min(maxOutliers, GreatestOutlierShare * Rows);
+        float rare = ReachedByAtMost(maxOutliers);
         float median = ReachedByAtMost(Rows / 2);
         return Math.Max(rare, (float)(median / Math.Sqrt(rate)));
     }
@@ -112,9 +112,9 @@ internal sealed class ScoreHistogram
         }
     }
 
-    private static float ScoreAt(double edge) => (float)Math.Clamp(Math.Exp(edge / BinsPerUnit), LeastScore, GreatestScore);
+    private static float ScoreAt(double edge) => (float)Math.Clamp(Math.Exp(edge / BinsPerUnit), MinScore, GreatestScore);
 
-    private static int BinOf(float score) => (int)Math.Floor(Math.Log(Math.Clamp(score, LeastScore, GreatestScore)) * BinsPerUnit);
+    private static int BinOf(float score) => (int)Math.Floor(Math.Log(Math.Clamp(score, MinScore, GreatestScore)) * BinsPerUnit);
 
     private static string NameOf(int bin) => string.Create(CultureInfo.InvariantCulture, $"{BinPrefix}{bin}");
 

@@ -9,7 +9,7 @@ internal sealed class WeeklyCycle
     private const int Folds = 5, Rounds = 4, DaySlots = RowContext.DaySlots, WeekSlots = RowContext.WeekSlots;
 
     // A division must explain this share of the variance, plus what chance explains in so many rows.
-    private const double LeastGain = 0.02, ChanceRows = 8;
+    private const double MinGain = 0.02, ChanceRows = 8;
 
     // The bin of each slot. Of two equally good divisions, the earlier and coarser is taken.
     private static readonly int[][] Divisions =
@@ -61,7 +61,7 @@ internal sealed class WeeklyCycle
     private Effect? FindBest(double[] values)
     {
         var present = Array.FindAll(rows, one => !double.IsNaN(values[one.Row]));
-        double least = present.Sum(one => values[one.Row] * values[one.Row]) * (LeastGain + (ChanceRows / present.Length));
+        double min = present.Sum(one => values[one.Row] * values[one.Row]) * (MinGain + (ChanceRows / present.Length));
         Effect? best = null;
         foreach ((int[] bins, bool isOwn) in Divisions.Select(static bins => (bins, false))
             .Concat(Divisions.Where(_ => machines > 1).Select(static bins => (bins, true))))
@@ -76,7 +76,7 @@ internal sealed class WeeklyCycle
             }
 
             (double weight, double gain) = CrossValidate(cells, means);
-            if (gain > least) (best, least) = (new(bins, stride, means, weight), gain * 1.0001);
+            if (gain > min) (best, min) = (new(bins, stride, means, weight), gain * 1.0001);
         }
 
         return best;

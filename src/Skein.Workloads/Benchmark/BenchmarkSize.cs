@@ -12,33 +12,33 @@ namespace Skein.Workloads.Benchmark;
 /// </para>
 /// </remarks>
 /// <param name="Name">Its name in the report.</param>
-/// <param name="LeastFlops">The peak FLOP/s at which the longest job trains for up to half a minute.</param>
-/// <param name="LeastBytes">The memory that a worker needs. A job splits its batch to fit.</param>
+/// <param name="MinFlops">The peak FLOP/s at which the longest job trains for up to half a minute.</param>
+/// <param name="MinBytes">The memory that a worker needs. A job splits its batch to fit.</param>
 /// <param name="Jobs">The same tasks in every size, in the same order.</param>
-internal sealed record BenchmarkSize(string Name, double LeastFlops, double LeastBytes, IReadOnlyList<BenchmarkJob> Jobs)
+internal sealed record BenchmarkSize(string Name, double MinFlops, double MinBytes, IReadOnlyList<BenchmarkJob> Jobs)
 {
-    public static BenchmarkSize Tiny { get; } = new("tiny", LeastFlops: 0, LeastBytes: 0,
+    public static BenchmarkSize Tiny { get; } = new("tiny", MinFlops: 0, MinBytes: 0,
     [
         Llama("500K", vocabulary: 1024, context: 64, batch: 24, steps: 9),
         Classifier(side: 32, batch: 96, steps: 9),
         UNet(side: 32, batch: 16, steps: 9),
     ]);
 
-    public static BenchmarkSize Small { get; } = new("small", LeastFlops: 60e9, LeastBytes: 1.5e9,
+    public static BenchmarkSize Small { get; } = new("small", MinFlops: 60e9, MinBytes: 1.5e9,
     [
         Llama("5M", vocabulary: 4096, context: 128, batch: 24, steps: 9),
         Classifier(side: 96, batch: 96, steps: 21),
         UNet(side: 128, batch: 8, steps: 30),
     ]);
 
-    public static BenchmarkSize Medium { get; } = new("medium", LeastFlops: 1e12, LeastBytes: 3e9,
+    public static BenchmarkSize Medium { get; } = new("medium", MinFlops: 1e12, MinBytes: 3e9,
     [
         Llama("20M", vocabulary: 8192, context: 256, batch: 24, steps: 12),
         Classifier(side: 224, batch: 48, steps: 60),
         UNet(side: 256, batch: 8, steps: 60),
     ]);
 
-    public static BenchmarkSize Large { get; } = new("large", LeastFlops: 15e12, LeastBytes: 6e9,
+    public static BenchmarkSize Large { get; } = new("large", MinFlops: 15e12, MinBytes: 6e9,
     [
         Llama("124M", vocabulary: 32_768, context: 1024, batch: 16, steps: 24),
         Classifier(side: 224, batch: 128, steps: 60),
@@ -47,9 +47,9 @@ internal sealed record BenchmarkSize(string Name, double LeastFlops, double Leas
     { IsPerWorker = true };
 
     /// <summary>The size whose losses are checked: this one, unless a CPU would take too long for it.</summary>
-    public BenchmarkSize Checked => LeastFlops > Small.LeastFlops ? Small : this;
+    public BenchmarkSize Checked => MinFlops > Small.MinFlops ? Small : this;
 
-    /// <summary>Whether the batches and <see cref="LeastFlops"/> are those of each worker, as it takes to fill several GPUs.</summary>
+    /// <summary>Whether the batches and <see cref="MinFlops"/> are those of each worker, as it takes to fill several GPUs.</summary>
     private bool IsPerWorker { get; init; }
 
     /// <summary>Returns the largest size that suits the peak FLOP/s of all workers together, and the memory of each.</summary>
@@ -57,7 +57,7 @@ internal sealed record BenchmarkSize(string Name, double LeastFlops, double Leas
     {
         return Array.Find([Large, Medium, Small], Suits) ?? Tiny;
 
-        bool Suits(BenchmarkSize size) => peakFlops >= size.LeastFlops * (size.IsPerWorker ? workers : 1) && workerBytes >= size.LeastBytes;
+        bool Suits(BenchmarkSize size) => peakFlops >= size.MinFlops * (size.IsPerWorker ? workers : 1) && workerBytes >= size.MinBytes;
     }
 
     /// <summary>Returns the jobs with batches that give all workers equal shares.</summary>

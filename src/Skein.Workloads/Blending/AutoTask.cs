@@ -75,9 +75,9 @@ internal sealed class AutoTask : TableLearnerTask
         TreeCandidate? longest = Candidate.All.OfType<TreeCandidate>().LastOrDefault(trees => trees.WhyNot(preprocessor) is null);
         if (longest is null || !LightGbm.IsAvailable) return null;
         int candidates = Candidate.All.Count(candidate => candidate.Joins(preprocessor, data.Options.Rules));
-        int fits = candidates * BlendSplits.CountMostSplits(data.Rows);
+        int fits = candidates * BlendSplits.CountMaxSplits(data.Rows);
         FitCost cost = longest.MeasureCost(preprocessor, data.Splits!.Train, data.Options.Rules);
-        return cost with { Fits = FitsOfLargeTable, MostTeams = fits };
+        return cost with { Fits = FitsOfLargeTable, MaxTeams = fits };
     }
 
     public override int ChooseFitWorkers(TaskData data, int workers)
@@ -124,7 +124,7 @@ internal sealed class AutoTask : TableLearnerTask
 
     private static IEnumerable<Notice> CheckExport(Candidate[] candidates, EncodedTable table, DataRuleSet rules)
     {
-        int splits = BlendSplits.CountMostSplits(table.TrainingRows);
+        int splits = BlendSplits.CountMaxSplits(table.TrainingRows);
         double bytes = splits * candidates.Sum(candidate => candidate.EstimateOnnxBytes(table, rules));
         if (ExportLimit.CheckBound(bytes, "its members", "choose one --model") is { } note) yield return note;
     }

@@ -16,7 +16,7 @@ namespace Skein.Workloads.Blending;
 internal static class BlendFiles
 {
     private const string Candidates = "candidates";
-    private const int MostMembers = 100;
+    private const int MaxMembers = 100;
 
     /// <summary>Adds the members to the description and the state of a blend that is being saved.</summary>
     public static ModelToSave WithMembers(ModelToSave saved)
@@ -101,7 +101,7 @@ internal static class BlendFiles
     private static StoredPart[] ReadParts(ModelDescription description)
     {
         StoredPart[]? stored = description.Architecture.Options?[Candidates].Deserialize<StoredPart[]>(ModelDescription.Json);
-        if (stored?.All(static part => part is { Weight: > 0, Members: > 0 and <= MostMembers }) != true
+        if (stored?.All(static part => part is { Weight: > 0, Members: > 0 and <= MaxMembers }) != true
             || Math.Abs(stored.Sum(static part => part.Weight) - 1) > 1e-6 || stored.Length > Candidate.All.Count)
         {
             throw new JsonException($"the architecture's '{Candidates}' must each have members, and weights that add up to 1");

@@ -34,9 +34,9 @@ internal sealed class BlendFits(LearnerContext context, TablePreprocessor prepro
 
         (TreeRows training, TreeRows validation) = splits.All[0];
         ofTeam = new(CopyToTeams(training), CopyToTeams(validation));
-        if (candidates.Max(candidate => candidate.SampleRows(preprocessor)) is not { } most) return;
+        if (candidates.Max(candidate => candidate.SampleRows(preprocessor)) is not { } max) return;
         Rows source = context.Teams.Size == 1 ? ofTeam : new(training, validation);
-        sample = new(Collect(source.Training!, most), Collect(source.Validation!, most));
+        sample = new(Collect(source.Training!, max), Collect(source.Validation!, max));
     }
 
     public IEnumerable<ScheduledFit> ListFits(Candidate candidate) => ListNames(candidate).Select((name, split) =>
@@ -61,9 +61,9 @@ internal sealed class BlendFits(LearnerContext context, TablePreprocessor prepro
         return needsOwnCopy ? Collect(rows, int.MaxValue) : rows.CopyTo(teams, teams.Count, copies);
     }
 
-    private TreeRows Collect(TreeRows rows, int most)
+    private TreeRows Collect(TreeRows rows, int max)
     {
-        InMemoryDataset copy = rows.Collect(peers, most);
+        InMemoryDataset copy = rows.Collect(peers, max);
         copies.Add(copy);
         return new(copy);
     }

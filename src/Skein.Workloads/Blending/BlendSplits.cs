@@ -16,11 +16,11 @@ namespace Skein.Workloads.Blending;
 /// </summary>
 internal sealed class BlendSplits : IDisposable
 {
-    private const int Folds = 5, MostFoldedRows = 20_000, MostFoldedValues = 1 << 24;
-    private const int MostScoredRows = 50_000, MostScoredOutputs = 1 << 20, BatchRows = 2048;
+    private const int Folds = 5, MaxFoldedRows = 20_000, MaxFoldedValues = 1 << 24;
+    private const int MaxScoredRows = 50_000, MaxScoredOutputs = 1 << 20, BatchRows = 2048;
 
     // Rows that are equal by chance would disagree about their labels more often.
-    private const double FewestRepeats = 0.05, LeastAgreement = 0.95;
+    private const double FewestRepeats = 0.05, MinAgreement = 0.95;
 
     private readonly Target target;
     private readonly ReadingGroup peers;
@@ -66,7 +66,7 @@ internal sealed class BlendSplits : IDisposable
         }
 
         TreeRows held = All[0].Validation;
-        IEnumerable<long> sample = held.Spread(Math.Min(held.Count, Math.Min(MostScoredRows, MostScoredOutputs / target.Width)));
+        IEnumerable<long> sample = held.Spread(Math.Min(held.Count, Math.Min(MaxScoredRows, MaxScoredOutputs / target.Width)));
         scored = [held.Keep([.. sample.Where(held.Owns)], peers)];
         (Rows, IsLarge) = (ReadLabels(), keys.IsLarge);
 
@@ -82,7 +82,7 @@ internal sealed class BlendSplits : IDisposable
     public HeldOutLabels Rows { get; }
 
     /// <summary>Returns whether a table is small enough for folds.</summary>
-    public static bool MayFold(int rows, int width) => rows <= Math.Min(MostFoldedRows, MostFoldedValues / width);
+    public static bool MayFold(int rows, int width) => rows <= Math.Min(MaxFoldedRows, MaxFoldedValues / width);
 
     /// <summary>Returns the likely size of a table's splits, before its rows are loaded.</summary>
     public static FitSize PredictSize(EncodedTable table, TaskOptions options)
@@ -96,7 +96,7 @@ internal sealed class BlendSplits : IDisposable
     }
 
     /// <summary>Returns the most splits that so many rows can get.</summary>
-    public static int CountMostSplits(int rows) => rows <= MostFoldedRows ? Folds : 1;
+    public static int CountMaxSplits(int rows) => rows <= MaxFoldedRows ? Folds : 1;
 
     /// <summary>Returns the outputs for the <see cref="Rows"/>, each from the member that was not trained on it.</summary>
     public float[] Predict(IReadOnlyList<nn.Module<Tensor, Tensor>> members) => Read((split, features, _) => members[split].call(features));
@@ -145,7 +145,7 @@ internal sealed class BlendSplits : IDisposable
                 .Where(static same => same.Length > 1)];
         float[] labels = Rows.Labels;
         int[] agreeing = [.. copies.Where(same => same.All(place => labels[place] == labels[same[0]])).SelectMany(static same => same)];
-        return agreeing.Length >= Math.Max(FewestRepeats * rows.Length, LeastAgreement * copies.Sum(static same => same.Length))
+        return agreeing.Length >= Math.Max(FewestRepeats * rows.Length, MinAgreement * copies.Sum(static same => same.Length))
             ? agreeing
             : [];
     }

@@ -23,7 +23,7 @@ internal static class BlendWeights
     {
         int count = outputs.Count;
         int[] units = [.. Enumerable.Range(0, count).Select(model => (Units + model) / count)];
-        for (double least = Costs([units])[0]; ;)
+        for (double min = Costs([units])[0]; ;)
         {
             int[][] moves =
             [
@@ -32,9 +32,9 @@ internal static class BlendWeights
                    where giver != taker && units[giver] > 0
                    select units.Select((own, model) => own + (model == taker ? 1 : model == giver ? -1 : 0)).ToArray(),
             ];
-            (double Cost, int[] Units)[] better = [.. Costs(moves).Zip(moves).Where(move => move.First < least)];
+            (double Cost, int[] Units)[] better = [.. Costs(moves).Zip(moves).Where(move => move.First < min)];
             if (better.Length == 0) return WeightsOf(units);
-            (least, units) = better.MinBy(static move => move.Cost);
+            (min, units) = better.MinBy(static move => move.Cost);
         }
 
         double[] Costs(int[][] all) => peers.Concat(Array.ConvertAll(peers.ShareOf(all), Cost));

@@ -11,7 +11,7 @@ internal static class Lbfgs
     /// <summary>About the number of vectors that a search holds: its history, and the points, steps and gradients.</summary>
     public const int Vectors = (2 * Memory) + 8;
 
-    private const int Memory = 8, MostIterations = 100, MostHalvings = 20;
+    private const int Memory = 8, MaxIterations = 100, MaxHalvings = 20;
     private const double Tolerance = 1e-5, SufficientDecrease = 1e-4;
 
     /// <param name="objective">Returns the value at a point, 0 or more, and sets the gradient.</param>
@@ -23,7 +23,7 @@ internal static class Lbfgs
         List<(float[] Step, float[] Change, float Product)> history = [];
         float[] gradient = new float[point.Length], trial = new float[point.Length];
         double value = objective(point, gradient);
-        for (int iteration = 0; iteration < MostIterations && !isLate(); iteration++)
+        for (int iteration = 0; iteration < MaxIterations && !isLate(); iteration++)
         {
             float[] step = Direction(gradient, curvatures, history), next = new float[point.Length];
             double expected = TensorPrimitives.Dot(gradient, step), reached;
@@ -33,7 +33,7 @@ internal static class Lbfgs
                 TensorPrimitives.Subtract(point, step, trial);
                 reached = objective(trial, next);
                 if (reached <= value - (SufficientDecrease * expected)) break;
-                if (halvings == MostHalvings) return;
+                if (halvings == MaxHalvings) return;
                 TensorPrimitives.Multiply(step, 0.5f, step);
             }
 

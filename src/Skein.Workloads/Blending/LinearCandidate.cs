@@ -17,12 +17,12 @@ namespace Skein.Workloads.Blending;
 internal sealed class LinearCandidate(bool isPlain) : Candidate(isPlain ? "least-squares" : "linear", cost: 1)
 {
     // A linear model gains little from more rows than this, so one rank fits a sample.
-    private const int MostRows = 50_000, MostValues = 1 << 23, FewestRows = 256;
+    private const int MaxRows = 50_000, MaxValues = 1 << 23, FewestRows = 256;
 
     // Beyond this many values in a row, the eigenvectors cost more than they save.
-    private const int MostRotated = 1024;
+    private const int MaxRotated = 1024;
     private const int Penalties = 14, PenaltyFactor = 4;
-    private const double LeastImprovement = 1e-4;
+    private const double MinImprovement = 1e-4;
 
     // New values count up to so many times as far from the mean as any in training, so a typo cannot ruin a prediction.
     private const int Reach = 2, PlainReach = 10;
@@ -32,7 +32,7 @@ internal sealed class LinearCandidate(bool isPlain) : Candidate(isPlain ? "least
 
     public override string? WhyNot(TablePreprocessor preprocessor) => CheckWeights(CountWeightBytes(preprocessor));
 
-    public override int? SampleRows(TablePreprocessor preprocessor) => Math.Clamp(MostValues / preprocessor.Width, FewestRows, MostRows);
+    public override int? SampleRows(TablePreprocessor preprocessor) => Math.Clamp(MaxValues / preprocessor.Width, FewestRows, MaxRows);
 
     public override MemoryNeed EstimateMemory(EncodedTable table, DataRuleSet rules, MemoryUse use)
     {
@@ -58,20 +58,20 @@ internal sealed class LinearCandidate(bool isPlain) : Candidate(isPlain ? "least
         using var scope = NewDisposeScope();
         using var noGradient = no_grad();
         var ridge = (RidgeModel)model;
-        int most = SampleRows(fit.Preprocessor)!.Value;
+        int max = SampleRows(fit.Preprocessor)!.Value;
         (Tensor Features, Tensor Labels) rows = Sample(fit.Training);
         if (!fit.IsContinued) ridge.Standardize(rows.Features, isPlain ? PlainReach : Reach);
         Tensor values = ridge.Design(rows.Features).Values.to(float64), mean = values.mean([0]);
         Tensor used = UsedValues(fit.Preprocessor, (int)values.shape[1]), centered = (values - mean) * used;
 
         // A rotation leaves the penalty as it is. In the principal axes, a diagonal preconditioner undoes any collinearity.
-        Tensor? axes = values.shape[1] is > 0 and <= MostRotated ? linalg.eigh(centered.t().mm(centered), 'L').Item2 : null;
+        Tensor? axes = values.shape[1] is > 0 and <= MaxRotated ? linalg.eigh(centered.t().mm(centered), 'L').Item2 : null;
         RidgeProblem training = ProblemOf(rows), validation = ProblemOf(Sample(fit.Validation));
         (Tensor ofValues, Tensor ofIds, Tensor ofBias) = training.Divide(Search(training, validation, fit));
         ofValues = (axes is null ? ofValues : ofValues.mm(axes.t())) * used;
         ridge.Add(ofValues, ofIds, ofBias - ofValues.mv(mean));
 
-        (Tensor Features, Tensor Labels) Sample(TreeRows all) => all.Gather([.. all.Spread(Math.Min(all.Count, most))]);
+        (Tensor Features, Tensor Labels) Sample(TreeRows all) => all.Gather([.. all.Spread(Math.Min(all.Count, max))]);
 
         RidgeProblem ProblemOf((Tensor Features, Tensor Labels) batch)
         {
@@ -103,16 +103,16 @@ internal sealed class LinearCandidate(bool isPlain) : Candidate(isPlain ? "least
     private static float[] Search(RidgeProblem training, RidgeProblem validation, MemberFit fit)
     {
         float[] weights = new float[training.Size], best = new float[training.Size];
-        double least = double.PositiveInfinity;
+        double min = double.PositiveInfinity;
         float penalty = training.Rows;
         for (int step = 0, failures = 0; step < Penalties && failures < 2 && !IsLate(step); step++, penalty /= PenaltyFactor)
         {
             float[] curvatures = training.Curvatures(penalty);
             Lbfgs.Minimize((point, gradient) => training.Objective(point, penalty, gradient), weights, curvatures, () => IsLate(step));
             double loss = validation.Loss(weights, []);
-            failures = loss < least * (1 - LeastImprovement) ? 0 : failures + 1;
-            if (!(loss < least)) continue;
-            least = loss;
+            failures = loss < min * (1 - MinImprovement) ? 0 : failures + 1;
+            if (!(loss < min)) continue;
+            min = loss;
             weights.CopyTo(best, 0);
         }
 

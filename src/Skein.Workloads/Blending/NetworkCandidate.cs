@@ -21,7 +21,7 @@ internal sealed class NetworkCandidate(bool isLinear, JsonObject? sizes = null)
     : Candidate(isLinear ? "tf-idf" : "mlp", cost: isLinear ? 2 : 4)
 {
     // The mean of the folds' networks makes up for a shorter schedule.
-    private const double FoldEpochs = 0.6, LeastImprovement = 1e-4;
+    private const double FoldEpochs = 0.6, MinImprovement = 1e-4;
     private const int EvaluationRows = 2048;
 
     // Several ranks need a collective to agree on the time.
@@ -113,7 +113,7 @@ internal sealed class NetworkCandidate(bool isLinear, JsonObject? sizes = null)
         var order = new RowOrder(fit.Training.Count, RowFile.RowBytes(fit.Preprocessor.Width), fit.IsLarge, fit.Rules);
         (int first, int owned) = fit.Training.Owned;
         long step = 0, steps = (long)defaults.Epochs * sampler.BatchesPerEpoch;
-        double least = fit.IsContinued ? Validate(model, fit, loss) : double.PositiveInfinity, progress = 0;
+        double min = fit.IsContinued ? Validate(model, fit, loss) : double.PositiveInfinity, progress = 0;
         double timeUsed = 0;
 
         using var scope = NewDisposeScope();
@@ -136,9 +136,9 @@ internal sealed class NetworkCandidate(bool isLinear, JsonObject? sizes = null)
             }
 
             double validated = Validate(model, fit, loss);
-            if (!(validated < least)) continue;
-            if (validated < least - LeastImprovement) bestEpoch = epoch;
-            least = validated;
+            if (!(validated < min)) continue;
+            if (validated < min - MinImprovement) bestEpoch = epoch;
+            min = validated;
             foreach ((Tensor kept, Tensor parameter) in best.Zip(parameters)) kept.copy_(parameter);
         }
 

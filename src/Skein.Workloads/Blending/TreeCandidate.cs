@@ -15,17 +15,17 @@ namespace Skein.Workloads.Blending;
 /// </summary>
 internal sealed class TreeCandidate(bool isDeep) : Candidate(isDeep ? "deep-trees" : "trees", cost: 3)
 {
-    private const int Patience = 25, MostRounds = 1000;
-    private const int MostClasses = 100, MostDeepClasses = 30;
+    private const int Patience = 25, MaxRounds = 1000;
+    private const int MaxClasses = 100, MaxDeepClasses = 30;
 
     // A fold of many classes, each with a tree in every round, has fewer and larger steps.
-    private const int MostFoldTrees = 2000, FewestRounds = 100;
-    private const double FoldRate = 0.08, LeastRateTimesRounds = 20;
+    private const int MaxFoldTrees = 2000, FewestRounds = 100;
+    private const double FoldRate = 0.08, MinRateTimesRounds = 20;
 
     private Boosting? Settings { get; init; }
 
     public override string? WhyNot(TablePreprocessor preprocessor) =>
-        preprocessor.Target.Width > (isDeep ? MostDeepClasses : MostClasses) ? "each of the many classes would need trees of its own"
+        preprocessor.Target.Width > (isDeep ? MaxDeepClasses : MaxClasses) ? "each of the many classes would need trees of its own"
         : isDeep && TableModels.HasOnlyTokens(preprocessor) ? "all columns are text or sequences"
         : null;
 
@@ -76,18 +76,18 @@ internal sealed class TreeCandidate(bool isDeep) : Candidate(isDeep ? "deep-tree
     public override double EstimateOnnxBytes(EncodedTable table, DataRuleSet rules)
     {
         TreeSettings settings = ChooseSettings(table, rules);
-        double trees = settings.MostRounds(stopsEarly: true) * TreeModel.CountScores(table.Preprocessor.Target);
-        return TreeSizes.EstimateMost(trees, new(table.Preprocessor), settings, table.TrainingRows).OnnxBytes;
+        double trees = settings.MaxRounds(stopsEarly: true) * TreeModel.CountScores(table.Preprocessor.Target);
+        return TreeSizes.EstimateMax(trees, new(table.Preprocessor), settings, table.TrainingRows).OnnxBytes;
     }
 
     /// <summary>Estimates the cost of its one fit to a large table.</summary>
     public FitCost MeasureCost(TablePreprocessor preprocessor, Dataset<(Tensor Features, Tensor Labels)> rows, DataRuleSet rules) =>
-        TreeCost.Measure(preprocessor, rows, TreeSettings.Parse(MostRounds, LargeOptions(rows.Count, rules), seed: 0));
+        TreeCost.Measure(preprocessor, rows, TreeSettings.Parse(MaxRounds, LargeOptions(rows.Count, rules), seed: 0));
 
     // On few rows, searching the bins takes most of a tree's time. The loss of well separated classes would creep down to the last round.
     private static string[] ManyClassOptions(int rounds) =>
     [
-        FormattableString.Invariant($"learning_rate={Math.Max(FoldRate, LeastRateTimesRounds / rounds):0.###}"), "max_bin=63",
+        FormattableString.Invariant($"learning_rate={Math.Max(FoldRate, MinRateTimesRounds / rounds):0.###}"), "max_bin=63",
         "early_stopping_min_delta=0.001",
     ];
 
@@ -100,7 +100,7 @@ internal sealed class TreeCandidate(bool isDeep) : Candidate(isDeep ? "deep-tree
     {
         (int rows, bool isFold) = size;
         int scores = TreeModel.CountScores(target);
-        int rounds = isFold ? Math.Clamp(MostFoldTrees / scores, FewestRounds, MostRounds) : MostRounds;
+        int rounds = isFold ? Math.Clamp(MaxFoldTrees / scores, FewestRounds, MaxRounds) : MaxRounds;
         IEnumerable<string> options = isFold ? FoldOptions(rows, target.IsClassification) : LargeOptions(rows, rules);
         if (isFold && scores > 1) options = options.Concat(ManyClassOptions(rounds));
 
@@ -146,6 +146,6 @@ internal sealed class TreeCandidate(bool isDeep) : Candidate(isDeep ? "deep-tree
     {
         // The candidate stops the learner itself.
         public TreeSettings Parse(long seed) =>
-            TreeSettings.Parse(Rounds, [.. Options, $"early_stopping_round={Math.Max(Rounds, MostRounds)}"], seed);
+            TreeSettings.Parse(Rounds, [.. Options, $"early_stopping_round={Math.Max(Rounds, MaxRounds)}"], seed);
     }
 }

@@ -32,7 +32,7 @@ internal static class ReleasedCorpusSplit
         TextSelection? SetAside(double? share)
         {
             if (share is null) return null;
-            var side = new TextSelection(corpus, [(HoldOut.Of(share).LatestTokens(end, least: 2), end)]);
+            var side = new TextSelection(corpus, [(HoldOut.Of(share).LatestTokens(end, min: 2), end)]);
             end -= side.Length;
             return side;
         }

@@ -10,33 +10,33 @@ internal sealed class DetectionAugmentation
 {
     // The largest changes: shifts are shares of the side, zoom, stretch and contrast are logarithms of factors, and brightness and tint
     // are in standard deviations.
-    private const float MostShift = 0.125f, MostStillShift = 0.015f, MostStretch = 0.05f;
+    private const float MaxShift = 0.125f, MaxStillShift = 0.015f, MaxStretch = 0.05f;
 
     // A square frame shrinks to fit a landscape input. Where the zoom does not reach that scale, this share of the images gets it.
     private const double ShrunkShare = 0.2;
-    private const float LeastScale = 0.5f;
+    private const float MinScale = 0.5f;
 
     /// <summary>
     /// Datasets differ in whether they annotate an object that the border cuts. An object that augmentation cuts is therefore neither
     /// right nor wrong, and some images keep their own border.
     /// </summary>
     public static DetectionAugmentation Usual { get; } =
-        new() { MostZoom = 0.3f, MostLight = 0.3f, MostTint = 0.1f, StillShare = 0.3, LeastVisible = 0.75f, IgnoresCutObjects = true };
+        new() { MaxZoom = 0.3f, MaxLight = 0.3f, MaxTint = 0.1f, StillShare = 0.3, MinVisible = 0.75f, IgnoresCutObjects = true };
 
     /// <summary>The augmentation with which the runs of earlier releases resume.</summary>
-    public static DetectionAugmentation Released { get; } = new() { MostZoom = 0.2f, MostLight = 0.15f, LeastVisible = 0.3f };
+    public static DetectionAugmentation Released { get; } = new() { MaxZoom = 0.2f, MaxLight = 0.15f, MinVisible = 0.3f };
 
-    private float MostZoom { get; init; }
+    private float MaxZoom { get; init; }
 
-    private float MostLight { get; init; }
+    private float MaxLight { get; init; }
 
-    private float MostTint { get; init; }
+    private float MaxTint { get; init; }
 
     // The share of the images that are not zoomed, and hardly shifted.
     private double StillShare { get; init; }
 
     // An object of which less remains in view is not learned.
-    private float LeastVisible { get; init; }
+    private float MinVisible { get; init; }
 
     private bool IgnoresCutObjects { get; init; }
 
@@ -63,7 +63,7 @@ internal sealed class DetectionAugmentation
         foreach (Box moved in boxes.Select(change.Move))
         {
             Box visible = moved.Clip();
-            if (visible.Area >= LeastVisible * moved.Area) kept.Add(visible);
+            if (visible.Area >= MinVisible * moved.Area) kept.Add(visible);
             else if (IgnoresCutObjects && visible.Area > 0) kept.Add(visible with { IsCrowd = true });
         }
 
@@ -73,15 +73,15 @@ internal sealed class DetectionAugmentation
     // Stored runs depend on the order of the draws.
     public Change Draw(SplitMix64 random, bool mayMirror, InputCanvas canvas)
     {
-        float zoom = Within(MostZoom), stretch = Within(MostStretch);
+        float zoom = Within(MaxZoom), stretch = Within(MaxStretch);
         int mirror = mayMirror && random.Next(2) == 1 ? -1 : 1;
-        float shiftX = Within(MostShift), shiftY = Within(MostShift);
-        float contrast = MathF.Exp(Within(MostLight)), brightness = Within(MostLight);
-        float[] offsets = [brightness + Within(MostTint), brightness + Within(MostTint), brightness + Within(MostTint)];
+        float shiftX = Within(MaxShift), shiftY = Within(MaxShift);
+        float contrast = MathF.Exp(Within(MaxLight)), brightness = Within(MaxLight);
+        float[] offsets = [brightness + Within(MaxTint), brightness + Within(MaxTint), brightness + Within(MaxTint)];
         double kind = random.NextDouble();
-        if (kind < StillShare) return new(mirror, 1, Within(MostStillShift), Within(MostStillShift), contrast, offsets);
+        if (kind < StillShare) return new(mirror, 1, Within(MaxStillShift), Within(MaxStillShift), contrast, offsets);
         float squareZoom = ComputeSquareZoom(canvas);
-        if (squareZoom < -MostZoom && kind < StillShare + ShrunkShare) zoom = squareZoom + (zoom / 2);
+        if (squareZoom < -MaxZoom && kind < StillShare + ShrunkShare) zoom = squareZoom + (zoom / 2);
         return new(mirror * MathF.Exp(zoom + stretch), MathF.Exp(zoom - stretch), shiftX, shiftY, contrast, offsets);
 
         float Within(float limit) => limit * (float)((2 * random.NextDouble()) - 1);
@@ -90,7 +90,7 @@ internal sealed class DetectionAugmentation
     private static float ComputeSquareZoom(InputCanvas canvas)
     {
         float scale = (float)Math.Min(canvas.Height, canvas.Width) / Math.Max(canvas.Height, canvas.Width);
-        return canvas.KeepsProportions ? MathF.Log(Math.Max(LeastScale, scale)) : 0;
+        return canvas.KeepsProportions ? MathF.Log(Math.Max(MinScale, scale)) : 0;
     }
 
     /// <summary>Scales an image about its center, where a negative scale mirrors it; shifts it; and changes each channel's light.</summary>

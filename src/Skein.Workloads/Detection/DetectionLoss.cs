@@ -16,12 +16,12 @@ internal sealed class DetectionLoss
     private const int Weight = 4, Class = 5, Empty = -1, Ignored = -2;
 
     // The cells within an ellipse around the center score an object. Its radii are a share of the box's sides, within limits in cells.
-    private const float RadiusPerSide = 0.2f, LeastRadius = 1, MostRadius = 2.5f;
+    private const float RadiusPerSide = 0.2f, MinRadius = 1, MaxRadius = 2.5f;
 
     // The cells within this many radii learn the box, so that their duplicates are accurate enough to be suppressed.
     private const float BoxReach = 2, BoxLossWeight = 4;
 
-    private const double MostClassWeight = 5;
+    private const double MaxClassWeight = 5;
 
     private readonly Dictionary<string, int> classes;
     private readonly float[] classWeights;
@@ -36,7 +36,7 @@ internal sealed class DetectionLoss
         // The mean weight of a box is 1.
         double scale = counts.Count == 0 ? 1 : counts.Values.Sum() / counts.Values.Sum(static count => Math.Sqrt(count));
         classWeights =
-            [.. spec.Labels.Select(label => (float)Math.Min(MostClassWeight, scale / Math.Sqrt(counts.GetValueOrDefault(label, 1))))];
+            [.. spec.Labels.Select(label => (float)Math.Min(MaxClassWeight, scale / Math.Sqrt(counts.GetValueOrDefault(label, 1))))];
     }
 
     /// <summary>Writes one image's targets [cells, <see cref="Targets"/>]. A cell between objects belongs to the nearest.</summary>
@@ -78,7 +78,7 @@ internal sealed class DetectionLoss
             if (distance <= 1) own[Class] = label;
         }
 
-        static float Radius(float side) => Math.Clamp(RadiusPerSide * side, LeastRadius, MostRadius);
+        static float Radius(float side) => Math.Clamp(RadiusPerSide * side, MinRadius, MaxRadius);
     }
 
     /// <summary>

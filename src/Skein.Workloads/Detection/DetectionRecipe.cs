@@ -8,7 +8,7 @@ namespace Skein.Workloads.Detection;
 /// <remarks>Tuned on BCCD's validation images and on held-out clips of road traffic.</remarks>
 internal static class DetectionRecipe
 {
-    private const int Batch = 12, LargestBatch = 128, UsualSteps = 1000, FewestEpochs = 12, MostEpochs = 200, FineTuningSpeedup = 2;
+    private const int Batch = 12, LargestBatch = 128, UsualSteps = 1000, FewestEpochs = 12, MaxEpochs = 200, FineTuningSpeedup = 2;
     private const double FineTuningRate = 3e-4;
 
     // Without norms, AdamW needs more steps. A step on an image costs half as much.
@@ -57,5 +57,5 @@ internal static class DetectionRecipe
     private static int CountEpochSteps(int images, int batch) => (images + batch - 1) / batch;
 
     private static int CountEpochs(int steps, int images, int batch) =>
-        Math.Clamp(steps / CountEpochSteps(images, batch), FewestEpochs, MostEpochs);
+        Math.Clamp(steps / CountEpochSteps(images, batch), FewestEpochs, MaxEpochs);
 }

@@ -51,8 +51,8 @@ internal sealed class DetectionTask : LearningTask
     public static DetectionPredictor PredictorOf(
         nn.Module<Tensor, Tensor> module, DetectorSpec spec, IDisposable? owned = null, int? microBatch = null) => new(
         spec,
-        (pixels, shape, threshold, most) => BoxSelection.Select(
-            Run(module, spec, pixels, shape, microBatch), pixels.Length / shape.Length, spec.Labels, threshold ?? spec.Threshold, most),
+        (pixels, shape, threshold, max) => BoxSelection.Select(
+            Run(module, spec, pixels, shape, microBatch), pixels.Length / shape.Length, spec.Labels, threshold ?? spec.Threshold, max),
         owned);
 
     /// <exception cref="ArgumentException">Annotated images have no such groups.</exception>
@@ -232,7 +232,7 @@ internal sealed class DetectionTask : LearningTask
         return new(
         [
             $"{images.Name}: {DataReport.CountSides(images.Training.Length, images.Validation.Length, hasTest)} images{test}",
-            $"  {"boxes",-11} {DataReport.Some(classes, DataReport.MostLabels)}",
+            $"  {"boxes",-11} {DataReport.Some(classes, DataReport.MaxLabels)}",
             $"  {"no boxes",-11} {DataReport.CountSides(CountEmpty(images.Training), CountEmpty(images.Validation), hasTest)} images",
             $"  {"input",-11} {images.Spec.Input.Shape}",
         ], DataReport.NotesFirst(images.Notices));

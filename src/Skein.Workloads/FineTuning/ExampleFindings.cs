@@ -6,7 +6,7 @@ namespace Skein.Workloads.FineTuning;
 internal sealed class ExampleFindings
 {
     // The names of unused fields come from the data, so there may be any number of different findings.
-    private const int MostFindings = 40;
+    private const int MaxFindings = 40;
 
     private readonly OrderedDictionary<(NoticeCode Code, string Text), (Place First, Place Last, long Count)> found = [];
     private Place place;
@@ -52,7 +52,7 @@ internal sealed class ExampleFindings
     private void Add(Finding finding)
     {
         (NoticeCode code, string text, Place first, long count) = finding;
-        if (code == NoticeCode.UnusedColumn && found.Count >= MostFindings && !found.ContainsKey((code, text))) text = "further notes";
+        if (code == NoticeCode.UnusedColumn && found.Count >= MaxFindings && !found.ContainsKey((code, text))) text = "further notes";
         found[(code, text)] = found.TryGetValue((code, text), out var known)
             ? (known.First, first, known.Count + count - (known.Last == first ? 1 : 0))
             : (first, first, count);

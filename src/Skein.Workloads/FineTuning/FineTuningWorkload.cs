@@ -26,7 +26,7 @@ public static class FineTuningWorkload
     public const string Name = "pretrained";
 
     private const string AllLinear = "all-linear";
-    private const int LanguageBatch = 8, ClassifierBatch = 32, FewestSteps = 200, MostEpochs = 20, MostWarmup = 100;
+    private const int LanguageBatch = 8, ClassifierBatch = 32, FewestSteps = 200, MaxEpochs = 20, MaxWarmup = 100;
     private const int FewestStepsOfOwnModel = 1000, LargestBatch = 128, FewestGrownEpochSteps = 1000;
 
     // Measured peaks, with the copies that preparation makes. A classifier's row also has the keys of its split.
@@ -308,8 +308,8 @@ public static class FineTuningWorkload
         {
             Hyperparameters defaults = workload.Defaults;
             long steps = job.CountBatches(defaults.BatchSize);
-            int epochs = (int)Math.Clamp(fewestSteps / steps, defaults.Epochs, MostEpochs);
-            int warmup = (int)Math.Min(MostWarmup, epochs * steps / 20);
+            int epochs = (int)Math.Clamp(fewestSteps / steps, defaults.Epochs, MaxEpochs);
+            int warmup = (int)Math.Min(MaxWarmup, epochs * steps / 20);
             return new(defaults with { Epochs = epochs, WarmupSteps = warmup }, workload.LearningRateSchedule);
         }
     }

@@ -105,7 +105,7 @@ internal sealed record PreparedSequences(
             CorpusFiles files = sources.Training;
             notices.AddRange(files.NoteUnusedOptions(data.Given, sources.Test));
             // No earlier release read a large text, so no stored run has another order of one.
-            isLarge = files.Bytes > options.Corpus.MostSmallBytes && (files.IsText || options.Rules.StreamsCorpora);
+            isLarge = files.Bytes > options.Corpus.MaxSmallBytes && (files.IsText || options.Rules.StreamsCorpora);
             Opened own = Open(files);
 
             // Before the held-out files, which must not decide the model's format.
@@ -161,7 +161,7 @@ internal sealed record PreparedSequences(
         {
             bool mayBeTooLong = data.GroupColumn is not null || !options.Rules.SharesHoldOut;
             bool isSampled = mayBeTooLong && sources.Test is null && data.ValidationSplit is null;
-            var scored = EvenSample.OfTokens(test.Sequences, test.Tokens, isSampled ? options.Corpus.MostScoredTokens : null);
+            var scored = EvenSample.OfTokens(test.Sequences, test.Tokens, isSampled ? options.Corpus.MaxScoredTokens : null);
             notices.AddRange(scored.Describe("sequences"));
             return scored;
         }
@@ -183,7 +183,7 @@ internal sealed record PreparedSequences(
         }
 
         private HeldOutShares PlanShares(TokenCorpus corpus, CorpusSources sources) =>
-            sources.PlanShares(corpus.Length, validates && !TestsOnTraining, Request, options.Corpus.MostScoredTokens);
+            sources.PlanShares(corpus.Length, validates && !TestsOnTraining, Request, options.Corpus.MaxScoredTokens);
 
         private Sides SplitText(PlainText text, CorpusSources sources)
         {

@@ -29,7 +29,7 @@ internal sealed class SampleAnswers(PretrainedModel model, PreparedSequences dat
 
     public string[] Answer(nn.Module<Tensor, Tensor> module)
     {
-        var options = new GenerationOptions { Tokens = BaseComparison.MostTokens, StopTokens = [.. data.EndTokens] };
+        var options = new GenerationOptions { Tokens = BaseComparison.MaxTokens, StopTokens = [.. data.EndTokens] };
         // The greedy text of a small new model repeats a few tokens, so that one samples.
         if (!model.IsUntrained) options = options with { Temperature = 0 };
         Generation[] texts = [.. ReadExamples().Select(example => new Generation(example.Prompt, options, model.Tokenizer, stream: 0))];
@@ -38,13 +38,13 @@ internal sealed class SampleAnswers(PretrainedModel model, PreparedSequences dat
         return Array.ConvertAll(texts, text => DecodeAnswer([.. text.Tokens], text.PromptTokens));
     }
 
-    private static string KeepStart(string text) => text.Length <= BaseComparison.MostCharacters
+    private static string KeepStart(string text) => text.Length <= BaseComparison.MaxCharacters
         ? text
-        : $"{string.Concat(text[..(BaseComparison.MostCharacters - 1)].EnumerateRunes())}…";
+        : $"{string.Concat(text[..(BaseComparison.MaxCharacters - 1)].EnumerateRunes())}…";
 
-    private static string KeepEnd(string text) => text.Length <= BaseComparison.MostCharacters
+    private static string KeepEnd(string text) => text.Length <= BaseComparison.MaxCharacters
         ? text
-        : $"…{string.Concat(text[^(BaseComparison.MostCharacters - 1)..].EnumerateRunes())}";
+        : $"…{string.Concat(text[^(BaseComparison.MaxCharacters - 1)..].EnumerateRunes())}";
 
     private (int[] Prompt, int[] Answer) Divide(int[] values)
     {
@@ -54,7 +54,7 @@ internal sealed class SampleAnswers(PretrainedModel model, PreparedSequences dat
         int start = Array.FindLastIndex(values, end - 1, static value => value < 0) + 1;
         if (start == 0) start = FindWordStart(tokens, Math.Min(TextPromptTokens, end / 2));
         // Reasoning may be of any length, and the answer comes after it.
-        if (!data.Saved.HasReasoning) end = Math.Min(end, start + BaseComparison.MostTokens);
+        if (!data.Saved.HasReasoning) end = Math.Min(end, start + BaseComparison.MaxTokens);
         return (tokens[..start], tokens[start..end]);
     }
 
@@ -80,7 +80,7 @@ internal sealed class SampleAnswers(PretrainedModel model, PreparedSequences dat
     {
         IEnumerable<TokenRange> first = Enumerable.Range(owned.First, owned.Count).SelectMany(sample => data.Test.RangesOf(sample));
         IEnumerable<int[]> sequences = Sources is [] ? first.Select(data.Test.Corpus.Read) : Sources.Select(ReadMiddle);
-        return sequences.Take(BaseComparison.MostPrompts).Select(Divide);
+        return sequences.Take(BaseComparison.MaxPrompts).Select(Divide);
 
         // The first and the last window of a source may be mostly of another.
         static int[] ReadMiddle(ScoredSource source)

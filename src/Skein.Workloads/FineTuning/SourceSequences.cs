@@ -10,7 +10,7 @@ namespace Skein.Workloads.FineTuning;
 internal static class SourceSequences
 {
     // Every rank holds this many tokens in memory. A default test split has fewer.
-    private const int MostTokens = 4 << 20;
+    private const int MaxTokens = 4 << 20;
 
     /// <summary>Returns the values of a sequence for each of its sources.</summary>
     public static IEnumerable<(int Source, int[] Values)> Separate(TokenSource corpus, TokenRange sequence)
@@ -29,7 +29,7 @@ internal static class SourceSequences
         CorpusSplit split = test.Split;
         string[] names = split.Corpus.SourceNames;
         if (names is []) return [];
-        var chosen = EvenSample.OfTokens(split.Count, split.Tokens, MostTokens);
+        var chosen = EvenSample.OfTokens(split.Count, split.Tokens, MaxTokens);
         IEnumerable<TokenRange> share = split.ListShare((int)chosen.Count, group).SelectMany(split.RangesOf);
         ILookup<int, int[]> local = share.SelectMany(sequence => Separate(split.Corpus, sequence))
             .ToLookup(static part => part.Source, static part => part.Values);

@@ -21,7 +21,7 @@ internal sealed class TokenizerTraining
     public const int SmallestVocabulary = 259;
 
     // Rarer tokens need more text to be told from chance, and the trainer's memory grows with the sample.
-    private const int SampleBytesPerToken = 512, FewestSampleBytes = 4 << 20, MostSampleBytes = 32 << 20;
+    private const int SampleBytesPerToken = 512, FewestSampleBytes = 4 << 20, MaxSampleBytes = 32 << 20;
 
     private readonly CorpusFiles files;
     private readonly TableOptions reading;
@@ -56,7 +56,7 @@ internal sealed class TokenizerTraining
     /// <exception cref="InvalidDataException">The data is bad.</exception>
     public byte[] Train(int vocabulary) => Remember($"tokenizer {vocabulary}", () =>
     {
-        int bytes = (int)Math.Clamp((long)vocabulary * SampleBytesPerToken, FewestSampleBytes, MostSampleBytes);
+        int bytes = (int)Math.Clamp((long)vocabulary * SampleBytesPerToken, FewestSampleBytes, MaxSampleBytes);
         string[] texts = ReadSample().Gather(bytes);
         ReadingGroup group = options.Group;
         string[] special = [EndOfText, StartOfTurn, EndOfTurn];
@@ -64,7 +64,7 @@ internal sealed class TokenizerTraining
         return group.Concat(trained);
     });
 
-    private CorpusSample ReadSample() => sample ??= CorpusSample.Read(files, reading, MostSampleBytes, options);
+    private CorpusSample ReadSample() => sample ??= CorpusSample.Read(files, reading, MaxSampleBytes, options);
 
     private T Remember<T>(string name, Func<T> compute) =>
         CorpusCache.Remember($"{name} {PlanDigest.Compute(reading with { Progress = null })}", files, options, compute);

@@ -16,7 +16,7 @@ internal static class UntrainedTokens
 {
     // As a share of the row's length. The nearest neighbor of a trained row is about its whole length away.
     private const double Near = 0.25;
-    private const int ReadAtOnce = 1 << 20, MostAddedTokens = 32, MostSamplesOfLargeCorpus = 1 << 16;
+    private const int ReadAtOnce = 1 << 20, MaxAddedTokens = 32, MaxSamplesOfLargeCorpus = 1 << 16;
 
     /// <summary>
     /// Returns those among the end tokens, and among the most often learned added tokens, such as a tool call's tags. Collective.
@@ -26,9 +26,9 @@ internal static class UntrainedTokens
         HashSet<int> added = [.. model.Tokenizer.AddedTexts.Select(model.Tokenizer.IdOf).OfType<int>()];
         CorpusSplit training = data.Training;
         // A token that is not learned has a negative value.
-        IEnumerable<int> learned = training.ListShare(training.IsLarge ? MostSamplesOfLargeCorpus : int.MaxValue, group)
+        IEnumerable<int> learned = training.ListShare(training.IsLarge ? MaxSamplesOfLargeCorpus : int.MaxValue, group)
             .SelectMany(training.RangesOf).SelectMany(sequence => training.Corpus.Read(sequence).Skip(1)).Where(added.Contains);
-        int[] frequent = ByKey.MostFrequent(group, learned, static token => (ulong)token, MostAddedTokens);
+        int[] frequent = ByKey.FindTopByCount(group, learned, static token => (ulong)token, MaxAddedTokens);
         SafeTensorsEntry head = model.Weights.LanguageHead;
         return WithTwins(head, data.EndTokens.Union(frequent).Where(token => token < head.Shape[0]));
     }

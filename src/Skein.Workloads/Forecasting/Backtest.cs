@@ -15,8 +15,8 @@ namespace Skein.Workloads.Forecasting;
 internal sealed class Backtest
 {
     // Beyond this many forecasts, each origin gets only some of the steps.
-    private const int MostForecasts = 100_000;
-    private const int EnoughBlocks = 4, MostBlocks = 10, SeveralSeries = 4;
+    private const int MaxForecasts = 100_000;
+    private const int EnoughBlocks = 4, MaxBlocks = 10, SeveralSeries = 4;
     private const double PoorCoverage = 0.65;
 
     private readonly ForecastPlan plan;
@@ -33,7 +33,7 @@ internal sealed class Backtest
             Array.ConvertAll(series, one => (Math.Max(Math.Max(StepsBefore(one, from), plan.WarmUp), 1) - 1, StepsBefore(one, until)));
         int[] origins = Array.ConvertAll(spans, static span => Math.Max(0, span.End - span.First - 1));
         long all = owners.Total(origins.Sum(count => (long)count * Math.Min(plan.Horizon, count)));
-        double allOrigins = owners.Total(origins.Sum(static count => (long)count)), share = Math.Max(MostForecasts, allOrigins) / all;
+        double allOrigins = owners.Total(origins.Sum(static count => (long)count)), share = Math.Max(MaxForecasts, allOrigins) / all;
         int first = (int)owners.Starts(series.Length)[owners.Rank];
         ulong known = plan.MaskKnownColumns();
         Forecasts = [.. series.Select((one, at) => Array.ConvertAll(
@@ -119,7 +119,7 @@ internal sealed class Backtest
         // Forecasts less than a horizon apart have related errors, so a block is a horizon of origins. A short backtest has too few of
         // those. Several series average out their own lasting errors, so their blocks need only keep the forecasts of one time together.
         bool hasShortBlocks = plan.AllowsShortBlocks && span / plan.Horizon < EnoughBlocks && scoredSeries >= SeveralSeries;
-        int blockCount = hasShortBlocks ? EnoughBlocks : Math.Clamp(span / plan.Horizon, 2, MostBlocks);
+        int blockCount = hasShortBlocks ? EnoughBlocks : Math.Clamp(span / plan.Horizon, 2, MaxBlocks);
         Errors[] blocks = [.. Enumerable.Range(0, Math.Min(span, blockCount)).Select(static _ => new Errors())];
         Errors all = new(), naive = new();
         peers.Together(() => Array.ForEach(ShareOf(peers), one => Add(one.Series, one.Cases)));

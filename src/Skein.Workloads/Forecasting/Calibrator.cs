@@ -19,7 +19,7 @@ internal static class Calibrator
     private const double NormalWidth = 1.6;
 
     // The trees must lower the error by this share, divided by the number of horizons.
-    private const double LeastGain = 0.6;
+    private const double MinGain = 0.6;
 
     private const double UsualTheta = 0.4, UsualTrend = 0.3, ShareCost = 0.6;
 
@@ -61,7 +61,7 @@ internal static class Calibrator
             Row[] rows = peers.Together(() =>
                 stopping.ShareOf(peers).SelectMany(one => RowsOf(plan, one.Series, one.Cases, ahead, forecaster)).ToArray());
             ForecastBlend blend = Weights.Select(static weight => new ForecastBlend(weight, 1)).MinBy(one => ErrorOf(one, rows, peers))!;
-            bool hasTrees = ErrorOf(blend, rows, peers) < (1 - (LeastGain / stopping.Horizons)) * ErrorOf(new(0, 1), rows, peers);
+            bool hasTrees = ErrorOf(blend, rows, peers) < (1 - (MinGain / stopping.Horizons)) * ErrorOf(new(0, 1), rows, peers);
             if (!hasTrees) blend = new(0, 1);
             if (plan.ClassicalSeason is not null)
             {

@@ -16,9 +16,9 @@ namespace Skein.Workloads.Forecasting;
 internal sealed class ColumnScreening
 {
     /// <summary>The most values of a column that marks events.</summary>
-    public const int MostMarks = 10;
+    public const int MaxMarks = 10;
 
-    private const int MostLags = 28, TimeStrata = 64, Quartiles = 4;
+    private const int MaxLags = 28, TimeStrata = 64, Quartiles = 4;
 
     // Numbers are grouped by their rounded standard score, up to this size.
     private const int LargestScore = 2, NumberGroups = (2 * LargestScore) + 1;
@@ -83,7 +83,7 @@ internal sealed class ColumnScreening
         // A period without rows has only copies of earlier cells.
         bool hasFilledPeriods = plan.Sums?.IsAdditive == true;
         int firstLag = MayBePlanned(column) ? 0 : 1;
-        int lags = Math.Min(plan.Horizon, MostLags) + 1 - firstLag;
+        int lags = Math.Min(plan.Horizon, MaxLags) + 1 - firstLag;
         GroupedErrors[] tests = [.. Enumerable.Range(0, lags).Select(_ => new GroupedErrors(strata: 1, groupCount))];
         foreach ((TimeSeries series, double[] errors) in fitted)
         {
@@ -109,8 +109,8 @@ internal sealed class ColumnScreening
     {
         if (plan.Columns[column].Use == ColumnUse.Past) return false;
         if (plan.Sums is null) return true;
-        double[] values = group.Concat(fitted.SelectMany(one => ListCells(one, column)).Distinct().Take(MostMarks + 1).ToArray());
-        return values.Distinct().Count() <= MostMarks;
+        double[] values = group.Concat(fitted.SelectMany(one => ListCells(one, column)).Distinct().Take(MaxMarks + 1).ToArray());
+        return values.Distinct().Count() <= MaxMarks;
     }
 
     private bool TestConstant(int column)

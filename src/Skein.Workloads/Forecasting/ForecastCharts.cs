@@ -9,7 +9,7 @@ namespace Skein.Workloads.Forecasting;
 internal static class ForecastCharts
 {
     // They bound the size of summary.json.
-    private const int MostSeries = 50, MostForecasts = 1500;
+    private const int MaxSeries = 50, MaxForecasts = 1500;
 
     private const int HistoryHorizons = 3, FewestHistorySteps = 24, LongestShownSeason = 60;
 
@@ -19,7 +19,7 @@ internal static class ForecastCharts
         ForecastPlan plan = forecaster.Plan;
         (TimeSeries Series, ForecastCase[] Cases)[] local = backtest.ShareOf(peers);
         long total = peers.Total(local.Length);
-        int limit = Math.Clamp(MostForecasts / plan.Horizon, 1, MostSeries);
+        int limit = Math.Clamp(MaxForecasts / plan.Horizon, 1, MaxSeries);
         SeriesSize[] largest = TakeLargest(local.Select(static one => SeriesSize.Of(one.Series)), limit);
         SeriesSize[][] candidates = peers.AllGather(largest);
         List<string> chosen = [.. TakeLargest(candidates.SelectMany(static some => some), limit).Select(static one => one.Name)];

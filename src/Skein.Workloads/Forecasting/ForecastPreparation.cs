@@ -19,7 +19,7 @@ namespace Skein.Workloads.Forecasting;
 /// </remarks>
 internal sealed class ForecastPreparation
 {
-    private const int FewestTimes = 8, FewestWarmUp = 8, MostCategories = 255, Months = 12;
+    private const int FewestTimes = 8, FewestWarmUp = 8, MaxCategories = 255, Months = 12;
     private const double StoppingShare = 0.15;
 
     private readonly List<Notice> notices = [];
@@ -318,7 +318,7 @@ internal sealed class ForecastPreparation
                orderby column.Name.ToUpperInvariant()
                // A column that is empty except on its events: only a category has a value for the empty cell.
                let marksEvents = options.Rules.ReadsSparseColumnsAsEvents && column.Min > 0
-                   && column.Distinct <= ColumnScreening.MostMarks && 2 * column.Missing > profile.Rows
+                   && column.Distinct <= ColumnScreening.MaxMarks && 2 * column.Missing > profile.Rows
                select new ForecastColumn(column.Name, ColumnUse.Past, column.Type == ColumnType.Number && !marksEvents ? null : []),
         ];
         OwnedSeries rows = SeriesFiles.Read(tables, group, time, targetColumn, options.PerPeriod, read);
@@ -385,10 +385,10 @@ internal sealed class ForecastPreparation
             ulong[] Differing(IEnumerable<int> some) => [.. some.Select(row => CellKeys.Hash(cells, row)).Distinct().Take(2)];
         }
 
-        if (columns.Count > ForecastFeatures.MostColumns)
+        if (columns.Count > ForecastFeatures.MaxColumns)
         {
             throw new InvalidDataException(
-                $"{table.Name} has {columns.Count} further columns, and the limit is {ForecastFeatures.MostColumns}: use --ignore");
+                $"{table.Name} has {columns.Count} further columns, and the limit is {ForecastFeatures.MaxColumns}: use --ignore");
         }
 
         if (declared.Length > 0 || columns.Any(static column => column.Use == ColumnUse.Known))
@@ -399,7 +399,7 @@ internal sealed class ForecastPreparation
         return [.. columns];
 
         string[] Frequent(IEnumerable<string> values) =>
-            ByKey.MostFrequent(Group, values, static value => Identifier.Of(value).Hash, MostCategories, StringComparer.Ordinal);
+            ByKey.FindTopByCount(Group, values, static value => Identifier.Of(value).Hash, MaxCategories, StringComparer.Ordinal);
 
         static SeriesTime[] Latest(IEnumerable<SeriesTime> times) =>
             times.Any() ? [times.MaxBy(static time => (time.Instant, time.Clock))] : [];

@@ -12,7 +12,7 @@ internal sealed class GroupedErrors(int strata, int groups)
     private const int FewestDegrees = 4;
 
     // Of the variance. With millions of errors, even a useless difference is significant.
-    private const double LeastShare = 0.001;
+    private const double MinShare = 0.001;
 
     // Sets the threshold, which an unrelated column exceeds in any of its tests about once in 500 times.
     private const double Strictness = 60;
@@ -59,7 +59,7 @@ internal sealed class GroupedErrors(int strata, int groups)
 
         if (betweenDegrees == 0 || withinDegrees < FewestDegrees) return false;
         double byChance = betweenDegrees * Math.Max(within, 1) / withinDegrees;
-        if (between - byChance < LeastShare * (between + within)) return false;
+        if (between - byChance < MinShare * (between + within)) return false;
         return ToNormalScore(between / byChance, betweenDegrees, withinDegrees) > Math.Sqrt(2 * Math.Log(Strictness * tests));
     }
 

@@ -7,7 +7,7 @@ namespace Skein.Workloads.Forecasting;
 internal static class OwnSeasons
 {
     // A clear season explains four times the variance that noise would. Chance gives one to less than this share of the series.
-    private const double ClearStrength = 0.75, LeastShare = 0.1;
+    private const double ClearStrength = 0.75, MinShare = 0.1;
 
     /// <summary>Counts the series with such a season before an instant; 0 if chance could explain their number.</summary>
     public static long CountSeries(ForecastPlan plan, TimeSeries[] own, double until, ReadingGroup group)
@@ -15,7 +15,7 @@ internal static class OwnSeasons
         if (plan is not { Smoothing.Season: 1, ClassicalSeason: > 1 and int season }) return 0;
         long seasonal = group.Total(own.Count(HasSeason));
         long all = group.Total(own.Length);
-        return seasonal >= LeastShare * all ? seasonal : 0;
+        return seasonal >= MinShare * all ? seasonal : 0;
 
         bool HasSeason(TimeSeries series)
         {

@@ -16,8 +16,8 @@ internal static class SharedEffects
         foreach ((int at, ForecastColumn column) in plan.Columns.Index().Where(static one => one.Item.Use != ColumnUse.Past))
         {
             IEnumerable<double> cells = series.SelectMany(one => one.Columns[at].Take(one.Targets.Length)).Where(double.IsFinite);
-            double? usual = ByKey.MostFrequent(group, cells, SortedValues.OrderedBits, count: 1) is [var most]
-                && group.Total(cells.Sum(cell => cell == most ? 1L : -1L)) >= 0 ? most : null;
+            double? usual = ByKey.FindTopByCount(group, cells, SortedValues.OrderedBits, count: 1) is [var max]
+                && group.Total(cells.Sum(cell => cell == max ? 1L : -1L)) >= 0 ? max : null;
             if (usual is null && column.Use == ColumnUse.Optional) continue;
             // The term of the most frequent category carries the effect that all others have in common.
             terms.AddRange(column.Categories is not { Count: var count } ? [new(at, 0, usual)]
@@ -25,7 +25,7 @@ internal static class SharedEffects
                     .Select(id => new EffectTerm(at, id, usual is null ? null : usual == id ? 1 : 0)));
         }
 
-        return terms is [] ? null : [.. terms.OrderBy(static term => term.Id).Take(ColumnEffects.MostTerms)];
+        return terms is [] ? null : [.. terms.OrderBy(static term => term.Id).Take(ColumnEffects.MaxTerms)];
     }
 
     /// <summary>Returns the plan with the slopes of one regression over all series, each weighted by its precision.</summary>

@@ -7,7 +7,7 @@ namespace Skein.Workloads.Forecasting;
 /// <summary>Chooses the season and the smoothing that all series share, by the errors of their forecasts.</summary>
 internal static class SmoothingSearch
 {
-    private const int MostValues = 24_000, MostForecasts = 6000, LongestLag = 2000;
+    private const int MaxValues = 24_000, MaxForecasts = 6000, LongestLag = 2000;
 
     // A longer season must lower the error by this share, and one that the calendar does not suggest by more.
     private const double CalendarGain = 0.02, OtherGain = 0.08;
@@ -26,10 +26,10 @@ internal static class SmoothingSearch
     public static Smoothing Run(double[][] all, Frequency frequency, int horizon, ReadingGroup group)
     {
         IEnumerable<double> known = all.SelectMany(static values => values).Where(static value => !double.IsNaN(value));
-        double least = group.Concat(known.DefaultIfEmpty(double.MaxValue).Min()).Min();
-        double[] logScales = least > 0 ? [0, least / 4] : [0];
+        double min = group.Concat(known.DefaultIfEmpty(double.MaxValue).Min()).Min();
+        double[] logScales = min > 0 ? [0, min / 4] : [0];
         int[] cycles = [.. frequency.Cycles()];
-        double[][] sample = Sample(all, Math.Max(MostValues / 2, 4 * cycles.LastOrDefault()), group);
+        double[][] sample = Sample(all, Math.Max(MaxValues / 2, 4 * cycles.LastOrDefault()), group);
         int usual = sample.Select(static values => values.Length).Order().ElementAt(sample.Length / 2);
         // Rank 0 decides, here and at the end, because processors may round differently.
         int found = group.Concat(FindCycle(sample, Math.Min(usual / 2, LongestLag)))[0];
@@ -55,7 +55,7 @@ internal static class SmoothingSearch
     {
         double[][] tails =
             [.. all.Select(values => values.TakeLast(longest).SkipWhile(double.IsNaN).ToArray()).Where(static values => values.Length > 0)];
-        long every = 1 + (group.Total(tails.Sum(static values => (long)values.Length)) / Math.Max(MostValues, longest + 1));
+        long every = 1 + (group.Total(tails.Sum(static values => (long)values.Length)) / Math.Max(MaxValues, longest + 1));
         long first = group.Starts(tails.Length)[group.Rank];
         double[][] own = [.. tails.Where((_, at) => (first + at) % every == 0)];
         (double[] pooled, int end) = (group.Concat(own.SelectMany(static values => values).ToArray()), 0);
@@ -109,7 +109,7 @@ internal static class SmoothingSearch
             (this.season, horizons) = (season, Math.Max(1, sample.Sum(values => (double)values.Length - FirstOf(values)) / horizon));
             double all = sample.Sum(values => (double)(values.Length - FirstOf(values)) * Math.Min(horizon, values.Length));
             series = [.. sample.Select((values, at) => (
-                values, Backtest.Cases(values, FirstOf(values), values.Length, horizon, MostForecasts / all, at),
+                values, Backtest.Cases(values, FirstOf(values), values.Length, horizon, MaxForecasts / all, at),
                 Backtest.NaiveError(values, 1)))];
 
             // The first state takes two seasons, which a short series cannot spare.

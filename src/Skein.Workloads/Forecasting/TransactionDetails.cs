@@ -23,7 +23,7 @@ internal static class TransactionDetails
     private static bool Varies(ForecastColumn column, OwnedSeries rows, double testFrom, double seconds)
     {
         Column cells = rows.Columns.First(one => one.Name == column.Name);
-        bool hasManyValues = column.Use != ColumnUse.Known && column.Categories!.Count > ColumnScreening.MostMarks;
+        bool hasManyValues = column.Use != ColumnUse.Known && column.Categories!.Count > ColumnScreening.MaxMarks;
         Dictionary<(string Series, double Span), string?> firsts = [];
         for (int row = 0; row < cells.Length; row++)
         {

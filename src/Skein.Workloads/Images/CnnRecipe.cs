@@ -14,7 +14,7 @@ internal static class CnnRecipe
     private const int FewestClasses = 3;
 
     // With larger images, the larger batch would cost too much memory.
-    private const int MostPixels = 128 * 128;
+    private const int MaxPixels = 128 * 128;
 
     private const int ManyImages = 12_000, SmallBatch = 96, LargeBatch = 192, WarmupSteps = 5;
     private const double SmallBatchRate = 6e-3, LargeBatchRate = 8e-3;
@@ -32,7 +32,7 @@ internal static class CnnRecipe
     /// <summary>Returns the recipe for a number of training images; null if AdamW's suits them better.</summary>
     public static Recipe? Choose(int images, ImageShape shape, int classes)
     {
-        if (images < FewestImages || classes < FewestClasses || shape.Height * shape.Width > MostPixels) return null;
+        if (images < FewestImages || classes < FewestClasses || shape.Height * shape.Width > MaxPixels) return null;
 
         (int batch, double rate) = images < ManyImages ? (SmallBatch, SmallBatchRate) : (LargeBatch, LargeBatchRate);
         batch = AvoidTinyLastBatch(images, batch);

@@ -13,7 +13,7 @@ public static class ImageWorkload
 
     internal const double FineTuningRate = 3e-4;
 
-    private const int Batch = 48, LargestBatch = 1024, UsualSteps = 1000, FewestEpochs = 8, MostEpochs = 60, FineTuningSpeedup = 3;
+    private const int Batch = 48, LargestBatch = 1024, UsualSteps = 1000, FewestEpochs = 8, MaxEpochs = 60, FineTuningSpeedup = 3;
 
     private static readonly Hyperparameters Unfitted = new(FewestEpochs, Batch, "adamw", 2e-3, WarmupSteps: 20, WeightDecay: 0.05);
 
@@ -79,7 +79,7 @@ public static class ImageWorkload
 
     internal static Hyperparameters DefaultsFor(int images, bool isPretrained)
     {
-        int epochs = Math.Clamp(UsualSteps / ((images + Batch - 1) / Batch), FewestEpochs, MostEpochs);
+        int epochs = Math.Clamp(UsualSteps / ((images + Batch - 1) / Batch), FewestEpochs, MaxEpochs);
         return isPretrained
             ? Unfitted with { Epochs = (epochs + FineTuningSpeedup - 1) / FineTuningSpeedup, LearningRate = FineTuningRate }
             : Unfitted with { Epochs = epochs };

@@ -10,7 +10,7 @@ namespace Skein.Workloads.Images;
 /// <param name="images">The scored images.</param>
 internal sealed class WorstMistakes(ImageDataset images)
 {
-    private const int MostShown = 12, LongerSide = 112, JpegQuality = 70, Digits = 3;
+    private const int MaxShown = 12, LongerSide = 112, JpegQuality = 70, Digits = 3;
 
     // Enough for a class, a subfolder and a file, and seldom for the rest of the user's path.
     private const int NameParts = 3;
@@ -52,7 +52,7 @@ internal sealed class WorstMistakes(ImageDataset images)
     private static Mistake[] SelectWorst(IEnumerable<Mistake> mistakes) =>
     [
         .. mistakes.Where(static one => float.IsFinite(one.OfTruth + one.OfPredicted))
-            .OrderBy(static one => one.OfTruth).ThenBy(static one => one.Row).Take(MostShown),
+            .OrderBy(static one => one.OfTruth).ThenBy(static one => one.Row).Take(MaxShown),
     ];
 
     private ShownImage? Show(Mistake mistake, IReadOnlyList<string> labels)

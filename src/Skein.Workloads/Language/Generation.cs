@@ -33,7 +33,7 @@ internal sealed class Generation
     public int PromptTokens { get; }
 
     /// <summary>The length that the text can reach.</summary>
-    public int MostTokens => PromptTokens + options.Tokens;
+    public int MaxTokens => PromptTokens + options.Tokens;
 
     /// <summary>The number of generated tokens, including an end-of-sequence token.</summary>
     public int NewTokens { get; private set; }

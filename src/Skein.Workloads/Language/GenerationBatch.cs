@@ -50,7 +50,7 @@ internal sealed class GenerationBatch(nn.Module<Tensor, Tensor> model, int conte
     }
 
     /// <summary>Adds an unfinished text to a batch that is not full.</summary>
-    public void Add(Generation text) => members.Add(new(text, new KeyValueCache(Math.Min(context, text.MostTokens))));
+    public void Add(Generation text) => members.Add(new(text, new KeyValueCache(Math.Min(context, text.MaxTokens))));
 
     /// <summary>Frees the cache of a text, unless it has already left.</summary>
     public void Remove(Generation text)

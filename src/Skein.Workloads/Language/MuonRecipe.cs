@@ -9,7 +9,7 @@ internal static class MuonRecipe
     private const int FewestLargeSteps = 100;
 
     // With more, Muon memorizes such a text, and its test loss ends far above AdamW's.
-    private const int MostShortEpochs = 4;
+    private const int MaxShortEpochs = 4;
 
     // About a quarter of an epoch, after which the model is as good as after a whole one of the classic recipe.
     private const int BibleSteps = 300;
@@ -27,7 +27,7 @@ internal static class MuonRecipe
         bool isShort = size.Samples > 0 && size.Samples < FewestLargeSteps * Large.BatchSize;
         return new(isShort ? Small : Large, Recipe.TaperedTrapezoid)
         {
-            MostEpochs = isShort ? MostShortEpochs : null,
+            MaxEpochs = isShort ? MaxShortEpochs : null,
             SampleBudget = isBible ? BibleSteps * Large.BatchSize : null,
             CreateModel = defers => LanguageModel.Build(shape with { ScalesInitialWeights = true, DefersWeights = defers }),
         };

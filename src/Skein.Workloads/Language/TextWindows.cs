@@ -98,7 +98,7 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
         CorpusFiles files = FindFiles();
         PlainText text = Open(files, notices);
         notices.ForEach(notify);
-        return Cut(TextSelection.OfAll(text.Corpus)).PlaceAll(isLarge: files.Bytes > options.MostSmallBytes, options)
+        return Cut(TextSelection.OfAll(text.Corpus)).PlaceAll(isLarge: files.Bytes > options.MaxSmallBytes, options)
             ?? throw new InvalidDataException(
                 $"{text.Name} has {text.Corpus.Length:N0} tokens, too few for the context of {Context} and a target: use a longer text");
     }
@@ -129,7 +129,7 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
     private WorkloadData Load(CorpusFiles files)
     {
         CutText cut = OpenAndCut(files, PlanSplit());
-        bool isLarge = cut.Sources.Training.Bytes > options.MostSmallBytes;
+        bool isLarge = cut.Sources.Training.Bytes > options.MaxSmallBytes;
         CorpusSplit training = cut.Training.Place(scored: null, isLarge, options);
         CorpusSplit test = cut.Test.Place(cut.Test.Sample(null), isLarge, options);
         return new(WindowDataset.Load(training), WindowDataset.Load(test));
@@ -158,9 +158,9 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
         files = sources.Training;
         (SplitAudit audit, TextSelection? unseen) = TextOverlap.Audit(text, testText, test.Text, request);
 
-        bool isLarge = files.Bytes > options.MostSmallBytes;
+        bool isLarge = files.Bytes > options.MaxSmallBytes;
         bool isSampled = !request.Rules.SharesHoldOut && job is { TestData: null, ValidationSplit: null };
-        EvenSample scored = test.Sample(isSampled ? options.MostScoredTokens : null);
+        EvenSample scored = test.Sample(isSampled ? options.MaxScoredTokens : null);
         notices.AddRange(scored.Describe("windows"));
         CorpusSplit trained = training.Place(scored: null, isLarge, options);
         if (!isLarge) trained = trained with { Checksum = WindowDataset.ComputeChecksum(trained, options.Group) };
@@ -191,7 +191,7 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
     {
         bool isAsked = job.ValidationMetrics || (sources.Test is not null && job.ValidationSplit is not null);
         long tokens = text.Corpus.Length;
-        HeldOutShares shares = sources.PlanShares(tokens, isAsked && request.Rules.SharesHoldOut, request, options.MostScoredTokens);
+        HeldOutShares shares = sources.PlanShares(tokens, isAsked && request.Rules.SharesHoldOut, request, options.MaxScoredTokens);
         if (shares.Test is { } share) CheckLength((long)(tokens * share), text, share, "test");
         if (job.Data.Length == 0 && sources is { Test: null, Training.Files.Length: > 1 })
         {
@@ -200,7 +200,7 @@ internal sealed class TextWindows(LanguageOptions language, TaskOptions job, Cor
                 + "language-model");
         }
 
-        var sides = TextSides.Split(text, shares, least: Context + 1, request);
+        var sides = TextSides.Split(text, shares, min: Context + 1, request);
         if (sources.Validation is null) return sides;
         return sides with { Validation = TextSelection.OfAll(Open(sources.Validation, request.Notices).Corpus) };
     }

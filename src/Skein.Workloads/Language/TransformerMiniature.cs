@@ -16,14 +16,14 @@ namespace Skein.Workloads.Language;
 internal sealed class TransformerMiniature(
     GptConfiguration shape, GptConfiguration excerpt, bool isUntrained, Func<TensorParallelPlan> createTensorPlan)
 {
-    private const int MostWidth = 512, MostInnerWidth = 2048, MostVocabulary = 2048, MostTokens = 768, WidthStep = 32;
+    private const int MaxWidth = 512, MaxInnerWidth = 2048, MaxVocabulary = 2048, MaxTokens = 768, WidthStep = 32;
 
     // The activations of a timed pass then take about 400 MB.
-    private const int MostStateValues = 1 << 21;
+    private const int MaxStateValues = 1 << 21;
 
     private GptConfiguration Small => Narrow(excerpt) with
     {
-        Vocabulary = Math.Min(shape.Vocabulary, MostVocabulary),
+        Vocabulary = Math.Min(shape.Vocabulary, MaxVocabulary),
         IsPretrained = false,
     };
 
@@ -34,7 +34,7 @@ internal sealed class TransformerMiniature(
     public nn.Module<Tensor, Tensor> CreateOutline() => new Gpt(shape with { IsPretrained = true });
 
     /// <summary>Returns the most samples of so many tokens that one timed pass should have.</summary>
-    public int CountMostSamples(int tokens) => MostStateValues / (Small.Width * Math.Min(tokens, MostTokens));
+    public int CountMaxSamples(int tokens) => MaxStateValues / (Small.Width * Math.Min(tokens, MaxTokens));
 
     /// <summary>Fits some of the model's samples to the stand-in's length and vocabulary. The caller disposes the result.</summary>
     public InMemoryDataset Shrink(InMemoryDataset samples)
@@ -43,7 +43,7 @@ internal sealed class TransformerMiniature(
         return new(ShrinkTokens(samples.Features), shape.Encoder is null ? ShrinkTokens(samples.Labels) : samples.Labels.clone());
 
         // Unlike remainder, fmod keeps the -100 of an ignored label.
-        Tensor ShrinkTokens(Tensor ids) => ids.narrow(-1, 0, Math.Min(ids.shape[^1], MostTokens)).fmod(MostVocabulary);
+        Tensor ShrinkTokens(Tensor ids) => ids.narrow(-1, 0, Math.Min(ids.shape[^1], MaxTokens)).fmod(MaxVocabulary);
     }
 
     /// <summary>Turns the stand-in's times and traffic into those of the model, on samples of so many tokens.</summary>
@@ -54,7 +54,7 @@ internal sealed class TransformerMiniature(
         using var probe = new TensorProbe(outline, [], createTensorPlan());
         ParameterProfile[][] parameters = LayerParameters.List(outline, outline.Layers, probe);
 
-        int timedTokens = Math.Min(tokens, MostTokens);
+        int timedTokens = Math.Min(tokens, MaxTokens);
         double length = (double)tokens / timedTokens;
         double states = length * shape.Width / Small.Width;
         double block = length * CountBlockFlops(excerpt, tokens) / CountBlockFlops(Small, timedTokens);
@@ -92,16 +92,16 @@ internal sealed class TransformerMiniature(
 
     private static GptConfiguration Narrow(GptConfiguration wide)
     {
-        if (wide.Width <= MostWidth) return wide with { InnerWidth = Math.Min(wide.InnerWidth, MostInnerWidth) };
-        int heads = Math.Clamp(MostWidth / wide.HeadWidth, 1, wide.Heads);
-        int inner = WidthStep * (int)Math.Ceiling((double)wide.InnerWidth * MostWidth / wide.Width / WidthStep);
+        if (wide.Width <= MaxWidth) return wide with { InnerWidth = Math.Min(wide.InnerWidth, MaxInnerWidth) };
+        int heads = Math.Clamp(MaxWidth / wide.HeadWidth, 1, wide.Heads);
+        int inner = WidthStep * (int)Math.Ceiling((double)wide.InnerWidth * MaxWidth / wide.Width / WidthStep);
         return wide with
         {
-            Width = MostWidth,
+            Width = MaxWidth,
             HeadWidth = wide.HeadWidth,
             Heads = heads,
             KeyValueHeads = heads,
-            InnerWidth = Math.Min(inner, MostInnerWidth),
+            InnerWidth = Math.Min(inner, MaxInnerWidth),
         };
     }
 }

@@ -47,7 +47,7 @@ internal static class GenerationConfig
             TopP = file.Number("top_p") is > 0 and < 1 and var part ? part : null,
             MinP = file.Number("min_p") is < 0 or > 1 ? throw file.Invalid("min_p", "it must be from 0 to 1") : file.Number("min_p") ?? 0,
         };
-        return file.Count("max_new_tokens") is { } most ? options with { Tokens = Math.Min(most, GenerationOptions.MostTokens) } : options;
+        return file.Count("max_new_tokens") is { } max ? options with { Tokens = Math.Min(max, GenerationOptions.MostTokens) } : options;
     }
 
     /// <summary>Returns the tokens that end a text, from <c>generation_config.json</c> or else <c>config.json</c>.</summary>

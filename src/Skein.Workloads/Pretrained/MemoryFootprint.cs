@@ -54,7 +54,7 @@ internal sealed class MemoryFootprint(PretrainedModel model, int tokens)
     }
 
     private static double CountInFlight(MemoryUse use, int stages, int stage) => use.Schedule is { } schedule
-        ? ActivationMemory.MostInFlight(schedule, stages, stage, use.MicroBatches).Average()
+        ? ActivationMemory.MaxInFlight(schedule, stages, stage, use.MicroBatches).Average()
         : 1;
 
     // As a pipeline does by default: by the multiplications, of which the embeddings have none.

@@ -46,10 +46,10 @@ internal sealed record SettingsFile(string Path, JsonObject Fields, string Prefi
 
     public JsonNode? this[string name] => Fields[name];
 
-    /// <summary>Returns a whole number of at least <paramref name="least"/>; null if the field is missing or null.</summary>
-    public int? Count(string name, int least = 1) => Number(name) is not { } number ? null
-        : double.IsInteger(number) && number >= least && number <= LargestCount ? (int)number
-        : throw Invalid(name, $"it must be a whole number from {least} to {LargestCount}");
+    /// <summary>Returns a whole number of at least <paramref name="min"/>; null if the field is missing or null.</summary>
+    public int? Count(string name, int min = 1) => Number(name) is not { } number ? null
+        : double.IsInteger(number) && number >= min && number <= LargestCount ? (int)number
+        : throw Invalid(name, $"it must be a whole number from {min} to {LargestCount}");
 
     public double? Number(string name) => this[name] is not { } node ? null
         : node.GetValueKind() == JsonValueKind.Number && node.AsValue().TryGetValue(out double number) && double.IsFinite(number) ? number

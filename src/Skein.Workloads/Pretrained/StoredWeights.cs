@@ -8,7 +8,7 @@ namespace Skein.Workloads.Pretrained;
 /// <summary>The tensors of a Hugging Face folder, checked against its configuration from the headers alone.</summary>
 internal sealed class StoredWeights
 {
-    private const int MostListed = 5;
+    private const int MaxListed = 5;
     private const long ComparedAtOnce = 1 << 20;
     private const string HeadWeight = $"{MappedModule.LanguageHead}.weight";
 
@@ -49,9 +49,9 @@ internal sealed class StoredWeights
 
         problems.AddRange(Compare(modules));
         if (problems.Count == 0) return;
-        string more = problems.Count > MostListed ? $"; and {problems.Count - MostListed} more" : "";
+        string more = problems.Count > MaxListed ? $"; and {problems.Count - MaxListed} more" : "";
         throw new InvalidDataException(
-            $"the weights in {folder} do not match its config.json: {string.Join("; ", problems.Take(MostListed))}{more}");
+            $"the weights in {folder} do not match its config.json: {string.Join("; ", problems.Take(MaxListed))}{more}");
     }
 
     /// <summary>The number of outputs of the stored classifier; 0 if there is none.</summary>
@@ -129,8 +129,8 @@ internal sealed class StoredWeights
     {
         using var scope = NewDisposeScope();
         // NaN propagates through both.
-        (Tensor least, Tensor most) = values.aminmax();
-        return double.IsFinite(least.to(float64).item<double>() + most.to(float64).item<double>());
+        (Tensor min, Tensor max) = values.aminmax();
+        return double.IsFinite(min.to(float64).item<double>() + max.to(float64).item<double>());
     }
 
     private void CheckTied()

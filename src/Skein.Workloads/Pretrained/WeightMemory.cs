@@ -17,7 +17,7 @@ internal sealed record LayerWeights(double Elements, double FrozenBytes, double 
 internal sealed class WeightMemory(LayerWeights[] layers, MemoryUse use)
 {
     // Large blocks are returned to the system at once, so a large model loses no more than this.
-    private const double MostFragmentation = 512 << 20;
+    private const double MaxFragmentation = 512 << 20;
 
     private readonly int replicas = use.Mesh[MeshShape.Data];
     private readonly double trained = layers.Sum(static layer => layer.Trained);
@@ -29,7 +29,7 @@ internal sealed class WeightMemory(LayerWeights[] layers, MemoryUse use)
     private double OptimizerBytes => sizeof(float) * ((use.OptimizerStates * updated) - orthogonalized);
 
     // About half of a transformer's hidden weights have one shape, and Muon needs four tensors of a stack's size.
-    private double StackBytes => use.IsOnGpu ? 4 * sizeof(float) * Math.Min(orthogonalized / 2 / replicas, MatrixStack.MostElements) : 0;
+    private double StackBytes => use.IsOnGpu ? 4 * sizeof(float) * Math.Min(orthogonalized / 2 / replicas, MatrixStack.MaxElements) : 0;
 
     /// <summary>Returns the peak, given that of the activations.</summary>
     public double EstimatePeak(double activations)
@@ -53,7 +53,7 @@ internal sealed class WeightMemory(LayerWeights[] layers, MemoryUse use)
         double masters = use.IsBFloat16 ? sizeof(float) * trained : 0;
         double buckets = replicas > 1 ? sizeof(float) * updated : 0;
         // The heap seldom fits a gradient into the blocks that activations have left.
-        double fragmentation = use.IsOnGpu ? 0 : Math.Min(Math.Min(activations, gradients), MostFragmentation);
+        double fragmentation = use.IsOnGpu ? 0 : Math.Min(Math.Min(activations, gradients), MaxFragmentation);
         double lasting = frozenBytes + gradients + masters + buckets + OptimizerBytes + fragmentation;
         // Replicas gather all of Muon's updates before they apply any.
         double updates = StackBytes + (replicas > 1 ? sizeof(float) * orthogonalized : 0);

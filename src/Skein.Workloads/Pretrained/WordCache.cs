@@ -17,7 +17,7 @@ internal sealed class WordCache(TokenizerFile file, Func<string, int[]> encode)
     private const char SpaceLetter = '\u0120';
 
     // About 40 MB.
-    private const int MostWords = 1 << 18;
+    private const int MaxWords = 1 << 18;
     private const int LongestWord = 32;
 
     private static readonly string[] ContextFlags = ["single_word", "lstrip", "rstrip"];
@@ -122,7 +122,7 @@ internal sealed class WordCache(TokenizerFile file, Func<string, int[]> encode)
     {
         if (word.Length > LongestWord || !known.TryAdd(word, ids)) return;
         // Starting over follows a corpus from one language to the next.
-        if (Interlocked.Increment(ref additions) % MostWords == 0) known.Clear();
+        if (Interlocked.Increment(ref additions) % MaxWords == 0) known.Clear();
     }
 
     /// <summary>A word that is not cached, and the number of cached ids before it.</summary>

@@ -14,7 +14,7 @@ internal sealed record LlamaSize(int Width, int Layers, int InnerWidth, bool Tie
 
     private const int LargeStep = 256, LargeHeadGroup = 8, WidestLargeHead = 128;
     private const int Step = 32, HeadGroup = 4, WidestHead = 64, FewestLayers = 2;
-    private const double Tolerance = 1.25, MostEmbeddingShare = 0.6;
+    private const double Tolerance = 1.25, MaxEmbeddingShare = 0.6;
 
     private bool IsLarge { get; init; }
 
@@ -24,7 +24,7 @@ internal sealed record LlamaSize(int Width, int Layers, int InnerWidth, bool Tie
     public static LlamaSize Fit(long parameters, int vocabulary)
     {
         LlamaSize untied = Fit(parameters, vocabulary, ties: false);
-        if (untied.CountEmbeddings(vocabulary) <= MostEmbeddingShare * parameters && Fits(untied)) return untied;
+        if (untied.CountEmbeddings(vocabulary) <= MaxEmbeddingShare * parameters && Fits(untied)) return untied;
         LlamaSize tied = Fit(parameters, vocabulary, ties: true);
         if (Fits(tied)) return tied;
         throw new ArgumentException(

@@ -18,10 +18,10 @@ internal sealed class NewModel(TaskOptions job, PretrainingRequest request, List
     private const long SmallestDefault = 500_000, LargestDefault = 20_000_000;
 
     // A large given vocabulary must leave room for embeddings of a useful width.
-    private const int LeastParametersPerEntry = 100;
+    private const int MinParametersPerEntry = 100;
 
     // A rarer token would hardly be learned.
-    private const int LeastBytesPerEntry = 200;
+    private const int MinBytesPerEntry = 200;
 
     private const int SmallestVocabulary = 512, LargestVocabulary = 32_768;
 
@@ -86,14 +86,14 @@ internal sealed class NewModel(TaskOptions job, PretrainingRequest request, List
         if (request.Config?.Count("vocab_size") is { } declared) return Math.Max(declared, Fewest);
 
         // Embeddings and head then hold about a third of the parameters.
-        double wanted = Math.Min(2 * Math.Sqrt(parameters), (double)bytes / LeastBytesPerEntry);
+        double wanted = Math.Min(2 * Math.Sqrt(parameters), (double)bytes / MinBytesPerEntry);
         int powerOfTwo = 1 << BitOperations.Log2((uint)Math.Clamp(wanted, SmallestVocabulary, LargestVocabulary));
         return stored.Choose("vocabulary", isFullSize ? LargestVocabulary : powerOfTwo);
     }
 
     private LlamaSize ChooseSize(long parameters, int embeddings)
     {
-        if (request.Parameters is null) parameters = Math.Max(parameters, (long)LeastParametersPerEntry * embeddings);
+        if (request.Parameters is null) parameters = Math.Max(parameters, (long)MinParametersPerEntry * embeddings);
         return LlamaSize.Fit(parameters, embeddings).Resolve(stored);
     }
 

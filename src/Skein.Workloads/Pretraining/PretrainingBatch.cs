@@ -18,7 +18,7 @@ internal static class PretrainingBatch
     private const double LargestBatch = 1 << 20;
 
     // A model that is trained for longer gets more steps instead of larger ones.
-    private const double MostTokensPerParameter = 100;
+    private const double MaxTokensPerParameter = 100;
 
     // Below both, the batch that was tuned on short runs stays.
     private const int FewestWindows = 64, FewestTokens = 1 << 17;
@@ -29,7 +29,7 @@ internal static class PretrainingBatch
     /// <summary>Returns the number of samples in a step of a run of so many tokens; null if the run is too short to grow.</summary>
     public static int? Grow(double budget, JobSize size)
     {
-        double ratio = Math.Min(budget, MostTokensPerParameter * size.Parameters) / AnchorBudget;
+        double ratio = Math.Min(budget, MaxTokensPerParameter * size.Parameters) / AnchorBudget;
         double wanted = Math.Min(AnchorBatch * Math.Min(ratio, Math.Pow(ratio, Exponent)), LargestBatch);
         int tokens = 1 << BitOperations.Log2((uint)wanted);
         int windows = (int)(tokens / size.TokensPerSample!.Value);

@@ -10,7 +10,7 @@ internal static class PretrainingRecipe
     public const int TokensPerParameter = 20;
 
     // So many repetitions are nearly as good as new text (Muennighoff et al. 2023, "Scaling data-constrained language models").
-    private const int MostEpochs = 4;
+    private const int MaxEpochs = 4;
 
     // A larger model gets lower rates.
     private const double TunedParameters = 400_000;
@@ -18,7 +18,7 @@ internal static class PretrainingRecipe
     // So does a longer run.
     private const double TunedSteps = 250;
 
-    private const int MostShortWarmup = 100;
+    private const int MaxShortWarmup = 100;
     private const double MuonRate = 0.026;
 
     // In windows.
@@ -57,10 +57,10 @@ internal static class PretrainingRecipe
     }
 
     /// <summary>Returns a note if a budget repeats the corpus too often to be of use.</summary>
-    public static Notice[] NoteRepetitions(Workload fitted) => fitted.Defaults.Epochs <= MostEpochs ? [] :
+    public static Notice[] NoteRepetitions(Workload fitted) => fitted.Defaults.Epochs <= MaxEpochs ? [] :
     [
         new(NoticeCode.OptionEffect,
-            $"--tokens takes {fitted.Defaults.Epochs:N0} epochs, but more than {MostEpochs} teach little, and training stops once the "
+            $"--tokens takes {fitted.Defaults.Epochs:N0} epochs, but more than {MaxEpochs} teach little, and training stops once the "
             + "validation loss no longer falls: add text"),
     ];
 
@@ -69,7 +69,7 @@ internal static class PretrainingRecipe
         Hyperparameters classic = shared with
         {
             LearningRate = shared.LearningRate * Math.Pow(smallness, 0.4),
-            WarmupSteps = (int)Math.Min(MostShortWarmup, steps / 10),
+            WarmupSteps = (int)Math.Min(MaxShortWarmup, steps / 10),
         };
         double rate = MuonRate * Math.Pow(smallness, 0.25);
         Hyperparameters muon = shared with { Optimizer = "muon", LearningRate = rate, WarmupSteps = 5, WeightDecay = 0.05 };
@@ -91,6 +91,6 @@ internal static class PretrainingRecipe
     {
         if (size.Budget is { } budget) return (int)Math.Min(((budget - 1) / size.Samples) + 1, int.MaxValue);
         double optimalSamples = TokensPerParameter * size.Parameters / size.TokensPerSample!.Value;
-        return (int)Math.Clamp(Math.Round(optimalSamples / size.Samples), 1, MostEpochs);
+        return (int)Math.Clamp(Math.Round(optimalSamples / size.Samples), 1, MaxEpochs);
     }
 }

@@ -13,7 +13,7 @@ internal sealed record PretrainingRequest(long? Parameters, long? Tokens, Settin
 {
     public const string ModelSize = "--model-size", Vocabulary = "--vocabulary", Tokenizer = "--tokenizer", Budget = "--tokens";
 
-    private const double MostParameters = 1e12, MostTokens = 1e15;
+    private const double MaxParameters = 1e12, MaxTokens = 1e15;
 
     public static bool NamesConfig(TaskOptions job) =>
         job.Pretrained is { } path && path.EndsWith(".json", StringComparison.OrdinalIgnoreCase);
@@ -34,8 +34,8 @@ internal sealed record PretrainingRequest(long? Parameters, long? Tokens, Settin
         }
 
         if (job.Tokenizer is { } tokenizer) NewTokenizer.Check(tokenizer);
-        long? parameters = ParseCount(ModelSize, job.ModelSize, MostParameters, example: "20M");
-        long? tokens = ParseCount(Budget, job.Tokens, MostTokens, example: "400M");
+        long? parameters = ParseCount(ModelSize, job.ModelSize, MaxParameters, example: "20M");
+        long? tokens = ParseCount(Budget, job.Tokens, MaxTokens, example: "400M");
         return new(parameters, tokens, NamesConfig(job) ? ReadConfig(job.Pretrained!) : null);
     }
 
@@ -45,12 +45,12 @@ internal sealed record PretrainingRequest(long? Parameters, long? Tokens, Settin
         throw new ArgumentException($"{first} and {second} both choose {subject}: pass only one");
     }
 
-    private static long? ParseCount(string option, string? text, double most, string example)
+    private static long? ParseCount(string option, string? text, double max, string example)
     {
         if (text is null) return null;
         double count = Quantity.ParseCount(text) ?? 0;
-        if (count >= 1 && count <= most) return (long)Math.Round(count);
-        throw new ArgumentException($"{option} is '{text}': expected a count from 1 to {most / 1e12}T, such as {example}");
+        if (count >= 1 && count <= max) return (long)Math.Round(count);
+        throw new ArgumentException($"{option} is '{text}': expected a count from 1 to {max / 1e12}T, such as {example}");
     }
 
     private static SettingsFile ReadConfig(string path)

@@ -25,7 +25,7 @@ internal sealed class PretrainingTask : FineTuningTask
     public const string Model = "new-llama";
 
     // About a megabyte of text.
-    private const int MostScoredTokens = 1 << 18;
+    private const int MaxScoredTokens = 1 << 18;
 
     private static readonly string[] OwnOptions = [ModelSize, Budget, Vocabulary];
 
@@ -93,7 +93,7 @@ internal sealed class PretrainingTask : FineTuningTask
     {
         // A fine-tune's default context is not stored, since this task has its own.
         FineTuningOptions settings = SettingsOf(options with { Resolved = ResolvedGroup.CreateEmpty() });
-        return settings with { Context = context, Corpus = settings.Corpus with { MostScoredTokens = MostScoredTokens } };
+        return settings with { Context = context, Corpus = settings.Corpus with { MaxScoredTokens = MaxScoredTokens } };
     }
 
     private static (PretrainedModel Model, int Context) OpenInitial(TaskOptions options, List<Notice> notices)

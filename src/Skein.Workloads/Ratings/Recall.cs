@@ -27,7 +27,7 @@ internal static class Recall
         Tensor counts = relevant.sum(1);                                                                // [users]
         Tensor users = counts.nonzero().squeeze(1);
         Tensor items = ItemFeatures(data.Train, shape);                                                 // [items, 6]
-        Tensor ages = MostFrequent(data.Train, RatingShape.User, shape.Users, RatingShape.UserAge, shape.UserAges);
+        Tensor ages = FindTopByCount(data.Train, RatingShape.User, shape.Users, RatingShape.UserAge, shape.UserAges);
         Device device = ModelScoring.DeviceOf(model);
         double sum = 0;
         foreach (Tensor some in users.split(UsersAtOnce))
@@ -64,11 +64,11 @@ internal static class Recall
         return features;
 
         void Fill(int column, int values) =>
-            features.select(1, column).copy_(MostFrequent(data, RatingShape.Item, shape.Items, column, values));
+            features.select(1, column).copy_(FindTopByCount(data, RatingShape.Item, shape.Items, column, values));
     }
 
     // For each value of one column, the most frequent of another.
-    private static Tensor MostFrequent(InMemoryDataset data, int key, long keys, int column, int values)
+    private static Tensor FindTopByCount(InMemoryDataset data, int key, long keys, int column, int values)
     {
         Tensor pair = (data.Features.select(1, key) * values) + data.Features.select(1, column);
         return pair.bincount(null, keys * values).view(keys, values).argmax(1);

@@ -38,7 +38,7 @@ internal static class AlsCost
             Hops = HopsPerStep,
             Bytes = (double)sentVectors * data.Factors * sizeof(float),
             Fits = searches ? FitsOfSearch : 1,
-            MostTeams = searches ? TeamsOfSearch : 1,
+            MaxTeams = searches ? TeamsOfSearch : 1,
         };
     }
 }

@@ -27,8 +27,8 @@ internal sealed class AlsSearch(LearnerContext context, LogSummary log, TeamPair
     public const int WorkPerVector = 20;
 
     private const int UsualFactors = 64, TrialSteps = 4, FewestPairs = 300, FewestItemsForWideVectors = 500;
-    private const double LeastRegularization = 0.04, MostRegularization = 1.5, LeastConfidence = 0.3, MostConfidence = 400;
-    private const int MostWorkForWideVectors = 1_000_000, MostWork = 2_000_000, MostScoresPerTrial = 50_000_000;
+    private const double MinRegularization = 0.04, MaxRegularization = 1.5, MinConfidence = 0.3, MaxConfidence = 400;
+    private const int MaxWorkForWideVectors = 1_000_000, MaxWork = 2_000_000, MaxScoresPerTrial = 50_000_000;
 
     // A trial must be this much better, so that the search does not wander on a plateau.
     private const double Margin = 1.002;
@@ -37,7 +37,7 @@ internal sealed class AlsSearch(LearnerContext context, LogSummary log, TeamPair
 
     /// <summary>Returns the default of <c>--factors</c>. Longer vectors rank better, but cost four times as much.</summary>
     public static int FactorsOf(TaskOptions options, LogSummary log) =>
-        options.Rules.WidensAlsVectors && log.Catalog.Length >= FewestItemsForWideVectors && CountWork(log) <= MostWorkForWideVectors
+        options.Rules.WidensAlsVectors && log.Catalog.Length >= FewestItemsForWideVectors && CountWork(log) <= MaxWorkForWideVectors
             ? 2 * UsualFactors
             : UsualFactors;
 
@@ -45,7 +45,7 @@ internal sealed class AlsSearch(LearnerContext context, LogSummary log, TeamPair
 
     /// <summary>Returns whether a new job leaves a setting open, and its log is small enough to search on.</summary>
     public static bool IsWanted(TaskOptions given, LogSummary log) => given is { Rules.SearchesAlsSettings: true, Initial: null }
-        && (given.Confidence is null || given.Regularization is null) && CountWork(log) <= MostWork;
+        && (given.Confidence is null || given.Regularization is null) && CountWork(log) <= MaxWork;
 
     /// <summary>Returns the best setting near <paramref name="best"/>, which a log keeps if it is too small.</summary>
     /// <exception cref="OperationCanceledException">Any rank was cancelled.</exception>
@@ -101,8 +101,8 @@ internal sealed class AlsSearch(LearnerContext context, LogSummary log, TeamPair
         {
             from = new(from.Confidence * ratio.Confidence, from.Regularization * ratio.Regularization);
             bool isInRange = ratio.Confidence == 1
-                ? from.Regularization is >= LeastRegularization and <= MostRegularization
-                : from.Confidence is >= LeastConfidence and <= MostConfidence;
+                ? from.Regularization is >= MinRegularization and <= MaxRegularization
+                : from.Confidence is >= MinConfidence and <= MaxConfidence;
             if (!isInRange) yield break;
             yield return from;
         }
@@ -144,7 +144,7 @@ internal sealed class AlsSearch(LearnerContext context, LogSummary log, TeamPair
 
         var ranker = new FoldInRanker(log.Catalog, new(items, constants), Array.ConvertAll(trial.Popularity, static count => (float)count));
         var score = new RankingScore(log, split, isTest: false);
-        int[] users = score.Choose(team, MostScoresPerTrial / log.Catalog.Length).Users;
+        int[] users = score.Choose(team, MaxScoresPerTrial / log.Catalog.Length).Users;
         return score.TotalGain(ranker, users, RankingScore.ShareAmong(team));
     }
 

@@ -11,7 +11,7 @@ namespace Skein.Workloads.Recommending;
 /// </summary>
 internal sealed class Alternation
 {
-    private const double ConfidenceTimesDensity = 0.1, LeastConfidence = 1, MostConfidence = 40;
+    private const double ConfidenceTimesDensity = 0.1, MinConfidence = 1, MaxConfidence = 40;
     private const int RowsPerChunk = 64;
 
     private readonly ParallelOptions threads = new() { MaxDegreeOfParallelism = TorchSharp.torch.get_num_threads() };
@@ -41,7 +41,7 @@ internal sealed class Alternation
     public double Pairs { get; }
 
     /// <summary>The sparser the data, the more an interaction must count against all the pairs without one.</summary>
-    public double UsualConfidence => Math.Clamp(ConfidenceTimesDensity * ActiveUsers * usedItems / Pairs, LeastConfidence, MostConfidence);
+    public double UsualConfidence => Math.Clamp(ConfidenceTimesDensity * ActiveUsers * usedItems / Pairs, MinConfidence, MaxConfidence);
 
     /// <summary>Returns the constants for these pairs.</summary>
     public AlsConstants ConstantsOf(AlsSetting setting, double typicalWeight)

@@ -7,7 +7,7 @@ namespace Skein.Workloads.Recommending;
 /// <param name="TypicalWeight">The median weight of the training data.</param>
 internal sealed record AlsConstants(int Factors, double Confidence, double Penalty, double TypicalWeight)
 {
-    public const int MostFactors = 256;
+    public const int MaxFactors = 256;
 
     /// <summary>Returns the added confidence. It grows with the logarithm, so weights may be counts, prices or seconds.</summary>
     public float ConfidenceOf(float weight) => (float)(Confidence * Math.Log2(1 + (weight / TypicalWeight)));

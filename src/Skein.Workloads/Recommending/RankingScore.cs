@@ -16,7 +16,7 @@ internal sealed class RankingScore(LogSummary log, InteractionShard shard, bool 
     public const int Top = 10;
 
     // Ranking costs users times items, and more users would hardly narrow the interval.
-    private const int MostUsers = 10_000, FewUsers = 30, Blocks = 20, UsersPerChunk = 64;
+    private const int MaxUsers = 10_000, FewUsers = 30, Blocks = 20, UsersPerChunk = 64;
 
     private static readonly double[] Discounts = [.. Enumerable.Range(2, Top).Select(static place => 1 / Math.Log2(place))];
 
@@ -37,7 +37,7 @@ internal sealed class RankingScore(LogSummary log, InteractionShard shard, bool 
 
     /// <summary>Returns this rank's users that are scored, and the number of users with hidden pairs. All ranks call it.</summary>
     /// <exception cref="InvalidDataException">No user has any.</exception>
-    public (int[] Users, long Candidates) Choose(ReadingGroup group, int most = MostUsers)
+    public (int[] Users, long Candidates) Choose(ReadingGroup group, int max = MaxUsers)
     {
         int[] own = [.. Enumerable.Range(0, Hidden.Count).Where(user => !Hidden[user].IsEmpty)];
         long all = group.Total(own.Length);
@@ -48,7 +48,7 @@ internal sealed class RankingScore(LogSummary log, InteractionShard shard, bool 
                 : $"no held-out interaction of {log.Name} is new to its user and has a positive weight: add interactions");
         }
 
-        double share = (double)Math.Min(most, MostUsers) / all;
+        double share = (double)Math.Min(max, MaxUsers) / all;
         return ([.. own.Where(user => (shard.Users[user].Hash >> 32) < share * (1L << 32))], all);
     }
 

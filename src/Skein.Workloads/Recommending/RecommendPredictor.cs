@@ -15,7 +15,7 @@ internal sealed class RecommendPredictor(ModelDescription description, Ranker ra
     private const int RowsPerChunk = 2048;
 
     // Long lists get larger chunks, so that their users still share a pass over the items.
-    private const int UsualUsersPerChunk = 64, MostRowsPerChunk = 1 << 16;
+    private const int UsualUsersPerChunk = 64, MaxRowsPerChunk = 1 << 16;
 
     private readonly RecommenderInput input = RecommenderInput.Of(description);
     private readonly float typicalWeight = (float)RecommenderOptions.Of(description).Constants.TypicalWeight;
@@ -107,7 +107,7 @@ internal sealed class RecommendPredictor(ModelDescription description, Ranker ra
 
         IEnumerable<IReadOnlyList<Column>> Batches()
         {
-            int size = Math.Max(RowsPerChunk / top, Math.Clamp(MostRowsPerChunk / top, 1, UsualUsersPerChunk));
+            int size = Math.Max(RowsPerChunk / top, Math.Clamp(MaxRowsPerChunk / top, 1, UsualUsersPerChunk));
             IEnumerable<Func<(int, Column[])>> chunks = own.Chunk(size)
                 .Select(users => (Func<(int, Column[])>)(() => (users.Length, Rank(users))));
             foreach (Column[] batch in InOrder(chunks, options)) yield return batch;

@@ -85,11 +85,11 @@ internal sealed class RecommendTask : LearningTask
         AlsLearner.CountSteps(options);
         AlsLearner.ChooseFirstRegularization(options);
         (InteractionOutline outline, InteractionShard shard) = RecoverOrRead(options);
-        long mostUsers = options.Group.Concat(shard.Users.Length).Max();
-        if (mostUsers * outline.Factors > Array.MaxLength)
+        long maxUsers = options.Group.Concat(shard.Users.Length).Max();
+        if (maxUsers * outline.Factors > Array.MaxLength)
         {
             throw new InvalidDataException(
-                $"a worker's {mostUsers:N0} users with {outline.Factors} factors each exceed 8 GiB: add workers, or lower --factors");
+                $"a worker's {maxUsers:N0} users with {outline.Factors} factors each exceed 8 GiB: add workers, or lower --factors");
         }
 
         var report = new DataReport(outline.Lines, outline.Notices) { Columns = outline.Columns };

@@ -74,7 +74,7 @@ internal sealed record RecommenderOptions(AlsConstants Constants, double Regular
         description.Architecture.Options,
         static options => options is
         {
-            Constants: { Factors: > 0 and <= AlsConstants.MostFactors, Confidence: > 0, Penalty: > 0, TypicalWeight: > 0 },
+            Constants: { Factors: > 0 and <= AlsConstants.MaxFactors, Confidence: > 0, Penalty: > 0, TypicalWeight: > 0 },
             Regularization: > 0,
             Users: null or > 0,
         });

@@ -10,7 +10,7 @@ namespace Skein.Workloads;
 internal sealed class RecordWriter
 {
     // 2 GiB.
-    private const int MostWords = 1 << 28;
+    private const int MaxWords = 1 << 28;
 
     private readonly List<long> words = [];
     private int start;
@@ -32,7 +32,7 @@ internal sealed class RecordWriter
         long bytes = (long)field.Length * Unsafe.SizeOf<T>();
         int first = words.Count + 1;
         long end = first + PackedRecord.CountWords(bytes);
-        HasOverflowed |= end > MostWords;
+        HasOverflowed |= end > MaxWords;
         if (HasOverflowed) return;
         words.Add(bytes);
         CollectionsMarshal.SetCount(words, (int)end);

@@ -50,9 +50,9 @@ internal sealed class RangeTransfer
     public void Run<T>(int stride, Func<RowSpan, T[]> read, Action<int, T[]> write)
         where T : unmanaged
     {
-        int mostRows = Math.Max(1, RoundValues / group.Size / stride);
+        int maxRows = Math.Max(1, RoundValues / group.Size / stride);
         Dictionary<(int From, int To), RowSpan[]> queues = pieces.GroupBy(static piece => (piece.From, piece.To))
-            .ToDictionary(static pair => pair.Key, pair => pair.SelectMany(piece => Cut(piece.Rows, mostRows)).ToArray());
+            .ToDictionary(static pair => pair.Key, pair => pair.SelectMany(piece => Cut(piece.Rows, maxRows)).ToArray());
         int rounds = queues.Values.Select(static queue => queue.Length).DefaultIfEmpty().Max();
         for (int round = 0; round < rounds; round++)
         {
@@ -69,9 +69,9 @@ internal sealed class RangeTransfer
             queues.TryGetValue((from, to), out RowSpan[]? queue) && round < queue.Length ? queue[round] : null;
     }
 
-    private static IEnumerable<RowSpan> Cut(RowSpan rows, int most)
+    private static IEnumerable<RowSpan> Cut(RowSpan rows, int max)
     {
-        for (long first = rows.First; first < rows.End; first += most) yield return new((int)first, (int)Math.Min(most, rows.End - first));
+        for (long first = rows.First; first < rows.End; first += max) yield return new((int)first, (int)Math.Min(max, rows.End - first));
     }
 
     private void Assign(int receiver, RowSpan range, RowSpan[][] holdings)

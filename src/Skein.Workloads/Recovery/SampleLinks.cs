@@ -16,7 +16,7 @@ internal sealed class SampleLinks : IDisposable
 {
     public const string Training = "samples";
 
-    private const int MostMessageBytes = 1 << 30;
+    private const int MaxMessageBytes = 1 << 30;
 
     private readonly Job job;
     private readonly string name;
@@ -85,7 +85,7 @@ internal sealed class SampleLinks : IDisposable
         stream.ReadExactly(header);
         int length = BitConverter.ToInt32(header);
         int size = length < 0 ? ~length : length;
-        if (size > MostMessageBytes) throw new IOException($"a message of {size:N0} bytes exceeds the limit of 1 GiB: lower --batch-size");
+        if (size > MaxMessageBytes) throw new IOException($"a message of {size:N0} bytes exceeds the limit of 1 GiB: lower --batch-size");
         var bytes = new byte[size];
         stream.ReadExactly(bytes);
         return (bytes, length < 0);

@@ -8,13 +8,13 @@ namespace Skein.Workloads.Scheduling;
 internal sealed record FitCost(long Steps, double DividedSeconds)
 {
     // The measurements are rough, so any team but the smallest must promise to be this much faster than that one.
-    private const double LeastGain = 1.1;
+    private const double MinGain = 1.1;
 
     // The predictions for larger teams have similar errors, so a smaller difference between them counts.
-    private const double LeastFurtherGain = 1.02;
+    private const double MinFurtherGain = 1.02;
 
     // See PrefersAllRanks.
-    private const double LeastGainOverAll = 1.25;
+    private const double MinGainOverAll = 1.25;
 
     /// <summary>The time of a step that every rank repeats, such as the optimizer's update.</summary>
     public double RepeatedSeconds { get; init; }
@@ -41,7 +41,7 @@ internal sealed record FitCost(long Steps, double DividedSeconds)
     public double Fits { get; init; } = 1;
 
     /// <summary>The most teams that those fits can keep busy.</summary>
-    public int MostTeams { get; init; } = 1;
+    public int MaxTeams { get; init; } = 1;
 
     /// <summary>Returns the seconds of all fits on teams of a size.</summary>
     /// <param name="teamSize">From 1 to the number of ranks.</param>
@@ -69,8 +69,8 @@ internal sealed record FitCost(long Steps, double DividedSeconds)
     {
         int[] sizes = [.. Enumerable.Range(fewest, cluster.Workers - fewest + 1)];
         double fastest = sizes.Min(size => PredictSeconds(size, cluster, rowBytes));
-        if (PrefersAllRanks && PredictSeconds(cluster.Workers, cluster, rowBytes) <= LeastGainOverAll * fastest) return cluster.Workers;
-        if (PredictSeconds(fewest, cluster, rowBytes) <= LeastGain * fastest) return fewest;
-        return sizes.First(size => PredictSeconds(size, cluster, rowBytes) <= LeastFurtherGain * fastest);
+        if (PrefersAllRanks && PredictSeconds(cluster.Workers, cluster, rowBytes) <= MinGainOverAll * fastest) return cluster.Workers;
+        if (PredictSeconds(fewest, cluster, rowBytes) <= MinGain * fastest) return fewest;
+        return sizes.First(size => PredictSeconds(size, cluster, rowBytes) <= MinFurtherGain * fastest);
     }
 }

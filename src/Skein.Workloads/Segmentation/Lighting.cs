@@ -11,7 +11,7 @@ namespace Skein.Workloads.Segmentation;
 internal static class Lighting
 {
     // The largest changes: the logarithm of a factor, and standard deviations.
-    private const float MostContrast = 0.2f, MostBrightness = 0.3f, MostShading = 0.25f, MostNoise = 0.25f;
+    private const float MaxContrast = 0.2f, MaxBrightness = 0.3f, MaxShading = 0.25f, MaxNoise = 0.25f;
     private const int GridSide = 4;
 
     /// <summary>Returns a uniform number between the negative and the positive limit.</summary>
@@ -21,11 +21,11 @@ internal static class Lighting
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     public static void Change(Span<float> values, ImageShape shape, ref SplitMix64 random)
     {
-        float contrast = MathF.Exp(random.Draw(MostContrast));
-        float brightness = random.Draw(MostBrightness);
-        float noise = random.Draw(MostNoise);
+        float contrast = MathF.Exp(random.Draw(MaxContrast));
+        float brightness = random.Draw(MaxBrightness);
+        float noise = random.Draw(MaxNoise);
         Span<float> grid = stackalloc float[GridSide * GridSide];
-        foreach (ref float offset in grid) offset = brightness + random.Draw(MostShading);
+        foreach (ref float offset in grid) offset = brightness + random.Draw(MaxShading);
 
         int length = shape.Width * shape.Channels;
         float[] weights = ArrayPool<float>.Shared.Rent(length);

@@ -12,7 +12,7 @@ namespace Skein.Workloads.Segmentation;
 internal static class RandomCrop
 {
     // For each axis: the probability of a cut, and the largest share that it removes. Twice the probability gains nothing.
-    private const double CutShare = 0.3, MostCut = 0.5;
+    private const double CutShare = 0.3, MaxCut = 0.5;
 
     /// <summary>Changes a patch's values [height, width, channels] and classes [height, width] in place.</summary>
     public static void Apply(Span<float> values, Span<byte> classes, ImageShape patch, ref SplitMix64 random)
@@ -29,7 +29,7 @@ internal static class RandomCrop
     private static (int Start, int Length) DrawRange(int side, ref SplitMix64 random)
     {
         if (random.NextDouble() >= CutShare) return (0, side);
-        int cut = (int)(side * MostCut * random.NextDouble());
+        int cut = (int)(side * MaxCut * random.NextDouble());
         return (random.Next(2) == 0 ? 0 : cut, side - cut);
     }
 

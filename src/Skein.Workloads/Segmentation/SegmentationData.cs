@@ -49,7 +49,7 @@ internal sealed class SegmentationData(PreparedSegmentation images, TaskOptions 
         string[] lines =
         [
             $"{options.Data}: {DataReport.CountSides(training.Length, validation.Length, hasTest: test is not [])} {unit}{tested}",
-            $"  {"classes",-11} {DataReport.Some(classes, DataReport.MostLabels)}",
+            $"  {"classes",-11} {DataReport.Some(classes, DataReport.MaxLabels)}",
             $"  {"input",-11} {slices}{Spec.Input.Shape}{spacing}{patches}",
             .. channels,
         ];

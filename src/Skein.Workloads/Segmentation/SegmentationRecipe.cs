@@ -10,7 +10,7 @@ internal static class SegmentationRecipe
 {
     // A step on small slices is cheap, so they get more and larger ones.
     private const int SmallPixels = 64 * 64, SmallSliceBatch = 16, SmallSliceSteps = 850, UsualBatch = 8, UsualSteps = 600;
-    private const int FewestEpochs = 12, MostEpochs = 300, MuonWarmupSteps = 20, LargestBatch = 128;
+    private const int FewestEpochs = 12, MaxEpochs = 300, MuonWarmupSteps = 20, LargestBatch = 128;
     private const double MuonRate = 4e-3;
 
     // The product of the rate, the weight decay and the steps.
@@ -26,7 +26,7 @@ internal static class SegmentationRecipe
         bool isSmall = patch.Height * patch.Width <= SmallPixels;
         int batch = isSmall ? SmallSliceBatch : UsualBatch;
         int epochs = (isSmall ? SmallSliceSteps : UsualSteps) / CountEpochSteps(slices, batch);
-        return Unfitted with { BatchSize = batch, Epochs = Math.Clamp(epochs, FewestEpochs, MostEpochs) };
+        return Unfitted with { BatchSize = batch, Epochs = Math.Clamp(epochs, FewestEpochs, MaxEpochs) };
     }
 
     /// <summary>Returns that recipe and Muon's.</summary>

@@ -17,7 +17,7 @@ internal readonly unsafe record struct SliceView(ImageShape Slice, ImageShape Pa
     private const int Lanes = 4;
 
     // The largest changes: a share of the patch's side, radians, and logarithms of factors.
-    private const float MostShift = 0.06f, MostTurn = 0.2f, MostZoom = 0.12f, MostStretch = 0.06f;
+    private const float MaxShift = 0.06f, MaxTurn = 0.2f, MaxZoom = 0.12f, MaxStretch = 0.06f;
 
     /// <summary>Returns the unchanged patch whose middle is nearest to a position in the slice.</summary>
     public static SliceView Around(Vector2 position, ImageShape slice, ImageShape patch)
@@ -34,12 +34,12 @@ internal readonly unsafe record struct SliceView(ImageShape Slice, ImageShape Pa
     /// <summary>Returns this view with random changes.</summary>
     public SliceView Distort(bool mayMirror, bool mayZoom, ref SplitMix64 random)
     {
-        float zoom = random.Draw(mayZoom ? MostZoom : 0);
+        float zoom = random.Draw(mayZoom ? MaxZoom : 0);
         int mirror = mayMirror && random.Next(2) == 1 ? -1 : 1;
-        var scale = new Vector2(mirror * MathF.Exp(zoom + random.Draw(MostStretch)), MathF.Exp(zoom + random.Draw(MostStretch)));
+        var scale = new Vector2(mirror * MathF.Exp(zoom + random.Draw(MaxStretch)), MathF.Exp(zoom + random.Draw(MaxStretch)));
         Vector2 middle = SizeOf(Patch) / 2;
-        Matrix3x2 change = Matrix3x2.CreateRotation(random.Draw(MostTurn), middle) * Matrix3x2.CreateScale(scale, middle);
-        change.Translation += SizeOf(Patch) * new Vector2(random.Draw(MostShift), random.Draw(MostShift));
+        Matrix3x2 change = Matrix3x2.CreateRotation(random.Draw(MaxTurn), middle) * Matrix3x2.CreateScale(scale, middle);
+        change.Translation += SizeOf(Patch) * new Vector2(random.Draw(MaxShift), random.Draw(MaxShift));
         return this with { ToSlice = change * ToSlice };
     }
 

@@ -18,7 +18,7 @@ internal sealed class ColumnEmbeddings : nn.Module<Tensor, Tensor>, IRowwiseMode
     private const double CategoryDeviation = 0.3;
 
     // Wider tables overfit with a dozen features for every column.
-    private const int MostEncodedNumbers = 200;
+    private const int MaxEncodedNumbers = 200;
 
     // The learned scale moves this many times as fast as the weights, so that it can select columns (RealMLP's scaling layer).
     private const double ScaleRate = 6, InitialScale = 0.4;
@@ -123,5 +123,5 @@ internal sealed class ColumnEmbeddings : nn.Module<Tensor, Tensor>, IRowwiseMode
         column is EmbeddedTextEncoder text ? NgramEmbedding.SizeOf(text) : TokenConvolution.SizeOf(column);
 
     private static bool UsesPieces(TablePreprocessor preprocessor) =>
-        preprocessor.Columns.OfType<NumberEncoder>().Count() <= MostEncodedNumbers && !TableModels.HasEpisodes(preprocessor);
+        preprocessor.Columns.OfType<NumberEncoder>().Count() <= MaxEncodedNumbers && !TableModels.HasEpisodes(preprocessor);
 }

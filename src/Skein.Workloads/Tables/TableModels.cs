@@ -19,7 +19,7 @@ public static class TableModels
     internal const string Mlp = "mlp", Linear = "linear";
 
     private const int Width = 128, Blocks = 1;
-    private const int MostWidth = 4096, MostBlocks = 64;
+    private const int MaxWidth = 4096, MaxBlocks = 64;
 
     /// <summary>The names of the models; the first is the default.</summary>
     public static IReadOnlyList<string> Names { get; } = [Mlp, Linear];
@@ -38,15 +38,15 @@ public static class TableModels
         var preprocessor = TablePreprocessor.FromJson(description.Preprocessing!);
         return description.Architecture.Model switch
         {
-            Mlp => new TableMlp(preprocessor, Size("width", 1, MostWidth), Size("blocks", 0, MostBlocks)),
+            Mlp => new TableMlp(preprocessor, Size("width", 1, MaxWidth), Size("blocks", 0, MaxBlocks)),
             Linear => new LinearModel(preprocessor),
             var other => throw Unknown(other),
         };
 
-        int Size(string name, int least, int limit) =>
-            int.TryParse(description.Architecture.Options?[name]?.ToString(), out int size) && size >= least && size <= limit
+        int Size(string name, int min, int limit) =>
+            int.TryParse(description.Architecture.Options?[name]?.ToString(), out int size) && size >= min && size <= limit
                 ? size
-                : throw new ArgumentException($"the architecture's '{name}' must be from {least} to {limit}");
+                : throw new ArgumentException($"the architecture's '{name}' must be from {min} to {limit}");
     }
 
     /// <summary>Returns the content of a table model's <c>model.json</c>.</summary>
@@ -180,8 +180,8 @@ public static class TableModels
     {
         int width = resolved.Choose("width", Width);
         int blocks = resolved.Choose("blocks", usualBlocks);
-        if (width is < 1 or > MostWidth) throw new ArgumentException($"--resolved has width={width}: it must be from 1 to {MostWidth}");
-        if (blocks > MostBlocks) throw new ArgumentException($"--resolved has blocks={blocks}: it must be at most {MostBlocks}");
+        if (width is < 1 or > MaxWidth) throw new ArgumentException($"--resolved has width={width}: it must be from 1 to {MaxWidth}");
+        if (blocks > MaxBlocks) throw new ArgumentException($"--resolved has blocks={blocks}: it must be at most {MaxBlocks}");
         return (width, blocks);
     }
 

@@ -94,7 +94,7 @@ internal sealed class TableNetworkTask : RowTask
     private static string ExplainNetwork(TablePreprocessor preprocessor, TaskOptions options)
     {
         if (NeedsLayers(options)) return "this job's options need layers";
-        if (preprocessor.Target.Width > TextProbeStage.MostClasses) return $"there are over {TextProbeStage.MostClasses:N0} classes";
+        if (preprocessor.Target.Width > TextProbeStage.MaxClasses) return $"there are over {TextProbeStage.MaxClasses:N0} classes";
         return preprocessor.Columns.OfType<SequenceEncoder>().FirstOrDefault() is { } sequence
             ? $"'{sequence.Name}' is a sequence"
             : "in a sample, it added nothing to a linear model, or its effect depended on other columns";

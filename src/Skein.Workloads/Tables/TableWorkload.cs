@@ -12,7 +12,7 @@ namespace Skein.Workloads.Tables;
 /// </remarks>
 public static class TableWorkload
 {
-    private const int SmallestBatch = 96, UsualSteps = 2000, TokenSteps = 600, FewestEpochs = 10, MostEpochs = 200;
+    private const int SmallestBatch = 96, UsualSteps = 2000, TokenSteps = 600, FewestEpochs = 10, MaxEpochs = 200;
     private const double EpisodeWeightDecay = 3;
 
     internal static readonly Hyperparameters Unfitted = new(FewestEpochs, SmallestBatch, "adamw", 6e-3, WarmupSteps: 50, WeightDecay: 0.3);
@@ -126,7 +126,7 @@ public static class TableWorkload
         int batch = SmallestBatch * (rows < 30_000 ? 1 : rows < 300_000 ? 4 : rows < 1_000_000 || !growsBatch ? 16 : 64);
         long stepsPerEpoch = (rows + batch - 1) / batch;
         bool hasOnlyTokens = TableModels.HasOnlyTokens(preprocessor);
-        int epochs = (int)Math.Clamp((hasOnlyTokens ? TokenSteps : UsualSteps) / stepsPerEpoch, FewestEpochs, MostEpochs);
+        int epochs = (int)Math.Clamp((hasOnlyTokens ? TokenSteps : UsualSteps) / stepsPerEpoch, FewestEpochs, MaxEpochs);
         Hyperparameters defaults = Unfitted with { BatchSize = batch, Epochs = epochs };
         if (TableModels.HasEpisodes(preprocessor)) return defaults with { WeightDecay = EpisodeWeightDecay };
         return hasOnlyTokens ? defaults with { LearningRate = 1e-2, WeightDecay = 0.2 } : defaults;

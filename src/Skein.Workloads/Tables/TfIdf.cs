@@ -18,7 +18,7 @@ internal sealed class TfIdf : IDisposable
     private const double LengthBesideOthers = 2;
 
     // Bounds the weights that are gathered at once for a row.
-    private const int MostGathered = 1 << 15;
+    private const int MaxGathered = 1 << 15;
 
     private readonly Constant idf;
     private readonly int offset, width, slice;
@@ -36,7 +36,7 @@ internal sealed class TfIdf : IDisposable
         offset = preprocessor.OffsetOf(column) + column.Length;
         width = column.NgramLength;
         countsLatestFirst = [.. column.EarlierCounts.Reverse()];
-        slice = Math.Max(1, MostGathered / outputs);
+        slice = Math.Max(1, MaxGathered / outputs);
         this.length = length;
     }
 

@@ -15,7 +15,7 @@ internal sealed record BaseComparison(
     Func<ModelDescription, ModelDescription> DescribeUnchanged)
 {
     /// <summary>The most prompts, the most tokens of an answer, and the most characters of any of these texts.</summary>
-    public const int MostPrompts = 3, MostTokens = 32, MostCharacters = 400;
+    public const int MaxPrompts = 3, MaxTokens = 32, MaxCharacters = 400;
 
     /// <summary>Whether the starting weights are random.</summary>
     public bool IsUntrained { get; init; }

@@ -11,7 +11,7 @@ namespace Skein.Workloads.Tables;
 /// <remarks>A window holds up to 32 MiB of rows.</remarks>
 internal sealed class BlockShuffle
 {
-    private const int MostStrata = 512, BlockBytes = 64 << 10, MostBlockRows = 1024;
+    private const int MaxStrata = 512, BlockBytes = 64 << 10, MaxBlockRows = 1024;
 
     private readonly int count, blockRows;
     private readonly long seed;
@@ -26,7 +26,7 @@ internal sealed class BlockShuffle
         (this.count, this.isEven, this.blockRows, seed) = (count, isEven, blockRows, (long)random.State);
         // A block of one row is read whole when it is needed, and a window of them may exceed the memory.
         this.prefetch = blockRows > 1 ? prefetch : null;
-        int windowCount = Ceiling(Ceiling(count, blockRows), MostStrata);
+        int windowCount = Ceiling(Ceiling(count, blockRows), MaxStrata);
         windows = [.. Enumerable.Range(0, windowCount)];
         if (!isSequential) random.Shuffle<int>(windows);
         rotations = new int[Ceiling(Ceiling(count, blockRows), windowCount)];
@@ -45,7 +45,7 @@ internal sealed class BlockShuffle
     /// <param name="epoch">The epoch.</param>
     /// <param name="prefetch">Receives the blocks of each window once, up to a window before its rows are needed.</param>
     public static EpochOrder? For(int count, int rowBytes, long seed, int epoch, Action<(int First, int Count)[]>? prefetch = null) =>
-        count <= BlockRows(rowBytes) * MostStrata
+        count <= BlockRows(rowBytes) * MaxStrata
             ? null
             : new BlockShuffle(count, BlockRows(rowBytes), new(seed, epoch), prefetch, false).Read;
 
@@ -75,7 +75,7 @@ internal sealed class BlockShuffle
         return items;
     }
 
-    private static int BlockRows(int rowBytes) => Math.Clamp(BlockBytes / rowBytes, 1, MostBlockRows);
+    private static int BlockRows(int rowBytes) => Math.Clamp(BlockBytes / rowBytes, 1, MaxBlockRows);
 
     private static int Ceiling(int dividend, int divisor) => ((dividend - 1) / divisor) + 1;
 

@@ -10,7 +10,7 @@ namespace Skein.Workloads;
 /// <summary>Describes prepared data for the user. As a list, it holds the printed lines: the description, notes and warnings.</summary>
 internal sealed class DataReport(IEnumerable<string> lines, IEnumerable<Notice> notices) : IReadOnlyList<string>
 {
-    public const int MostLabels = 6;
+    public const int MaxLabels = 6;
 
     // The characters that a line of 80 leaves for names.
     private const int NamesWidth = 66;
@@ -109,7 +109,7 @@ internal sealed class DataReport(IEnumerable<string> lines, IEnumerable<Notice> 
     }
 
     private static string TaskOf(Target target) => target.IsClassification
-        ? $"classification, {target.Labels.Count} classes: {Some([.. target.Labels.Zip(target.Shares, ShareOf)], MostLabels)}"
+        ? $"classification, {target.Labels.Count} classes: {Some([.. target.Labels.Zip(target.Shares, ShareOf)], MaxLabels)}"
         : target.IsSkewed ? $"regression of a skewed amount, mean {target.Baseline:G5}"
         : target.Mean is { } mean ? $"regression, mean {mean:G5}"
         : $"regression, mean {target.Center:G5}, standard deviation {target.Spread:G5}";
@@ -118,6 +118,6 @@ internal sealed class DataReport(IEnumerable<string> lines, IEnumerable<Notice> 
 
     public static IEnumerable<Notice> NotesFirst(IEnumerable<Notice> all) => all.OrderBy(static notice => notice.Level);
 
-    public static string Some(string[] names, int most) =>
-        string.Join(", ", names.Take(most)) + (names.Length > most ? $" and {names.Length - most} more" : "");
+    public static string Some(string[] names, int max) =>
+        string.Join(", ", names.Take(max)) + (names.Length > max ? $" and {names.Length - max} more" : "");
 }

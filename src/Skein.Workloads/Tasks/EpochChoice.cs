@@ -14,7 +14,7 @@ namespace Skein.Workloads.Tasks;
 internal sealed class EpochChoice : IValidationJudge
 {
     // The outputs go into every checkpoint. More rows than this hardly favor the epoch that they choose.
-    private const int MostRows = 10_000, MostOutputs = 1 << 17;
+    private const int MaxRows = 10_000, MaxOutputs = 1 << 17;
 
     private readonly Target target;
     private readonly OutputSample sample;
@@ -23,7 +23,7 @@ internal sealed class EpochChoice : IValidationJudge
     private readonly float[] outputs;
 
     // For each part, the error of the other parts: the least so far, that of the model that the fit keeps, and the latest.
-    private readonly float[] least = Unmeasured(), ofKept = Unmeasured(), latest = Unmeasured();
+    private readonly float[] min = Unmeasured(), ofKept = Unmeasured(), latest = Unmeasured();
 
     // A metric of ranks may prefer epochs whose probabilities differ greatly, and could not be pooled. Their logits are therefore stored
     // in standard units, and get the mean and the deviation of each class's logit under the kept model. Empty for any other metric.
@@ -57,7 +57,7 @@ internal sealed class EpochChoice : IValidationJudge
         }
     }
 
-    private float[][] Saved => [least, ofKept, keptMoments, outputs];
+    private float[][] Saved => [min, ofKept, keptMoments, outputs];
 
     /// <summary>Returns the judge for one trainer that keeps its best epoch; null if the validation loss is all that it needs.</summary>
     public static EpochChoice? For(TaskData data)
@@ -68,7 +68,7 @@ internal sealed class EpochChoice : IValidationJudge
         }
 
         bool crossFits = data is { TestsOnValidation: true, Options.Rules.CrossFitsEpoch: true, Task.Traits.Metrics: [] }
-            && (rows.Division is null || splits.CrossFitsDividedRows) && rows.Count <= Math.Min(MostRows, MostOutputs / target.Width);
+            && (rows.Division is null || splits.CrossFitsDividedRows) && rows.Count <= Math.Min(MaxRows, MaxOutputs / target.Width);
         RowKeys? keys = crossFits ? splits.Split?.Of(RowRole.Test) : null;
         if (rows.Division is not null) keys = keys?.Gathered();
         if (crossFits && keys?.IsLarge != true) return new(splits, new(keys?.Blocks(), ReadingGroup.Alone));
@@ -86,8 +86,8 @@ internal sealed class EpochChoice : IValidationJudge
         for (int part = 0, width = target.Width; parts is not null && part < CrossFit.Parts; part++)
         {
             latest[part] = (float)sample.Error(row => parts[row] != part);
-            if (!(latest[part] < least[part])) continue;
-            least[part] = latest[part];
+            if (!(latest[part] < min[part])) continue;
+            min[part] = latest[part];
             for (int at = 0; at < outputs.Length; at++)
             {
                 if (parts[at / width] == part) outputs[at] = (float)current[at];
@@ -108,7 +108,7 @@ internal sealed class EpochChoice : IValidationJudge
     {
         foreach ((int at, long row) in batch.Rows.Index())
         {
-            if (!(ofKept[parts![row]] > least[parts[row]] + minimumChange)) continue;
+            if (!(ofKept[parts![row]] > min[parts[row]] + minimumChange)) continue;
             Span<float> predictions = batch.Predictions.AsSpan(at * target.Width, target.Width);
             outputs.AsSpan((int)row * target.Width, target.Width).CopyTo(predictions);
             for (int k = 0; 2 * k < keptMoments.Length; k++)

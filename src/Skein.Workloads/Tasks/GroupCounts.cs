@@ -10,7 +10,7 @@ internal static class GroupCounts
     private const int HalfBits = 32;
 
     // The rows below the hidden ones that give the slope of the tail, and the most points that stand for the hidden ones.
-    private const int FittedRows = 30, MostPoints = 64;
+    private const int FittedRows = 30, MaxPoints = 64;
 
     /// <summary>Returns the count of one row.</summary>
     public static long Of(bool isRepeat) => isRepeat ? (1L << HalfBits) + 1 : 1;
@@ -67,7 +67,7 @@ internal static class GroupCounts
         ];
         long hidden = bins.Where(bin => bin.Value > ceiling).Sum(static bin => RowsOf(bin.Count));
         double slope = FitSlope(shown, hidden);
-        long points = Math.Min(hidden, MostPoints);
+        long points = Math.Min(hidden, MaxPoints);
         for (int point = 0; point < points; point++)
         {
             double shareBeyond = (points - point - 0.5) / points;

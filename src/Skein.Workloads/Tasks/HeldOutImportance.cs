@@ -9,7 +9,7 @@ namespace Skein.Workloads.Tasks;
 /// <summary>Measures the importance of a table model's columns at the end of its run, on few enough rows to add little time.</summary>
 internal static class HeldOutImportance
 {
-    private const int MostRows = 1000, FewestRows = 50;
+    private const int MaxRows = 1000, FewestRows = 50;
 
     // The number of features that the model is given in all.
     private const int Budget = 1 << 23;
@@ -27,20 +27,20 @@ internal static class HeldOutImportance
         if (description.PreprocessingKind != TablePreprocessor.Kind) return null;
         var preprocessor = TablePreprocessor.FromJson(description.Preprocessing!);
         (Target target, int width) = (preprocessor.Target, preprocessor.Width);
-        int most = Math.Min(MostRows, Budget / preprocessor.Columns.Count / width);
-        if (most < FewestRows || heldOut.Count < 2) return null;
-        if (context.Peers.Concat(context.IsShortOfTime).Contains(true)) most = FewestRows;
+        int max = Math.Min(MaxRows, Budget / preprocessor.Columns.Count / width);
+        if (max < FewestRows || heldOut.Count < 2) return null;
+        if (context.Peers.Concat(context.IsShortOfTime).Contains(true)) max = FewestRows;
         if (data.Task.Traits.Learner is not null && data.Task.CountValues(model) is > 0 and var values)
         {
-            most = (int)Math.Min(most, Math.Max(FewestSlowRows, ValueBudget / preprocessor.Columns.Count / values));
+            max = (int)Math.Min(max, Math.Max(FewestSlowRows, ValueBudget / preprocessor.Columns.Count / values));
         }
 
         using var scope = NewDisposeScope();
-        (Tensor gathered, Tensor labels) = heldOut.Collect(Sample(heldOut.Count, most), context.Peers);
+        (Tensor gathered, Tensor labels) = heldOut.Collect(Sample(heldOut.Count, max), context.Peers);
         float[] features = gathered.contiguous().data<float>().ToArray();
         (double[] truth, double[]? weights) = RowLabels.Read(labels, target);
         if (weights?.Sum() == 0) return null;
-        return PermutationImportance.Of(preprocessor, truth.Length, truth, most, Shuffled, new(), context.Peers, weights);
+        return PermutationImportance.Of(preprocessor, truth.Length, truth, max, Shuffled, new(), context.Peers, weights);
 
         float[] Shuffled(int start, int column, int[] donors)
         {
@@ -57,10 +57,10 @@ internal static class HeldOutImportance
     }
 
     // One row from each of equal stretches, in random order.
-    private static long[] Sample(int rows, int most)
+    private static long[] Sample(int rows, int max)
     {
         var random = new SplitMix64(0, 0);
-        var sample = new long[Math.Min(rows, most)];
+        var sample = new long[Math.Min(rows, max)];
         for (long i = 0; i < sample.Length; i++)
         {
             long first = i * rows / sample.Length;

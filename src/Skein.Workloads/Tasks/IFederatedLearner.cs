@@ -10,7 +10,7 @@ internal interface IFederatedLearner
     /// <summary>The fewest training rows of a site.</summary>
     int FewestRows { get; }
 
-    int MostRounds(bool stopsEarly);
+    int MaxRounds(bool stopsEarly);
 
     /// <exception cref="NotSupportedException">This machine cannot run the algorithm.</exception>
     void Load();

@@ -17,7 +17,7 @@ internal readonly record struct MemoryNeed(double Required, double Likely = 0)
     public double Peak => Libraries + Runtime + Total;
 
     /// <summary>The memory without which the worker cannot finish.</summary>
-    public double Least => Runtime + Required;
+    public double Min => Runtime + Required;
 
     public double Total => Required + Likely;
 

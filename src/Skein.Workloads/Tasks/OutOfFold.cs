@@ -13,14 +13,14 @@ namespace Skein.Workloads.Tasks;
 /// <param name="Folds">The result of each fold.</param>
 internal sealed record OutOfFold(string Key, FoldResult[] Folds)
 {
-    private const int MostScores = 1 << 21;
+    private const int MaxScores = 1 << 21;
 
     /// <summary>The folds keep the predictions of one in so many rows.</summary>
     public int Interval { get; init; } = 1;
 
     /// <summary>Returns the <see cref="Interval"/> for a job's data. It bounds what every rank holds and the run stores.</summary>
     public static int IntervalOf(TaskData data) => data.Options.Rules.SamplesOutOfFoldScores
-        ? 1 + ((data.Rows - 1) / Math.Max(TablePlan.SmallTableRows, MostScores / data.Splits!.Target!.Width))
+        ? 1 + ((data.Rows - 1) / Math.Max(TablePlan.SmallTableRows, MaxScores / data.Splits!.Target!.Width))
         : 1;
 
     public TaskScore Score(Target target, bool isByTime, bool crossFitsThreshold = false)

@@ -10,7 +10,7 @@ namespace Skein.Workloads.Tasks;
 /// </summary>
 internal sealed class OutputSample
 {
-    private const int MostValues = 1 << 18, FewestRows = 1000;
+    private const int MaxValues = 1 << 18, FewestRows = 1000;
 
     private readonly Target target;
     private readonly int interval, width;
@@ -18,7 +18,7 @@ internal sealed class OutputSample
     public OutputSample(Target target, int rows)
     {
         (this.target, width) = (target, target.Width);
-        interval = 1 + ((rows - 1) / Math.Max(FewestRows, MostValues / (width + 2)));
+        interval = 1 + ((rows - 1) / Math.Max(FewestRows, MaxValues / (width + 2)));
         Count = 1 + ((rows - 1) / interval);
         Values = new double[Count * (width + 2)];
     }

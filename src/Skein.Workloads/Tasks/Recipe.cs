@@ -36,7 +36,7 @@ internal sealed record Recipe(Hyperparameters Settings, Func<long, long, double>
     public bool FitsWarmup { get; init; }
 
     /// <summary>The most <c>--epochs</c> for which jobs prefer this recipe; null for any number.</summary>
-    public int? MostEpochs { get; init; }
+    public int? MaxEpochs { get; init; }
 
     /// <summary>The smallest <c>--batch-size</c> for which jobs prefer this recipe; null for any size.</summary>
     public int? SmallestBatch { get; init; }

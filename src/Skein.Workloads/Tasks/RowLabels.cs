@@ -10,7 +10,7 @@ namespace Skein.Workloads.Tasks;
 internal static class RowLabels
 {
     // Below every output of a network for a skewed amount.
-    private const double LeastAmount = 1e-9;
+    private const double MinAmount = 1e-9;
 
     /// <summary>Returns the plain labels [n], and the weights [n] or null.</summary>
     public static (Tensor Labels, Tensor? Weights) Split(Tensor labels, Target target) => target.IsWeighted
@@ -29,14 +29,14 @@ internal static class RowLabels
     {
         if (target.IsClassification) return nn.functional.cross_entropy(output, labels, reduction: nn.Reduction.None);
         if (!target.IsSkewed) return (output.squeeze(1) - Clamp(labels, target)).square();
-        Tensor root = output.squeeze(1).to(float32).clamp_min(LeastAmount).sqrt();
+        Tensor root = output.squeeze(1).to(float32).clamp_min(MinAmount).sqrt();
         return 4 * (Clamp(labels, target).sqrt() - root).square() / root;
     }
 
     /// <summary>Limits plain labels to the range that a network is trained on.</summary>
     public static Tensor Clamp(Tensor labels, Target target) => target is { IsSkewed: false, Low: null } ? labels : labels.clamp(
-        Math.Max(target.Low is { } least ? target.Standardize(least) : 0, target.IsSkewed ? 0 : float.MinValue),
-        target.High is { } most ? target.Standardize(most) : float.MaxValue);
+        Math.Max(target.Low is { } min ? target.Standardize(min) : 0, target.IsSkewed ? 0 : float.MinValue),
+        target.High is { } max ? target.Standardize(max) : float.MaxValue);
 
     /// <summary>Returns each row's class or unscaled number, and the weights or null.</summary>
     public static (double[] Truth, double[]? Weights) Read(Tensor labels, Target target)

@@ -7,7 +7,7 @@ internal static class RowMemory
 {
     public const string Variable = "SKEIN_DATA_MEMORY";
 
-    private const long WorkerBytes = 256 << 20, LeastBytes = 16 << 20;
+    private const long WorkerBytes = 256 << 20, MinBytes = 16 << 20;
 
     /// <summary>Returns <c>SKEIN_DATA_MEMORY</c>, or else a quarter of each local worker's share of the free memory.</summary>
     /// <exception cref="ArgumentException">The variable is not a size.</exception>
@@ -19,10 +19,10 @@ internal static class RowMemory
         GC.Collect(0);
         GCMemoryInfo memory = GC.GetGCMemoryInfo();
         long share = (memory.TotalAvailableMemoryBytes - memory.MemoryLoadBytes) / Math.Max(1, localWorkers);
-        return Math.Max(LeastBytes, (share - WorkerBytes) / 4);
+        return Math.Max(MinBytes, (share - WorkerBytes) / 4);
     }
 
-    /// <summary>Returns the fewest workers whose budgets hold some rows, from 1 to <paramref name="most"/>.</summary>
-    public static int CountWorkers(long rowBytes, long budget, int most) =>
-        (int)Math.Clamp(Math.Ceiling((double)rowBytes / Math.Max(1, budget)), 1, most);
+    /// <summary>Returns the fewest workers whose budgets hold some rows, from 1 to <paramref name="max"/>.</summary>
+    public static int CountWorkers(long rowBytes, long budget, int max) =>
+        (int)Math.Clamp(Math.Ceiling((double)rowBytes / Math.Max(1, budget)), 1, max);
 }

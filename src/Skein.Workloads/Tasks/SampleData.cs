@@ -13,7 +13,7 @@ namespace Skein.Workloads.Tasks;
 /// <summary>Data whose rows are tensors of features and labels.</summary>
 internal abstract class SampleData(LearningTask task, TaskOptions options) : TaskData(task, options)
 {
-    private const int MostSamples = 10_000;
+    private const int MaxSamples = 10_000;
 
     private Dataset<(Tensor Features, Tensor Labels)>? later;
 
@@ -117,7 +117,7 @@ internal abstract class SampleData(LearningTask task, TaskOptions options) : Tas
     {
         if (data.Train.Count < 2) throw new InvalidDataException("--validation-metrics needs at least 2 training samples, to hold out one");
         // Not by the job's seed, so that all runs are comparable.
-        (long[] training, long[] heldOut) = HoldOut.Of(HoldOut.DefaultShare).Shuffled(data.Train.Count, MostSamples);
+        (long[] training, long[] heldOut) = HoldOut.Of(HoldOut.DefaultShare).Shuffled(data.Train.Count, MaxSamples);
         TrainingData split = data with { Train = data.Train.Subset(training), Validation = new(data.Train.Subset(heldOut)) };
         // Subsets that are disposable are copies. The others read the original until the process ends.
         if (split.Train is IDisposable && data.Train != data.Test) (data.Train as IDisposable)?.Dispose();

@@ -13,7 +13,7 @@ internal sealed class StratifiedShuffle
     private const int Strata = 4096;
 
     // A window, which is one block of every stratum, takes at most 64 MiB of the page cache.
-    private const int BlockBytes = 16 << 10, MostBlockRows = 256;
+    private const int BlockBytes = 16 << 10, MaxBlockRows = 256;
 
     private readonly long seed;
     private readonly int blockRows;
@@ -33,7 +33,7 @@ internal sealed class StratifiedShuffle
     {
         var random = new SplitMix64(seed, epoch);
         this.seed = (long)random.State;
-        blockRows = Math.Clamp(BlockBytes / rowBytes, 1, MostBlockRows);
+        blockRows = Math.Clamp(BlockBytes / rowBytes, 1, MaxBlockRows);
         // A block of one row is read whole when it is needed, and a window of them may exceed the memory.
         this.prefetch = blockRows > 1 ? prefetch : null;
         places = new int[blockRows];

@@ -8,7 +8,7 @@ namespace Skein.Workloads.Tasks;
 /// <summary>Calibrates and scores the models that predict a class or a number, whichever task has fitted them.</summary>
 internal static class TargetScore
 {
-    private const int FewRows = 10, MostNames = 3;
+    private const int FewRows = 10, MaxNames = 3;
 
     /// <summary>Chooses the threshold if one is needed, unless the user has: on the folds, or else on validation rows.</summary>
     /// <param name="context">The model.</param>
@@ -144,8 +144,8 @@ internal static class TargetScore
         Dictionary<int, long> rows = evaluation.RowsByClass();
         int[] scarce = [.. Enumerable.Range(0, labels.Count).Where(IsScarce).OrderBy(label => rows.GetValueOrDefault(label))];
         if (scarce.Length == 0) return [];
-        string counts = string.Join(", ", scarce.Take(MostNames).Select(label => $"{rows.GetValueOrDefault(label)} of '{labels[label]}'"));
-        int unnamed = scarce.Length - MostNames;
+        string counts = string.Join(", ", scarce.Take(MaxNames).Select(label => $"{rows.GetValueOrDefault(label)} of '{labels[label]}'"));
+        int unnamed = scarce.Length - MaxNames;
         string others = unnamed > 0 ? $"; {Plural.Count(unnamed, "other class has", "other classes have")} fewer than {FewRows} too" : "";
         return [$"too few held-out rows of a class for reliable metrics ({counts}{others}): {remedy}"];
 

@@ -11,7 +11,7 @@ namespace Skein.Workloads.Tasks;
 /// <summary>A job as a task sees it. Training and export open the data from the same values, so they hold out the same rows.</summary>
 internal sealed record TaskOptions
 {
-    private const int LargestJob = 16 << 20, MostNames = 40;
+    private const int LargestJob = 16 << 20, MaxNames = 40;
 
     /// <summary>The options that <see cref="PlanTable"/> uses.</summary>
     public static IReadOnlyList<string> OfTables { get; } =
@@ -153,7 +153,7 @@ internal sealed record TaskOptions
 
     /// <summary>The most rows of a table that every rank may hold. Tests lower it.</summary>
     [JsonIgnore]
-    public int MostSmallRows { get; init; } = TablePlan.SmallTableRows;
+    public int MaxSmallRows { get; init; } = TablePlan.SmallTableRows;
 
     [JsonIgnore]
     public DataRuleSet Rules => new(DataRules ?? DataRuleSet.LatestVersion);
@@ -208,7 +208,7 @@ internal sealed record TaskOptions
             Refit = Refit && Folds is null,
             Fold = Fold,
             Seed = Seed,
-            MostSmallRows = MostSmallRows,
+            MaxSmallRows = MaxSmallRows,
             Window = Window,
             PositiveLabel = Positive,
             Metric = Metric,
@@ -240,9 +240,9 @@ internal sealed record TaskOptions
         try
         {
             IReadOnlyList<string> names = Table.Open(Data, Reading).ColumnNames;
-            IEnumerable<string> shown = names.Take(MostNames).Select(static name => name[..Math.Min(name.Length, 40)]);
+            IEnumerable<string> shown = names.Take(MaxNames).Select(static name => name[..Math.Min(name.Length, 40)]);
             string listed = string.Join(", ", shown.Select(ShellWord.Quote));
-            return new($"pass --target with the column of {Data} to predict: {listed}{(names.Count > MostNames ? ", …" : "")}{text}");
+            return new($"pass --target with the column of {Data} to predict: {listed}{(names.Count > MaxNames ? ", …" : "")}{text}");
         }
         catch (Exception error) when (error is InvalidDataException or IOException or UnauthorizedAccessException)
         {

@@ -20,10 +20,10 @@ namespace Skein.Workloads.Tasks;
 internal sealed record TrainedSamples(int Samples, long[] Hashes)
 {
     internal const string FileName = "trained-samples.json";
-    private const int MostKept = 1024, MostCompared = 16_384;
+    private const int MaxKept = 1024, MaxCompared = 16_384;
 
     // A large run records one in so many samples, so that a few thousand scored ones still show an overlap.
-    private const int SamplesPerHash = 256, MostHashes = 32_768;
+    private const int SamplesPerHash = 256, MaxHashes = 32_768;
     private const double NotableOverlap = 0.05;
 
     /// <summary>The smallest hashes of the groups that this run and its initial models trained on, sorted; null if unknown.</summary>
@@ -39,7 +39,7 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
         samples = samples with { Text = data.Splits.Audit?.Texts?.Trained.Join(earlier?.Text) };
         if (data.Options.GroupColumn is null || data.Splits.Split is not { } split) return samples;
         int[] inherited = earlier?.Groups ?? [];
-        return samples with { Groups = [.. SmallestGroups(split.TrainingKeys(), MostKept).Union(inherited).Order().Take(MostKept)] };
+        return samples with { Groups = [.. SmallestGroups(split.TrainingKeys(), MaxKept).Union(inherited).Order().Take(MaxKept)] };
     }
 
     /// <summary>Returns the <see cref="Hashes"/> for a model with placeholders, or null for any other. Collective.</summary>
@@ -63,7 +63,7 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
         long[] heldOut = HashScored(data.Scored, features => Hide(toInput(features), placeholders), peers);
         RowKeys? keys = data.Splits!.Split?.Of(data.IsCrossValidated ? RowRole.Training : RowRole.Test);
         // The last collective call: the hosts may differ in what they have of the earlier run.
-        int[] groups = keys is { HasGroups: true } ? SmallestGroups(keys, MostCompared) : [];
+        int[] groups = keys is { HasGroups: true } ? SmallestGroups(keys, MaxCompared) : [];
         (TrainedSamples? trained, TaskOptions earlier) = (Find(initial.Folder), TaskOptions.OfRun(initial.Folder));
         TextSketch? text = data.Options.Rules.SharesHoldOut ? data.Splits.Audit?.Texts?.Scored : null;
         if (text is not null && trained?.Text?.EstimateShareOf(text) is { } learned)
@@ -146,8 +146,8 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
     private static Tensor Hide(Tensor features, bool[]? marks) => marks is null ? features : features.masked_fill(tensor(marks), 0);
 
     // Group hashes are random, so the smallest are a sample that does not depend on the ranks.
-    private static int[] SmallestGroups(RowKeys keys, int most) =>
-        [.. keys.Group.Concat(keys.Groups.Order().Take(most).ToArray()).Distinct().Order().Take(most)];
+    private static int[] SmallestGroups(RowKeys keys, int max) =>
+        [.. keys.Group.Concat(keys.Groups.Order().Take(max).ToArray()).Distinct().Order().Take(max)];
 
     /// <summary>Returns the samples of the run that holds a model folder; null if it has no intact record of them.</summary>
     public static TrainedSamples? Find(string modelFolder)
@@ -184,7 +184,7 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
     {
         const int FewestMatches = 8;
         double expectedMatches = (double)compared * Hashes.Length / Samples;
-        if (Samples <= MostKept || expectedMatches >= FewestMatches) return [];
+        if (Samples <= MaxKept || expectedMatches >= FewestMatches) return [];
         return [new(NoticeCode.ScoreCaveat,
             $"the earlier run recorded {Hashes.Length:N0} of its {Samples:N0} training rows, too few to show whether it learned the "
             + "scored ones; if it did, the metrics are too good")];
@@ -195,20 +195,20 @@ internal sealed record TrainedSamples(int Samples, long[] Hashes)
     {
         if (Groups is not [.., var largest]) return null;
         // Up to the largest hash the record is complete, and the other groups in that range are a random sample (Broder 1997).
-        int[] comparable = [.. others.Where(group => Groups.Length < MostKept || group <= largest)];
+        int[] comparable = [.. others.Where(group => Groups.Length < MaxKept || group <= largest)];
         return comparable.Length == 0 ? null : comparable.Intersect(Groups).Count() / (double)comparable.Length;
     }
 
     private static long[] HashTrained(Dataset<(Tensor Features, Tensor Labels)> data, Func<Tensor, Tensor> input, ReadingGroup peers)
     {
-        int wanted = Math.Clamp(data.Count / SamplesPerHash, MostKept, MostHashes);
+        int wanted = Math.Clamp(data.Count / SamplesPerHash, MaxKept, MaxHashes);
         int count = Math.Min(wanted, data.Count);
         return Hash(data, [.. Enumerable.Range(0, count).Select(at => (long)at * data.Count / count)], input, peers);
     }
 
     // A second fixed stride could miss every recorded sample.
     private static long[] HashScored(Dataset<(Tensor Features, Tensor Labels)> data, Func<Tensor, Tensor> input, ReadingGroup peers) =>
-        Hash(data, SpreadRows.Choose(data.Count, MostCompared), input, peers);
+        Hash(data, SpreadRows.Choose(data.Count, MaxCompared), input, peers);
 
     // One at a time, because a batch of texts is padded to its longest.
     private static long[] Hash(Dataset<(Tensor Features, Tensor Labels)> data, long[] rows, Func<Tensor, Tensor> input, ReadingGroup peers)

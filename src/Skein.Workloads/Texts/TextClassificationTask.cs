@@ -94,8 +94,8 @@ internal sealed class TextClassificationTask : FineTuningTask
         string[] paths = options.TestData is { } test ? [options.Data, test] : [options.Data];
         CorpusFiles[] files = options.Group.Together(() => Array.ConvertAll(paths, CorpusFiles.OfTable));
         plan = plan with { Source = plan.Source! with { Reading = plan.Source.Reading with { KeptBytes = ParsedBytes } } };
-        bool isBounded = plan.Rules.SharesHoldOut && files[0].Bytes > corpus.MostSmallBytes;
-        ScoringBudget? budget = isBounded ? new(corpus.MostScoredTokens, context) : null;
+        bool isBounded = plan.Rules.SharesHoldOut && files[0].Bytes > corpus.MaxSmallBytes;
+        ScoringBudget? budget = isBounded ? new(corpus.MaxScoredTokens, context) : null;
         string settings = $"{PlanDigest.Compute(plan)} {budget}";
         OpenedTables tables = options.OpenTables(plan);
         TextPreprocessing? kept = options.Initial is { } initial ? TextPreprocessing.Of(initial.Description) : null;

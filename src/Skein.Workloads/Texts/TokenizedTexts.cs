@@ -42,7 +42,7 @@ internal sealed record TokenizedTexts(CorpusSplit[] Splits, SplitKeys Keys, long
         (TokenCorpus corpus, long truncated) = CorpusCache.Open(recipe, options);
         table.Release();
 
-        bool isLarge = settings.Rules.StreamsCorpora && source.Files is [var files, ..] && files.Bytes > options.MostSmallBytes;
+        bool isLarge = settings.Rules.StreamsCorpora && source.Files is [var files, ..] && files.Bytes > options.MaxSmallBytes;
         RowRole[] roles = table.HasTest ? [RowRole.Training, RowRole.Validation, RowRole.Test] : [RowRole.Training, RowRole.Validation];
         var splits = new CorpusSplit[roles.Length];
         var keys = new RowKeys[roles.Length];
@@ -54,7 +54,7 @@ internal sealed record TokenizedTexts(CorpusSplit[] Splits, SplitKeys Keys, long
             rows[at] = group.Total(own.Length);
             long tokens = group.Total(own.Sum(static sequence => (long)sequence.Length));
             bool isSampled = isLarge && role == RowRole.Validation && source.MayHoldOutTooMuch && !table.HasTest;
-            var chosen = EvenSample.OfTokens(rows[at], tokens, isSampled ? options.MostScoredTokens : null);
+            var chosen = EvenSample.OfTokens(rows[at], tokens, isSampled ? options.MaxScoredTokens : null);
             notices.AddRange(chosen.Describe("rows"));
             splits[at] = new SequenceIndex(own, options).Keep(chosen).Place(corpus, isLarge, isTest: role != RowRole.Training);
             keys[at] = MoveKeys(table.Keys.Of(role), chosen, splits[at], group);

@@ -44,7 +44,7 @@ internal sealed record BoostingRound(TreeText? Text, double Loss, double? Stoppi
 /// <remarks>It has no rows until <see cref="Load"/> is called.</remarks>
 internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : IDisposable
 {
-    public const int MostRowWiseFeatures = 32;
+    public const int MaxRowWiseFeatures = 32;
 
     private readonly bool isNew = plan.Model.Rounds == 0;
     private readonly Share training = new(), stopping = new();
@@ -66,7 +66,7 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
 
     // Row-wise histograms are about a tenth faster, and have the same bits if the gradients lie on a grid. They need a second copy of the
     // bins, which is small beside a narrow table's other bytes for each row.
-    private bool PrefersRowWise => loss is not null && !plan.Settings.ChoosesLayout && plan.Model.Features.Count <= MostRowWiseFeatures;
+    private bool PrefersRowWise => loss is not null && !plan.Settings.ChoosesLayout && plan.Model.Features.Count <= MaxRowWiseFeatures;
 
     /// <summary>Streams this rank's rows into the bins of <see cref="TreeBins"/>, and starts LightGBM's booster.</summary>
     public void Load(nint bins) => network.Run(() =>
@@ -185,10 +185,10 @@ internal sealed unsafe class Booster(BoosterPlan plan, TreeNetwork network) : ID
 
     private void AddScores(Share share, TreeRows rows, Tree[] trees)
     {
-        int done = 0, mostSplits = trees.Max(static tree => tree.Splits.Count);
+        int done = 0, maxSplits = trees.Max(static tree => tree.Splits.Count);
         foreach ((ReadOnlyMemory<float> features, _) in rows.Read(rows.ShareOf(network.Rank, network.Size), plan.Model))
         {
-            plan.Model.AddScores(trees, mostSplits, features.Span, share.Scores.AsSpan(done), share.Labels.Length);
+            plan.Model.AddScores(trees, maxSplits, features.Span, share.Scores.AsSpan(done), share.Labels.Length);
             done += features.Length / plan.Model.Features.Count;
         }
     }

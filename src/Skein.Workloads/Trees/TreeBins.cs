@@ -7,7 +7,7 @@ internal static unsafe class TreeBins
 {
     // A sampled value is held as a float and as a double.
     private const int SampledValueBytes = sizeof(float) + sizeof(double);
-    private const int MostSampleRows = 200_000, FewestSampleRows = 5000, MostSampleValues = 6 << 20;
+    private const int MaxSampleRows = 200_000, FewestSampleRows = 5000, MaxSampleValues = 6 << 20;
 
     // LightGBM takes only the values beyond this, and NaN. It counts the others as zeros.
     private const float LargestZero = 1e-35f;
@@ -68,7 +68,7 @@ internal static unsafe class TreeBins
         Math.Min(rows, CountWantedRows(features, settings));
 
     private static int CountWantedRows(int features, TreeSettings settings) =>
-        settings.SampleRows ?? Math.Clamp(MostSampleValues / Math.Max(1, features), FewestSampleRows, MostSampleRows);
+        settings.SampleRows ?? Math.Clamp(MaxSampleValues / Math.Max(1, features), FewestSampleRows, MaxSampleRows);
 
     // Returns the values of each feature but its zeros, [count, rows], and sets their numbers and, likewise, any groups.
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]

@@ -13,7 +13,7 @@ internal static class TreeColumns
     public static ModelDescription RemoveUnusedValues(ModelDescription description, IEnumerable<TreeModel> models)
     {
         HashSet<string> used = [.. models.SelectMany(ListUsed).Select(static feature => feature.Column!.Name)];
-        return description with { Preprocessing = UnusedValues.Remove(description.Preprocessing!, used, TreeFeatures.MostWords) };
+        return description with { Preprocessing = UnusedValues.Remove(description.Preprocessing!, used, TreeFeatures.MaxWords) };
     }
 
     /// <summary>Like <see cref="TreeModel.Format"/>, with only the categories, words and ranges that a description has kept.</summary>

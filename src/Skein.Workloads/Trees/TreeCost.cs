@@ -8,7 +8,7 @@ namespace Skein.Workloads.Trees;
 /// <summary>Estimates the cost of boosting, by growing a few rounds on two samples of this rank's rows.</summary>
 internal static class TreeCost
 {
-    private const int MostSampleRows = 20_000, FewestSampleRows = 1000, MostSampleValues = 1 << 19;
+    private const int MaxSampleRows = 20_000, FewestSampleRows = 1000, MaxSampleValues = 1 << 19;
 
     // A fit that stops early usually ends after about so many rounds at the default learning rate, and later at a lower one.
     private const int UsualRounds = 250;
@@ -20,7 +20,7 @@ internal static class TreeCost
     {
         LightGbm.Load();
         using var model = new TreeModel(preprocessor);
-        int wanted = Math.Clamp(MostSampleValues / model.Features.Count, FewestSampleRows, MostSampleRows);
+        int wanted = Math.Clamp(MaxSampleValues / model.Features.Count, FewestSampleRows, MaxSampleRows);
         int large = Math.Min(wanted, rows.Owned.Count);
         FitCost cost = MeasureSample(model, rows, large, settings);
         if (large == rows.Count || large < FewestSampleRows) return cost;
@@ -46,9 +46,9 @@ internal static class TreeCost
             boosters.Grow();
             rounds++;
         });
-        int most = settings.MostRounds(stopsEarly: settings.Patience > 0);
+        int max = settings.MaxRounds(stopsEarly: settings.Patience > 0);
         long usual = (long)Math.Ceiling(UsualRounds / settings.RelativeRate);
-        return new(settings.Patience > 0 ? Math.Min(most, usual) : most, seconds)
+        return new(settings.Patience > 0 ? Math.Min(max, usual) : max, seconds)
         {
             Hops = (double)boosters.Network.Calls / rounds,
             Bytes = (double)boosters.Network.HistogramBytes / rounds,

@@ -49,7 +49,7 @@ internal sealed record TreeFeature(string Name, FeatureKind Kind, int Position)
 internal sealed class TreeFeatures
 {
     /// <summary>The number of a text column's most frequent words that become features.</summary>
-    public const int MostWords = 2000;
+    public const int MaxWords = 2000;
 
     private readonly (int Feature, TreeFeature Of)[] singles;
     private readonly (int Feature, TreeFeature Of, int Words)[] texts;
@@ -127,7 +127,7 @@ internal sealed class TreeFeatures
             BooleanEncoder => [new(name, FeatureKind.Boolean, offset)],
             CategoryEncoder category =>
                 [new(name, FeatureKind.Category, offset) { Id = 1, MissingId = category.IdOf(null), Values = category.Values }],
-            TextEncoder text => text.Vocabulary.Take(MostWords).Select((word, index) =>
+            TextEncoder text => text.Vocabulary.Take(MaxWords).Select((word, index) =>
                 new TreeFeature($"{name}_has_{word}", FeatureKind.Word, offset)
                 {
                     Id = TokenEncoder.FirstId + index,

@@ -42,7 +42,7 @@ internal sealed class TreeFootprint(
     // LightGBM stores only the other values of a feature if at least this share of the rows have the same one.
     private const double SparseShare = 0.7;
 
-    private const int MostBinsInHalfByte = 16, RoundsBeforeStopping = 100;
+    private const int MaxBinsInHalfByte = 16, RoundsBeforeStopping = 100;
 
     private readonly int features = new TreeFeatures(preprocessor).Count;
 
@@ -58,7 +58,7 @@ internal sealed class TreeFootprint(
     {
         int workers = IsSerial ? 1 : use.Mesh[MeshShape.Data];
         int boosters = workers == 1 && !IsSerial && settings.IsInvariant ? 2 : 1;
-        int rounds = Math.Min(settings.MostRounds(stopsEarly: true), settings.Patience > 0 ? RoundsBeforeStopping : int.MaxValue);
+        int rounds = Math.Min(settings.MaxRounds(stopsEarly: true), settings.Patience > 0 ? RoundsBeforeStopping : int.MaxValue);
         double model = LeafBytes * rounds * Scores * Math.Min(settings.Leaves, rows);
         double sample = TreeBins.EstimateSampleBytes(features, rows, settings);
         var initial = new MemoryNeed(HeldTextCopies * InitialBytes, FurtherTextCopies * InitialBytes);
@@ -76,7 +76,7 @@ internal sealed class TreeFootprint(
         double bins = preprocessor.Columns.Where(static column => column is not VectorEncoder).Sum(CountDenseBytes);
         // Nothing tells whether a vector is sparse.
         double vectorBins = preprocessor.Columns.OfType<VectorEncoder>().Sum(CountDenseBytes);
-        double rowWiseBins = features <= Booster.MostRowWiseFeatures ? features : 0;
+        double rowWiseBins = features <= Booster.MaxRowWiseFeatures ? features : 0;
         double words = preprocessor.Columns.OfType<TextEncoder>().Sum(static text => text.Length * sizeof(int));
         double certain = (FittedShare * RowBytes) + (Scores * perScore) + bins;
         return new(ownRows * certain, ownRows * (SelectionBytes + rowWiseBins + vectorBins + words));
@@ -94,7 +94,7 @@ internal sealed class TreeFootprint(
 
     private int CountFeatures(ColumnEncoder column) => column switch
     {
-        TextEncoder text => Math.Min(text.Vocabulary.Count, TreeFeatures.MostWords),
+        TextEncoder text => Math.Min(text.Vocabulary.Count, TreeFeatures.MaxWords),
         TokenEncoder sequence => sequence.Length,
         CategoryEncoder or BooleanEncoder => 1,
         _ => preprocessor.RawFeaturesOf(column).Count(),
@@ -104,22 +104,22 @@ internal sealed class TreeFootprint(
     private (double Fewest, double Likely) CountBins(ColumnEncoder column)
     {
         double sampled = TreeBins.CountSampledRows(features, rows, settings);
-        double most = Math.Min(settings.MostBins, sampled / settings.FewestRowsInBin);
+        double max = Math.Min(settings.MaxBins, sampled / settings.FewestRowsInBin);
         if (column is TextEncoder or BooleanEncoder) return (1, 2);
         if (column is TokenEncoder sequence) return (1, sequence.Vocabulary.Count);
-        if (column is CategoryEncoder category) return (Math.Min(category.Values.Count, most) / 2, category.Values.Count);
-        if (column is not NumberEncoder || !distinctValues.TryGetValue(column.Name, out long distinct)) return (1, most);
+        if (column is CategoryEncoder category) return (Math.Min(category.Values.Count, max) / 2, category.Values.Count);
+        if (column is not NumberEncoder || !distinctValues.TryGetValue(column.Name, out long distinct)) return (1, max);
 
         // Only the sampled values get bins, and a value that does not repeat is seldom sampled. Those of a sparse column rarely do.
-        double fewest = Math.Min(TrainingShare * distinct * sampled / rows / settings.FewestRowsInBin, most);
-        bool hasRareValues = distinct > most && IsSparse(column);
-        return (fewest, hasRareValues ? fewest : Math.Min(distinct, most));
+        double fewest = Math.Min(TrainingShare * distinct * sampled / rows / settings.FewestRowsInBin, max);
+        bool hasRareValues = distinct > max && IsSparse(column);
+        return (fewest, hasRareValues ? fewest : Math.Min(distinct, max));
     }
 
     private double CountDenseBytes(ColumnEncoder column)
     {
         if (column is TextEncoder || IsSparse(column)) return 0;
-        return CountFeatures(column) * (CountBins(column).Likely <= MostBinsInHalfByte ? 0.5 : 1);
+        return CountFeatures(column) * (CountBins(column).Likely <= MaxBinsInHalfByte ? 0.5 : 1);
     }
 
     private bool IsSparse(ColumnEncoder column) => preprocessor.Quantiles?.GetValueOrDefault(column.Name) is [_, ..] quantiles

@@ -22,7 +22,7 @@ internal sealed class TreeLearner : ILearner
     private readonly TreeSettings settings;
     private readonly List<Tree> trees;
     private readonly IRoundSource? source;
-    private readonly int mostRounds;
+    private readonly int maxRounds;
     private readonly TreeSizeLimit size;
     private TreeText header;
     private Progress progress;
@@ -46,7 +46,7 @@ internal sealed class TreeLearner : ILearner
         this.settings = settings;
         if (settings.Patience <= 0) stopping = null;
         IsOpenEnded = stopping is not null;
-        mostRounds = settings.MostRounds(IsOpenEnded);
+        maxRounds = settings.MaxRounds(IsOpenEnded);
         progress = new(model.Rounds, model.Rounds, null, false);
         if (saved is not null) progress = TreeState.Unpack(saved, model);
         trees = [.. model.Content.Trees];
@@ -71,7 +71,7 @@ internal sealed class TreeLearner : ILearner
         Publish();
     }
 
-    public bool IsFinished => progress.IsExhausted || Rounds - progress.Inherited >= mostRounds
+    public bool IsFinished => progress.IsExhausted || Rounds - progress.Inherited >= maxRounds
         || (progress.BestLoss is not null && settings.Patience > 0 && Rounds - progress.Best >= settings.Patience);
 
     // A round may find no split.
@@ -81,7 +81,7 @@ internal sealed class TreeLearner : ILearner
 
     public bool IsOpenEnded { get; }
 
-    public long? PlannedSteps => mostRounds;
+    public long? PlannedSteps => maxRounds;
 
     public long? KeptSteps => progress.Best - progress.Inherited;
 
@@ -96,8 +96,8 @@ internal sealed class TreeLearner : ILearner
     public void AnnounceSize(int rows)
     {
         if (IsFinished) return;
-        double roundsLeft = mostRounds - (Rounds - progress.Inherited);
-        size.Announce(TreeSizes.Measure(trees) + TreeSizes.EstimateMost(roundsLeft * model.Scores, model.Features, settings, rows));
+        double roundsLeft = maxRounds - (Rounds - progress.Inherited);
+        size.Announce(TreeSizes.Measure(trees) + TreeSizes.EstimateMax(roundsLeft * model.Scores, model.Features, settings, rows));
     }
 
     public double Step()
@@ -115,7 +115,7 @@ internal sealed class TreeLearner : ILearner
 
         trees.AddRange(text.Trees);
         header = header with { FeatureInfos = text.FeatureInfos };
-        if (round.StoppingError >= progress.BestLoss - settings.LeastImprovement - (Tolerance * Math.Abs(progress.BestLoss ?? 0)))
+        if (round.StoppingError >= progress.BestLoss - settings.MinImprovement - (Tolerance * Math.Abs(progress.BestLoss ?? 0)))
         {
             return round.Loss;
         }

@@ -24,7 +24,7 @@ internal sealed class TreeModel : nn.Module<Tensor, Tensor>
 
     private readonly Parameter sha256;
     private Tree[] trees = [];
-    private int mostSplits;
+    private int maxSplits;
 
     /// <summary>Creates a model without trees, whose scores are 0.</summary>
     /// <param name="preprocessor">Has raw numbers.</param>
@@ -58,7 +58,7 @@ internal sealed class TreeModel : nn.Module<Tensor, Tensor>
         set
         {
             (field, trees) = (value, [.. value.Trees]);
-            mostSplits = trees.Select(static tree => tree.Splits.Count).DefaultIfEmpty().Max();
+            maxSplits = trees.Select(static tree => tree.Splits.Count).DefaultIfEmpty().Max();
             using var hash = IncrementalHash.CreateHash(HashAlgorithmName.SHA256);
             hash.AppendData(Encoding.UTF8.GetBytes(value.Objective));
             foreach (Tree tree in trees) hash.AppendData(tree.Digest);
@@ -121,7 +121,7 @@ internal sealed class TreeModel : nn.Module<Tensor, Tensor>
     /// <param name="scores">Score k of row i is at <c>k * stride + i</c>.</param>
     /// <param name="stride">At least n.</param>
     public void AddScores(ReadOnlySpan<float> features, Span<double> scores, int stride) =>
-        AddScores(trees, mostSplits, features, scores, stride);
+        AddScores(trees, maxSplits, features, scores, stride);
 
     /// <summary>Like the other overload, for whole rounds of other trees, none of which has more splits than stated.</summary>
     public void AddScores(Tree[] added, int largestSplits, ReadOnlySpan<float> features, Span<double> scores, int stride)

@@ -137,14 +137,14 @@ internal sealed record TreeOption(string Names, string Values, Func<string, stri
         double.TryParse(text, NumberStyles.Float, CultureInfo.InvariantCulture, out double number) && double.IsFinite(number)
         && isValid(number) ? number.ToString(CultureInfo.InvariantCulture) : null);
 
-    private static TreeOption Above(string names, int least) => Real(names, $"a number above {least}", x => x > least);
+    private static TreeOption Above(string names, int min) => Real(names, $"a number above {min}", x => x > min);
 
-    private static TreeOption AtLeast(string names, int least) => Real(names, $"a number of at least {least}", x => x >= least);
+    private static TreeOption AtLeast(string names, int min) => Real(names, $"a number of at least {min}", x => x >= min);
 
     private static TreeOption Share(string names) => Real(names, "above 0 and at most 1", static x => x is > 0 and <= 1);
 
-    private static TreeOption Whole(string names, int least, int most = int.MaxValue) =>
-        Real(names, $"a whole number from {least} to {most}", x => double.IsInteger(x) && x >= least && x <= most) with
+    private static TreeOption Whole(string names, int min, int max = int.MaxValue) =>
+        Real(names, $"a whole number from {min} to {max}", x => double.IsInteger(x) && x >= min && x <= max) with
         {
             IsWhole = true,
         };

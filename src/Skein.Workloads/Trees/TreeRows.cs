@@ -83,10 +83,10 @@ internal sealed record TreeRows(Dataset<(Tensor Features, Tensor Labels)> Data, 
     }
 
     /// <summary>Returns a copy of a <see cref="Spread"/> of at most so many rows on every rank. Collective.</summary>
-    public InMemoryDataset Collect(ReadingGroup peers, int most = int.MaxValue)
+    public InMemoryDataset Collect(ReadingGroup peers, int max = int.MaxValue)
     {
         using var scope = NewDisposeScope();
-        (Tensor features, Tensor labels) = Data.Collect(InData([.. Spread(Math.Min(Count, most))]), peers);
+        (Tensor features, Tensor labels) = Data.Collect(InData([.. Spread(Math.Min(Count, max))]), peers);
         return new(features, labels);
     }
 

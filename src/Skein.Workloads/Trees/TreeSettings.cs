@@ -48,7 +48,7 @@ internal sealed class TreeSettings
     public int Patience => (int)(Number("early_stopping_round") ?? Limits.Patience);
 
     /// <summary>The amount by which the validation loss must fall to count as better.</summary>
-    public double LeastImprovement => Number("early_stopping_min_delta") ?? 0;
+    public double MinImprovement => Number("early_stopping_min_delta") ?? 0;
 
     /// <summary>The learning rate, in multiples of LightGBM's default.</summary>
     public double RelativeRate => (Number("learning_rate") / DefaultRate) ?? 1;
@@ -73,13 +73,13 @@ internal sealed class TreeSettings
     }
 
     /// <summary>The most bins of a number.</summary>
-    public double MostBins => Number("max_bin") ?? DefaultBins;
+    public double MaxBins => Number("max_bin") ?? DefaultBins;
 
     /// <summary>The fewest sampled rows in a bin.</summary>
     public double FewestRowsInBin => Number("min_data_in_bin") ?? DefaultRowsInBin;
 
     /// <summary>The most categories that a split sends to the left.</summary>
-    public double MostCategoriesInSplit => Number("max_cat_threshold") ?? DefaultCategoriesInSplit;
+    public double MaxCategoriesInSplit => Number("max_cat_threshold") ?? DefaultCategoriesInSplit;
 
     /// <summary>The least share of any class's rows that bagging or GOSS draws for a tree; 1 without them.</summary>
     public double DrawnShare => Text("data_sample_strategy") == "goss"
@@ -180,7 +180,7 @@ internal sealed class TreeSettings
     }
 
     /// <summary>Returns the most rounds to add.</summary>
-    public int MostRounds(bool stopsEarly) => rounds ?? (stopsEarly ? Limits.Rounds : Limits.RoundsWithoutStopping);
+    public int MaxRounds(bool stopsEarly) => rounds ?? (stopsEarly ? Limits.Rounds : Limits.RoundsWithoutStopping);
 
     /// <summary>Resolves a federation's defaults, and returns those that its sites would not use anyway as options.</summary>
     /// <remarks>
@@ -195,8 +195,8 @@ internal sealed class TreeSettings
         AddDefault("max_bin", resolved.Choose("tree-bins", rules.GrowsSmallFederatedTrees ? 63 : DefaultBins), DefaultBins);
         AddDefault("learning_rate", resolved.Choose("tree-rate", DefaultRate), DefaultRate);
         AddDefault("early_stopping_round", resolved.Choose("tree-patience", FixedLimits.Patience), FixedLimits.Patience);
-        int most = resolved.Choose("trees", FixedLimits.Rounds);
-        return (most == FixedLimits.Rounds ? null : most, options);
+        int max = resolved.Choose("trees", FixedLimits.Rounds);
+        return (max == FixedLimits.Rounds ? null : max, options);
 
         void AddDefault(string name, double value, double ofSites)
         {
@@ -214,8 +214,8 @@ internal sealed class TreeSettings
         return name is null ? null : $"{name}={Text(name)}";
     }
 
-    public TreeSettings WithRounds(int most) =>
-        new(most, given, seed, origins) { ScalesCategoryLimits = ScalesCategoryLimits, Limits = Limits };
+    public TreeSettings WithRounds(int max) =>
+        new(max, given, seed, origins) { ScalesCategoryLimits = ScalesCategoryLimits, Limits = Limits };
 
     /// <summary>Returns these settings with the defaults that a job has stored, and records the defaults.</summary>
     /// <exception cref="ArgumentException">A stored value is invalid.</exception>
@@ -225,10 +225,10 @@ internal sealed class TreeSettings
         AddDefault("num_leaves", resolved.Choose("tree-leaves", DefaultLeaves), DefaultLeaves);
         AddDefault("max_bin", resolved.Choose("tree-bins", DefaultBins), DefaultBins);
         AddDefault("learning_rate", resolved.Choose("tree-rate", DefaultRate), DefaultRate);
-        int most = resolved.Choose("trees", FixedLimits.Rounds);
+        int max = resolved.Choose("trees", FixedLimits.Rounds);
         int withoutStopping = resolved.Choose("trees-without-stopping", FixedLimits.RoundsWithoutStopping);
         int patience = resolved.Choose("tree-patience", FixedLimits.Patience);
-        return new(rounds, all, seed, origins) { ScalesCategoryLimits = ScalesCategoryLimits, Limits = (most, withoutStopping, patience) };
+        return new(rounds, all, seed, origins) { ScalesCategoryLimits = ScalesCategoryLimits, Limits = (max, withoutStopping, patience) };
 
         // LightGBM's own value stays unset, because a federation and max_depth adapt only unset parameters.
         void AddDefault(string name, double value, double ofLightGbm)
@@ -315,8 +315,8 @@ internal sealed class TreeSettings
         if (!UsesOwnObjective && Text("min_data_in_leaf") is null)
         {
             // Distributed LightGBM only estimates the rows of a leaf, so the hessian bounds its size: 20 rows of a regression.
-            double least = Math.Clamp(rows / 20, 1, 20) * (model.Target.IsClassification ? 0.05 : 1);
-            (all["min_data_in_leaf"], all["min_sum_hessian_in_leaf"]) = ("1", least.ToString("0.##", CultureInfo.InvariantCulture));
+            double min = Math.Clamp(rows / 20, 1, 20) * (model.Target.IsClassification ? 0.05 : 1);
+            (all["min_data_in_leaf"], all["min_sum_hessian_in_leaf"]) = ("1", min.ToString("0.##", CultureInfo.InvariantCulture));
         }
 
         if (ScalesCategoryLimits && model.Features.All.Any(static feature => feature.Kind == FeatureKind.Category))
@@ -343,7 +343,7 @@ internal sealed class TreeSettings
             yield return "--tree-option bagging_freq has no effect without bagging_fraction";
         }
 
-        if (Patience == 0 && LeastImprovement > 0) yield return "--tree-option early_stopping_min_delta has no effect without stopping";
+        if (Patience == 0 && MinImprovement > 0) yield return "--tree-option early_stopping_min_delta has no effect without stopping";
         if (Number("verbosity") >= 0) yield return "--tree-option verbosity has no effect, because LightGBM's own log is not shown";
     }
 

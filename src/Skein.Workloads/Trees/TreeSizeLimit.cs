@@ -31,18 +31,18 @@ internal sealed class TreeSizeLimit
     }
 
     /// <summary>Tells the user if a model that can grow to this size may reach the limit, or that of ONNX.</summary>
-    public void Announce(TreeSizes most)
+    public void Announce(TreeSizes max)
     {
         const string Remedy = "lower --trees or --tree-option num_leaves";
         if (!reports) return;
-        if (most.TextBytes > limit)
+        if (max.TextBytes > limit)
         {
             NoticeLog.Raise(NoticeCode.SizeLimit,
-                $"the trees can take {Quantity.FormatBytes(most.TextBytes)}, but training ends at {Quantity.FormatBytes(limit)}, the limit "
+                $"the trees can take {Quantity.FormatBytes(max.TextBytes)}, but training ends at {Quantity.FormatBytes(limit)}, the limit "
                 + $"of a checkpoint: {Remedy}");
         }
 
-        if (ExportLimit.CheckBound(most.OnnxBytes, "its trees", Remedy) is { } note) NoticeLog.Raise(note);
+        if (ExportLimit.CheckBound(max.OnnxBytes, "its trees", Remedy) is { } note) NoticeLog.Raise(note);
     }
 
     /// <summary>Counts a round's trees, unless they exceed the limit. Returns whether they fit.</summary>

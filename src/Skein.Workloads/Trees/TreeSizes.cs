@@ -32,10 +32,10 @@ internal readonly record struct TreeSizes(double TextBytes, double OnnxNodes)
     /// <param name="features">Their features.</param>
     /// <param name="settings">Their options.</param>
     /// <param name="rows">The number of rows that they are fitted to.</param>
-    public static TreeSizes EstimateMost(double trees, TreeFeatures features, TreeSettings settings, int rows)
+    public static TreeSizes EstimateMax(double trees, TreeFeatures features, TreeSettings settings, int rows)
     {
         int categories = features.All.Select(static feature => feature.Values.Count).DefaultIfEmpty().Max();
-        double comparisons = Math.Clamp(Math.Ceiling(categories / 2.0), 1, settings.MostCategoriesInSplit);
+        double comparisons = Math.Clamp(Math.Ceiling(categories / 2.0), 1, settings.MaxCategoriesInSplit);
         double words = Math.Ceiling((double)categories / WordBits);
         double setBytes = (EmptyWordBytes * words) + (FilledWordBytes * Math.Min(words, comparisons));
         double leaves = Math.Min(settings.Leaves, rows);

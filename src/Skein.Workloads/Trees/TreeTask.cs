@@ -137,7 +137,7 @@ internal sealed class TreeTask : TableLearnerTask
         }
 
         // After --folds, early stopping in the folds has chosen the number of steps.
-        if (data.Validation is null && settings.Patience > 0) settings = settings.WithRounds(settings.MostRounds(stopsEarly: true));
+        if (data.Validation is null && settings.Patience > 0) settings = settings.WithRounds(settings.MaxRounds(stopsEarly: true));
         var model = (TreeModel)context.Model;
         if (context is { Saved: null, Options.Initial: { } initial })
         {

@@ -30,8 +30,8 @@ public sealed class ReleasedFlagTests
         yield return new Symbol(path, "", 0, 0, false);
         foreach ((int at, Argument argument) in command.Arguments.Index())
         {
-            (int least, int most) = (argument.Arity.MinimumNumberOfValues, argument.Arity.MaximumNumberOfValues);
-            yield return new Symbol(path, $"#{at + 1}", least, most, least > 0 && !argument.HasDefaultValue);
+            (int min, int max) = (argument.Arity.MinimumNumberOfValues, argument.Arity.MaximumNumberOfValues);
+            yield return new Symbol(path, $"#{at + 1}", min, max, min > 0 && !argument.HasDefaultValue);
         }
 
         foreach (Option option in command.Options)
@@ -53,15 +53,15 @@ public sealed class ReleasedFlagTests
     }
 
     /// <summary>A command itself (no name), its Nth argument (#N), or one spelling of a flag.</summary>
-    private sealed record Symbol(string Command, string Name, int Least, int Most, bool IsRequired)
+    private sealed record Symbol(string Command, string Name, int Min, int Max, bool IsRequired)
     {
-        public static Symbol Parse(string line) => line.Split('\t') is [var command, var name, var least, var most, var need]
-            ? new Symbol(command, name, int.Parse(least), int.Parse(most), need == "required")
+        public static Symbol Parse(string line) => line.Split('\t') is [var command, var name, var min, var max, var need]
+            ? new Symbol(command, name, int.Parse(min), int.Parse(max), need == "required")
             : throw new FormatException(line);
 
         public bool Accepts(Symbol old) =>
-            Command == old.Command && Name == old.Name && Least <= old.Least && Most >= old.Most && (old.IsRequired || !IsRequired);
+            Command == old.Command && Name == old.Name && Min <= old.Min && Max >= old.Max && (old.IsRequired || !IsRequired);
 
-        public override string ToString() => $"{Command}\t{Name}\t{Least}\t{Most}\t{(IsRequired ? "required" : "optional")}";
+        public override string ToString() => $"{Command}\t{Name}\t{Min}\t{Max}\t{(IsRequired ? "required" : "optional")}";
     }
 }

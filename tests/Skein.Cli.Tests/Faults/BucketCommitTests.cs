@@ -175,11 +175,11 @@ public sealed class BucketCommitTests : IAsyncLifetime
     [InlineData(0, 100)]
     [InlineData(1 << 20, 100)]
     [InlineData(20 << 20, 6)]
-    public void The_first_hour_has_few_uploads_and_fewer_of_large_files(long bytes, int most)
+    public void The_first_hour_has_few_uploads_and_fewer_of_large_files(long bytes, int max)
     {
         int uploads = 0;
         for (TimeSpan age = TimeSpan.Zero; age < TimeSpan.FromHours(1); age += UploadPace.PauseAfter(age, bytes, TimeSpan.Zero)) uploads++;
-        Assert.InRange(uploads, 6, most);
+        Assert.InRange(uploads, 6, max);
     }
 
     private JsonElement Status() => JsonElement.Parse(server.Blobs["run/status.json"].Content);

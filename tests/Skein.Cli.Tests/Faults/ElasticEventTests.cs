@@ -64,7 +64,7 @@ public sealed class ElasticEventTests : IDisposable
             Assert.InRange(Assert.IsType<StateSavedException>(ends[1]).Step, EventStep - 1, EventStep);
         }
 
-        await ResumeAsync(job, leastStep: EventStep - 1);
+        await ResumeAsync(job, minStep: EventStep - 1);
     }
 
     [Theory]
@@ -85,7 +85,7 @@ public sealed class ElasticEventTests : IDisposable
         }
 
         WritePart("data", 0);
-        await ResumeAsync(job, leastStep: EventStep - 1);
+        await ResumeAsync(job, minStep: EventStep - 1);
     }
 
     [Theory]
@@ -105,7 +105,7 @@ public sealed class ElasticEventTests : IDisposable
             Assert.Contains(await running, static end => end is Collectives.RendezvousException);
         }
 
-        await ResumeAsync(job, leastStep: EventStep - 1);
+        await ResumeAsync(job, minStep: EventStep - 1);
     }
 
     [Theory]
@@ -158,7 +158,7 @@ public sealed class ElasticEventTests : IDisposable
 
         // The step in which a rank was lost may be known to that rank alone.
         bool mustResume = trained > 1 && TrainSummary.Read(job.RunDirectory!) is null;
-        if (mustResume) await ResumeAsync(job, leastStep: trained - 1);
+        if (mustResume) await ResumeAsync(job, minStep: trained - 1);
         foreach (string late in Directory.GetFiles(Data).Where(static file => !file.Contains("part-", StringComparison.Ordinal)))
         {
             File.Delete(late);
@@ -216,11 +216,11 @@ public sealed class ElasticEventTests : IDisposable
         return job with { Elastic = "1:5", RunDirectory = Path.Combine(folder, $"run-{++runs}") };
     }
 
-    private async Task ResumeAsync(JobSpec job, long leastStep)
+    private async Task ResumeAsync(JobSpec job, long minStep)
     {
-        Assert.InRange(FindLastCheckpoint(job), leastStep, Steps);
+        Assert.InRange(FindLastCheckpoint(job), minStep, Steps);
         TrainSummary resumed = (await new JobRunner().RunAsync(job with { Elastic = null, Resume = true })).Summary!;
-        Assert.InRange(resumed.ResumedFromStep ?? 0, leastStep, Steps);
+        Assert.InRange(resumed.ResumedFromStep ?? 0, minStep, Steps);
         AssertUndisturbed(job, resumed);
     }
 

@@ -7,10 +7,10 @@ namespace Skein.Cli.Tests.Faults;
 public sealed class GrowthTests : IDisposable
 {
     // At any size, and mostly buffers. What earlier jobs free late makes the small job's figure too unsteady to compare with.
-    private const int MostHeld = 45;
+    private const int MaxHeld = 45;
 
     // A push and a relay in each of a stage's four steps, and the rank's share of the average.
-    private const int MostPushes = 9;
+    private const int MaxPushes = 9;
 
     private const string DiLoCo = "plain: local-sgd --local-steps 4 --outer diloco --fragments 2";
 
@@ -62,11 +62,11 @@ public sealed class GrowthTests : IDisposable
         Assert.InRange(many.Requests, 0, few.Requests + 8);
         // Timing decides how many pushes fall into a stage, so the small job's figure is too unsteady to compare with.
         bool pushes = variant is { Strategy: "gossip", IsAsynchronous: true };
-        Assert.InRange(many.Sent, 0, pushes ? MostPushes + Math.Log2(Many) : (2 * few.Sent) + 2);
+        Assert.InRange(many.Sent, 0, pushes ? MaxPushes + Math.Log2(Many) : (2 * few.Sent) + 2);
         // Rank 0 watches every peer, and up to 64 ranks a group's small all-gathers connect all pairs in both directions.
         int groups = variant.DividesState ? 3 : 1;
         Assert.InRange(many.Sockets, 1, (2 * few.Sockets) + ((1 + (2 * groups)) * (Many - Few)));
-        Assert.True(many.Held < MostHeld, $"a rank holds {many.Held:F1} models");
+        Assert.True(many.Held < MaxHeld, $"a rank holds {many.Held:F1} models");
     }
 
     private Task<Dictionary<MeasuredStage, RankCost>> MeasureAsync(FaultCell cell, int workers) =>

@@ -127,7 +127,7 @@ public sealed class KeptRowTests : IDisposable
         {
             Data = Path.Combine(folder, "data"),
             Target = variant == "classes" ? "shop" : "y",
-            MostSmallRows = 100,
+            MaxSmallRows = 100,
             GroupColumn = variant == "groups" ? "shop" : null,
             TimeColumn = variant == "time" ? "day" : null,
             WeightColumn = isWeighted ? "w" : null,

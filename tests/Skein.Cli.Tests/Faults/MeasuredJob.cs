@@ -155,8 +155,8 @@ internal sealed class MeasuredJob(StrategyVariant variant, string? compression, 
             if (stage == MeasuredStage.Step) roundBytes[worker] = bytes;
             if (stage == MeasuredStage.Checkpoint) bytes -= roundBytes[worker];
             double sent = bytes / ModelBytes / (stage == MeasuredStage.Step ? Round : 1);
-            double held = costs.TryGetValue(stage, out RankCost most) ? most.Held : (MeasureMemory() - emptyMemory) / ModelBytes / workers;
-            costs[stage] = new(Math.Max(most.Requests, requests), Math.Max(most.Sent, sent), Math.Max(most.Sockets, sockets), held);
+            double held = costs.TryGetValue(stage, out RankCost max) ? max.Held : (MeasureMemory() - emptyMemory) / ModelBytes / workers;
+            costs[stage] = new(Math.Max(max.Requests, requests), Math.Max(max.Sent, sent), Math.Max(max.Sockets, sockets), held);
             return stage;
         }
     }

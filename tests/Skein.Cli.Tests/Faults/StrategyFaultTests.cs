@@ -201,9 +201,9 @@ public sealed class StrategyFaultTests : IDisposable
         Print($"the samples of {skippedSteps} steps were skipped, and those of {repeatedSteps} repeated");
         Assert.InRange(skippedSteps, 0, cell.LosesWorker && !isCrash ? cell.Variant.StepsAhead : 0);
         // The survivors have also begun the step that the loss interrupts.
-        long mostRepeated = cell.LosesWorker ? lostSteps + 1 + cell.Variant.StepsUnreported : 0;
-        if (isCrash && !cell.Variant.IsAsynchronous) mostRepeated += cell.Variant.StepsAhead;
-        Assert.InRange(repeatedSteps, cell.Variant.DividesState ? lostSteps : 0, mostRepeated);
+        long maxRepeated = cell.LosesWorker ? lostSteps + 1 + cell.Variant.StepsUnreported : 0;
+        if (isCrash && !cell.Variant.IsAsynchronous) maxRepeated += cell.Variant.StepsAhead;
+        Assert.InRange(repeatedSteps, cell.Variant.DividesState ? lostSteps : 0, maxRepeated);
     }
 
     private void AssertModel(FaultCell cell, double expected)

@@ -38,9 +38,9 @@ public sealed class ScanZoomTests : IDisposable
         ];
 
         // Stretching changes the logarithm of an area by up to 0.12, and zooming by 0.24 more. Whole pixels add a little.
-        (double least, double most) = zooms ? (0.2, 0.4) : (0.05, 0.16);
-        Assert.InRange(growths.Max(), least, most);
-        Assert.InRange(growths.Min(), -most, -least);
+        (double min, double max) = zooms ? (0.2, 0.4) : (0.05, 0.16);
+        Assert.InRange(growths.Max(), min, max);
+        Assert.InRange(growths.Min(), -max, -min);
     }
 
     private static byte[][] ReadMasks(SegmentationDataset training, int epoch)

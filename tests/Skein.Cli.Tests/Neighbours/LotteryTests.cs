@@ -25,8 +25,8 @@ public sealed class LotteryTests
     [Theory]
     [InlineData("dirichlet:0.01", 800, 1000)]
     [InlineData("dirichlet:1000", 200, 230)]
-    public void The_concentration_decides_the_largest_share_of_a_class(string partition, int least, int most) =>
-        Assert.InRange(Count(partition).Average(static ofClass => ofClass.Max()), least, most);
+    public void The_concentration_decides_the_largest_share_of_a_class(string partition, int min, int max) =>
+        Assert.InRange(Count(partition).Average(static ofClass => ofClass.Max()), min, max);
 
     // Returns [class][client], for evenly spaced draws.
     private static int[][] Count(string partition)

@@ -116,7 +116,7 @@ public sealed class ClusterPlanTests : IDisposable
 
         // The weights, the best weights and Muon's momentum.
         Assert.Equal(3 * sizeof(float) * 100e6, saving.Peak - without.Peak, 100e6);
-        Assert.Equal(without.Least, saving.Least);
+        Assert.Equal(without.Min, saving.Min);
 
         static MemoryNeed Estimate(JobSpec spec)
         {

@@ -14,7 +14,7 @@ public sealed partial class TableMappingTests
     [Trait("Tier", "Full")]
     public async Task Other_workers_take_over_the_parts_of_a_stuck_one(int ranks, int threads)
     {
-        using var mostAreMapped = new ManualResetEventSlim();
+        using var majorityIsMapped = new ManualResetEventSlim();
         int calls = 0;
 
         await OnRanksAsync(ranks, options => MapAsync(WaitInFirstRow, options with { Workers = threads }));
@@ -24,8 +24,8 @@ public sealed partial class TableMappingTests
 
         IEnumerable<Copy> WaitInFirstRow(Row row)
         {
-            if (Interlocked.Increment(ref calls) == Rows * 9 / 10) mostAreMapped.Set();
-            if (row.Id == 0) Assert.True(mostAreMapped.Wait(Ranks.Limit, Token));
+            if (Interlocked.Increment(ref calls) == Rows * 9 / 10) majorityIsMapped.Set();
+            if (row.Id == 0) Assert.True(majorityIsMapped.Wait(Ranks.Limit, Token));
             return Repeat(row);
         }
     }

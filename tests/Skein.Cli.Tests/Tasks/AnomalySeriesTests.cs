@@ -87,7 +87,7 @@ public sealed class AnomalySeriesTests(Detector files) : IClassFixture<Detector>
     public void Ranks_fit_the_levels_and_store_the_rows_of_one_process()
     {
         string file = files.Write("divided.csv", Fleet(0, Week, isUnix: false), Columns);
-        var options = new TaskOptions { Data = file, Goal = "anomaly", TimeColumn = "time", GroupColumn = "site,unit", MostSmallRows = 99 };
+        var options = new TaskOptions { Data = file, Goal = "anomaly", TimeColumn = "time", GroupColumn = "site,unit", MaxSmallRows = 99 };
         byte[][] expected = Buffers(ReadingGroup.Alone);
 
         Assert.Equal(6, expected.Length);

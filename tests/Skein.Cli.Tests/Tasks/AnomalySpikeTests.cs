@@ -37,7 +37,7 @@ public sealed class AnomalySpikeTests(Detector files) : IClassFixture<Detector>
     public void Only_spikes_lower_the_threshold_and_equally_on_any_number_of_ranks(bool hasSpikes)
     {
         string file = WriteSeries(hasSpikes ? Spikes : []);
-        var options = new TaskOptions { Data = file, Goal = "anomaly", TimeColumn = "day", MostSmallRows = 10 };
+        var options = new TaskOptions { Data = file, Goal = "anomaly", TimeColumn = "day", MaxSmallRows = 10 };
         using TaskData all = Load(options);
         using var model = all.CreateModel(AnomalyTask.Model);
         model.eval();

@@ -170,7 +170,7 @@ public sealed class AnomalyTests(AnomalyTests.Detector detector) : IClassFixture
         string[] rows = [.. Enumerable.Range(0, 900).Select(at => $"{at},{at + random.Next(99)}.5,{random.Next(99)}.5")];
         random.Shuffle(rows);
         string file = detector.Write("shuffled.csv", rows, "second,heat,flow");
-        var options = new TaskOptions { Data = file, Goal = "anomaly", TimeColumn = "second", Window = 5, MostSmallRows = 100 };
+        var options = new TaskOptions { Data = file, Goal = "anomaly", TimeColumn = "second", Window = 5, MaxSmallRows = 100 };
         using TaskData all = Load(ReadingGroup.Alone);
         using var model = all.CreateModel(AnomalyTask.Model);
         model.eval();

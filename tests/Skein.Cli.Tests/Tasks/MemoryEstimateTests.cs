@@ -38,7 +38,7 @@ public sealed partial class MemoryEstimateTests : IDisposable
         MemoryNeed need = data.EstimateMemory(WorkerMemory.UseOf(job))!.Value;
 
         Assert.InRange(need.Peak, 200 << 20, 400 << 20);
-        Assert.InRange(need.Least, 0, 200 << 20);
+        Assert.InRange(need.Min, 0, 200 << 20);
     }
 
     [Theory]

@@ -17,7 +17,7 @@ public sealed class NetworkCostTests
     {
         List<int> timed = [];
 
-        NetworkCost.TimeGrowingBatches(Time, most: 768, spare);
+        NetworkCost.TimeGrowingBatches(Time, max: 768, spare);
 
         Assert.Equal(sizes, timed);
 

@@ -65,7 +65,7 @@ public sealed class DividedLearnerTests : IDisposable
     public void Candidates_side_by_side_give_the_same_blend_also_after_resuming(int ranks, int fitWorkers)
     {
         string data = table.Write(2, rows: 300, columns: "amount,city,level,when");
-        TaskOptions job = new() { Data = data, Target = "y", Model = "auto", TimeColumn = "when", MostSmallRows = 0 };
+        TaskOptions job = new() { Data = data, Target = "y", Model = "auto", TimeColumn = "when", MaxSmallRows = 0 };
 
         Fitted begun = Fit(job, ranks, steps: 2, fitWorkers: fitWorkers);
         Fitted resumed = Fit(job, ranks, begun.Saved, fitWorkers: fitWorkers);
@@ -130,7 +130,7 @@ public sealed class DividedLearnerTests : IDisposable
     public void A_blend_has_the_same_candidates_and_weights(string? time, int candidates)
     {
         string data = table.Write(2, rows: 300, columns: "amount,city,level,when");
-        TaskOptions job = new() { Data = data, Target = "y", Model = "auto", TimeColumn = time, MostSmallRows = 0 };
+        TaskOptions job = new() { Data = data, Target = "y", Model = "auto", TimeColumn = time, MaxSmallRows = 0 };
 
         Fitted one = Fit(job, 1, steps: candidates), two = Fit(job, 2, Fit(job, 3, steps: 1).Saved, candidates - 1);
 
@@ -252,7 +252,7 @@ public sealed class DividedLearnerTests : IDisposable
     }
 
     private static TaskOptions TreesOn(string data, params string[] options) =>
-        new() { Data = data, Target = "y", Model = "trees", Trees = 5, TreeOption = ["num_leaves=7", .. options], MostSmallRows = 0 };
+        new() { Data = data, Target = "y", Model = "trees", Trees = 5, TreeOption = ["num_leaves=7", .. options], MaxSmallRows = 0 };
 
     private static TaskOptions ForecastOf(string data) =>
         TreesOn(data) with { Target = "sales", GroupColumn = "shop", TimeColumn = "day", Horizon = 3, KnownColumns = ["promo"] };

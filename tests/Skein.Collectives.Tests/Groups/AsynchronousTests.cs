@@ -84,13 +84,13 @@ public sealed class AsynchronousTests
         half.AllGather<int>([group.Rank], ranks);
         Assert.Equal(members, ranks);
 
-        ProcessGroup? most = group.SplitAsync(group.Rank == worldSize - 1 ? -1 : 7, 0).Result;
-        Assert.Equal(group.Rank == worldSize - 1, most is null);
-        if (most is not null)
+        ProcessGroup? max = group.SplitAsync(group.Rank == worldSize - 1 ? -1 : 7, 0).Result;
+        Assert.Equal(group.Rank == worldSize - 1, max is null);
+        if (max is not null)
         {
-            Assert.Equal(group.Rank, most.Rank);
-            float[] sums = Contributions.Of<float>(most.Rank, 1009);
-            most.AllReduce(sums.AsSpan());
+            Assert.Equal(group.Rank, max.Rank);
+            float[] sums = Contributions.Of<float>(max.Rank, 1009);
+            max.AllReduce(sums.AsSpan());
             Contributions.AssertEqual<float>(Contributions.Reduced<float>(worldSize - 1, 1009, ReduceOperation.Sum), sums, "in a subgroup");
         }
 
@@ -107,7 +107,7 @@ public sealed class AsynchronousTests
         Assert.Equal([worldSize, members.Length, 1], counts.Select(count => count[0]));
 
         alone.DisposeAsync().AsTask().Wait();
-        most?.DisposeAsync().AsTask().Wait();
+        max?.DisposeAsync().AsTask().Wait();
         half.DisposeAsync().AsTask().Wait();
     });
 

@@ -124,7 +124,7 @@ public sealed class DisposalTests
         ended.DisposeAsync().AsTask().Wait();
         Assert.Throws<ObjectDisposedException>(() => ended.AllReduceAsync(four.Memory));
         Assert.Throws<ObjectDisposedException>(() => ended.SendAsync<float>(four.Memory, 0));
-        Assert.Equal(1, four.MostPins);
+        Assert.Equal(1, four.MaxPins);
         Assert.All([three.Pins, four.Pins, text.Pins], pins => Assert.Equal(0, pins));
     });
 
@@ -135,14 +135,14 @@ public sealed class DisposalTests
 
         public int Pins { get; private set; }
 
-        public int MostPins { get; private set; }
+        public int MaxPins { get; private set; }
 
         public override Span<T> GetSpan() => values;
 
         public override unsafe MemoryHandle Pin(int elementIndex = 0)
         {
             Pins++;
-            MostPins = Math.Max(MostPins, Pins);
+            MaxPins = Math.Max(MaxPins, Pins);
             fixed (T* address = values) return new MemoryHandle(address + elementIndex, default, this);
         }
 

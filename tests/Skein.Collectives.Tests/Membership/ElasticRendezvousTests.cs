@@ -37,10 +37,10 @@ public sealed class ElasticMeetingTests : IAsyncDisposable
     [InlineData(8, 1, 3, 1, 6)]
     [Trait("Tier", "Full")]
     public async Task Each_generation_has_one_outcome_of_a_size_that_may_be_and_every_survivor_in_it(
-        int seed, int least, int most, int multiple, int processes)
+        int seed, int min, int max, int multiple, int processes)
     {
         var random = new Random(seed);
-        var size = new ElasticSize(least, most) { Multiple = multiple };
+        var size = new ElasticSize(min, max) { Multiple = multiple };
         HashSet<(int Process, int Restarts)> living = [.. Enumerable.Range(0, processes).Select(static process => (process, 0))];
         (int Process, int Restarts)[] survivors = [];
         List<(int Process, int Restarts)> away = [];
@@ -55,7 +55,7 @@ public sealed class ElasticMeetingTests : IAsyncDisposable
             (int Process, int Restarts)[] ranks = [.. living.Where(one => formed.Processes.Contains(one.Process)).Order()];
             await Task.WhenAll(ranks.Select(rank => waiting[rank])).WaitAsync(Timeout);
             Assert.Equal(formed.Processes, ranks.Select(static rank => rank.Process));
-            Assert.InRange(ranks.Length, least, most);
+            Assert.InRange(ranks.Length, min, max);
             Assert.Equal(0, ranks.Length % multiple);
             Assert.Equal(Math.Min(survivors.Length, ranks.Length), survivors.Intersect(ranks).Count());
 

@@ -10,7 +10,7 @@ namespace Skein.Collectives.Tests.Recording;
 /// <summary>Damaged and huge recorder and trace files are read within bounds, or refused by name.</summary>
 public sealed class DamagedRecordingTests : IDisposable
 {
-    private const long MostMemory = 64 << 20;
+    private const long MaxMemory = 64 << 20;
 
     private readonly string directory = Directory.CreateTempSubdirectory("skein-damaged-").FullName;
 
@@ -32,7 +32,7 @@ public sealed class DamagedRecordingTests : IDisposable
             RecordLayout.CallsOffset..(RecordLayout.CallsOffset + 160), RecordLayout.MessagesOffset..(RecordLayout.MessagesOffset + 80),
             RecordLayout.LinksOffset..(RecordLayout.LinksOffset + 24),
         ];
-        Fuzz.Run([[.. parts.SelectMany(part => whole[part])]], 500, Read, error => Names(Recorder, error), MostMemory);
+        Fuzz.Run([[.. parts.SelectMany(part => whole[part])]], 500, Read, error => Names(Recorder, error), MaxMemory);
 
         void Read(byte[] mutant)
         {
@@ -62,7 +62,7 @@ public sealed class DamagedRecordingTests : IDisposable
         Assert.All(traces, static trace => Assert.True(trace.Rank >= 0));
         Assert.All(traces.SelectMany(static trace => trace.Events), static one =>
             Assert.True(Enum.IsDefined(one.Kind) && one.Ended >= one.Began && one.Group?.Processes.Any(IsNegative) != true));
-    }, error => Names(Trace, error), MostMemory);
+    }, error => Names(Trace, error), MaxMemory);
 
     [Theory]
     [InlineData("\"rank\":0", "\"ranc\":0")]
@@ -93,13 +93,13 @@ public sealed class DamagedRecordingTests : IDisposable
         WriteTrace($"world\t0\t{string.Join(',', Enumerable.Repeat("0-1000000", 3000))}");
         long before = GC.GetAllocatedBytesForCurrentThread();
         RecordedGroup group = RankTrace.Read(Trace)[0].Events[0].Group!;
-        Assert.InRange(GC.GetAllocatedBytesForCurrentThread() - before, 0, MostMemory);
+        Assert.InRange(GC.GetAllocatedBytesForCurrentThread() - before, 0, MaxMemory);
         Assert.Equal(("world", 0), (group.Name, group.Processes.Count));
     }
 
     [Theory]
-    [InlineData(3L << 30, 1 << 30, TraceFile.MostBytes)]
-    [InlineData(200L << 20, 100 << 20, TraceFile.MostBlockBytes)]
+    [InlineData(3L << 30, 1 << 30, TraceFile.MaxBytes)]
+    [InlineData(200L << 20, 100 << 20, TraceFile.MaxBlockBytes)]
     public void A_huge_trace_is_refused_with_its_name_and_the_limit(long length, int block, int limit)
     {
         WriteTrace("");
@@ -117,15 +117,15 @@ public sealed class DamagedRecordingTests : IDisposable
     [Fact]
     public void A_restarted_rank_stops_tracing_before_its_file_reaches_the_limit()
     {
-        const long Earlier = TraceFile.MostBytes - TraceFile.MostBlockBytes - 100_000;
+        const long Earlier = TraceFile.MaxBytes - TraceFile.MaxBlockBytes - 100_000;
         using (FileStream earlier = File.Create(Trace)) earlier.SetLength(Earlier);
         // Twice as many records as the rest of the file could hold.
         using (var trace = new TraceFile(Trace, 0, 1))
         {
-            for (int i = 0; i < 2 * TraceFile.MostBlockBytes / Unsafe.SizeOf<TraceRecord>(); i++) trace.Add(default, "step", "");
+            for (int i = 0; i < 2 * TraceFile.MaxBlockBytes / Unsafe.SizeOf<TraceRecord>(); i++) trace.Add(default, "step", "");
         }
 
-        Assert.InRange(new FileInfo(Trace).Length, Earlier + 50_000, TraceFile.MostBytes);
+        Assert.InRange(new FileInfo(Trace).Length, Earlier + 50_000, TraceFile.MaxBytes);
     }
 
     [Fact]

@@ -186,8 +186,8 @@ public sealed class EncryptedStreamTests : IDisposable
         byte[] sent = Bytes(3, 600_000), received = new byte[sent.Length];
 
         // The buffers grow a few times, depending on how the kernel cuts the stream.
-        long least = long.MaxValue;
-        for (int round = 0; round < 20 && least > 0; round++)
+        long min = long.MaxValue;
+        for (int round = 0; round < 20 && min > 0; round++)
         {
             long before = GC.GetAllocatedBytesForCurrentThread();
             for (int written = 0, read = 0; read < sent.Length; read += stream.TryRead(received.AsSpan(read)))
@@ -195,10 +195,10 @@ public sealed class EncryptedStreamTests : IDisposable
                 if (written < sent.Length) written += peer.TryWrite(sent.AsSpan(written));
             }
 
-            least = Math.Min(least, GC.GetAllocatedBytesForCurrentThread() - before);
+            min = Math.Min(min, GC.GetAllocatedBytesForCurrentThread() - before);
         }
 
-        Assert.Equal(0, least);
+        Assert.Equal(0, min);
         Assert.Equal(sent, received);
     }
 

@@ -41,7 +41,7 @@ public abstract class StoreContract : IAsyncLifetime
     [Fact]
     public async Task Reads_more_keys_at_once_than_one_request_has_and_tells_empty_from_absent()
     {
-        var expected = new string?[StoreTexts.Most + 2];
+        var expected = new string?[StoreTexts.Max + 2];
         (expected[1], expected[^1]) = ("", "größte");
         await first.SetAsync("1", ReadOnlyMemory<byte>.Empty);
         await first.SetAsync($"{expected.Length - 1}", "größte"u8.ToArray());

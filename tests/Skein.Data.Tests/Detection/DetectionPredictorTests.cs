@@ -13,8 +13,8 @@ public sealed class DetectionPredictorTests : IDisposable
     private readonly List<NoticeCode?> notices = [];
     private readonly DetectionPredictor predictor = new(
         new(new(new(32, 32, 3), [], []), ["seed"], []),
-        static (_, _, threshold, most) => BoxSelection.Select(
-            [.. Corners.SelectMany(static at => new[] { at.X, at.Y, at.X + 0.04f, at.Y + 0.04f, 3 })], 1, ["seed"], threshold, most));
+        static (_, _, threshold, max) => BoxSelection.Select(
+            [.. Corners.SelectMany(static at => new[] { at.X, at.Y, at.X + 0.04f, at.Y + 0.04f, 3 })], 1, ["seed"], threshold, max));
 
     public DetectionPredictorTests()
     {

@@ -193,7 +193,7 @@ public sealed class DicomTests : IDisposable
         string set = Path.Combine(folder.Root, "set"), shard = Path.Combine(folder.Root, "set.tar");
         TarFile.CreateFromDirectory(set, shard, includeBaseDirectory: false);
 
-        Assert.Equal(1, ImageListing.Open(set, new(1, 1, 1) { MostPinnedFiles = 1 }, new(5))!.Groups.Single().Files);
+        Assert.Equal(1, ImageListing.Open(set, new(1, 1, 1) { MaxPinnedFiles = 1 }, new(5))!.Groups.Single().Files);
         Assert.Single(ImageSet.Open(shard));
         Assert.Equal(["a/1.png"], new AnnotatedFolder(set, new(false)).Images);
     }

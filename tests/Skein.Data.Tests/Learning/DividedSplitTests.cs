@@ -82,7 +82,7 @@ public sealed class DividedSplitTests : TableTest
     public void Ranks_without_rows_take_part(string? groups, string? times)
     {
         string path = Write("x,g,y\n1.5,a,0.5\n2.5,a,1.5\n2.5,b,4.5\n4.5,c,3.5\n7.5,d,2.5\n");
-        var plan = new TablePlan(new("y") { Group = groups, Time = times }) { Source = new(path, null, new()), MostSmallRows = 0 };
+        var plan = new TablePlan(new("y") { Group = groups, Time = times }) { Source = new(path, null, new()), MaxSmallRows = 0 };
 
         PreparedTable[] shares = ThreadGroup.Run(7, group => SplitCases.Prepare(plan, group));
 

@@ -56,8 +56,8 @@ public sealed class HoldOutTests
     [InlineData(70, 0, 63)]
     [InlineData(9, 2, 7)]
     [InlineData(1, 2, 0)]
-    public void A_text_holds_out_its_last_tenth(int length, int least, int first) =>
-        Assert.Equal(first, new HoldOut(0.1).LatestTokens(length, least));
+    public void A_text_holds_out_its_last_tenth(int length, int min, int first) =>
+        Assert.Equal(first, new HoldOut(0.1).LatestTokens(length, min));
 
     [Fact]
     public void Hashed_rows_depend_on_their_content_alone()

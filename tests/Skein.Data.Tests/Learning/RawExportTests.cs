@@ -200,7 +200,7 @@ public sealed class RawExportTests : TableTest
     /// <summary>Prepares a table, and checks that three ranks decide the same.</summary>
     private static PreparedTable Prepare(string path, ColumnRoles? roles = null)
     {
-        var plan = new TablePlan(roles ?? new("y")) { MostSmallRows = 1000 };
+        var plan = new TablePlan(roles ?? new("y")) { MaxSmallRows = 1000 };
         var alone = PreparedTable.Prepare(plan, new(Table.Open(path, Latest)), ReadingGroup.Alone);
         foreach (PreparedTable share in ThreadGroup.Run(3, group => PreparedTable.Prepare(plan, new(Table.Open(path, Latest)), group)))
         {

@@ -54,6 +54,6 @@ public sealed class SpikeStatisticTests
     [InlineData(0.3, 0.1 + 0.2, 0, 0.01)]
     [InlineData(0, 1, 2, SpikeStatistic.Clear)]
     [InlineData(0, 100, SpikeStatistic.Clear, 100)]
-    public void A_constant_window_has_the_noise_of_rounding(double level, double last, double least, double most) =>
-        Assert.InRange(Math.Abs(SpikeStatistic.Compute([.. Enumerable.Repeat(level, 29), last])), least, most);
+    public void A_constant_window_has_the_noise_of_rounding(double level, double last, double min, double max) =>
+        Assert.InRange(Math.Abs(SpikeStatistic.Compute([.. Enumerable.Repeat(level, 29), last])), min, max);
 }

@@ -56,7 +56,7 @@ internal static class SplitCases
             Rules = new(rules),
             Folds = Has("fold") ? 3 : null,
             Fold = Has("fold") ? 1 : null,
-            MostSmallRows = 100,
+            MaxSmallRows = 100,
             Seed = 5,
         };
         return Has("unlabeled") ? DetectorPlan.From(plan, learnsContext: false) : plan;

@@ -66,7 +66,7 @@ public sealed class StatisticsTests
         counts = counts.Recount();
         foreach (string value in values) counts.Add(value);
 
-        Assert.Equal(["more", "often"], counts.MostFrequent(limit: 10, minimumCount: 1));
+        Assert.Equal(["more", "often"], counts.FindTopByCount(limit: 10, minimumCount: 1));
     }
 
     [Fact]

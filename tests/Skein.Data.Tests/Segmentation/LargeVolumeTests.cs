@@ -60,7 +60,7 @@ public sealed class LargeVolumeTests : IDisposable
     [Theory]
     [InlineData(40, 2)]
     [InlineData(500, 1)]
-    public void Open_volumes_stay_within_the_budget(long bytes, int most)
+    public void Open_volumes_stay_within_the_budget(long bytes, int max)
     {
         var budget = new VolumeBudget(capacity: 100);
         using var release = new ManualResetEventSlim();
@@ -68,12 +68,12 @@ public sealed class LargeVolumeTests : IDisposable
         Thread[] threads = [.. Enumerable.Range(0, 16).Select(_ => new Thread(() => budget.Run(bytes, Hold)))];
         foreach (Thread thread in threads) thread.Start();
 
-        SpinWait.SpinUntil(() => Volatile.Read(ref opened) >= most && threads.All(IsWaiting), TimeSpan.FromMinutes(1));
+        SpinWait.SpinUntil(() => Volatile.Read(ref opened) >= max && threads.All(IsWaiting), TimeSpan.FromMinutes(1));
         int together = opened;
         release.Set();
 
         Assert.All(threads, static thread => Assert.True(thread.Join(TimeSpan.FromMinutes(1))));
-        Assert.Equal((most, 16), (together, opened));
+        Assert.Equal((max, 16), (together, opened));
 
         static bool IsWaiting(Thread thread) => thread.ThreadState.HasFlag(ThreadState.WaitSleepJoin);
 

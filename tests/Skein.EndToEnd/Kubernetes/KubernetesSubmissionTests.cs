@@ -155,9 +155,9 @@ public sealed class KubernetesSubmissionTests(KubernetesTestCluster cluster)
     private async Task<KubernetesOptions> CreateOptionsAsync() =>
         new() { Image = "skein", KubeConfig = Plane.Config, Namespace = await Plane.CreateNamespaceAsync() };
 
-    private async Task LimitAsync(string space, string resource, int most)
+    private async Task LimitAsync(string space, string resource, int max)
     {
-        var hard = new Dictionary<string, ResourceQuantity> { [resource] = new($"{most}") };
+        var hard = new Dictionary<string, ResourceQuantity> { [resource] = new($"{max}") };
         await Plane.Client.CoreV1.CreateNamespacedResourceQuotaAsync(
             new V1ResourceQuota { Metadata = new() { Name = "limit" }, Spec = new() { Hard = hard } }, space);
         await ControlPlane.UntilAsync(

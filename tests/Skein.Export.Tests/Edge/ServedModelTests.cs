@@ -266,7 +266,7 @@ public sealed class ServedModelTests : IDisposable
     [Trait("Tier", "Full")]
     public async Task No_prediction_fails_during_reloads()
     {
-        const int Threads = 3, Reloads = 20, MostCalls = 20_000;
+        const int Threads = 3, Reloads = 20, MaxCalls = 20_000;
         ServedFiles[] versions = [await WriteAsync("first"), await ServedFiles.GetAsync("second")];
         ServedModel<Sale> model = Start();
         using var done = new CancellationTokenSource();
@@ -285,7 +285,7 @@ public sealed class ServedModelTests : IDisposable
         int Call()
         {
             int count = 0;
-            for (; count < MostCalls && !done.IsCancellationRequested; count++)
+            for (; count < MaxCalls && !done.IsCancellationRequested; count++)
             {
                 float value = model.Predict(ServedFiles.Sale).Value!.Value;
                 Assert.Contains(versions, version => Math.Abs(version.Expected.Value - value) < 1e-2);

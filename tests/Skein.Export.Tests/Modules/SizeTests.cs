@@ -42,7 +42,7 @@ public sealed class SizeTests : ExportTest
     [Theory]
     [InlineData(false, 4, null)]
     [InlineData(true, 11, 11L)]
-    public void A_large_module_sees_few_rows_unless_they_affect_each_other(bool mixesRows, long mostRows, long? maximum)
+    public void A_large_module_sees_few_rows_unless_they_affect_each_other(bool mixesRows, long maxRows, long? maximum)
     {
         using var scope = NewDisposeScope();
         List<long> batches = [];
@@ -57,7 +57,7 @@ public sealed class SizeTests : ExportTest
         OnnxExportResult result = OnnxExporter.Export(
             module, OnnxPath, [Noise(2, 3)], new() { DynamicAxes = [new(0, 0, "batch")], AllowUnusedValues = true });
 
-        Assert.Equal((mostRows, maximum), (batches.Max(), result.SizeRanges[0].Maximum));
+        Assert.Equal((maxRows, maximum), (batches.Max(), result.SizeRanges[0].Maximum));
         AssertComputes([Noise(9, 3)], module.call(Noise(9, 3)));
     }
 

@@ -92,7 +92,7 @@ internal sealed class CheatingServer
         return group.Count;
     }
 
-    private int[] Some(int[] of, int most) => [.. of.OrderBy(_ => random.Next()).Take(random.Next(most + 1))];
+    private int[] Some(int[] of, int max) => [.. of.OrderBy(_ => random.Next()).Take(random.Next(max + 1))];
 
     private static Dictionary<int, T> Ask<T>(IEnumerable<int> asked, Func<int, T> answer)
     {

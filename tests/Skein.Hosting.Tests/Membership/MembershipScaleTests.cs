@@ -24,15 +24,15 @@ public sealed class MembershipScaleTests(ITestOutputHelper output)
         int ranks = nodes * ranksPerNode;
         var cluster = new VirtualCluster(nodes, ranksPerNode, isElastic ? new ElasticSize(1, ranks) : null);
         // A small job beats ten times a second, so there a long wait would only count heartbeats.
-        Check("start", cluster.Start(spread: ranks / 1024.0), mostRequests: 20, rosters: 1);
+        Check("start", cluster.Start(spread: ranks / 1024.0), maxRequests: 20, rosters: 1);
         if (!isElastic) return;
         cluster.Kill(0);
-        Check("regroup", cluster.Settle(ranks - 1), mostRequests: 35, rosters: 2);
+        Check("regroup", cluster.Settle(ranks - 1), maxRequests: 35, rosters: 2);
         int rack = Math.Max(12, ranks / 8);
         for (int worker = 1; worker <= rack; worker++) cluster.Kill(worker);
-        Check("regroup without a rack", cluster.Settle(ranks - 1 - rack), mostRequests: 35, rosters: 2);
+        Check("regroup without a rack", cluster.Settle(ranks - 1 - rack), maxRequests: 35, rosters: 2);
 
-        void Check(string what, double seconds, int mostRequests, int rosters)
+        void Check(string what, double seconds, int maxRequests, int rosters)
         {
             VirtualProcess[] all = [.. cluster.Workers.Select(static w => w.Process), .. cluster.Nodes.Select(static n => n.Process)];
             long[] requests = [.. all[..ranks].Select(static process => process.Requests + RequestsToCreateGroup)];
@@ -41,7 +41,7 @@ public sealed class MembershipScaleTests(ITestOutputHelper output)
             output.WriteLine($"{what}: {seconds:0.00} s, {requests.Average():0.0} requests a rank (at most {requests.Max()}), "
                 + $"at most {launcherRequests} a launcher, {bytes / 1e6:0.0} MB");
             Assert.InRange(seconds, 0, 2);
-            Assert.InRange(requests.Max(), 0, mostRequests);
+            Assert.InRange(requests.Max(), 0, maxRequests);
             Assert.InRange(launcherRequests, 0, 20);
             Assert.InRange(bytes / ranks, 0, 5000 + (rosters * ((15 * ranks) + (15 * nodes))));
             foreach (VirtualProcess process in all) process.Requests = process.Bytes = 0;

@@ -100,7 +100,7 @@ internal sealed class VirtualStore(VirtualTime time)
 
         internal override async Task<string?[]> ReadAllAsync(IReadOnlyList<string> keys, CancellationToken cancellationToken)
         {
-            string?[][] parts = await Task.WhenAll(keys.Chunk(StoreTexts.Most)
+            string?[][] parts = await Task.WhenAll(keys.Chunk(StoreTexts.Max)
                 .Select(some => AskAsync<string?[]>(Measure(some), reply => Serve(some, reply), cancellationToken)));
             return [.. parts.SelectMany(static part => part)];
 

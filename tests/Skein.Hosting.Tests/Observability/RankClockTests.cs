@@ -46,10 +46,10 @@ public sealed class RankClockTests
             for (int call = 0; call < 1000; call += 37)
             {
                 double at = entered[call, rank], truth = By(0, at) - By(rank, at);
-                (double least, double most) = compared[rank].OffsetAt(By(rank, at));
-                Assert.InRange(truth, least - 1000, most + 1000);
+                (double min, double max) = compared[rank].OffsetAt(By(rank, at));
+                Assert.InRange(truth, min - 1000, max + 1000);
                 // Sooner or later each has waited for the other, so that only the network's delays are left.
-                Assert.True(most - least < (2.5 * (there + back)) + 1e7, $"{most - least}");
+                Assert.True(max - min < (2.5 * (there + back)) + 1e7, $"{max - min}");
             }
         }
 
@@ -57,7 +57,7 @@ public sealed class RankClockTests
         Assert.All(orders, order =>
         {
             double truth = entered[order.LastCall.Number, order.Last] - entered[order.FirstCall.Number, order.First];
-            Assert.InRange(truth, Math.Max(0, order.Least - 1e4), order.Most + 1e4);
+            Assert.InRange(truth, Math.Max(0, order.Min - 1e4), order.Max + 1e4);
         });
         // Rank 1 is up to 40 ms late, which no delay here hides.
         Assert.True(orders.Count(static order => order.Last == 1) > 50, $"{orders.Length}");

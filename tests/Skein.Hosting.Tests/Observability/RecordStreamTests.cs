@@ -28,10 +28,10 @@ public sealed class RecordStreamTests
         using var disk = new MemoryStream();
         bool isWritable = false;
         using var records = new RecordStream(() => isWritable ? disk : throw new UnauthorizedAccessException(), warnings.Add);
-        for (int record = 0; record < 5; record++) records.Write(new byte[RecordStream.MostWaitingBytes / 2]);
+        for (int record = 0; record < 5; record++) records.Write(new byte[RecordStream.MaxWaitingBytes / 2]);
         isWritable = true;
         records.Write("\n"u8);
-        Assert.Equal(RecordStream.MostWaitingBytes + 1, disk.Length);
+        Assert.Equal(RecordStream.MaxWaitingBytes + 1, disk.Length);
     }
 
     private sealed class SmallDisk : MemoryStream

@@ -15,7 +15,7 @@ namespace Skein.Training.Tests;
 [Trait("Tier", "Full")]
 public sealed class ParserFuzzTests : IDisposable
 {
-    private const int MostAllocated = 8 << 20;
+    private const int MaxAllocated = 8 << 20;
 
     private static readonly string[] Extremes =
     [
@@ -136,7 +136,7 @@ public sealed class ParserFuzzTests : IDisposable
             using DisposeScope scope = NewDisposeScope();
             long before = GC.GetAllocatedBytesForCurrentThread();
             Exception? error = Record.Exception(() => parse(new Random((seed * 1_000_000) + round)));
-            Assert.True(GC.GetAllocatedBytesForCurrentThread() - before < MostAllocated, $"round {round} allocated too much");
+            Assert.True(GC.GetAllocatedBytesForCurrentThread() - before < MaxAllocated, $"round {round} allocated too much");
             if (error is null) continue;
             refused++;
             Assert.True(

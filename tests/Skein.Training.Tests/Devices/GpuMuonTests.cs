@@ -147,11 +147,11 @@ public sealed class GpuMuonTests : IDisposable
     [InlineData(false, true, 0, 1e-4)]
     [InlineData(true, true, 1e-3, 0.05)]
     [InlineData(false, false, 1e-3, 0.05)]
-    public void A_wide_matrix_is_rounded_only_in_bfloat16_or_for_an_earlier_release(bool isBFloat16, bool stacks, double least, double most)
+    public void A_wide_matrix_is_rounded_only_in_bfloat16_or_for_an_earlier_release(bool isBFloat16, bool stacks, double min, double max)
     {
         using DisposeScope scope = NewDisposeScope();
         Tensor exact = Step(CPU);
-        Assert.InRange(((Step(new SimulatedGpu(0).Device) - exact).norm() / exact.norm()).ToDouble(), least, most);
+        Assert.InRange(((Step(new SimulatedGpu(0).Device) - exact).norm() / exact.norm()).ToDouble(), min, max);
 
         Tensor Step(Device device)
         {

@@ -53,12 +53,12 @@ public class StepLogTests
         log.Add(Step(1));
         TimeSpan before = GC.GetTotalPauseDuration();
         GC.Collect(0);
-        TimeSpan least = GC.GetTotalPauseDuration() - before;
+        TimeSpan min = GC.GetTotalPauseDuration() - before;
         log.Add(Step(2));
         // Other tests of this process have collections too.
-        TimeSpan most = GC.GetTotalPauseDuration() - first;
+        TimeSpan max = GC.GetTotalPauseDuration() - first;
         double booked = JsonElement.Parse(file.Written.Last()).GetProperty("gc_pause_seconds").GetDouble();
-        Assert.InRange(booked, least.TotalSeconds - 1e-6, most.TotalSeconds + 1e-6);
+        Assert.InRange(booked, min.TotalSeconds - 1e-6, max.TotalSeconds + 1e-6);
     }
 
     [Fact]

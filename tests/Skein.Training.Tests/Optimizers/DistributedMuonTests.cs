@@ -204,7 +204,7 @@ public sealed class DistributedMuonTests
         var exchanges = new int[2];
         // The limit splits each round into two all-gathers.
         float[][] ranks = await RankThreads.Run(2, group => Train(
-            new ReplicaOrthogonalizer(group, _ => exchanges[group.Rank]++) { PrefersRepeating = isFaster, MostInExchange = 30 },
+            new ReplicaOrthogonalizer(group, _ => exchanges[group.Rank]++) { PrefersRepeating = isFaster, MaxInExchange = 30 },
             rounding * group.Rank));
         Assert.Equal(ranks[0], ranks[1]);
         Assert.Equal(divides ? 6 : 4, exchanges[0]);

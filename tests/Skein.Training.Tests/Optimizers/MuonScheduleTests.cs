@@ -26,21 +26,21 @@ public sealed class MuonScheduleTests
             new(inner, width), new(inner, width), new(width, inner),
         ];
         MatrixShape[] shapes = [.. Enumerable.Repeat(layer, layers).SelectMany(static matrices => matrices)];
-        foreach ((int ranks, double leastFactor) in ((int, double)[])[(8, 7), (64, 40), (512, 95)])
+        foreach ((int ranks, double minFactor) in ((int, double)[])[(8, 7), (64, 40), (512, 95)])
         {
             OwnedStack[][] rounds = [.. OwnedStack.Schedule(MatrixStack.Group(shapes, ranks, isBatched), ranks)];
             OwnedStack[][] gathers =
-                [.. rounds.SelectMany(static all => OwnedStack.SplitIntoExchanges(all, stack => stack.Length, OwnedStack.MostInExchange))];
+                [.. rounds.SelectMany(static all => OwnedStack.SplitIntoExchanges(all, stack => stack.Length, OwnedStack.MaxInExchange))];
 
-            double factor = (double)shapes.Sum(static shape => shape.Cost) / rounds.Sum(round => FindMost(round, shape => shape.Cost));
+            double factor = (double)shapes.Sum(static shape => shape.Cost) / rounds.Sum(round => FindMax(round, shape => shape.Cost));
             TestContext.Current.TestOutputHelper!.WriteLine($"{factor:F1} times on {ranks} ranks");
-            Assert.InRange(factor, leastFactor, ranks);
-            Assert.All(rounds, round => Assert.InRange(sizeof(float) * FindMost(round, static shape => shape.Length), 1, 260 << 20));
+            Assert.InRange(factor, minFactor, ranks);
+            Assert.All(rounds, round => Assert.InRange(sizeof(float) * FindMax(round, static shape => shape.Length), 1, 260 << 20));
             Assert.All(gathers, gather => Assert.InRange(sizeof(float) * Sum(gather, static shape => shape.Length), 1, 1 << 30));
             Assert.Equal(Enumerable.Range(0, shapes.Length), gathers.SelectMany(ListMatrices).Order());
         }
 
-        long FindMost(OwnedStack[] round, Func<MatrixShape, long> measure) =>
+        long FindMax(OwnedStack[] round, Func<MatrixShape, long> measure) =>
             round.GroupBy(static owned => owned.Owner).Max(owned => Sum(owned, measure));
 
         long Sum(IEnumerable<OwnedStack> stacks, Func<MatrixShape, long> measure) => ListMatrices(stacks).Sum(at => measure(shapes[at]));

@@ -12,8 +12,8 @@ public class ActivationMemoryTests
     [InlineData(4, 0, 2, 2)]
     public void Stages_keep_as_many_micro_batches_as_their_schedule_says(int stages, int stage, int microBatches, int expected)
     {
-        Assert.Equal([expected], ActivationMemory.MostInFlight(PipelineSchedule.OneForwardOneBackward, stages, stage, microBatches));
-        Assert.Equal([microBatches], ActivationMemory.MostInFlight(PipelineSchedule.GPipe, stages, stage, microBatches));
+        Assert.Equal([expected], ActivationMemory.MaxInFlight(PipelineSchedule.OneForwardOneBackward, stages, stage, microBatches));
+        Assert.Equal([microBatches], ActivationMemory.MaxInFlight(PipelineSchedule.GPipe, stages, stage, microBatches));
     }
 
     [Fact]

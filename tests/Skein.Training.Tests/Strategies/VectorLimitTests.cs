@@ -16,9 +16,9 @@ public sealed class VectorLimitTests
     public void The_longest_vector_just_fits_an_array(string method, long payloads)
     {
         var spec = CompressionSpec.Parse(method);
-        int most = (int)VectorLimit.CountMostValues(spec, warmupSteps: 0, ranks: 64);
+        int max = (int)VectorLimit.CountMaxValues(spec, warmupSteps: 0, ranks: 64);
 
-        Assert.InRange(payloads * spec.CreateCodec(seed: 0).MaxEncodedLength(most), 0.99 * Array.MaxLength, Array.MaxLength);
+        Assert.InRange(payloads * spec.CreateCodec(seed: 0).MaxEncodedLength(max), 0.99 * Array.MaxLength, Array.MaxLength);
     }
 
     [Fact]
@@ -59,7 +59,7 @@ public sealed class VectorLimitTests
         using Sequential model = CreateModel(layers);
         SyncCosts costs = AutoStrategy.DescribeModel(model, ranks: 4) with { Link = new(1e-3, 1e6), ComputeSeconds = 1 };
 
-        SyncMethod method = costs.Choose(SyncCosts.MostLocalSteps);
+        SyncMethod method = costs.Choose(SyncCosts.MaxLocalSteps);
 
         Assert.Equal((isLocal, true), (method.IsLocal, method.IsCompressed));
     }

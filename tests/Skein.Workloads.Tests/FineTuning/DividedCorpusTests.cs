@@ -65,7 +65,7 @@ public sealed class DividedCorpusTests : IDisposable
     [InlineData(1000, 0.5, 300)]
     [InlineData(1 << 20, null, 120)]
     [Trait("Tier", "Full")]
-    public void A_classifier_trains_on_every_text_that_it_does_not_score(long mostSmallBytes, double? share, int scored)
+    public void A_classifier_trains_on_every_text_that_it_does_not_score(long maxSmallBytes, double? share, int scored)
     {
         // Each text fills the context of 16 tokens, so 30 are worth scoring.
         IEnumerable<string> rows = Enumerable.Range(0, 600).Select(static row =>
@@ -73,7 +73,7 @@ public sealed class DividedCorpusTests : IDisposable
         var job = new TaskOptions { Data = folder.Write("rows.csv", string.Join('\n', rows.Prepend("topic,body"))) };
 
         TrainingData data = folder.Run(1, static _ => "cache", options => CreateClassifier(
-            job with { ValidationSplit = share }, options with { MostSmallBytes = mostSmallBytes, MostScoredTokens = 30 * 16 })
+            job with { ValidationSplit = share }, options with { MaxSmallBytes = maxSmallBytes, MaxScoredTokens = 30 * 16 })
             .LoadAsync().Block())[0];
 
         Assert.Equal((600 - scored, scored), (data.Train.Count, data.Test.Count));
@@ -131,16 +131,16 @@ public sealed class DividedCorpusTests : IDisposable
             + (row == 100 ? $$""", "{{lateKey}}": "s"}""" : "}"));
         var data = new LanguageData(folder.Write("rows.jsonl", string.Join('\n', rows)));
 
-        PreparedSequences small = Prepare(ranks: 1, mostSmallBytes: 1 << 20);
-        PreparedSequences large = Prepare(ranks: 3, mostSmallBytes: 1000);
+        PreparedSequences small = Prepare(ranks: 1, maxSmallBytes: 1 << 20);
+        PreparedSequences large = Prepare(ranks: 3, maxSmallBytes: 1000);
 
         MessageAssert.Names("line 110: 'weight'", string.Join('\n', large.Report));
         Assert.Equal(small.Report, large.Report);
         Assert.Equal(small.Training.Checksum, large.Training.Checksum);
 
-        PreparedSequences Prepare(int ranks, long mostSmallBytes) => folder.Run(ranks, _ => $"cache{ranks}", options =>
+        PreparedSequences Prepare(int ranks, long maxSmallBytes) => folder.Run(ranks, _ => $"cache{ranks}", options =>
         {
-            CorpusOptions corpus = options with { MostSmallBytes = mostSmallBytes, SegmentBytes = 500, MostScoredTokens = 1 << 20 };
+            CorpusOptions corpus = options with { MaxSmallBytes = maxSmallBytes, SegmentBytes = 500, MaxScoredTokens = 1 << 20 };
             return PreparedSequences.Prepare(model, data, new() { Corpus = corpus });
         })[0];
     }

@@ -87,7 +87,7 @@ public sealed class ExampleSplitTests : IDisposable
         Assert.All(divided, split => Assert.Equal((alone.Checksum, true), (split.Checksum, split.Division is not null)));
 
         CorpusSplit[] Validate(int ranks) => corpus.Run(ranks, rank => $"host{ranks}-{rank}", options => PreparedSequences.Prepare(
-            model, rows, new() { Rules = DataRuleSet.Latest, Corpus = options with { MostScoredTokens = 4000 } }).Validation!);
+            model, rows, new() { Rules = DataRuleSet.Latest, Corpus = options with { MaxScoredTokens = 4000 } }).Validation!);
     }
 
     // The earlier rules wrap a row without a template.

@@ -64,7 +64,7 @@ public sealed class StreamedImagesTests : IDisposable
     [InlineData(20_000, 2, 1.001)]
     [InlineData(20_000, 0.1, 1.2)]
     [InlineData(0, 0.1, 1.2)]
-    public void Ranks_download_only_their_own_shards(int padding, double cacheShare, double mostDownloaded)
+    public void Ranks_download_only_their_own_shards(int padding, double cacheShare, double maxDownloaded)
     {
         string folder = SaveShards("set", [.. Enumerable.Repeat(Images / 8, 8)], number => Pad(number, padding));
         long bytes = new DirectoryInfo(folder).GetFiles().Sum(static file => file.Length);
@@ -83,7 +83,7 @@ public sealed class StreamedImagesTests : IDisposable
         });
 
         Assert.Equal([2, 2, 2, 2], shardsOfRanks);
-        Assert.InRange(store.Downloaded, 0.9 * bytes, mostDownloaded * bytes);
+        Assert.InRange(store.Downloaded, 0.9 * bytes, maxDownloaded * bytes);
     }
 
     [Fact]
@@ -197,7 +197,7 @@ public sealed class StreamedImagesTests : IDisposable
     [Fact]
     public void Checksum_of_a_folder_too_long_to_pin_changes_with_a_held_out_image()
     {
-        ImageTask unpinned = Streamed with { Streamed = new(1, 1, 1) { MostPinnedFiles = 10 } };
+        ImageTask unpinned = Streamed with { Streamed = new(1, 1, 1) { MaxPinnedFiles = 10 } };
         ImageData before = Open(SaveFolder(400), unpinned);
         Assert.Equal(Open($"{root}/set", Streamed).Training.Checksum, before.Training.Checksum);
         int number = ReadAll(before, before.Validation)[0];
@@ -212,7 +212,7 @@ public sealed class StreamedImagesTests : IDisposable
     [Fact]
     public async Task Pinned_folder_stays_pinned_when_it_outgrows_the_limit()
     {
-        ImageTask task = Streamed with { Streamed = new(1, 1, 1) { MostPinnedFiles = 400 } };
+        ImageTask task = Streamed with { Streamed = new(1, 1, 1) { MaxPinnedFiles = 400 } };
         var first = await Task.Run(() => OpenInJob(SaveFolder(400), earlier: null));
         var resumed = await Task.Run(() => OpenInJob(SaveFolder(420), first.Pins));
 

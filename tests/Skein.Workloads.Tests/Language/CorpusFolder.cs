@@ -44,9 +44,9 @@ internal sealed class CorpusFolder : IDisposable
         Group = group,
         Cache = new DataCache(PathOf(cacheOf(group.Rank))),
         MayDivide = true,
-        MostSmallBytes = 1000,
+        MaxSmallBytes = 1000,
         SegmentBytes = 24 << 10,
-        MostScoredTokens = 500,
+        MaxScoredTokens = 500,
     }));
 
     public void Dispose() => Directory.Delete(root, recursive: true);

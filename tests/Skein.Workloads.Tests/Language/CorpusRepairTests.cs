@@ -28,13 +28,13 @@ public sealed class CorpusRepairTests : IDisposable
     [InlineData("text.txt", Hosts, 0.3)]
     [InlineData("rows.jsonl", Hosts, 0.3)]
     [InlineData("rows.jsonl", Hosts - 1, 0.6)]
-    public void A_lost_host_costs_its_own_share(string name, int laterHosts, double most)
+    public void A_lost_host_costs_its_own_share(string name, int laterHosts, double max)
     {
         string file = Write(name);
         Assert.Equal(1, Prepare(file, Hosts, static rank => $"host{rank}"));
 
         // The survivors also get other ranks.
-        Assert.InRange(Prepare(file, laterHosts, static rank => $"host{rank + 1}"), 0.2, most);
+        Assert.InRange(Prepare(file, laterHosts, static rank => $"host{rank + 1}"), 0.2, max);
     }
 
     [Theory]

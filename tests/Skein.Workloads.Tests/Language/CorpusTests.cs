@@ -131,7 +131,7 @@ public sealed class CorpusTests : IDisposable
         using WorkloadData tensors = TextWindows.Load(new() { TextFile = file, Tokenizer = "bytes", Context = Context });
 
         WindowDataset[] ranks =
-            folder.Run(3, static _ => "cache", options => Prepare(file, options with { MostSmallBytes = 20_000 }).Training);
+            folder.Run(3, static _ => "cache", options => Prepare(file, options with { MaxSmallBytes = 20_000 }).Training);
 
         Assert.All(ranks, rank => Assert.Equal(tensors.Train.Fingerprint(), rank.Fingerprint()));
         Assert.All(ranks, rank => Assert.Equal(CorpusFolder.ListOwned(tensors.Train), CorpusFolder.ListOwned(rank)));
@@ -150,7 +150,7 @@ public sealed class CorpusTests : IDisposable
         Assert.Equal(stored, Identify(file, new() { ReadResumedChecksum = () => stored }));
 
         uint? Identify(string path, TaskOptions job) =>
-            folder.Run(1, static _ => "cache", options => Prepare(path, options with { MostSmallBytes = 1 << 20 }, job: job))[0]
+            folder.Run(1, static _ => "cache", options => Prepare(path, options with { MaxSmallBytes = 1 << 20 }, job: job))[0]
                 .Training.Checksum;
     }
 
@@ -229,7 +229,7 @@ public sealed class CorpusTests : IDisposable
     }
 
     private (WindowDataset Training, WindowDataset Test, string Report) PrepareSmall(string path, TaskOptions? job = null) =>
-        folder.Run(2, static _ => "cache", options => Prepare(path, options with { MostSmallBytes = 1 << 20 }, job: job))[0];
+        folder.Run(2, static _ => "cache", options => Prepare(path, options with { MaxSmallBytes = 1 << 20 }, job: job))[0];
 
     private static string[] ListWindows(int[] tokens) =>
     [

@@ -178,6 +178,6 @@ public sealed class DownloadedCorpusTests : IDisposable
         return (string.Concat(tokens.Read(new(0, (int)tokens.Length)).Select(model.Tokenizer.TextOf)), tokens.SourceNames);
 
         PreparedSequences Prepare(CorpusOptions options) => PreparedSequences.Prepare(
-            model, data, new() { Corpus = options with { MayDivide = false, MostSmallBytes = 400 }, Rules = DataRuleSet.Latest });
+            model, data, new() { Corpus = options with { MayDivide = false, MaxSmallBytes = 400 }, Rules = DataRuleSet.Latest });
     }
 }

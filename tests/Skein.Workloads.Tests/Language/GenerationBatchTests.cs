@@ -33,7 +33,7 @@ public sealed class GenerationBatchTests
         foreach (Generation text in texts)
         {
             List<int> expected = [.. text.Tokens.Take(text.PromptTokens)];
-            while (expected.Count < text.MostTokens) expected.Add((int)model.call(ToRow(expected))[0, -1].argmax().item<long>());
+            while (expected.Count < text.MaxTokens) expected.Add((int)model.call(ToRow(expected))[0, -1].argmax().item<long>());
             Assert.Equal(expected, text.Tokens);
         }
     }

@@ -21,12 +21,12 @@ public sealed class TextSplitTests : IDisposable
     [InlineData("rows.jsonl", Long)]
     [InlineData("lines.txt", Short)]
     [Trait("Tier", "Full")]
-    public void Copies_of_a_document_are_whole_and_on_one_side(string name, int mostScored)
+    public void Copies_of_a_document_are_whole_and_on_one_side(string name, int maxScored)
     {
         string[] documents = [.. Enumerable.Repeat(Draw(30), 5).SelectMany(static copy => copy)];
         random.Shuffle(documents);
 
-        PreparedWindows data = Prepare(new() { Data = Write(name, documents) }, mostScored);
+        PreparedWindows data = Prepare(new() { Data = Write(name, documents) }, maxScored);
 
         Assert.Equal(15, ListLines(data.Test).Length);
         Assert.Empty(ListLines(data.Test).Intersect(ListLines(data.Training)));
@@ -54,7 +54,7 @@ public sealed class TextSplitTests : IDisposable
     {
         string[] documents = Draw(25_000);
 
-        PreparedWindows data = Prepare(new() { Data = Write("rows.jsonl", documents) }, mostScored: 4000);
+        PreparedWindows data = Prepare(new() { Data = Write("rows.jsonl", documents) }, maxScored: 4000);
 
         Assert.Equal((4000, 996_000), (data.Test.Corpus.Length, data.Training.Corpus.Length));
         Assert.Equal(3999 / 8, data.Test.Count);
@@ -64,12 +64,12 @@ public sealed class TextSplitTests : IDisposable
     [Theory]
     [InlineData("rows.jsonl", Long)]
     [InlineData("lines.txt", Short)]
-    public void Test_data_that_overlaps_keeps_all_text_and_gets_a_second_split(string name, int mostScored)
+    public void Test_data_that_overlaps_keeps_all_text_and_gets_a_second_split(string name, int maxScored)
     {
         string[] documents = Draw(220);
         var job = new TaskOptions { Data = Write(name, documents[..200]), TestData = Write("new", documents[180..]) };
 
-        PreparedWindows data = Prepare(job, mostScored);
+        PreparedWindows data = Prepare(job, maxScored);
 
         Assert.Equal(documents[..200], ListLines(data.Training));
         Assert.Equal(documents[180..], ListLines(data.Test));
@@ -135,7 +135,7 @@ public sealed class TextSplitTests : IDisposable
     }
 
     /// <summary>Returns the result of one process, after checking that three hosts get the same.</summary>
-    private PreparedWindows Prepare(TaskOptions job, int mostScored)
+    private PreparedWindows Prepare(TaskOptions job, int maxScored)
     {
         var language = new LanguageOptions { TextFile = job.Data, Tokenizer = "bytes", Context = 8 };
         PreparedWindows alone = folder.Run(1, static _ => "alone", Run)[0];
@@ -146,7 +146,7 @@ public sealed class TextSplitTests : IDisposable
         Assert.Equal(ListScored(alone), ranks.SelectMany(ListScored));
         return alone;
 
-        PreparedWindows Run(CorpusOptions own) => new TextWindows(language, job, own with { MostScoredTokens = mostScored }).Prepare();
+        PreparedWindows Run(CorpusOptions own) => new TextWindows(language, job, own with { MaxScoredTokens = maxScored }).Prepare();
 
         static string[] ListScored(PreparedWindows data) => CorpusFolder.ListOwned(new WindowDataset(data.Test));
     }

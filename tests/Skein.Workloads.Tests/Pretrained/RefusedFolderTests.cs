@@ -132,7 +132,7 @@ public sealed class RefusedFolderTests : IDisposable
                 PretrainedTokenizer tokenizer = PretrainedModel.Open(folder).Tokenizer;
                 tokenizer.Continuation([.. tokenizer.Encode("the naïve fox")], 0);
             },
-            mostBytes: 32 << 20);
+            maxBytes: 32 << 20);
     }
 
     [Fact]

@@ -21,7 +21,7 @@ public sealed class DividedTableTests : IDisposable
     private readonly TaskOptions job;
     private int preparations;
 
-    public DividedTableTests() => job = new() { Data = Write("train.csv", 1500), Target = "rare", Ignore = ["site"], MostSmallRows = 100 };
+    public DividedTableTests() => job = new() { Data = Write("train.csv", 1500), Target = "rare", Ignore = ["site"], MaxSmallRows = 100 };
 
     private string Cache => Path.Combine(folder, "cache");
 
@@ -108,7 +108,7 @@ public sealed class DividedTableTests : IDisposable
             Column.FromNumbers($"c{column}", [.. Enumerable.Range(0, 100_000).Select(_ => (double)random.Next(30))]))]);
         uint[][] sums = ThreadGroup.Run(3, group =>
         {
-            var prepared = PreparedTable.Prepare(new(new("c0")) { MostSmallRows = 100 }, new(table), group);
+            var prepared = PreparedTable.Prepare(new(new("c0")) { MaxSmallRows = 100 }, new(table), group);
             using TrainingData data = EncodedTable.Open(() => prepared, new() { Group = group, MemoryBytes = 1 << 30 })
                 .Load(CancellationToken.None);
             IEnumerable<uint> bits = ValuesOf(data.Train, (0, 80_000)).Select(BitConverter.SingleToUInt32Bits);

@@ -30,13 +30,13 @@ public sealed class RowOrderTests
     [InlineData(int.MaxValue, 64, 64)]
     [InlineData(10_000_019, 48, 46)]
     [InlineData(10_000_019, 1000, 680)]
-    public void A_batch_divides_evenly_among_ranks_that_own_equal_ranges(int count, int ranks, double leastSpeedUp)
+    public void A_batch_divides_evenly_among_ranks_that_own_equal_ranges(int count, int ranks, double minSpeedUp)
     {
         long[] rows = Read(new RowOrder(count, 100, IsLarge: true, DataRuleSet.Latest), count / 3, 30 * Batch);
 
         double slowest = rows.Chunk(Batch).Average(batch => batch.CountBy(FindOwner).Max(static share => share.Value));
 
-        Assert.InRange(Batch / slowest, leastSpeedUp, ranks);
+        Assert.InRange(Batch / slowest, minSpeedUp, ranks);
 
         long FindOwner(long row) => (((row + 1) * ranks) - 1) / count;
     }

@@ -222,7 +222,7 @@ public sealed class RowRepairTests : IDisposable
 
         string OpenPart(ReadingGroup group)
         {
-            var job = new TaskOptions { Data = Path.Combine(folder, "data"), Target = "y", GroupColumn = "site", MostSmallRows = 100 };
+            var job = new TaskOptions { Data = Path.Combine(folder, "data"), Target = "y", GroupColumn = "site", MaxSmallRows = 100 };
             bool stops = false;
             job = configure(job) with { Group = group, Progress = CountBatch };
             TablePlan plan = job.PlanTable();

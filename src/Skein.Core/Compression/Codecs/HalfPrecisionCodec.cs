@@ -45,15 +45,15 @@ internal abstract class HalfPrecisionCodec : Codec
     private static ushort LargestMagnitude(ReadOnlySpan<ushort> bits)
     {
         var magnitude = new Vector<ushort>(0x7FFF);
-        Vector<ushort> most = Vector<ushort>.Zero;
+        Vector<ushort> max = Vector<ushort>.Zero;
         int i = 0;
         for (; i <= bits.Length - Vector<ushort>.Count; i += Vector<ushort>.Count)
         {
-            most = Vector.Max(most, new Vector<ushort>(bits[i..]) & magnitude);
+            max = Vector.Max(max, new Vector<ushort>(bits[i..]) & magnitude);
         }
 
         int largest = 0;
-        for (int lane = 0; lane < Vector<ushort>.Count; lane++) largest = Math.Max(largest, most[lane]);
+        for (int lane = 0; lane < Vector<ushort>.Count; lane++) largest = Math.Max(largest, max[lane]);
         for (; i < bits.Length; i++) largest = Math.Max(largest, bits[i] & 0x7FFF);
         return (ushort)largest;
     }

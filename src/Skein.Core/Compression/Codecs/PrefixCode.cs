@@ -15,8 +15,8 @@ internal sealed class PrefixCode
     private const int LengthShift = 16;
     private const int TableBits = 12;
     private const int TableSize = 1 << TableBits;
-    private const int MostAtOnce = 6;
-    private const int UsedShift = 8 * MostAtOnce, CountShift = UsedShift + 8;
+    private const int MaxAtOnce = 6;
+    private const int UsedShift = 8 * MaxAtOnce, CountShift = UsedShift + 8;
 
     private readonly Group[] groups;
 
@@ -180,7 +180,7 @@ internal sealed class PrefixCode
         {
             int used = 0, count = 0;
             ulong numbers = 0;
-            while (count < MostAtOnce && TryReadOne(window >> used, TableBits - used, out sbyte number, out int bits))
+            while (count < MaxAtOnce && TryReadOne(window >> used, TableBits - used, out sbyte number, out int bits))
             {
                 numbers |= (ulong)(byte)number << (8 * count++);
                 used += bits;

@@ -156,10 +156,10 @@ internal sealed class QsgdCodec(int bits, long seed) : LevelCodec
         }
 
         if (levels.IsEmpty) return;
-        (sbyte least, sbyte most) = (TensorPrimitives.Min<sbyte>(levels), TensorPrimitives.Max<sbyte>(levels));
-        if (least < -largestLevel || most > largestLevel)
+        (sbyte min, sbyte max) = (TensorPrimitives.Min<sbyte>(levels), TensorPrimitives.Max<sbyte>(levels));
+        if (min < -largestLevel || max > largestLevel)
         {
-            throw Bad($"has levels from {least} to {most}, but the maximum magnitude is {largestLevel}");
+            throw Bad($"has levels from {min} to {max}, but the maximum magnitude is {largestLevel}");
         }
     }
 }

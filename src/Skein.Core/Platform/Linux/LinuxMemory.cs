@@ -18,7 +18,7 @@ internal sealed unsafe partial class LinuxMemory : PosixMemory
 {
     private const int FutexWait = 0, FutexWake = 1;
     private const int DiscardAdvice = 4, HugePageAdvice = 14, PopulateAdvice = 23;
-    private const int MappingThreshold = -3, MostMappings = -4;
+    private const int MappingThreshold = -3, MaxMappings = -4;
     private const int MaskBytes = 128;
 
     private static readonly nint FutexCall = RuntimeInformation.ProcessArchitecture switch
@@ -87,7 +87,7 @@ internal sealed unsafe partial class LinuxMemory : PosixMemory
 
     public override void TrimHeap() => WithGlibc(static () => malloc_trim(0));
 
-    public override void MapBlocksFrom(int bytes) => WithGlibc(() => mallopt(MappingThreshold, bytes) + mallopt(MostMappings, 1 << 16));
+    public override void MapBlocksFrom(int bytes) => WithGlibc(() => mallopt(MappingThreshold, bytes) + mallopt(MaxMappings, 1 << 16));
 
     private static bool TrySetAffinity(byte[] processors)
     {

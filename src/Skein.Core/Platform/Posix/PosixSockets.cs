@@ -25,11 +25,11 @@ internal unsafe partial class PosixSockets : SystemSockets
     protected virtual int SocketFlags => 0;
 
     // Listing the open descriptors would need another. The system hands out the lowest number, so the free ones are mostly at the top.
-    public override int CountFreeDescriptors(int most)
+    public override int CountFreeDescriptors(int max)
     {
         const int GetFlags = 1;
         int free = 0;
-        for (int descriptor = DescriptorLimit - 1; descriptor >= 0 && free < most; descriptor--)
+        for (int descriptor = DescriptorLimit - 1; descriptor >= 0 && free < max; descriptor--)
         {
             if (fcntl(descriptor, GetFlags) < 0) free++;
         }

@@ -10,7 +10,7 @@ namespace Skein.Core.Platform;
 [SupportedOSPlatform("windows")]
 internal sealed unsafe partial class JobObject : ProcessTree
 {
-    private const int MostMembers = 1024;
+    private const int MaxMembers = 1024;
 
     private readonly SafeWaitHandle job = CreateJobObjectW(0, 0);
     private readonly Lock gate = new();
@@ -67,7 +67,7 @@ internal sealed unsafe partial class JobObject : ProcessTree
     {
         // JOBOBJECT_BASIC_PROCESS_ID_LIST: the number of processes, the number listed, and their IDs.
         const int ProcessIds = 3;
-        int length = (2 * sizeof(int)) + (MostMembers * sizeof(nint));
+        int length = (2 * sizeof(int)) + (MaxMembers * sizeof(nint));
         int* list = stackalloc int[length / sizeof(int)];
         if (QueryInformationJobObject(job, ProcessIds, list, length, null) == 0) return [];
         return Array.ConvertAll(new Span<nint>(list + 2, list[1]).ToArray(), static id => (int)id);

@@ -11,8 +11,8 @@ namespace Skein.Data.Series;
 /// <param name="season">The steps in a season. It counts as far as the series shows it.</param>
 internal sealed class ClassicalForecast(double[] values, int season)
 {
-    private const int FewestValues = 4, FirstValues = 10, MostEvidence = 100, KindEvidence = 8;
-    private const double Gamma = 0.2, Beta = 0.2, Damping = 0.98, LeastWeight = 0.01, LeastFactor = 0.01;
+    private const int FewestValues = 4, FirstValues = 10, MaxEvidence = 100, KindEvidence = 8;
+    private const double Gamma = 0.2, Beta = 0.2, Damping = 0.98, MinWeight = 0.01, MinFactor = 0.01;
 
     private static readonly double[] Alphas = [0.03, 0.1, 0.2, 0.35, 0.55, 0.8, 1];
 
@@ -69,12 +69,12 @@ internal sealed class ClassicalForecast(double[] values, int season)
         double best = kinds.Min(static filters => filters.Min(static filter => filter.Error));
         foreach (Filter[] filters in kinds)
         {
-            double least = filters.Min(static filter => filter.Error), total = 0;
-            foreach (Filter filter in filters) total += filter.Weight = Math.Pow(least / filter.Error, Math.Min(count, MostEvidence));
-            foreach (Filter filter in filters) filter.Weight *= Math.Pow(best / least, KindEvidence) / total;
+            double min = filters.Min(static filter => filter.Error), total = 0;
+            foreach (Filter filter in filters) total += filter.Weight = Math.Pow(min / filter.Error, Math.Min(count, MaxEvidence));
+            foreach (Filter filter in filters) filter.Weight *= Math.Pow(best / min, KindEvidence) / total;
         }
 
-        return [.. kinds.SelectMany(static filters => filters).Where(static filter => filter.Weight >= LeastWeight)];
+        return [.. kinds.SelectMany(static filters => filters).Where(static filter => filter.Weight >= MinWeight)];
     }
 
     // Theta's filters come first.
@@ -127,7 +127,7 @@ internal sealed class ClassicalForecast(double[] values, int season)
         public void Start(double[] adjusted)
         {
             double weight = 1, total = 0;
-            for (int at = 0; at < adjusted.Length && weight > LeastWeight; at++, weight *= 1 - alpha)
+            for (int at = 0; at < adjusted.Length && weight > MinWeight; at++, weight *= 1 - alpha)
             {
                 if (!double.IsNaN(adjusted[at])) (level, total) = (level + (weight * (adjusted[at] - ((at + 1) * slope))), total + weight);
             }
@@ -155,7 +155,7 @@ internal sealed class ClassicalForecast(double[] values, int season)
                 now += alpha * error;
                 if (adapts) trend += alpha * Beta * error;
                 if (!areFactors) index += gamma * (1 - alpha) * error;
-                else if (now > 0) index = Math.Max(LeastFactor, index + (gamma * Math.Min(index, (value / now) - index)));
+                else if (now > 0) index = Math.Max(MinFactor, index + (gamma * Math.Min(index, (value / now) - index)));
             }
 
             level = now;

@@ -22,7 +22,7 @@ internal static class ClosedTimes
     private const double RareShare = 0.15;
 
     // A table's rows at its closed times are left out, so they must be few. Otherwise only the rarer times are closed.
-    private const double MostClosedRows = 0.03;
+    private const double MaxClosedRows = 0.03;
     private static readonly double[] SharedRareShares = [RareShare, 0.1, 0.05, 0];
 
     /// <summary>Returns the opening hours of a table, outside which it has few rows or none; null if it is always open.</summary>
@@ -33,7 +33,7 @@ internal static class ClosedTimes
         return SharedRareShares.Select(share => Find(slots, step, share, isShared: true)).FirstOrDefault(LosesFewRows);
 
         bool LosesFewRows(OpeningHours? hours) =>
-            hours is not null && slots.Count(slot => !hours.IsOpen(slot)) <= MostClosedRows * slots.Length;
+            hours is not null && slots.Count(slot => !hours.IsOpen(slot)) <= MaxClosedRows * slots.Length;
     }
 
     /// <summary>Returns the usual opening hours of one series in its latest weeks; null if it is always open.</summary>

@@ -20,7 +20,7 @@ internal sealed record EffectTerm(int Column, int Id, double? Usual, double Slop
 /// </summary>
 internal sealed class ColumnEffects
 {
-    public const int MostTerms = 32;
+    public const int MaxTerms = 32;
 
     private const int FewestSteps = 8, Repeats = 5;
 

@@ -11,7 +11,7 @@ namespace Skein.Data.Series;
 internal static class CoverageTracking
 {
     // Of a longer horizon, so many evenly spaced steps are replayed.
-    private const int MostSteps = 8;
+    private const int MaxSteps = 8;
 
     // Feedback arrives up to a horizon late, so it is spread over a horizon. Over fewer steps than this, it would follow noise.
     private const int FewestResponseSteps = 6;
@@ -25,7 +25,7 @@ internal static class CoverageTracking
         var logFactors = new double[series.Series.Values.Length];
         if (!plan.TracksCoverage) return logFactors;
 
-        int stride = (plan.Horizon + MostSteps - 1) / MostSteps;
+        int stride = (plan.Horizon + MaxSteps - 1) / MaxSteps;
         int[] steps = [.. Enumerable.Range(1, plan.Horizon).Where(step => (step - 1) % stride == (stride - 1) / 2)];
         double rate = 1.0 / (steps.Length * Math.Max(plan.Horizon, FewestResponseSteps));
         ForecastCase[] cases = [.. ListCases(plan, series, steps)];

@@ -19,7 +19,7 @@ internal readonly record struct ForecastCase(int Origin, int Step, ulong Ahead)
 internal sealed class ForecastFeatures
 {
     /// <summary>The most columns of a plan.</summary>
-    public const int MostColumns = 64;
+    public const int MaxColumns = 64;
 
     private const int Lags = 3, Recent = 8, Repeats = 4;
 

@@ -150,10 +150,10 @@ internal sealed record ForecastPlan(
     /// <exception cref="InvalidDataException">It is absent or damaged.</exception>
     public static ForecastPlan Of(JsonNode? preprocessing) => ForecastJson.Read(
         preprocessing?[FindField(preprocessing)], ForecastJson.Default.ForecastPlan, FindField(preprocessing),
-        static plan => plan is { Horizon: >= 1 and <= LongestHorizon, Frequency.Step: > 0, Columns.Count: <= ForecastFeatures.MostColumns }
+        static plan => plan is { Horizon: >= 1 and <= LongestHorizon, Frequency.Step: > 0, Columns.Count: <= ForecastFeatures.MaxColumns }
             && plan.Cycles.Concat([plan.Smoothing.Season, plan.ClassicalSeason ?? 1, plan.BaselineSeason ?? 1])
                 .All(static steps => steps is >= 1 and <= LongestSeason)
-            && plan is { Effects: null or { Count: <= ColumnEffects.MostTerms }, Time.Periods: null or { Count: > 0, Digits: 1 or 2 } }
+            && plan is { Effects: null or { Count: <= ColumnEffects.MaxTerms }, Time.Periods: null or { Count: > 0, Digits: 1 or 2 } }
             && plan.Effects?.All(term => term is { Column: >= 0, Reach: >= 0 } && term.Column < plan.Columns.Count) != false
             && plan.OmittedColumns?.Contains(null) != true
             && plan.Sums?.Fits(plan.Time) != false

@@ -76,13 +76,13 @@ internal sealed class Forecaster(ForecastPlan plan, ForecastCalibration calibrat
             double center = series.Adjusted.Forecast(cases[row]) + (scale * shift);
             double factor = calibration.BlendOf(all).Width * Math.Exp(logFactors[origin]);
             double width = series.Adjusted.SpreadAt(origin) * calibration.WidthAt(step, all) * factor * classical[row].Narrowing;
-            double least = plan.IsNeverNegative && (firstNegative < 0 || origin < firstNegative) ? 0 : double.NegativeInfinity;
-            values[row] = new(Restore(center, least), Restore(center - width, least), Restore(center + width, least));
+            double min = plan.IsNeverNegative && (firstNegative < 0 || origin < firstNegative) ? 0 : double.NegativeInfinity;
+            values[row] = new(Restore(center, min), Restore(center - width, min), Restore(center + width, min));
         }
 
         return values;
 
-        double Restore(double value, double least) => Math.Max(least, plan.Smoothing.Restore(value));
+        double Restore(double value, double min) => Math.Max(min, plan.Smoothing.Restore(value));
     }
 
     /// <summary>Forecasts the horizon after a series' last known target, with all columns that its later rows have.</summary>

@@ -30,19 +30,19 @@ internal static class LevelShifts
     private const int FewestSteps = 8, LastingMonths = 3, LastingSteps = 4, LastingDays = 14;
 
     // In usual errors: the least distance of a step from its forecast, and of the new level from the old.
-    private const double LeastError = 2, LeastShift = 3.5;
+    private const double MinError = 2, MinShift = 3.5;
 
     // As shares of the shift: the scatter around the new level, and the distance at which a value is back at the old one.
-    private const double MostScatter = 1.0 / 3, Returned = 1.0 / 3;
+    private const double MaxScatter = 1.0 / 3, Returned = 1.0 / 3;
 
     // A smooth series whose trend bends misses its forecasts by many errors, but by less than this share of its level.
-    private const double LeastChange = 0.15;
+    private const double MinChange = 0.15;
 
     // A level that multiplies by more has started from nearly nothing, and its noise must not grow with it.
     private const double LargestFactor = 4;
 
     // Each shift takes a pass over the series. One that shifts more often has a fast smoothing.
-    private const int MostHistories = 24;
+    private const int MaxHistories = 24;
 
     // For so many times its confirmation, a shift is recent.
     private const int RecentSpans = 4;
@@ -63,7 +63,7 @@ internal static class LevelShifts
         List<ShiftedHistory> histories = [new(0, series.Values, null)];
         if (CountLastingSteps(plan) is not { } lasting) return histories;
 
-        while (histories.Count < MostHistories)
+        while (histories.Count < MaxHistories)
         {
             ShiftedHistory current = histories[^1];
             var search = new Search(plan, current.Values, series.Columns, lasting);
@@ -118,7 +118,7 @@ internal static class LevelShifts
         {
             double usual = adjusted.Smoothed.Scales[start - 1];
             double first = ErrorAt(start) / usual;
-            if (Math.Abs(first) <= LeastError) return null;
+            if (Math.Abs(first) <= MinError) return null;
 
             int allowed = lasting == LastingDays ? lasting / 3 : 0;
             List<int> run = [start];
@@ -126,7 +126,7 @@ internal static class LevelShifts
             {
                 if (double.IsNaN(values[at])) continue;
                 run.Add(at);
-                bool isFar = ErrorAt(at) / usual * Math.CopySign(1, first) > LeastError;
+                bool isFar = ErrorAt(at) / usual * Math.CopySign(1, first) > MinError;
                 if (run.Count == lasting) return isFar ? run : null;
                 if (!isFar && --allowed < 0) return null;
             }
@@ -145,7 +145,7 @@ internal static class LevelShifts
             double size = Math.Abs(plan.Smoothing.Transform(after) - plan.Smoothing.Transform(before)) / adjusted.Smoothed.Scales[origin];
             double scatter = Math.Sqrt(run.Zip(expected, (at, old) => Math.Pow(values[at] - shift.Apply(old), 2)).Average());
             double change = Math.Abs(after - before);
-            return size > LeastShift && change > LeastChange * Math.Abs(before) && scatter < MostScatter * change ? shift : null;
+            return size > MinShift && change > MinChange * Math.Abs(before) && scatter < MaxScatter * change ? shift : null;
         }
 
         // The smoothing's own errors are 0 at the outliers that it leaves out.

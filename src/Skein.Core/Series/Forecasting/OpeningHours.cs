@@ -13,7 +13,7 @@ internal sealed class OpeningHours
     public const int Days = 7;
 
     private const double Day = SeriesTime.Day, ShortestStep = 60;
-    private const int MostListed = 3;
+    private const int MaxListed = 3;
 
     // A row that is early by this share of a step is still in its slot.
     private const double Margin = 0.125;
@@ -90,7 +90,7 @@ internal sealed class OpeningHours
         if (hours is [var all] && !all.Contains(Closed)) return onDays!;
 
         string[] spans = [.. ListSpans(hours[0])];
-        string atHours = hours.Length == 1 && spans.Length <= MostListed ? $"outside {Join(spans)}" : "outside each day's opening hours";
+        string atHours = hours.Length == 1 && spans.Length <= MaxListed ? $"outside {Join(spans)}" : "outside each day's opening hours";
         return onDays is null ? atHours : $"{onDays}, and {atHours}";
 
         static string NameDay(int day) => $"{(DayOfWeek)((day + 1) % Days)}s";

@@ -17,9 +17,9 @@ internal sealed class Outliers(double[] targets, double[] values, int season)
     public const int LongestRun = 3;
 
     private const int FewestSteps = 8;
-    private const double LeastErrors = 4, Low = 0.6, FarBelowAll = 0.1, FarAboveAll = 2;
+    private const double MinErrors = 4, Low = 0.6, FarBelowAll = 0.1, FarAboveAll = 2;
 
-    private double least = double.PositiveInfinity, most;
+    private double min = double.PositiveInfinity, max;
     private int run, zeros;
 
     /// <summary>The steps that were rejected, in order.</summary>
@@ -35,15 +35,15 @@ internal sealed class Outliers(double[] targets, double[] values, int season)
         double before = season > 1 && at >= season && values[at - season] is var own and not double.NaN ? own : expected;
         // In the first season, a large error may be the season itself.
         if (at < season) errors = 0;
-        bool isDropout = value < Low * Math.Min(expected, before) && (errors < -LeastErrors || targets[at] < FarBelowAll * least);
-        bool isSpike = value > FarAboveAll * most && errors > 2 * LeastErrors;
-        run = (isDropout || isSpike) && at >= FewestSteps && least >= 0 && Math.Min(expected, before) > 0 ? run + 1 : 0;
-        most = Math.Max(most, value);
+        bool isDropout = value < Low * Math.Min(expected, before) && (errors < -MinErrors || targets[at] < FarBelowAll * min);
+        bool isSpike = value > FarAboveAll * max && errors > 2 * MinErrors;
+        run = (isDropout || isSpike) && at >= FewestSteps && min >= 0 && Math.Min(expected, before) > 0 ? run + 1 : 0;
+        max = Math.Max(max, value);
         bool rejects = run is > 0 and <= LongestRun;
         if (rejects) Steps.Add(at);
         // Zeros that recur within the usual noise are periods without demand. Leaving all of them out would raise the forecasts.
-        bool isUsualZero = run == 1 && targets[at] == 0 && errors >= -LeastErrors && ++zeros > 1;
-        if (!rejects || isUsualZero) least = Math.Min(least, targets[at]);
+        bool isUsualZero = run == 1 && targets[at] == 0 && errors >= -MinErrors && ++zeros > 1;
+        if (!rejects || isUsualZero) min = Math.Min(min, targets[at]);
         return rejects;
     }
 }

@@ -70,7 +70,7 @@ internal sealed class SmoothedSeries
     public static int SameSeason(int origin, int step, int season) => origin + step - (season * ((step + season - 1) / season));
 
     /// <summary>Returns whether the errors up to a known step are more than rounding, unlike those of a constant series.</summary>
-    public bool HasErrors(int origin) => Scales[origin] > 2 * LeastScale(Math.Abs(Values[origin]));
+    public bool HasErrors(int origin) => Scales[origin] > 2 * MinScale(Math.Abs(Values[origin]));
 
     /// <summary>Returns the forecast for some steps after an origin.</summary>
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
@@ -118,7 +118,7 @@ internal sealed class SmoothedSeries
             }
 
             double size = Math.Abs(double.IsNaN(Values[at]) ? 0 : Values[at]);
-            Scales[at] = (errors > 0 ? scale : FirstError * (smoothing.LogScale > 0 ? 1 : size)) + LeastScale(size);
+            Scales[at] = (errors > 0 ? scale : FirstError * (smoothing.LogScale > 0 ? 1 : size)) + MinScale(size);
             Spreads[at] = Scales[at] + (RecentShare * (recent - scale));
             if (at == (2 * season) - 1) Start();
             else if (!HasState(at)) trend[at] = 0;
@@ -133,7 +133,7 @@ internal sealed class SmoothedSeries
         }
     }
 
-    private static double LeastScale(double size) => (1e-9 * size) + 1e-30;
+    private static double MinScale(double size) => (1e-9 * size) + 1e-30;
 
     private bool HasState(int origin) => origin >= (2 * smoothing.Season) - 1;
 

@@ -141,7 +141,7 @@ internal sealed class TimeSeries
         counts.Closed = all.Sum(rows => rows.LongCount(row => !IsOpen(row) && HasTarget(row)));
         TimeSeries[] series = [.. known.Where(static rows => rows.Length > 0).Select(rows => new TimeSeries(plan, history, rows, counts))];
         IEnumerable<string> empty = all.Where((_, at) => known[at].Length == 0).Select(rows => history.Series[rows[0]]);
-        (counts.Series, counts.Empty) = (series.Length, [.. empty.Order(StringComparer.Ordinal).Take(SeriesCounts.MostNames)]);
+        (counts.Series, counts.Empty) = (series.Length, [.. empty.Order(StringComparer.Ordinal).Take(SeriesCounts.MaxNames)]);
         return (series, counts);
 
         bool IsOpen(int row) => plan.Frequency.Opening?.IsOpen(history.Times[row]) != false;
@@ -180,7 +180,7 @@ internal sealed class TimeSeries
 internal sealed class SeriesCounts
 {
     /// <summary>More than a notice lists.</summary>
-    public const int MostNames = 100;
+    public const int MaxNames = 100;
 
     private const double MissingShare = 0.12;
 

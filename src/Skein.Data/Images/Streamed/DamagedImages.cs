@@ -10,7 +10,7 @@ namespace Skein.Data.Images;
 /// <param name="areSkipped">Whether training continues without them.</param>
 internal sealed class DamagedImages(bool areSkipped)
 {
-    private const int MostNamed = 20;
+    private const int MaxNamed = 20;
 
     private readonly HashSet<IndexedImage> found = [];
     private volatile InvalidDataException? error;
@@ -30,8 +30,8 @@ internal sealed class DamagedImages(bool areSkipped)
             if (!areSkipped) error ??= Explain(image, cause);
             if (!areSkipped || !found.Add(image)) return;
             // After the first ones, the notices become ever rarer.
-            if (found.Count > MostNamed && !int.IsPow2(found.Count)) return;
-            string skipped = found.Count <= MostNamed ? "skipped a bad image" : $"a worker has skipped {found.Count:N0} bad images";
+            if (found.Count > MaxNamed && !int.IsPow2(found.Count)) return;
+            string skipped = found.Count <= MaxNamed ? "skipped a bad image" : $"a worker has skipped {found.Count:N0} bad images";
             NoticeLog.Raise(NoticeCode.BadRows, $"{skipped}: {Describe(image, cause)}");
         }
     }

@@ -8,7 +8,7 @@ namespace Skein.Data.Images;
 internal sealed record ImageIndex(ImageShare Training, ImageShare Validation, ImageShare Test, ImageAccess Access)
 {
     // A rank that would do twice its share of the work had better index all local shards, which costs little.
-    private const double MostImbalance = 2;
+    private const double MaxImbalance = 2;
 
     // Batch norm's statistics hardly reveal the labels of a batch with so many classes, or with nearly as many as the whole set has.
     private const double EnoughClasses = 8, EnoughShareOfClasses = 0.75;
@@ -21,7 +21,7 @@ internal sealed record ImageIndex(ImageShare Training, ImageShare Validation, Im
         if (task.NeedsAllImages || group.Size == 1) return Build(splits, ReadingGroup.Alone, task);
         double imbalance = splits.Training.Listing.MeasureImbalance(splits.Training.Roles, group.Size);
         bool isLocal = ObjectStore.Of(splits.Training.Listing.Path) is null;
-        if (imbalance >= MostImbalance && isLocal)
+        if (imbalance >= MaxImbalance && isLocal)
         {
             notices.Add(NoticeCode.UndividedRows,
                 $"every worker indexes all of {splits.Name}, because its shards are too few or too unequal for {group.Size} workers: "
@@ -38,7 +38,7 @@ internal sealed record ImageIndex(ImageShare Training, ImageShare Validation, Im
             return Build(splits, ReadingGroup.Alone, task);
         }
 
-        if (imbalance >= MostImbalance)
+        if (imbalance >= MaxImbalance)
         {
             notices.Add(NoticeCode.OptionEffect,
                 $"workers read whole shards, so one of the {group.Size} has {imbalance:0.#} times its share of {splits.Name}, and the "

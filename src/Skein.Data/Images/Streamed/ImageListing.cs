@@ -22,7 +22,7 @@ internal abstract class ImageListing(string path)
         // A pinned folder stays pinned, however much it has grown.
         bool mayBeLong = ObjectStore.Of(path) is null && !ImageSet.IsPinned(path);
         IEnumerable<string> local = mayBeLong ? LocalFiles.Enumerate(path, ImageSet.IsHidden) : [];
-        if (local.Skip(size.MostPinnedFiles).Any() && !local.Take(size.MostPinnedFiles).Any(TarShard.IsShard))
+        if (local.Skip(size.MaxPinnedFiles).Any() && !local.Take(size.MaxPinnedFiles).Any(TarShard.IsShard))
         {
             string top = LocalFiles.SplitPattern(path).Root;
             HashSet<string> bare = [.. ScanNames.FindBareDicom(null, top, local)];
@@ -68,5 +68,5 @@ internal sealed record StreamedSize(long ShardBytes, int Files, int Images)
     /// Every rank holds all names of a pinned listing, so a longer one is enumerated whenever it is needed. A resume then finds a change by
     /// the checksum of the images, and refuses it.
     /// </summary>
-    public int MostPinnedFiles { get; init; } = 50_000;
+    public int MaxPinnedFiles { get; init; } = 50_000;
 }

@@ -75,11 +75,11 @@ internal sealed record ImageShare(IndexedImage[] Local, long[] Starts, ReadingGr
     }
 
     /// <summary>Returns evenly spaced images, each of which only its <see cref="ImageEntry.Owner"/> can read. Not collective.</summary>
-    /// <param name="most">Their number, unless there are fewer.</param>
+    /// <param name="max">Their number, unless there are fewer.</param>
     /// <param name="heldBytes">The most bytes to keep after their first reading.</param>
-    public ImageEntry[] Sample(int most, long heldBytes)
+    public ImageEntry[] Sample(int max, long heldBytes)
     {
-        var sample = new ImageEntry[Math.Min(most, Count)];
+        var sample = new ImageEntry[Math.Min(max, Count)];
         int owner = 0;
         for (int at = 0; at < sample.Length; at++)
         {

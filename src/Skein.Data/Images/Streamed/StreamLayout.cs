@@ -12,7 +12,7 @@ internal sealed record StreamLayout(int BlockImages, bool IsSequential)
     private const int HeaderBytes = 2 << 10;
 
     // If more classes than this lie one after another, reading in sequence would show each of them in only a part of the epoch.
-    private const int MostSortedClasses = 128;
+    private const int MaxSortedClasses = 128;
 
     /// <summary>The number of images that are shuffled together.</summary>
     public int WindowImages => BlockImages * FewestBlocks / 2;
@@ -35,6 +35,6 @@ internal sealed record StreamLayout(int BlockImages, bool IsSequential)
         images.Owners.Sum(totals);
         long blockImages = Math.Min(BlockBytes * images.Count / totals[0], images.Count / FewestBlocks);
         bool isSorted = totals[1] < images.Count / 2;
-        return new((int)Math.Max(1, blockImages), IsSequential: !isSorted || classes <= MostSortedClasses);
+        return new((int)Math.Max(1, blockImages), IsSequential: !isSorted || classes <= MaxSortedClasses);
     }
 }

@@ -17,10 +17,10 @@ namespace Skein.Data.Images;
 internal sealed class StreamedKeys(string name, Dictionary<string, int> classes, Dictionary<IndexedImage, ulong> wholeHashes)
 {
     // More would hardly sharpen the metrics, and held-out images are read once more than the others, for the final score.
-    private const int MostByDefault = 50_000;
+    private const int MaxByDefault = 50_000;
 
     // A fingerprint of more images than both of these would skew the split.
-    private const int MostAlike = 4;
+    private const int MaxAlike = 4;
     private const double LargestAlikeShare = 0.001;
 
     /// <summary>Reads the files whose fingerprint is frequent, or occurs in several splits or declared groups. Collective.</summary>
@@ -37,8 +37,8 @@ internal sealed class StreamedKeys(string name, Dictionary<string, int> classes,
             inOwnPlace = ByKey.Count(owners, placed, out _);
         }
 
-        double mostAlike = Math.Max(MostAlike, LargestAlikeShare * index.Training.Count);
-        IndexedImage[] suspects = [.. all.Where((_, at) => everywhere[at] > inOwnPlace[at] || everywhere[at] > mostAlike)];
+        double maxAlike = Math.Max(MaxAlike, LargestAlikeShare * index.Training.Count);
+        IndexedImage[] suspects = [.. all.Where((_, at) => everywhere[at] > inOwnPlace[at] || everywhere[at] > maxAlike)];
         ulong[] hashes = HashFiles(suspects, index.Access, owners);
         return new(name, classes, suspects.Zip(hashes).ToDictionary());
 
@@ -67,7 +67,7 @@ internal sealed class StreamedKeys(string name, Dictionary<string, int> classes,
     }
 
     public static double ChooseShare(ImageShare all, bool hasTest, SplitRequest request) =>
-        request.Share ?? Math.Min(HoldOut.Of(share: null, request.Seed, hasTest).Share, (double)MostByDefault / all.Count);
+        request.Share ?? Math.Min(HoldOut.Of(share: null, request.Seed, hasTest).Share, (double)MaxByDefault / all.Count);
 
     /// <summary>Returns a hash of all bytes of each of this rank's images. Collective.</summary>
     public static ulong[] HashFiles(IndexedImage[] local, ImageAccess access, ReadingGroup owners)

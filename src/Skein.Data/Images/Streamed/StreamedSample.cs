@@ -5,13 +5,13 @@ namespace Skein.Data.Images;
 /// <param name="Images">The intact ones, without their pixels.</param>
 internal sealed record StreamedSample(ImageShape Shape, ScannedImage[] Images)
 {
-    private const int FewestSampled = 64, MostSampled = 512, ImagesPerSampled = 32;
+    private const int FewestSampled = 64, MaxSampled = 512, ImagesPerSampled = 32;
 
     /// <summary>Chooses the shape, and decodes evenly spaced images.</summary>
     /// <exception cref="InvalidDataException">An image is bad, and bad images are not to be skipped; or all are bad.</exception>
     public static StreamedSample Decode(ImageShare training, ImageShare test, string name, ImageTask task, List<Notice> notices)
     {
-        int count = (int)Math.Clamp(training.Count / ImagesPerSampled, FewestSampled, MostSampled);
+        int count = (int)Math.Clamp(training.Count / ImagesPerSampled, FewestSampled, MaxSampled);
         ImageEntry[] sample = training.Sample(count, task.EncodedBytes);
         ImageShape shape = ImageInput.ChooseShape(sample, test.Sample(FewestSampled, heldBytes: 0), name, task, notices);
         ScannedImage[] intact = Scan(sample, shape, task.SkipBadImages, task.Group);

@@ -7,7 +7,7 @@ internal sealed class DicomParser(ScanBytes content, bool isBigEndian)
 {
     public const uint UndefinedLength = uint.MaxValue;
 
-    private const int MostDepth = 32, LongestValue = 1024, MostFrames = 100_000;
+    private const int MaxDepth = 32, LongestValue = 1024, MaxFrames = 100_000;
 
     /// <summary>Reads up to the pixel data, and returns that element.</summary>
     /// <exception cref="InvalidDataException">The file is damaged, or has no pixels.</exception>
@@ -44,7 +44,7 @@ internal sealed class DicomParser(ScanBytes content, bool isBigEndian)
     public void ReadValue(DicomElement element, DicomHeader? header, int depth)
     {
         long length = element.Length == UndefinedLength ? 0 : element.Length;
-        if (depth > MostDepth || content.Position + length > ScanBytes.MaxHeaderBytes) throw Damaged();
+        if (depth > MaxDepth || content.Position + length > ScanBytes.MaxHeaderBytes) throw Damaged();
         if (header is not null && DescribesFrames(element.Tag)) ReadSequence(element, header, depth);
         else if (element.Length == UndefinedLength) ReadSequence(element, header: null, depth);
         else if (header is null || length == 0 || !Enum.IsDefined(element.Tag)) content.Skip(length);
@@ -57,15 +57,15 @@ internal sealed class DicomParser(ScanBytes content, bool isBigEndian)
     /// offsets, which may be empty or stale, is not needed.
     /// </summary>
     /// <param name="signatureBytes">The number of bytes to compare.</param>
-    /// <param name="mostBytes">The limit for one frame.</param>
-    public IEnumerable<byte[]> ReadCompressedFrames(int signatureBytes, long mostBytes)
+    /// <param name="maxBytes">The limit for one frame.</param>
+    public IEnumerable<byte[]> ReadCompressedFrames(int signatureBytes, long maxBytes)
     {
         DicomElement offsets = ReadItem() ?? throw Damaged();
         content.Skip(offsets.Length);
         List<byte> frame = [];
         while (ReadItem() is { } item)
         {
-            if (item.Length > mostBytes) throw Damaged();
+            if (item.Length > maxBytes) throw Damaged();
             byte[] fragment = content.Read((int)item.Length);
             if (frame.Count >= signatureBytes && fragment.Take(signatureBytes).SequenceEqual(frame.Take(signatureBytes)))
             {
@@ -73,7 +73,7 @@ internal sealed class DicomParser(ScanBytes content, bool isBigEndian)
                 frame.Clear();
             }
 
-            if (frame.Count + fragment.Length > mostBytes) throw Damaged();
+            if (frame.Count + fragment.Length > maxBytes) throw Damaged();
             frame.AddRange(fragment);
         }
 
@@ -92,7 +92,7 @@ internal sealed class DicomParser(ScanBytes content, bool isBigEndian)
         long end = content.Position + sequence.Length;
         while (content.Position < end && ReadItem() is { } item)
         {
-            if (content.Position > ScanBytes.MaxHeaderBytes || header?.Frames.Count > MostFrames) throw Damaged();
+            if (content.Position > ScanBytes.MaxHeaderBytes || header?.Frames.Count > MaxFrames) throw Damaged();
             if (header is null && item.Length != UndefinedLength)
             {
                 ReadValue(item, header: null, depth);

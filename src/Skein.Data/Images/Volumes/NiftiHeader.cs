@@ -145,10 +145,10 @@ internal sealed class NiftiHeader
         if (dimensions[0] is < 2 or > 7) throw Damaged("dim");
         double[] used = dimensions[1..((int)dimensions[0] + 1)];
         if (used.Any(static length => length is < 1 or > short.MaxValue)) throw Damaged("dim");
-        if (Modalities > SliceStack.MostModalities)
+        if (Modalities > SliceStack.MaxModalities)
         {
             throw new InvalidDataException(
-                $"it has {string.Join('×', used)} voxels, and a model reads at most {SliceStack.MostModalities} channels: "
+                $"it has {string.Join('×', used)} voxels, and a model reads at most {SliceStack.MaxModalities} channels: "
                 + "take some volumes, as in `fslroi IN OUT 0 1`");
         }
 

@@ -10,7 +10,7 @@ internal sealed class ScanBytes(Stream stream, long fileBytes)
 
     public const int MaxHeaderBytes = 64 << 20;
 
-    private const int MostDeflation = 1032, SkippedAtOnce = 4096;
+    private const int MaxDeflation = 1032, SkippedAtOnce = 4096;
 
     // A slice passes through pooled buffers of floats and of RGBA pixels.
     private const int WorkingBytesPerPixel = 24;
@@ -18,7 +18,7 @@ internal sealed class ScanBytes(Stream stream, long fileBytes)
     /// <summary>The bytes that have been read or skipped.</summary>
     public long Position { get; private set; }
 
-    private long MostRemaining => stream.CanSeek ? fileBytes - stream.Position : (fileBytes * MostDeflation) - Position;
+    private long MaxRemaining => stream.CanSeek ? fileBytes - stream.Position : (fileBytes * MaxDeflation) - Position;
 
     public static InvalidDataException Truncated() => new("the file is truncated");
 
@@ -73,7 +73,7 @@ internal sealed class ScanBytes(Stream stream, long fileBytes)
 
     public byte[] Read(int length)
     {
-        if (length > MostRemaining) throw Truncated();
+        if (length > MaxRemaining) throw Truncated();
         byte[] bytes = GC.AllocateUninitializedArray<byte>(length);
         Fill(bytes);
         return bytes;
@@ -81,7 +81,7 @@ internal sealed class ScanBytes(Stream stream, long fileBytes)
 
     public void Skip(long length)
     {
-        if (length > MostRemaining) throw Truncated();
+        if (length > MaxRemaining) throw Truncated();
         Span<byte> skipped = stackalloc byte[(int)Math.Min(length, SkippedAtOnce)];
         for (; length > 0; length -= skipped.Length) Fill(skipped[..(int)Math.Min(length, skipped.Length)]);
     }

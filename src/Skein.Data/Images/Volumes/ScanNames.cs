@@ -3,7 +3,7 @@ namespace Skein.Data.Images;
 /// <summary>Recognizes scans in a listing. Scanners and archives name DICOM files like <c>IM0001</c>, or by a dotted number.</summary>
 internal static class ScanNames
 {
-    private const int MostRemoteProbes = 3;
+    private const int MaxRemoteProbes = 3;
 
     public static bool IsNifti(string name) =>
         name.EndsWith(".nii", StringComparison.OrdinalIgnoreCase) || name.EndsWith(".nii.gz", StringComparison.OrdinalIgnoreCase);
@@ -35,7 +35,7 @@ internal static class ScanNames
     {
         return names.Where(name => MayBeBareDicom(name == "" ? root : name))
             .GroupBy(static name => string.Concat(Path.GetFileName(name).Where(static letter => !char.IsAsciiDigit(letter))))
-            .Where(alike => alike.Take(remote is null ? int.MaxValue : MostRemoteProbes).Select(Describe).Any(HasDicomHead))
+            .Where(alike => alike.Take(remote is null ? int.MaxValue : MaxRemoteProbes).Select(Describe).Any(HasDicomHead))
             .SelectMany(static alike => alike);
 
         ImageEntry Describe(string name) => remote is null ? new(LocalFiles.Join(root, name), null) : new(remote.Describe(name), null);

@@ -9,12 +9,12 @@ internal sealed class VolumeBudget(long capacity)
 {
     // Eight workers on a host then take half of its memory.
     private const int MemoryParts = 16;
-    private const long MostBytes = 4L << 30, CollectedBytes = 16 << 20;
+    private const long MaxBytes = 4L << 30, CollectedBytes = 16 << 20;
 
     private readonly object gate = new();
     private long used;
 
-    public static VolumeBudget Shared { get; } = new(Math.Min(MostBytes, GC.GetGCMemoryInfo().TotalAvailableMemoryBytes / MemoryParts));
+    public static VolumeBudget Shared { get; } = new(Math.Min(MaxBytes, GC.GetGCMemoryInfo().TotalAvailableMemoryBytes / MemoryParts));
 
     /// <summary>The longest wait during which no volume is closed.</summary>
     public TimeSpan StallTimeout { get; init; } = TimeSpan.FromMinutes(30);

@@ -10,7 +10,7 @@ internal static class PermutationImportance
 {
     public const string LogLoss = "log_loss", Rmse = "rmse", PredictionChange = "prediction_change";
 
-    private const double LeastProbability = 1e-15;
+    private const double MinProbability = 1e-15;
 
     /// <summary>Returns the predictions for consecutive rows, after one column has taken its cells from the rows in the list.</summary>
     public delegate float[] Shuffled(int start, int column, int[] donors);
@@ -66,7 +66,7 @@ internal static class PermutationImportance
             }
 
             return target.IsClassification
-                ? Mean(row => -Math.Log(Math.Max(predictions[(row * target.Width) + (int)truth[row]], LeastProbability)))
+                ? Mean(row => -Math.Log(Math.Max(predictions[(row * target.Width) + (int)truth[row]], MinProbability)))
                 : Math.Sqrt(Mean(row => Math.Pow(predictions[row] - truth[row], 2)));
         }
 

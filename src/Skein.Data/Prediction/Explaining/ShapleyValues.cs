@@ -14,7 +14,7 @@ namespace Skein.Data.Prediction;
 /// </remarks>
 internal static class ShapleyValues
 {
-    private const int MostExactPlayers = 8, Coalitions = 1 << MostExactPlayers, FewestOrders = 2;
+    private const int MaxExactPlayers = 8, Coalitions = 1 << MaxExactPlayers, FewestOrders = 2;
 
     /// <summary>
     /// Returns the values of a number of coalitions, given whether a coalition (first argument) has a player (second). Each game has an
@@ -24,7 +24,7 @@ internal static class ShapleyValues
 
     /// <summary>Returns each player's share of the mean difference between the values of all players and of none.</summary>
     public static double[] Of(int players, int games, Game game) =>
-        players <= MostExactPlayers && games << players <= Coalitions ? Exact(players, games, game) : Sampled(players, games, game);
+        players <= MaxExactPlayers && games << players <= Coalitions ? Exact(players, games, game) : Sampled(players, games, game);
 
     private static double[] Exact(int players, int games, Game game)
     {

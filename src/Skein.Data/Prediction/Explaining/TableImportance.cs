@@ -7,7 +7,7 @@ namespace Skein.Data.Prediction;
 /// <summary>Measures the <see cref="PermutationImportance"/> on a random sample of a table, in bounded time and memory.</summary>
 internal static class TableImportance
 {
-    private const int MostRows = 10_000, FewestRows = 100, MostNames = 12;
+    private const int MaxRows = 10_000, FewestRows = 100, MaxNames = 12;
 
     // The number of features that the model is given in all.
     private const long Budget = 1L << 29;
@@ -17,11 +17,11 @@ internal static class TableImportance
         TablePreprocessor preprocessor, Func<IReadOnlyList<Column>, float[]> predict, Table table, IEnumerable<PredictedRows> chunks,
         PredictionOptions options)
     {
-        int most = (int)Math.Clamp(Budget / Math.Max(preprocessor.Columns.Count, 32) / preprocessor.Width, FewestRows, MostRows);
+        int max = (int)Math.Clamp(Budget / Math.Max(preprocessor.Columns.Count, 32) / preprocessor.Width, FewestRows, MaxRows);
         int inputs = preprocessor.Columns.Count;
         long unknown = 0;
         bool hasTarget = false;
-        LabeledRows? sample = Sample(chunks.Select(Usable), most);
+        LabeledRows? sample = Sample(chunks.Select(Usable), max);
         if (unknown > 0)
         {
             options.Notify(NoticeCode.UnusedRows, $"left out {Plural.Count(unknown, "row")} with labels that the model does not know");
@@ -41,7 +41,7 @@ internal static class TableImportance
         }
 
         double[]? weights = sample.Columns.Count > inputs ? sample.Columns[^1].Numbers.ToArray() : null;
-        return PermutationImportance.Of(preprocessor, rows, hasTarget ? sample.Targets : null, most, Shuffled, options, weights: weights);
+        return PermutationImportance.Of(preprocessor, rows, hasTarget ? sample.Targets : null, max, Shuffled, options, weights: weights);
 
         LabeledRows Usable(PredictedRows chunk)
         {
@@ -61,7 +61,7 @@ internal static class TableImportance
     private static bool IsConstant(Column column) => Enumerable.Range(0, column.Length).All(row => column.Format(row) == column.Format(0));
 
     // Each row draws a key, and the smallest keys are kept in order. The result does not depend on how the rows are batched.
-    private static LabeledRows? Sample(IEnumerable<LabeledRows> chunks, int most)
+    private static LabeledRows? Sample(IEnumerable<LabeledRows> chunks, int max)
     {
         var random = new SplitMix64(0, 0);
         List<LabeledRows> kept = [];
@@ -70,7 +70,7 @@ internal static class TableImportance
         foreach (LabeledRows chunk in chunks)
         {
             kept.Add(chunk.Where(_ => Draw()));
-            if (keys.Count > 2 * most || kept.Count > most) Shrink();
+            if (keys.Count > 2 * max || kept.Count > max) Shrink();
         }
 
         return keys.Count == 0 ? null : Shrink();
@@ -84,12 +84,12 @@ internal static class TableImportance
 
         LabeledRows Shrink()
         {
-            int[] order = [.. Enumerable.Range(0, keys.Count).OrderBy(row => keys[row]).Take(most)];
+            int[] order = [.. Enumerable.Range(0, keys.Count).OrderBy(row => keys[row]).Take(max)];
             double[] targets = [.. kept.SelectMany(static part => part.Targets)];
             IEnumerable<Column> columns = kept[0].Columns.Select((_, at) => Column.Concat([.. kept.Select(part => part.Columns[at])]));
             kept = [new([.. columns.Select(column => column.Take(order))], Array.ConvertAll(order, row => targets[row]))];
             keys = [.. order.Select(row => keys[row])];
-            if (keys.Count == most) cutoff = keys[^1];
+            if (keys.Count == max) cutoff = keys[^1];
             return kept[0];
         }
     }
@@ -99,7 +99,7 @@ internal static class TableImportance
         IEnumerable<string> used = preprocessor.Columns.Select(static column => column.Name).Append(preprocessor.Target.Name);
         string[] unused = [.. table.ColumnNames.Except(used.Select(table.FindColumn)).Select(static name => $"'{name}'")];
         if (unused.Length == 0) return;
-        options.Notify(NoticeCode.UnusedColumn, $"the model does not read {string.Join(", ", unused.Take(MostNames))}"
-            + (unused.Length > MostNames ? $" and {unused.Length - MostNames} more" : ""));
+        options.Notify(NoticeCode.UnusedColumn, $"the model does not read {string.Join(", ", unused.Take(MaxNames))}"
+            + (unused.Length > MaxNames ? $" and {unused.Length - MaxNames} more" : ""));
     }
 }

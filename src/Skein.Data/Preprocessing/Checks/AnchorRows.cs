@@ -6,7 +6,7 @@ namespace Skein.Data.Preprocessing;
 internal sealed class AnchorRows
 {
     // Further classes share the places of a one-hot vector, which bounds the memory of a group.
-    private const int MostPlaces = 8;
+    private const int MaxPlaces = 8;
 
     // A number's rank among so many quantiles stands for it, which keeps a few extreme ones from deciding.
     private const int Quantiles = 128;
@@ -21,7 +21,7 @@ internal sealed class AnchorRows
         Targets = sample.CopyTargets();
         Weights = Array.ConvertAll(Targets, sample.GetInterval);
         hasClasses = target.IsClassification;
-        Width = hasClasses ? Math.Min(target.Width, MostPlaces) : 1;
+        Width = hasClasses ? Math.Min(target.Width, MaxPlaces) : 1;
         quantiles = [.. Targets.Order().Where((_, rank) => rank % (1 + (Targets.Length / Quantiles)) == 0)];
     }
 
@@ -41,7 +41,7 @@ internal sealed class AnchorRows
     /// <summary>Returns the only element of a target's vector that is not 0. Integers have the same sum on any number of ranks.</summary>
     public (int Place, int Value) Encode(double target)
     {
-        if (hasClasses) return ((int)target % MostPlaces, 1);
+        if (hasClasses) return ((int)target % MaxPlaces, 1);
         int rank = Array.BinarySearch(quantiles, target);
         return (0, rank < 0 ? ~rank : rank);
     }

@@ -6,7 +6,7 @@ namespace Skein.Data.Preprocessing;
 /// </summary>
 internal sealed class AnchorStage : StatisticStage<KeySample>
 {
-    private const int SampledRows = 20_000, RareRows = 1000, MostOfOneKind = 16, MostIgnored = 64, FewestRows = 40;
+    private const int SampledRows = 20_000, RareRows = 1000, MaxOfOneKind = 16, MaxIgnored = 64, FewestRows = 40;
 
     public override TablePass Pass => TablePass.Screening;
 
@@ -41,7 +41,7 @@ internal sealed class AnchorStage : StatisticStage<KeySample>
     {
         Table table = draft.Table;
         IEnumerable<string> ignored = table.ColumnNames.Intersect(draft.Roles.Ignored.Select(table.GetColumn));
-        return ignored.Where(name => name != draft.Roles.Weight && !draft.Inputs.Any(input => input.Name == name)).Take(MostIgnored);
+        return ignored.Where(name => name != draft.Roles.Weight && !draft.Inputs.Any(input => input.Name == name)).Take(MaxIgnored);
     }
 
     private static IEnumerable<SplitSuspect> FindSuspects(TableDraft draft)
@@ -58,7 +58,7 @@ internal sealed class AnchorStage : StatisticStage<KeySample>
             .ThenByDescending(static suspect => suspect.Repeats)
             .ThenByDescending(static suspect => suspect.Profile.Distinct)
             .GroupBy(static suspect => (suspect.IsNumber, suspect.IsScattered))
-            .SelectMany(static alike => alike.Take(MostOfOneKind));
+            .SelectMany(static alike => alike.Take(MaxOfOneKind));
     }
 
     // A column may have been ignored because it cannot be read, which must not fail the job.

@@ -8,7 +8,7 @@ namespace Skein.Data.Preprocessing;
 internal sealed class FrequentInputCheck : DecisionStage
 {
     // Of the rows that are not trained on.
-    private const double LeastShare = 0.02;
+    private const double MinShare = 0.02;
 
     protected override void Apply(TableDraft draft)
     {
@@ -22,7 +22,7 @@ internal sealed class FrequentInputCheck : DecisionStage
         long untrained = ranks.Total(trainedCopies.AsSpan().Count(0));
         ByKey.Sum(ranks, keys, trainedCopies);
         long unlearned = ranks.Total(copies.Where((count, row) => count >= FrequentInputs.FewestCopies && trainedCopies[row] == 0).Count());
-        if (unlearned <= LeastShare * untrained) return;
+        if (unlearned <= MinShare * untrained) return;
         draft.Notices.Add(NoticeCode.FrequentInputs,
             $"all copies of some frequent inputs are held out ({unlearned:N0} rows), so the saved model learns them only with --refit");
     }

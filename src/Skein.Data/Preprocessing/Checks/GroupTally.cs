@@ -42,7 +42,7 @@ internal sealed class GroupTally : IRowStatistic
     public required Grouping Grouping { get; init; }
 
     /// <summary>The correlation from which the groups flatter a random split.</summary>
-    public required double Least { get; init; }
+    public required double Min { get; init; }
 
     public IReadOnlyList<ColumnSpec> Columns => [Suspect.Spec];
 

@@ -60,7 +60,7 @@ internal sealed class LeakageCheck : DecisionStage
 
     private static void CheckFormula(TableDraft draft, KeySample sample, double[] targets)
     {
-        int count = Math.Min(targets.Length, TargetFormula.MostRows);
+        int count = Math.Min(targets.Length, TargetFormula.MaxRows);
         int[] rows = [.. Enumerable.Range(0, count).Select(at => at * targets.Length / count)];
         IEnumerable<int> inputs = Enumerable.Range(0, draft.Inputs.Count);
         int[] numbers = [.. inputs.Where(column => draft.Inputs[column].Type is ColumnType.Number or ColumnType.DateTime)];

@@ -73,10 +73,10 @@ internal sealed class SplitCheck : StatisticStage<IRowStatistic>
         double[] keys = anchors.Sample.CopyKeys(column);
         double[] known = Array.FindAll(keys, double.IsFinite);
         if (known.Length < FewestRows) yield break;
-        if (suspect.FindLeastShare(known) is { } least)
+        if (suspect.FindMinShare(known) is { } min)
         {
             HashSet<double> common = suspect.FindCommonValues(known);
-            yield return Create(Grouping.EqualValues, least, key => common.Contains(key) ? double.NaN : key);
+            yield return Create(Grouping.EqualValues, min, key => common.Contains(key) ? double.NaN : key);
         }
 
         if (!suspect.MayBeTime || !suspect.Time.IsConfirmedBy(known)) yield break;
@@ -87,7 +87,7 @@ internal sealed class SplitCheck : StatisticStage<IRowStatistic>
         yield return Create(Grouping.NeighboringTimes, OfNeighbors, time => ranks.FindPeriod(time, Neighbors));
 
         GroupTally Create(Grouping grouping, double share, Func<double, double> findGroup) =>
-            new(anchors, column, split, findGroup) { Grouping = grouping, Least = share };
+            new(anchors, column, split, findGroup) { Grouping = grouping, Min = share };
     }
 
     /// <summary>Returns how many times the groups explain the share of the variance that counts.</summary>
@@ -96,6 +96,6 @@ internal sealed class SplitCheck : StatisticStage<IRowStatistic>
         (double within, double withNext) = tally.Correlate();
         // A quantity explains the target as well through similar values as through equal ones. An identifier does not.
         bool isQuantity = tally is { Grouping: Grouping.EqualValues, Suspect.IsNumber: true } && withNext > within / 2;
-        return isQuantity ? 0 : within / tally.Least;
+        return isQuantity ? 0 : within / tally.Min;
     }
 }

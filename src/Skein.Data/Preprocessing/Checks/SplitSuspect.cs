@@ -17,7 +17,7 @@ internal sealed record SplitSuspect(ColumnProfile Profile, long Rows, bool IsIgn
 {
     public const int FewestGroups = 8;
 
-    private const int SeveralValues = 20, ManyValues = 30, VeryManyValues = 100, MostKinds = 1000;
+    private const int SeveralValues = 20, ManyValues = 30, VeryManyValues = 100, MaxKinds = 1000;
 
     // Shares of the target's variance. The less a column looks like an identifier, the more it must explain.
     private const double Weak = 0.05, Clear = 0.2, Strong = 0.5;
@@ -53,7 +53,7 @@ internal sealed record SplitSuspect(ColumnProfile Profile, long Rows, bool IsIgn
     private bool HasLongKeys => Repeats && (Profile.Max > 1L << 53 || Profile.Min < -(1L << 53));
 
     // Codes from c1 to c999 differ less in length than the names of towns or products do.
-    private bool LooksLikeCodes => IsNumber || Profile.Distinct >= MostKinds || Profile.MaxLength - Profile.MinLength <= 2;
+    private bool LooksLikeCodes => IsNumber || Profile.Distinct >= MaxKinds || Profile.MaxLength - Profile.MinLength <= 2;
 
     public static double ReadKey(Column column, int row)
     {
@@ -65,13 +65,13 @@ internal sealed record SplitSuspect(ColumnProfile Profile, long Rows, bool IsIgn
     /// <summary>Returns the sampled keys that are too common to name a group, such as "guest" or an amount of 0.</summary>
     public HashSet<double> FindCommonValues(double[] keys)
     {
-        double mostRows = keys.Length * Math.Max(0.05, 5.0 / Profile.Distinct);
-        return [.. keys.CountBy(static key => key).Where(same => same.Value > mostRows).Select(static same => same.Key)];
+        double maxRows = keys.Length * Math.Max(0.05, 5.0 / Profile.Distinct);
+        return [.. keys.CountBy(static key => key).Where(same => same.Value > maxRows).Select(static same => same.Key)];
     }
 
     /// <summary>Returns the share of the target's variance from which its values count as groups; null if they never do.</summary>
     /// <param name="keys">The sampled keys, in the order of the rows.</param>
-    public double? FindLeastShare(double[] keys)
+    public double? FindMinShare(double[] keys)
     {
         if (!Repeats || (!IsNumber && Time.IsConfirmedBy(keys))) return null;
         if (IsScattered && IsSparseAmount(keys)) return null;
@@ -94,5 +94,5 @@ internal sealed record SplitSuspect(ColumnProfile Profile, long Rows, bool IsIgn
     private bool IsSkewed(double[] keys) => 2 * keys.Count(key => key - Profile.Min < (Profile.Max - Profile.Min) / 5) > keys.Length;
 
     // Capital gains are 0 for most people, and otherwise take a few telling values.
-    private bool IsSparseAmount(double[] keys) => Profile.Distinct < MostKinds && 2 * keys.Count(static key => key == 0) > keys.Length;
+    private bool IsSparseAmount(double[] keys) => Profile.Distinct < MaxKinds && 2 * keys.Count(static key => key == 0) > keys.Length;
 }

@@ -9,9 +9,9 @@ namespace Skein.Data.Preprocessing;
 internal static class TargetFormula
 {
     /// <summary>The most rows that are worth searching.</summary>
-    public const int MostRows = 1000;
+    public const int MaxRows = 1000;
 
-    private const int FewestRows = 30, MostColumns = 128, ManyValues = 100;
+    private const int FewestRows = 30, MaxColumns = 128, ManyValues = 100;
 
     // Shares of a variance: what rounding leaves of a formula's result, and what float64 leaves of a collinear column.
     private const double Unexplained = 1e-4, Collinear = 1e-11;
@@ -70,7 +70,7 @@ internal static class TargetFormula
     {
         (double[] Values, double Norm) goal = Normalize(target);
         (double[] Values, double Norm)[] all = Array.ConvertAll(columns, Normalize);
-        int[] kept = [.. Enumerable.Range(0, all.Length).OrderBy(at => -Math.Abs(Dot(all[at].Values, goal.Values))).Take(MostColumns)];
+        int[] kept = [.. Enumerable.Range(0, all.Length).OrderBy(at => -Math.Abs(Dot(all[at].Values, goal.Values))).Take(MaxColumns)];
         double[][] vectors = [.. kept.Select(at => all[at].Values), goal.Values];
         double[][] matrix = Array.ConvertAll(vectors, one => Array.ConvertAll(vectors, other => Dot(one, other)));
         List<int> chosen = [];

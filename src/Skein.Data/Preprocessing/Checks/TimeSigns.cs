@@ -76,9 +76,9 @@ internal sealed class TimeSigns(ColumnProfile column, long rows, bool isNumberin
     // Dates of birth fall on any day of several decades, unlike the months or years of a long panel.
     private bool SpansGenerations(double[] sorted)
     {
-        const int FewestYears = 20, MostPeriods = 2000;
+        const int FewestYears = 20, MaxPeriods = 2000;
         int tail = sorted.Length / 20;
         double years = (sorted[^(tail + 1)] - sorted[tail]) / YearLength;
-        return years >= FewestYears && column.Distinct > Math.Min(MostPeriods, rows / 10);
+        return years >= FewestYears && column.Distinct > Math.Min(MaxPeriods, rows / 10);
     }
 }

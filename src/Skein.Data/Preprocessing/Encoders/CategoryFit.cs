@@ -5,7 +5,7 @@ namespace Skein.Data.Preprocessing;
 /// <summary>Chooses the values of a category column. Rare ones share the id of unseen ones, so that training sees that id.</summary>
 internal sealed class CategoryFit(ColumnProfile input, DataRuleSet rules) : EncoderFit(input)
 {
-    public const int MostValues = 20_000;
+    public const int MaxValues = 20_000;
 
     /// <summary>Whether the column has too many values for its counter, so that they need a <see cref="CategoryTally"/>.</summary>
     public bool NeedsTally => rules.CountsCategoriesExactly && Counts!.NeedsRecount;
@@ -37,14 +37,14 @@ internal sealed class CategoryFit(ColumnProfile input, DataRuleSet rules) : Enco
     protected internal override ColumnSummary? Summarize(long rows, List<Notice> notices)
     {
         int fewest = rows switch { < 50 => 1, < 1000 => 2, _ => 3 };
-        string[] values = rules.CountsCategoriesExactly ? ChooseValues(rows, fewest, notices) : Counts!.MostFrequent(MostValues, fewest);
+        string[] values = rules.CountsCategoriesExactly ? ChooseValues(rows, fewest, notices) : Counts!.FindTopByCount(MaxValues, fewest);
         if (rules.ReadsFormatsAlike) values = JoinPadded(values);
-        bool isUseless = values.Length == 0 || Counts!.MostFrequent(1, rows).Length > 0;
+        bool isUseless = values.Length == 0 || Counts!.FindTopByCount(1, rows).Length > 0;
         return isUseless ? null : new(Name, ColumnType.Category) { Values = values };
     }
 
     protected override ColumnSummary? SummarizeConstant(long rows) =>
-        Counts!.MostFrequent(1, rows) is [_] only ? new(Name, ColumnType.Category) { Values = only } : null;
+        Counts!.FindTopByCount(1, rows) is [_] only ? new(Name, ColumnType.Category) { Values = only } : null;
 
     // Of values that differ only in padding, the most frequent stands for all. It stays as written, for programs that run the graph.
     private static string[] JoinPadded(string[] values) =>
@@ -52,9 +52,9 @@ internal sealed class CategoryFit(ColumnProfile input, DataRuleSet rules) : Enco
 
     private string[] ChooseValues(long rows, int fewest, List<Notice> notices)
     {
-        FrequentValues frequent = NeedsTally ? Tallied! : FrequentValues.Of(Counts!.All, MostValues);
+        FrequentValues frequent = NeedsTally ? Tallied! : FrequentValues.Of(Counts!.All, MaxValues);
         CountedValue[] kept = Array.FindAll(frequent.Values, value => value.Count >= fewest);
-        if (frequent.Distinct > MostValues)
+        if (frequent.Distinct > MaxValues)
         {
             double unknown = 1 - ((double)kept.Sum(static value => value.Count) / rows);
             string outcome = kept.Length == 0

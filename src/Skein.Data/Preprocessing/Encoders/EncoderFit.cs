@@ -133,7 +133,7 @@ internal abstract class EncoderFit(ColumnProfile profile) : IRowStatistic
 
     private sealed class Tokens(ColumnProfile input, DataRuleSet rules, bool normalizes) : EncoderFit(input)
     {
-        private const int MostTokens = 20_000;
+        private const int MaxTokens = 20_000;
 
         private readonly NumberSketch lengths = new();
 
@@ -166,7 +166,7 @@ internal abstract class EncoderFit(ColumnProfile profile) : IRowStatistic
 
         protected internal override ColumnSummary? Summarize(long rows, List<Notice> notices)
         {
-            string[] vocabulary = Counts!.MostFrequent(MostTokens, minimumCount: rows < 50 ? 1 : 2);
+            string[] vocabulary = Counts!.FindTopByCount(MaxTokens, minimumCount: rows < 50 ? 1 : 2);
             if (vocabulary.Length == 0) return null;
             int usual = (int)lengths.Quantiles(0.99)[0];
             int limit = Profile.Type == ColumnType.Text ? TextEncoder.LongestText : TokenEncoder.LongestInput;

@@ -3,7 +3,7 @@ namespace Skein.Data.Preprocessing;
 /// <summary>Counts the texts in which each n-gram occurs, beside the statistics of the column's tokens.</summary>
 internal sealed class NgramFit : EncoderFit
 {
-    public const int MostNgrams = 50_000;
+    public const int MaxNgrams = 50_000;
 
     private const int CountedNgrams = 1 << 19;
 
@@ -61,7 +61,7 @@ internal sealed class NgramFit : EncoderFit
     {
         // The note that long texts are cut off does not hold for their n-grams.
         if (tokens.Summarize(rows, notices: []) is not { } summary) return null;
-        string[] ngrams = Counts!.MostFrequent(Limit, minimumCount: rows < 50 ? 1 : 2);
+        string[] ngrams = Counts!.FindTopByCount(Limit, minimumCount: rows < 50 ? 1 : 2);
         int length = Math.Clamp((int)lengths.Quantiles(0.99)[0], 1, TokenEncoder.LongestInput);
         return summary with { Ngrams = (length, ngrams, Array.ConvertAll(ngrams, ngram => ComputeIdf(ngram, rows))) };
     }

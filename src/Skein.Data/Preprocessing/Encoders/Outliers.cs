@@ -9,10 +9,10 @@ namespace Skein.Data.Preprocessing;
 internal static class Outliers
 {
     /// <summary>More rows than these may be a real group, unless a wide gap sets them apart.</summary>
-    public const int MostRows = 20;
+    public const int MaxRows = 20;
 
-    private const int FewestSpacings = 10, MostSpacings = 2 * MostRows;
-    private const double LeastLogLikelihoodRatio = 4, LeastShareOfVariance = 0.75, HarmlessGrowth = 1.1;
+    private const int FewestSpacings = 10, MaxSpacings = 2 * MaxRows;
+    private const double MinLogLikelihoodRatio = 4, MinShareOfVariance = 0.75, HarmlessGrowth = 1.1;
 
     /// <summary>Returns the range of the other values, and the number of rows outside it; null if there are no outliers.</summary>
     public static (float Low, float High, long Outside)? FindBulk(NumberSketch values)
@@ -32,15 +32,15 @@ internal static class Outliers
 
     private static (float Low, float High, long Outside)? TestTail((float Value, long Count)[] buckets, long rows)
     {
-        var spacings = new double[Math.Min(MostSpacings, buckets.Length / 3)];
+        var spacings = new double[Math.Min(MaxSpacings, buckets.Length / 3)];
         if (spacings.Length < FewestSpacings) return null;
         double middle = buckets[buckets.Length / 2].Value;
         buckets = [.. buckets.OrderByDescending(Distance)];
         for (int at = 0; at < spacings.Length; at++) spacings[at] = (at + 1) * Math.Log(Distance(buckets[at]) / Distance(buckets[at + 1]));
 
-        long mostRows = Math.Clamp(rows / 200, 3, MostRows);
+        long maxRows = Math.Clamp(rows / 200, 3, MaxRows);
         int candidates = 0;
-        for (long taken = buckets[0].Count; taken <= mostRows && candidates < spacings.Length / 2; taken += buckets[candidates].Count)
+        for (long taken = buckets[0].Count; taken <= maxRows && candidates < spacings.Length / 2; taken += buckets[candidates].Count)
         {
             candidates++;
         }
@@ -49,18 +49,18 @@ internal static class Outliers
         // The change can fall a little late, among ordinary values that hardly add to the variance.
         while (count > 0 && SumSquares(buckets[(count - 1)..]) < HarmlessGrowth * SumSquares(buckets[count..])) count--;
         (float Value, long Count)[] bulk = buckets[count..];
-        if (SumSquares(bulk) > (1 - LeastShareOfVariance) * SumSquares(buckets)) return null;
+        if (SumSquares(bulk) > (1 - MinShareOfVariance) * SumSquares(buckets)) return null;
         return (bulk.Min().Value, bulk.Max().Value, buckets.Take(count).Sum(static bucket => bucket.Count));
 
         double Distance((float Value, long Count) bucket) => Math.Abs(bucket.Value - middle);
     }
 
     /// <summary>Returns the number of leading spacings whose mean is significantly larger than that of the others, or 0.</summary>
-    private static int FindChange(double[] spacings, int most)
+    private static int FindChange(double[] spacings, int max)
     {
         int best = 0;
-        double bestRatio = LeastLogLikelihoodRatio, mean = spacings.Average();
-        for (int count = 1; count <= most; count++)
+        double bestRatio = MinLogLikelihoodRatio, mean = spacings.Average();
+        for (int count = 1; count <= max; count++)
         {
             double before = spacings.Take(count).Average(), after = spacings.Skip(count).Average();
             double ratio = (count * Math.Log(mean / before)) + ((spacings.Length - count) * Math.Log(mean / after));

@@ -16,7 +16,7 @@ internal sealed class ValueCounts(int capacity = 1 << 16) : IMergeable
     private bool isClosed;
     private long total;
 
-    /// <summary>Whether <see cref="MostFrequent"/> needs a second pass.</summary>
+    /// <summary>Whether <see cref="FindTopByCount"/> needs a second pass.</summary>
     public bool NeedsRecount { get; private set; }
 
     /// <summary>The counts, which are those of all strings unless it <see cref="NeedsRecount"/>.</summary>
@@ -69,13 +69,13 @@ internal sealed class ValueCounts(int capacity = 1 << 16) : IMergeable
     }
 
     /// <summary>Returns up to <paramref name="limit"/> strings that occur at least so often, the most frequent first.</summary>
-    public string[] MostFrequent(int limit, long minimumCount)
+    public string[] FindTopByCount(int limit, long minimumCount)
     {
         // Applied with and without pruning, so that the result does not depend on whether there was any.
-        long least = Math.Max(minimumCount, (total / capacity) + 1);
+        long min = Math.Max(minimumCount, (total / capacity) + 1);
         return
         [
-            .. counts.Where(entry => entry.Value >= least).OrderByDescending(static entry => entry.Value)
+            .. counts.Where(entry => entry.Value >= min).OrderByDescending(static entry => entry.Value)
                 .ThenBy(static entry => entry.Key, StringComparer.Ordinal).Take(limit).Select(static entry => entry.Key),
         ];
     }

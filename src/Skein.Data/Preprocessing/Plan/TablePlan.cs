@@ -10,7 +10,7 @@ namespace Skein.Data.Preprocessing;
 /// <param name="Roles">The purposes of the columns, as the user gave them.</param>
 internal sealed record TablePlan(ColumnRoles Roles)
 {
-    /// <summary>The default of <see cref="MostSmallRows"/>.</summary>
+    /// <summary>The default of <see cref="MaxSmallRows"/>.</summary>
     public const int SmallTableRows = 50_000;
 
     /// <summary>The files; null if the caller opens the tables itself.</summary>
@@ -39,7 +39,7 @@ internal sealed record TablePlan(ColumnRoles Roles)
     public long Seed { get; init; }
 
     /// <summary>The most rows whose keys and targets may be gathered on every rank. Tests lower it.</summary>
-    public int MostSmallRows { get; init; } = SmallTableRows;
+    public int MaxSmallRows { get; init; } = SmallTableRows;
 
     /// <summary>The number of rows in a window, or null for no windows.</summary>
     public int? Window { get; init; }
@@ -74,7 +74,7 @@ internal sealed record TablePlan(ColumnRoles Roles)
     public NgramUse Ngrams { get; init; }
 
     /// <summary>Returns whether so many rows are split and scaled without gathering them.</summary>
-    public bool IsLarge(long rows) => Rules.DividesLargeTables && rows > MostSmallRows;
+    public bool IsLarge(long rows) => Rules.DividesLargeTables && rows > MaxSmallRows;
 }
 
 /// <summary>The files of a job, and how to read them.</summary>

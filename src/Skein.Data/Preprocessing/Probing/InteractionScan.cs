@@ -42,7 +42,7 @@ internal sealed record BinnedFeature(byte[] Bins, bool IsOrdered)
 /// <param name="outputs">The number of errors in a row.</param>
 internal sealed class InteractionScan(float[] errors, int outputs)
 {
-    private const int MostVisitedRows = 10_000_000, OutputsPerVisit = 8, MostApplied = 12, Shrinkage = 5;
+    private const int MaxVisitedRows = 10_000_000, OutputsPerVisit = 8, MaxApplied = 12, Shrinkage = 5;
 
     private readonly int rows = errors.Length / outputs;
     private readonly int[] cells = new int[errors.Length / outputs];
@@ -57,8 +57,8 @@ internal sealed class InteractionScan(float[] errors, int outputs)
     /// <param name="others">The other features.</param>
     public (double Curves, double Products) Measure(BinnedFeature prediction, BinnedFeature[] others)
     {
-        Subtract(new([prediction], BinnedFeature.Count), least: 0);
-        int affordable = MostVisitedRows / rows / (1 + (outputs / OutputsPerVisit));
+        Subtract(new([prediction], BinnedFeature.Count), min: 0);
+        int affordable = MaxVisitedRows / rows / (1 + (outputs / OutputsPerVisit));
         Grid[] grids = [.. ListGrids([prediction, .. others]).Take(affordable)];
         double chance = 2 * Math.Log(1 + grids.Length) * errors.Sum(static error => error * error) / rows;
         double curves = SubtractBest(grids.Where(grid => grid.Features[0] != prediction), chance);
@@ -79,16 +79,16 @@ internal sealed class InteractionScan(float[] errors, int outputs)
               select earlier.Append(features[last]).ToArray();
     }
 
-    private double SubtractBest(IEnumerable<Grid> grids, double least)
+    private double SubtractBest(IEnumerable<Grid> grids, double min)
     {
-        Grid[] best = [.. grids.OrderByDescending(ComputeGain).Take(MostApplied)];
-        return best.Sum(grid => Subtract(grid, least));
+        Grid[] best = [.. grids.OrderByDescending(ComputeGain).Take(MaxApplied)];
+        return best.Sum(grid => Subtract(grid, min));
     }
 
     /// <summary>Subtracts a grid's predictions from the errors if that gains more than the least. Returns the excess.</summary>
-    private double Subtract(Grid grid, double least)
+    private double Subtract(Grid grid, double min)
     {
-        double excess = ComputeGain(grid) - least;
+        double excess = ComputeGain(grid) - min;
         if (excess <= 0) return 0;
         for (int at = 0; at < errors.Length; at++) errors[at] -= Predict(cells[at / outputs], at % outputs, errors[at]);
         return excess;

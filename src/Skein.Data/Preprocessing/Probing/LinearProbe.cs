@@ -12,7 +12,7 @@ internal sealed class LinearProbe
 {
     public const int Folds = 3;
 
-    private const int UpdatesPerFit = 8000, FewestEpochs = 3, MostEpochs = 10;
+    private const int UpdatesPerFit = 8000, FewestEpochs = 3, MaxEpochs = 10;
     private const float RateOfTwoClasses = 1, RateOfRegression = 0.3f;
 
     private readonly Target target;
@@ -29,7 +29,7 @@ internal sealed class LinearProbe
         this.folds = folds;
         outputs = target.Width;
         order = [.. Enumerable.Range(0, folds.Length).OrderBy(static row => ValidationSplit.Mix((ulong)row))];
-        epochs = Math.Clamp(UpdatesPerFit / folds.Length, FewestEpochs, MostEpochs);
+        epochs = Math.Clamp(UpdatesPerFit / folds.Length, FewestEpochs, MaxEpochs);
         truth = target.IsClassification ? EncodeClasses(targets, outputs) : Standardize(targets, target);
         priors = target.IsClassification ? ComputePriors(targets, outputs) : [0];
     }

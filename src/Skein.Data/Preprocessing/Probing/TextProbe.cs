@@ -27,9 +27,9 @@ internal sealed record TextProbe(double OfText, double OfOthers, double OfCurves
     // The length of the categories, and of the numbers, beside texts of length 1; and the constant feature.
     private const float OtherScale = 0.5f, Bias = 0.2f;
 
-    private const double LeastStandardErrors = 3, LeastUsefulGain = 0.01, LeastNonLinearGain = 0.025;
+    private const double MinStandardErrors = 3, MinUsefulGain = 0.01, MinNonLinearGain = 0.025;
 
-    public bool AreOthersUseful => OfOthers > LeastUsefulGain;
+    public bool AreOthersUseful => OfOthers > MinUsefulGain;
 
     /// <summary>
     /// Chooses the linear model unless a network would gain more than it loses. A network that reads words memorizes the rows before it has
@@ -41,10 +41,10 @@ internal sealed record TextProbe(double OfText, double OfOthers, double OfCurves
     public NgramUse Choose(bool hasClasses, long rows, bool affordsProducts)
     {
         double lost = OfText * (hasClasses ? LostByClassifier : LostByRegressor) * Math.Sqrt(Math.Min(1, RowsOfSmallTable / rows));
-        bool networkPays = OfCurves + OfProducts >= Math.Max(lost, LeastNonLinearGain);
+        bool networkPays = OfCurves + OfProducts >= Math.Max(lost, MinNonLinearGain);
         if (networkPays && OfCurves > OfProducts) return NgramUse.Embedded;
         if (OfText == 0) return NgramUse.Never;
-        if (affordsProducts && OfProducts >= LeastNonLinearGain) return NgramUse.Multiplied;
+        if (affordsProducts && OfProducts >= MinNonLinearGain) return NgramUse.Multiplied;
         return networkPays && rows >= RowsForWords ? NgramUse.Never : NgramUse.Leading;
     }
 
@@ -140,6 +140,6 @@ internal sealed record TextProbe(double OfText, double OfOthers, double OfCurves
             variance += ofRow * ofRow;
         }
 
-        return agreement > LeastStandardErrors * Math.Sqrt(variance) ? agreement * agreement / squaredChange : 0;
+        return agreement > MinStandardErrors * Math.Sqrt(variance) ? agreement * agreement / squaredChange : 0;
     }
 }

@@ -8,19 +8,19 @@ namespace Skein.Data.Preprocessing;
 /// <param name="FirstRows">The first copy of each of this rank's rows; null if no rank has copies.</param>
 internal sealed record Duplicates(long Rows, long Different, long Unique, long Repeated = 0, int[]? FirstRows = null)
 {
-    private const int MostJoined = 5;
+    private const int MaxJoined = 5;
 
     /// <summary>A row that makes up a tenth of the table, such as one of zeros, is a common case rather than a copy.</summary>
-    public static long MostCopies(long rows) => Math.Max(20, rows / 10);
+    public static long MaxCopies(long rows) => Math.Max(20, rows / 10);
 
-    /// <summary>Compares the hashes of the rows. If more than <paramref name="mostCopies"/> share one, they are no copies.</summary>
-    public static Duplicates Find(ReadingGroup group, ulong[] prints, long mostCopies)
+    /// <summary>Compares the hashes of the rows. If more than <paramref name="maxCopies"/> share one, they are no copies.</summary>
+    public static Duplicates Find(ReadingGroup group, ulong[] prints, long maxCopies)
     {
         long[] starts = group.Starts(prints.Length);
         int[] counts = ByKey.Count(group, prints, out long different);
         if (different == starts[^1]) return new(different, different, different);
         int[] first = [.. Enumerable.Range((int)starts[group.Rank], prints.Length)];
-        int[] copies = [.. Enumerable.Range(0, prints.Length).Where(row => counts[row] > 1 && counts[row] <= mostCopies)];
+        int[] copies = [.. Enumerable.Range(0, prints.Length).Where(row => counts[row] > 1 && counts[row] <= maxCopies)];
         int[] earliest = Array.ConvertAll(copies, row => first[row]);
         ByKey.Min(group, Array.ConvertAll(copies, row => prints[row]), earliest);
         long repeated = group.Total(copies.Where((row, at) => earliest[at] != first[row]).Count());
@@ -45,7 +45,7 @@ internal sealed record Duplicates(long Rows, long Different, long Unique, long R
         ByKey.Min(group, groups, first);
         ulong[] joined = ByKey.KeysOf(first);
         if (Largest(joined) is var largest && largest > starts[^1] / 3 && largest > Largest(groups)) return null;
-        if (mayBeChance && Count(groups) > MostJoined * Count(joined)) return null;
+        if (mayBeChance && Count(groups) > MaxJoined * Count(joined)) return null;
         int[] merged = [.. units.Select((unit, row) => first[row] == starts[group.Rank] + row ? unit : 0)];
         ByKey.Sum(group, joined, merged);
         return merged;

@@ -6,14 +6,14 @@ internal static class FrequentInputs
     public const int FewestCopies = 10;
 
     // Rows that agree in more columns are more likely oversampled than recurring.
-    private const int MostInputs = 5;
+    private const int MaxInputs = 5;
 
     /// <summary>Returns whether a table may have any. A model interpolates between numbers, but cannot guess what a name means.</summary>
     public static bool ArePossible(TableDraft draft, RowKeys keys)
     {
         if (!draft.Plan.Rules.RefitsFrequentInputs || keys is not { HasGroups: false, Units: not null }) return false;
         ColumnProfile[] inputs = new ComparedColumns(draft).Profiles;
-        return inputs.Length <= MostInputs && inputs.Any(static column => column.Type is ColumnType.Text or ColumnType.Category);
+        return inputs.Length <= MaxInputs && inputs.Any(static column => column.Type is ColumnType.Text or ColumnType.Category);
     }
 
     /// <summary>

@@ -41,11 +41,11 @@ internal sealed record HoldOut(double Share, long Seed = 0)
     }
 
     /// <summary>Holds out at most so many random positions of samples whose classes are unknown.</summary>
-    public (long[] Training, long[] HeldOut) Shuffled(int count, int most)
+    public (long[] Training, long[] HeldOut) Shuffled(int count, int max)
     {
         long[] order = [.. Enumerable.Sequence(0L, count - 1, 1)];
         new SplitMix64(Seed, 0).Shuffle(order.AsSpan());
-        int held = Math.Clamp((int)(count * Share), 1, most);
+        int held = Math.Clamp((int)(count * Share), 1, max);
         return ([.. order[held..].Order()], [.. order[..held].Order()]);
     }
 
@@ -64,8 +64,8 @@ internal sealed record HoldOut(double Share, long Seed = 0)
         return Math.Max(ends[Math.Min(2, ends.Length - 1)], cut);
     }
 
-    /// <summary>Returns the position of the first held-out token of a text. It holds out <paramref name="least"/>, if it can.</summary>
-    public long LatestTokens(long length, int least = 0) => Math.Max(0, length - Math.Max(least, (long)(length * Share)));
+    /// <summary>Returns the position of the first held-out token of a text. It holds out <paramref name="min"/>, if it can.</summary>
+    public long LatestTokens(long length, int min = 0) => Math.Max(0, length - Math.Max(min, (long)(length * Share)));
 
     /// <summary>Returns a number from 0 to 1 that depends only on a row's hash and the seed.</summary>
     public static double Draw(ulong hash, long seed) =>

@@ -44,7 +44,7 @@ internal sealed record RowKeys(short[] Labels, int[]? Units = null, double[]? Ti
 
     /// <summary>Returns the indices of the rows whose role lies in a range.</summary>
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
-    public static int[] FindRows(RowRole[] roles, RowRole least, RowRole most)
+    public static int[] FindRows(RowRole[] roles, RowRole min, RowRole max)
     {
         var rows = new int[roles.Length];
         int count = 0;
@@ -52,7 +52,7 @@ internal sealed record RowKeys(short[] Labels, int[]? Units = null, double[]? Ti
         {
             // Without a branch, which random roles would mispredict.
             rows[count] = row;
-            count += (uint)(roles[row] - least) <= (uint)(most - least) ? 1 : 0;
+            count += (uint)(roles[row] - min) <= (uint)(max - min) ? 1 : 0;
         }
 
         return rows[..count];

@@ -18,7 +18,7 @@ internal sealed class RowScan(KeyColumns columns, TargetReader? targets) : IRowC
     public IReadOnlyList<ColumnSpec> Columns => columns.Specs;
 
     /// <summary>Whether the target has so many labels that it will be refused.</summary>
-    public bool IsComplete => spellings.Count > TargetCensus.MostLabels;
+    public bool IsComplete => spellings.Count > TargetCensus.MaxLabels;
 
     /// <summary>The number of rows to make room for at first.</summary>
     public long ExpectedRows { get; init; }

@@ -39,7 +39,7 @@ internal sealed class RowUnits(TableDraft draft, ScannedTables scanned)
         int[]? units = null;
         ulong[]? prints = scanned.Training.Prints is null ? null : test.Prints;
         if (grouped > 0) units = DeclaredGroups.Number(test.Groups!, (int)starts[ranks.Rank]);
-        else if (prints is not null) units = Duplicates.Find(ranks, prints, Duplicates.MostCopies(starts[^1])).FirstRows;
+        else if (prints is not null) units = Duplicates.Find(ranks, prints, Duplicates.MaxCopies(starts[^1])).FirstRows;
         bool[]? seen = TestOverlap.FindSeenRows(draft, scanned, inTrainedGroups);
         return new(test.Labels, units, timeless == 0 ? test.Times : null, HasGroups: grouped > 0) { Group = ranks, Seen = seen };
     }
@@ -68,15 +68,15 @@ internal sealed class RowUnits(TableDraft draft, ScannedTables scanned)
 
     private Duplicates FindDuplicates(ulong[] prints)
     {
-        long mostCopies = Duplicates.MostCopies(rows);
+        long maxCopies = Duplicates.MaxCopies(rows);
         if (isPlain && rows >= SampledRows && !draft.Plan.IsLarge(rows))
         {
             ulong interval = (ulong)(1 + (rows / SampledRows));
-            var inSample = Duplicates.Find(ranks, Array.FindAll(prints, print => print % interval == 0), mostCopies);
+            var inSample = Duplicates.Find(ranks, Array.FindAll(prints, print => print % interval == 0), maxCopies);
             if (inSample.Repeated == 0) return inSample;
         }
 
-        return Duplicates.Find(ranks, prints, mostCopies);
+        return Duplicates.Find(ranks, prints, maxCopies);
     }
 
     /// <summary>Marks the rows that the test data repeats, unless new data would repeat them as often (Good 1953).</summary>
@@ -104,7 +104,7 @@ internal sealed class RowUnits(TableDraft draft, ScannedTables scanned)
         int[] testedCopies = ByKey.CountFrom(ranks, prints, roles.Length);
         for (int row = 0; row < roles.Length; row++)
         {
-            bool isCopy = testedCopies[row] > 0 && trainedCopies[row] <= Duplicates.MostCopies(rows);
+            bool isCopy = testedCopies[row] > 0 && trainedCopies[row] <= Duplicates.MaxCopies(rows);
             if (isCopy && roles[row] == RowRole.Training) roles[row] = RowRole.Test;
         }
     }

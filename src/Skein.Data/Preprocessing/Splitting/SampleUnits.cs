@@ -19,7 +19,7 @@ internal sealed record SampleUnits(RowKeys Related, RowKeys? Grouped, long Copie
     {
         ReadingGroup ranks = request.Ranks;
         long[] starts = ranks.Starts(samples.Count);
-        var copies = Duplicates.Find(ranks, samples.Contents, mostCopies: long.MaxValue);
+        var copies = Duplicates.Find(ranks, samples.Contents, maxCopies: long.MaxValue);
         long views = ranks.Total(samples.Origins?.Count(static origin => origin != CellKeys.Missing) ?? 0);
         bool joinsCopies = true;
         int[]? units = views > 0 ? JoinCopies(samples.Origins ?? new ulong[samples.Count]) : copies.FirstRows;

@@ -7,8 +7,8 @@ namespace Skein.Data.Preprocessing;
 internal sealed class Splitter
 {
     // A few large units could otherwise make a split many times too large, or leave it nearly empty.
-    private const int MostDeviation = 3;
-    private const int MostStrata = 32, HeldOutUnitsPerStratum = 2;
+    private const int MaxDeviation = 3;
+    private const int MaxStrata = 32, HeldOutUnitsPerStratum = 2;
 
     private readonly SampleKeys samples;
     private readonly SampleUnits units;
@@ -47,7 +47,7 @@ internal sealed class Splitter
     }
 
     /// <summary>Returns whether the number of held-out samples is close enough to the planned one.</summary>
-    public static bool IsNearPlan(long chosen, double planned) => chosen * MostDeviation >= planned && chosen <= planned * MostDeviation;
+    public static bool IsNearPlan(long chosen, double planned) => chosen * MaxDeviation >= planned && chosen <= planned * MaxDeviation;
 
     /// <summary>Leaves out the training samples that are copies of held-out ones, unless most are. Collective.</summary>
     public static void LeaveOutCopies(SampleKeys samples, RowRole[] roles, SampleKeys heldOut, ReadingGroup ranks)
@@ -110,7 +110,7 @@ internal sealed class Splitter
     {
         long[] starts = Ranks.Starts(keys.Count);
         double heldOutUnits = (starts[^1] - units.Copies) * holdOut.Share;
-        long strata = Math.Clamp((long)(heldOutUnits / HeldOutUnitsPerStratum), 1, MostStrata);
+        long strata = Math.Clamp((long)(heldOutUnits / HeldOutUnitsPerStratum), 1, MaxStrata);
         var labels = new short[keys.Count];
         for (int at = 0; at < labels.Length; at++) labels[at] = (short)((starts[Ranks.Rank] + at) * strata / starts[^1]);
         return keys with { Labels = labels };

@@ -8,7 +8,7 @@ namespace Skein.Data.Preprocessing;
 /// <param name="Hashes">The smallest distinct hashes of those, sorted.</param>
 internal sealed record TextSketch(bool HasLines, long[] Hashes)
 {
-    private const int MostKept = 1024, FewestCompared = 5;
+    private const int MaxKept = 1024, FewestCompared = 5;
 
     /// <summary>Samples the hashes of all ranks. Collective.</summary>
     public static TextSketch Collect(IEnumerable<ulong> local, bool hasLines, ReadingGroup ranks)
@@ -28,7 +28,7 @@ internal sealed record TextSketch(bool HasLines, long[] Hashes)
     {
         if (other.HasLines != HasLines || Hashes is [] || other.Hashes is []) return null;
         // Up to the largest hash the record is complete, and the other hashes in that range are a random sample (Broder 1997).
-        long[] comparable = Array.FindAll(other.Hashes, hash => Hashes.Length < MostKept || hash <= Hashes[^1]);
+        long[] comparable = Array.FindAll(other.Hashes, hash => Hashes.Length < MaxKept || hash <= Hashes[^1]);
         if (comparable.Length < Math.Min(FewestCompared, other.Hashes.Length)) return null;
         return (double)comparable.Intersect(Hashes).Count() / comparable.Length;
     }
@@ -40,7 +40,7 @@ internal sealed record TextSketch(bool HasLines, long[] Hashes)
         foreach (long hash in hashes)
         {
             if (hash < bound) kept.Add(hash);
-            if (kept.Count <= MostKept) continue;
+            if (kept.Count <= MaxKept) continue;
             bound = kept.Max;
             kept.Remove(bound);
         }

@@ -6,7 +6,7 @@ namespace Skein.Data.Preprocessing;
 /// </summary>
 internal static class UnitSplit
 {
-    private const int FewClasses = 32, FewestBuckets = 64, MostBuckets = 4096, MostCells = 1 << 17;
+    private const int FewClasses = 32, FewestBuckets = 64, MaxBuckets = 4096, MaxCells = 1 << 17;
 
     /// <summary>Returns the part of each row. Collective.</summary>
     /// <exception cref="InvalidDataException">There are fewer units than parts.</exception>
@@ -20,7 +20,7 @@ internal static class UnitSplit
         }
 
         // Buckets that mix many rare classes cannot be balanced for all of them, so each class then has its own.
-        int classes = total.Length, buckets = Math.Max(Math.Clamp(MostCells / classes, FewestBuckets, MostBuckets), 4 * shares.Length);
+        int classes = total.Length, buckets = Math.Max(Math.Clamp(MaxCells / classes, FewestBuckets, MaxBuckets), 4 * shares.Length);
         bool isByClass = classes > FewClasses;
         short[] labels = isByClass && keys.Units is not null ? RarestClasses(keys, total) : keys.Labels;
         int[] cells = keys.Buckets(buckets, seed);

@@ -34,8 +34,8 @@ public sealed class ValidationSplit
         {
             seen += rows[i];
             long due = (long)Math.Round(seen * fraction) - ValidationRows;
-            long least = (long)(rows[i] * fraction), most = Math.Min(least + 1, Math.Max(0, rows[i] - 1));
-            ValidationRows += heldOut[i] = Math.Min(Math.Max(due, least), most);
+            long min = (long)(rows[i] * fraction), max = Math.Min(min + 1, Math.Max(0, rows[i] - 1));
+            ValidationRows += heldOut[i] = Math.Min(Math.Max(due, min), max);
         }
 
         if (ValidationRows == 0 && rows.Length > 0 && rows.Max() > 1) ValidationRows = heldOut[Array.IndexOf(rows, rows.Max())] = 1;

@@ -8,10 +8,10 @@ internal sealed record FittedColumns(ColumnEncoder?[] Encoders, Dictionary<strin
 /// <summary>Collects the statistics of each input over the training rows.</summary>
 internal sealed class ColumnStatisticsStage : StatisticStage<EncoderFit>
 {
-    private const int MostClassesForNgrams = 100;
+    private const int MaxClassesForNgrams = 100;
 
     // A linear model has a weight for each class and n-gram, and every step updates them all.
-    private const int MostNgramWeights = 1 << 24;
+    private const int MaxNgramWeights = 1 << 24;
 
     public override TablePass Pass => TablePass.Training;
 
@@ -23,8 +23,8 @@ internal sealed class ColumnStatisticsStage : StatisticStage<EncoderFit>
             ?? plan.Rules.NormalizesText;
         var fit = EncoderFit.For(input, plan.Rules, normalizes);
         if (input.Type != ColumnType.Text || !NeedsNgrams(draft)) return fit;
-        int affordable = TextProbeStage.Applies(draft) ? MostNgramWeights / draft.Target.Width : NgramFit.MostNgrams;
-        return new NgramFit(fit) { Limit = Math.Min(affordable, NgramFit.MostNgrams), Normalizes = normalizes };
+        int affordable = TextProbeStage.Applies(draft) ? MaxNgramWeights / draft.Target.Width : NgramFit.MaxNgrams;
+        return new NgramFit(fit) { Limit = Math.Min(affordable, NgramFit.MaxNgrams), Normalizes = normalizes };
     }
 
     protected override IEnumerable<EncoderFit> CreateStatistics(TableDraft draft) => draft.Inputs.Select(input => CreateFit(draft, input));
@@ -37,7 +37,7 @@ internal sealed class ColumnStatisticsStage : StatisticStage<EncoderFit>
         if (draft.Plan.Ngrams == NgramUse.Probed) return TextProbeStage.Applies(draft);
         if (draft.Plan.Ngrams != NgramUse.ForTextClassifiers) return draft.Plan.Ngrams != NgramUse.Never;
         bool hasOnlyText = draft.Inputs.All(static input => input.Type == ColumnType.Text || !ComparedColumns.Varies(input));
-        return hasOnlyText && draft.Target is { IsClassification: true, Width: <= MostClassesForNgrams };
+        return hasOnlyText && draft.Target is { IsClassification: true, Width: <= MaxClassesForNgrams };
     }
 }
 
@@ -45,14 +45,14 @@ internal sealed class ColumnStatisticsStage : StatisticStage<EncoderFit>
 internal sealed class CategoryTallyStage : StatisticStage<CategoryTally>
 {
     // The columns share the memory, down to a size at which their files are still written in large pieces.
-    private const int Memory = 128 << 20, LeastMemory = 8 << 20;
+    private const int Memory = 128 << 20, MinMemory = 8 << 20;
 
     public override TablePass Pass => TablePass.Refinement;
 
     protected override IEnumerable<CategoryTally> CreateStatistics(TableDraft draft)
     {
         CategoryFit[] fits = FindFits(draft);
-        return fits.Select(fit => new CategoryTally(fit.Profile, Math.Max(LeastMemory, Memory / fits.Length)));
+        return fits.Select(fit => new CategoryTally(fit.Profile, Math.Max(MinMemory, Memory / fits.Length)));
     }
 
     protected override void Apply(TableDraft draft, CategoryTally[] statistics)
@@ -61,7 +61,7 @@ internal sealed class CategoryTallyStage : StatisticStage<CategoryTally>
         {
             foreach ((CategoryFit fit, CategoryTally tally) in FindFits(draft).Zip(statistics))
             {
-                fit.Tallied = tally.Finish(draft.Table.Group, CategoryFit.MostValues, Memory);
+                fit.Tallied = tally.Finish(draft.Table.Group, CategoryFit.MaxValues, Memory);
             }
         }
         finally

@@ -16,8 +16,8 @@ internal sealed class IntegerKeyStage : StatisticStage<IRowStatistic>
 {
     // The piecewise-linear encoding of a number tells fewer values apart anyway.
     private const int FewestValues = 17;
-    private const int MostCells = 500_000, FewestRows = 500, MostRows = 50_000;
-    private const double LeastShareOfVariance = 0.02;
+    private const int MaxCells = 500_000, FewestRows = 500, MaxRows = 50_000;
+    private const double MinShareOfVariance = 0.02;
 
     // In standard errors.
     private const double Doubtful = 2, Clear = 3;
@@ -29,7 +29,7 @@ internal sealed class IntegerKeyStage : StatisticStage<IRowStatistic>
         HashSet<string> candidates = ListCandidates(draft);
         if (candidates.Count == 0) yield break;
         ColumnProfile[] sampled = ListSampled(draft);
-        long interval = 1 + (draft.Split.Sides.TrainingRows / Math.Clamp(MostCells / sampled.Length, FewestRows, MostRows));
+        long interval = 1 + (draft.Split.Sides.TrainingRows / Math.Clamp(MaxCells / sampled.Length, FewestRows, MaxRows));
         yield return new KeySample(Array.ConvertAll(sampled, static input => input.ToSpec()), interval, draft.Split.FirstTrainingRow)
         {
             Rates = draft.Plan.Rules.SamplesKeysAndRareOutcomes ? new(draft, interval, StratifiedSample.RareRows) : null,
@@ -87,9 +87,9 @@ internal sealed class IntegerKeyStage : StatisticStage<IRowStatistic>
     {
         int[][] sets = Array.ConvertAll(byValue, static same => same.ToArray());
         double explained = variance.Between(sets);
-        if (explained < LeastShareOfVariance) return 0;
+        if (explained < MinShareOfVariance) return 0;
         (double unordered, double standardErrors) = variance.BetweenNeighbors(sets);
-        return unordered < Math.Max(LeastShareOfVariance, explained / 2) ? 0 : standardErrors;
+        return unordered < Math.Max(MinShareOfVariance, explained / 2) ? 0 : standardErrors;
     }
 
     private static void MakeCategory(TableDraft draft, ColumnProfile input)

@@ -12,7 +12,7 @@ internal sealed class KeyRangeSample : IRowStatistic
 
     private readonly TableSplit split;
     private readonly double rangeWidth;
-    private readonly long rowInterval, rangeInterval, mostRows;
+    private readonly long rowInterval, rangeInterval, maxRows;
     private int localRow;
 
     /// <summary>Starts an empty sample of about one in <paramref name="interval"/> rows.</summary>
@@ -24,7 +24,7 @@ internal sealed class KeyRangeSample : IRowStatistic
         rowInterval = Math.Max(1, split.Sides.TrainingRows / column.Distinct / RowsPerValue);
         rangeInterval = interval / rowInterval;
         // One range may hold most of the table.
-        mostRows = 4 * split.Sides.TrainingRows / interval;
+        maxRows = 4 * split.Sides.TrainingRows / interval;
     }
 
     public IReadOnlyList<ColumnSpec> Columns { get; }
@@ -71,7 +71,7 @@ internal sealed class KeyRangeSample : IRowStatistic
 
     private void Keep(double key, double target)
     {
-        if (Keys.Count >= mostRows) return;
+        if (Keys.Count >= maxRows) return;
         Keys.Add(key);
         Targets.Add(target);
     }

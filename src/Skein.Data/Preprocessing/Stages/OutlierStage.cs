@@ -10,8 +10,8 @@ namespace Skein.Data.Preprocessing;
 /// </remarks>
 internal sealed class OutlierStage : StatisticStage<TargetExtremes>
 {
-    private const int MostPlaces = 3, FewestRows = 200;
-    private const double LeastShareOfRow = 0.1, LeastShareTogether = 0.5;
+    private const int MaxPlaces = 3, FewestRows = 200;
+    private const double MinShareOfRow = 0.1, MinShareTogether = 0.5;
 
     public override TablePass Pass => TablePass.Screening;
 
@@ -30,8 +30,8 @@ internal sealed class OutlierStage : StatisticStage<TargetExtremes>
         }
 
         // The full range changes no training row, but keeps a held-out outlier from deciding when training stops.
-        (float least, float most, long clamped) = ofTraining ?? (training.Minimum, training.Maximum, 0);
-        if (TargetStatistics.AreFew(clamped, training.Count)) draft.Set(draft.Target with { Low = least, High = most });
+        (float min, float max, long clamped) = ofTraining ?? (training.Minimum, training.Maximum, 0);
+        if (TargetStatistics.AreFew(clamped, training.Count)) draft.Set(draft.Target with { Low = min, High = max });
 
         (double Value, string Place)[] rows = extremes.ListFarthest(low, high, outside);
         bool clamps = Array.TrueForAll(rows, row => (float)draft.Target.Clamp(row.Value) != (float)row.Value);
@@ -48,9 +48,9 @@ internal sealed class OutlierStage : StatisticStage<TargetExtremes>
     {
         (double mean, double deviation) = all.Moments();
         if (all.Count < FewestRows || deviation == 0) return;
-        (double Value, string Place)[] farthest = extremes.ListFarthest((float)mean, (float)mean, Outliers.MostRows);
-        (double Value, string Place)[] rows = Array.FindAll(farthest, row => ShareOfVariance(row.Value) >= LeastShareOfRow);
-        if (rows.Sum(row => ShareOfVariance(row.Value)) < LeastShareTogether) return;
+        (double Value, string Place)[] farthest = extremes.ListFarthest((float)mean, (float)mean, Outliers.MaxRows);
+        (double Value, string Place)[] rows = Array.FindAll(farthest, row => ShareOfVariance(row.Value) >= MinShareOfRow);
+        if (rows.Sum(row => ShareOfVariance(row.Value)) < MinShareTogether) return;
         draft.Notices.Add(NoticeCode.ScoreCaveat,
             $"most of the variance of '{draft.Target.Name}' comes from {Plural.Count(rows.Length, "row")} ({FormatPlaces(rows)}), which "
             + "can dominate the training and the metrics: if the model need not predict such values, remove their rows"
@@ -61,8 +61,8 @@ internal sealed class OutlierStage : StatisticStage<TargetExtremes>
 
     private static string FormatPlaces((double Value, string Place)[] rows)
     {
-        string places = string.Join("; ", rows.Take(MostPlaces).Select(static row => $"{Format(row.Value)} in {row.Place}"));
-        return rows.Length > MostPlaces ? $"{places}; …" : places;
+        string places = string.Join("; ", rows.Take(MaxPlaces).Select(static row => $"{Format(row.Value)} in {row.Place}"));
+        return rows.Length > MaxPlaces ? $"{places}; …" : places;
     }
 
     // One common value, such as the zero of most insurance claims, can lie far from all others.

@@ -3,7 +3,7 @@ namespace Skein.Data.Preprocessing;
 /// <summary>Joins the encoders and the target into the <see cref="TableDraft.Preprocessor"/>, and names the columns left over.</summary>
 internal sealed class PreprocessorStage : DecisionStage
 {
-    private const int MostNames = 10;
+    private const int MaxNames = 10;
 
     protected override void Apply(TableDraft draft)
     {
@@ -24,8 +24,8 @@ internal sealed class PreprocessorStage : DecisionStage
         IEnumerable<ColumnProfile> unused = draft.Profile.Columns.ExceptBy(accounted, static column => column.Name);
         foreach (IGrouping<string, ColumnProfile> columns in unused.GroupBy(ExplainUnused))
         {
-            string names = string.Join(", ", columns.Take(MostNames).Select(static column => $"'{column.Name}'"));
-            string more = columns.Count() > MostNames ? ", …" : "";
+            string names = string.Join(", ", columns.Take(MaxNames).Select(static column => $"'{column.Name}'"));
+            string more = columns.Count() > MaxNames ? ", …" : "";
             draft.Notices.Add(NoticeCode.UnusedColumn, $"left out {names}{more}: {columns.Key}");
         }
 

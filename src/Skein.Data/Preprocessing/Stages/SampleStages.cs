@@ -11,13 +11,13 @@ internal sealed record StratifiedSample(KeySample Rows)
 /// <summary>Sets a uniform <see cref="KeySample"/> of the training rows and a <see cref="StratifiedSample"/>, with all inputs.</summary>
 internal sealed class TrainingSampleStage : StatisticStage<KeySample>
 {
-    private const int MostCells = 1_000_000, FewestRows = 200, MostRows = 5000;
+    private const int MaxCells = 1_000_000, FewestRows = 200, MaxRows = 5000;
 
     public override TablePass Pass => TablePass.Training;
 
     protected override IEnumerable<KeySample> CreateStatistics(TableDraft draft)
     {
-        int wanted = Math.Clamp(MostCells / draft.Inputs.Count, FewestRows, MostRows);
+        int wanted = Math.Clamp(MaxCells / draft.Inputs.Count, FewestRows, MaxRows);
         long interval = 1 + (draft.Split.Sides.TrainingRows / wanted);
         ColumnSpec[] columns = [.. draft.Inputs.Select(static input => input.ToSpec())];
         yield return new(columns, interval, draft.Split.FirstTrainingRow);

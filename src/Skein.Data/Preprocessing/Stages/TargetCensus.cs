@@ -8,20 +8,20 @@ namespace Skein.Data.Preprocessing;
 internal sealed class TargetCensus(bool skipsBadRows) : IRowStatistic
 {
     /// <summary>The most different labels of a target.</summary>
-    public const int MostLabels = 10_000;
+    public const int MaxLabels = 10_000;
 
     public IReadOnlyList<ColumnSpec> Columns => [];
 
-    public bool IsComplete => Spellings.Count > MostLabels;
+    public bool IsComplete => Spellings.Count > MaxLabels;
 
     /// <summary>The number of rows of each label, in the order of their first rows.</summary>
     public Dictionary<string, long> Spellings { get; } = [];
 
     public NumberSketch Numbers { get; } = new();
 
-    public double Least { get; private set; } = double.PositiveInfinity;
+    public double Min { get; private set; } = double.PositiveInfinity;
 
-    public double Most { get; private set; } = double.NegativeInfinity;
+    public double Max { get; private set; } = double.NegativeInfinity;
 
     /// <inheritdoc cref="TableBatch.MissingWord"/>
     public string? MissingWord { get; private set; }
@@ -39,8 +39,8 @@ internal sealed class TargetCensus(bool skipsBadRows) : IRowStatistic
     public void Write(BinaryWriter writer)
     {
         Numbers.Write(writer);
-        writer.Write(Least);
-        writer.Write(Most);
+        writer.Write(Min);
+        writer.Write(Max);
         writer.Write(MissingWord ?? "");
         writer.Write(Spellings.Count);
         foreach ((string label, long rows) in Spellings)
@@ -53,8 +53,8 @@ internal sealed class TargetCensus(bool skipsBadRows) : IRowStatistic
     public void Merge(BinaryReader other)
     {
         Numbers.Merge(other);
-        Least = Math.Min(Least, other.ReadDouble());
-        Most = Math.Max(Most, other.ReadDouble());
+        Min = Math.Min(Min, other.ReadDouble());
+        Max = Math.Max(Max, other.ReadDouble());
         string word = other.ReadString();
         if (word != "") MissingWord ??= word;
         int labels = other.ReadInt32();
@@ -70,8 +70,8 @@ internal sealed class TargetCensus(bool skipsBadRows) : IRowStatistic
             Numbers.Add((float)values[row]);
             if (float.IsFinite((float)values[row]))
             {
-                Least = Math.Min(Least, values[row]);
-                Most = Math.Max(Most, values[row]);
+                Min = Math.Min(Min, values[row]);
+                Max = Math.Max(Max, values[row]);
             }
             else if (!skipsBadRows)
             {

@@ -10,12 +10,12 @@ internal sealed class TargetExtremes : IRowStatistic
 
     public NumberSketch Training { get; } = new();
 
-    /// <summary>Returns the rows that lie farthest outside a range, at most <see cref="Outliers.MostRows"/>.</summary>
+    /// <summary>Returns the rows that lie farthest outside a range, at most <see cref="Outliers.MaxRows"/>.</summary>
     public (double Value, string Place)[] ListFarthest(float low, float high, long count) =>
     [
         .. largest.Union(smallest.Select(static row => (Value: -row.Value, row.Place)))
             .OrderByDescending(row => Math.Max(low - row.Value, row.Value - high))
-            .Take((int)Math.Min(count, Outliers.MostRows)),
+            .Take((int)Math.Min(count, Outliers.MaxRows)),
     ];
 
     public void Add(RowBatch rows)
@@ -48,14 +48,14 @@ internal sealed class TargetExtremes : IRowStatistic
     private static void Collect(List<(double Value, string Place)> kept, RowBatch rows, int sign)
     {
         double[] targets = rows.Split.Targets;
-        double least = kept.Count < Outliers.MostRows ? double.NegativeInfinity : kept[^1].Value;
+        double min = kept.Count < Outliers.MaxRows ? double.NegativeInfinity : kept[^1].Value;
         List<int> candidates = [];
         for (int row = 0; row < targets.Length; row++)
         {
-            if (sign * targets[row] > least) candidates.Add(row);
+            if (sign * targets[row] > min) candidates.Add(row);
         }
 
-        foreach (int row in candidates.OrderByDescending(row => sign * targets[row]).Take(Outliers.MostRows))
+        foreach (int row in candidates.OrderByDescending(row => sign * targets[row]).Take(Outliers.MaxRows))
         {
             Insert(kept, sign * targets[row], rows.Source.Locate(row));
         }
@@ -64,6 +64,6 @@ internal sealed class TargetExtremes : IRowStatistic
     private static void Insert(List<(double Value, string Place)> kept, double value, string place)
     {
         kept.Insert(kept.FindLastIndex(row => row.Value >= value) + 1, (value, place));
-        if (kept.Count > Outliers.MostRows) kept.RemoveAt(Outliers.MostRows);
+        if (kept.Count > Outliers.MaxRows) kept.RemoveAt(Outliers.MaxRows);
     }
 }

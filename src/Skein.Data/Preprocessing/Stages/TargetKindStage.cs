@@ -3,7 +3,7 @@ namespace Skein.Data.Preprocessing;
 /// <summary>Chooses between classification and regression, unless the user has, and sets the <see cref="TableDraft.Labeling"/>.</summary>
 internal sealed class TargetKindStage : DecisionStage
 {
-    private const int MostNumericClasses = 20;
+    private const int MaxNumericClasses = 20;
 
     protected override void Apply(TableDraft draft)
     {
@@ -26,7 +26,7 @@ internal sealed class TargetKindStage : DecisionStage
         if (!column.IsInteger) return false;
 
         long rows = draft.Profile.Rows;
-        bool isFew = column.Distinct <= MostNumericClasses && rows >= 3 * column.Distinct;
+        bool isFew = column.Distinct <= MaxNumericClasses && rows >= 3 * column.Distinct;
         bool mayBeCodes = column.Min is 0 or 1 && column.Max <= column.Distinct && rows >= 10 * column.Distinct;
         if (isFew) NoteChoice("classes", otherTask: "regression");
         else if (mayBeCodes) NoteChoice("quantities", otherTask: "classification");

@@ -31,7 +31,7 @@ internal sealed class TargetStage : StatisticStage<TargetCensus>
     private (Target Target, long[] Rows) FindLimits(TableDraft draft, string name, TargetCensus census)
     {
         TablePlan plan = draft.Plan;
-        if (census.Least == census.Most) throw Constant(draft, name, census.Least.ToString(CultureInfo.InvariantCulture), census.Rows);
+        if (census.Min == census.Max) throw Constant(draft, name, census.Min.ToString(CultureInfo.InvariantCulture), census.Rows);
         if (plan.PositiveLabel is not null) throw new ArgumentException($"--positive needs classes, but '{name}' is a number");
         Target target = (plan.InitialTarget ?? new(name)) with { Low = null, High = null };
         draft.Set(census);
@@ -48,7 +48,7 @@ internal sealed class TargetStage : StatisticStage<TargetCensus>
         }
 
         LabelCheck.RefuseLists(name, census.Spellings, draft.Notices);
-        const int Limit = TargetCensus.MostLabels;
+        const int Limit = TargetCensus.MaxLabels;
         if (census.Spellings.Count > Limit) throw TooMany($"more than the limit of {Limit} different values");
 
         Target? initial = draft.Plan.InitialTarget;

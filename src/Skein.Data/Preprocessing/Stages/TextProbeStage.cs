@@ -10,9 +10,9 @@ namespace Skein.Data.Preprocessing;
 internal sealed class TextProbeStage : StatisticStage<RowSample>
 {
     /// <summary>The most classes for which a linear model can be the default.</summary>
-    public const int MostClasses = 1000;
+    public const int MaxClasses = 1000;
 
-    private const int MostCells = 1_000_000, FewestRows = 200, MostRows = 4000;
+    private const int MaxCells = 1_000_000, FewestRows = 200, MaxRows = 4000;
 
     // Columns that add nothing to the text learn slowly, so that they cannot fit its errors.
     private const float ScaleOfUseful = 5, ScaleOfUseless = 1.5f;
@@ -22,14 +22,14 @@ internal sealed class TextProbeStage : StatisticStage<RowSample>
     /// <summary>Returns whether the plan asks for it, and the table allows it. A sequence needs a network's convolution.</summary>
     public static bool Applies(TableDraft draft) =>
         draft.Plan.Ngrams is NgramUse.Probed or NgramUse.Leading or NgramUse.Multiplied or NgramUse.Embedded
-        && draft.Target.Width <= MostClasses
+        && draft.Target.Width <= MaxClasses
         && draft.Inputs.All(static input => input.Type != ColumnType.Sequence);
 
     protected override IEnumerable<RowSample> CreateStatistics(TableDraft draft)
     {
         int texts = draft.Inputs.Count(static input => input.Type == ColumnType.Text);
         if (draft.Plan.Initial is not null || texts == 0 || texts == draft.Inputs.Count || !Applies(draft)) yield break;
-        long wanted = Math.Clamp(MostCells / draft.Inputs.Sum(CountCells), FewestRows, MostRows);
+        long wanted = Math.Clamp(MaxCells / draft.Inputs.Sum(CountCells), FewestRows, MaxRows);
         long interval = 1 + (draft.Split.Sides.TrainingRows / wanted);
         yield return new([.. draft.Inputs], interval, draft.Split.FirstTrainingRow, RowWeights.SpecIn(draft.Table, draft.Roles.Weight));
     }
@@ -71,14 +71,14 @@ internal sealed class TextProbeStage : StatisticStage<RowSample>
     // Every numeric feature and every value of a category gets a matrix [outputs, outputs].
     private static bool AffordsProducts(ColumnEncoder?[] encoders, int outputs)
     {
-        const int MostOutputs = 64, MostWeights = 1 << 22;
+        const int MaxOutputs = 64, MaxWeights = 1 << 22;
         long matrices = encoders.Sum(static encoder => encoder switch
         {
             null or NgramEncoder => 0L,
             CategoryEncoder category => category.Values.Count + 1,
             _ => encoder.Width,
         });
-        return outputs <= MostOutputs && matrices * outputs * outputs <= MostWeights;
+        return outputs <= MaxOutputs && matrices * outputs * outputs <= MaxWeights;
     }
 
     private static long CountCells(ColumnProfile input)

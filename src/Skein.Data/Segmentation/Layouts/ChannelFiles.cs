@@ -19,7 +19,7 @@ internal static class ChannelFiles
             ImageEntry[] files = [.. stems.TakeWhile(byStem.Contains).Select(stem => byStem[stem].First())];
 
             // Other sets number their cases in this way.
-            if (files.Length is > 1 and <= SliceStack.MostModalities) yield return files;
+            if (files.Length is > 1 and <= SliceStack.MaxModalities) yield return files;
         }
     }
 }

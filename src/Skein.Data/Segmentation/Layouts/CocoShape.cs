@@ -10,7 +10,7 @@ internal sealed class CocoShape(int height, int width)
 {
     // COCO draws outlines on a grid that is five times finer than the pixels.
     private const int Detail = 5, Middle = Detail / 2;
-    private const int MostCrossings = 1 << 24;
+    private const int MaxCrossings = 1 << 24;
 
     /// <summary>Returns the runs of marked pixels, which are numbered column by column. Runs may overlap.</summary>
     /// <exception cref="JsonException">It is neither polygons nor run lengths for this image.</exception>
@@ -80,7 +80,7 @@ internal sealed class CocoShape(int height, int width)
         for (int at = 0; at < corners.Length; at++)
         {
             TraceEdge(corners[at], corners[(at + 1) % corners.Length], crossings);
-            if (crossings.Count > MostCrossings) throw new JsonException($"its outline is longer than {MostCrossings} pixels");
+            if (crossings.Count > MaxCrossings) throw new JsonException($"its outline is longer than {MaxCrossings} pixels");
         }
 
         crossings.Sort();

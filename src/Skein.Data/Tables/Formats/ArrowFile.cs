@@ -51,10 +51,10 @@ internal sealed class ArrowFile : FileReader
             IArrowArray[] arrays = System.Array.ConvertAll(columns, at => batch.Column(fields[at]));
             Column?[] whole =
                 [.. arrays.Select((array, at) => array.Data.DataType is NestedType or DictionaryType ? Convert(at, array) : null)];
-            int most = RowsFor(Names.Count);
-            for ((int start, int end) = range.Within(row, batch.Length); start < end; start += most)
+            int max = RowsFor(Names.Count);
+            for ((int start, int end) = range.Within(row, batch.Length); start < end; start += max)
             {
-                int count = Math.Min(most, end - start);
+                int count = Math.Min(max, end - start);
                 Cells[] cells = [.. columns.Select((column, at) => whole[at] is { } converted
                     ? CellsOf(column, converted.Slice(start, count))
                     : ToCells(at, ArrowArrayFactory.Slice(arrays[at], start, count)))];

@@ -11,7 +11,7 @@ namespace Skein.Data;
 internal sealed class CellPacker
 {
     /// <summary>A block of a wider text file has so few rows that packing them costs more than parsing them again.</summary>
-    public const int MostColumns = 4096;
+    public const int MaxColumns = 4096;
 
     private const long DigitLimit = 100_000_000_000_000_000;
 

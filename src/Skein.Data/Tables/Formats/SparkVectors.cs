@@ -6,7 +6,7 @@ namespace Skein.Data;
 internal static class SparkVectors
 {
     // A batch of such vectors takes up to 1 GiB, however small their file is.
-    private const int MostSparseElements = 16_384;
+    private const int MaxSparseElements = 16_384;
 
     public static bool Is(StructType type) => type.Fields is
         [
@@ -21,7 +21,7 @@ internal static class SparkVectors
         (double size, double[] indices, double[] values) =
             (fields[1].Numbers[row], fields[2].Vectors[row] ?? [], fields[3].Vectors[row] ?? []);
         if (fields[0].Numbers[row] == 1) return values;
-        if (size is not (>= 0 and <= MostSparseElements)) throw Refuse($"the limit is {MostSparseElements}");
+        if (size is not (>= 0 and <= MaxSparseElements)) throw Refuse($"the limit is {MaxSparseElements}");
         if (indices.Length != values.Length) throw Refuse($"it has {indices.Length} indices for {values.Length} values");
         var dense = new double[(int)size];
         for (int at = 0; at < indices.Length; at++)

@@ -13,11 +13,11 @@ internal sealed class DistinctSample(int capacity)
     // Hashes that are known to repeat, by their low bits. They spare a column of few values the set.
     private readonly ulong[] repeats = new ulong[1 << int.Log2(capacity)];
     private int level;
-    private ulong leastRepeat = ulong.MaxValue;
+    private ulong minRepeat = ulong.MaxValue;
 
     public long Count => (long)hashes.Count << level;
 
-    public bool IsUnique => leastRepeat == ulong.MaxValue || !IsSampled(leastRepeat);
+    public bool IsUnique => minRepeat == ulong.MaxValue || !IsSampled(minRepeat);
 
     /// <summary>Returns the FNV-1a hash of a text, which is the same in every process.</summary>
     public static ulong HashText(ReadOnlySpan<char> text)
@@ -43,7 +43,7 @@ internal sealed class DistinctSample(int capacity)
     public void Write(BinaryWriter writer)
     {
         writer.Write(level);
-        writer.Write(leastRepeat);
+        writer.Write(minRepeat);
         writer.Write(hashes.Count);
         foreach (ulong hash in hashes) writer.Write(hash);
     }
@@ -51,7 +51,7 @@ internal sealed class DistinctSample(int capacity)
     public void Merge(BinaryReader reader)
     {
         Thin(Math.Max(level, reader.ReadInt32()));
-        leastRepeat = Math.Min(leastRepeat, reader.ReadUInt64());
+        minRepeat = Math.Min(minRepeat, reader.ReadUInt64());
         for (int count = reader.ReadInt32(); count > 0; count--)
         {
             if (reader.ReadUInt64() is var hash && IsSampled(hash)) Sample(hash, isRepeated: false);
@@ -62,7 +62,7 @@ internal sealed class DistinctSample(int capacity)
     {
         if (!hashes.Add(hash) || isRepeated)
         {
-            (leastRepeat, repeats[(int)hash & (repeats.Length - 1)]) = (Math.Min(leastRepeat, hash), ~hash);
+            (minRepeat, repeats[(int)hash & (repeats.Length - 1)]) = (Math.Min(minRepeat, hash), ~hash);
         }
 
         while (hashes.Count > capacity) Thin(level + 1);

@@ -7,7 +7,7 @@ namespace Skein.Data;
 /// <summary>A sum of finite doubles without rounding, so that it does not depend on their order or on their division among ranks.</summary>
 internal sealed class ExactSum : IMergeable
 {
-    private const int LimbBits = 32, LeastExponent = -1074;
+    private const int LimbBits = 32, MinExponent = -1074;
     private readonly long[] limbs = new long[68];
     private int pending;
 
@@ -32,7 +32,7 @@ internal sealed class ExactSum : IMergeable
             int dropped = (int)Math.Max(0, size.GetBitLength() - 62);
             // The last bit records whether any dropped bit is set, which decides ties.
             long top = (long)(size >> dropped) | (BigInteger.TrailingZeroCount(size) < dropped ? 1L : 0L);
-            return Math.ScaleB(sum.Sign * top, dropped + LeastExponent);
+            return Math.ScaleB(sum.Sign * top, dropped + MinExponent);
         }
     }
 

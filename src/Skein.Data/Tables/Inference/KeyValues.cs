@@ -8,7 +8,7 @@ internal static partial class KeyValues
     private const int FewestRows = 100;
 
     // Shorter numbers may be years or the steps of an experiment.
-    private const double LeastKey = 10_000;
+    private const double MinKey = 10_000;
 
     /// <summary>Returns whether unique integers number the rows. Measurements that filled half of their range would repeat.</summary>
     public static bool AreSerial(ColumnStatistics column)
@@ -19,13 +19,13 @@ internal static partial class KeyValues
 
         bool mayBeUnixTimes = column is { Min: >= 1.1e9, Max: <= 2e9 } or { Min: >= 1.1e12, Max: <= 2e12 };
         bool mayBeTimes = mayBeUnixTimes || column.Times.Times > 0 || TimeStatistics.FitsSerialDates(column);
-        return column.InfersKeysFromValues && column.Min >= LeastKey && range <= 2 * column.Known && !mayBeTimes;
+        return column.InfersKeysFromValues && column.Min >= MinKey && range <= 2 * column.Known && !mayBeTimes;
     }
 
     /// <summary>Returns whether integers of one width stand beside variants such as C536379 or 12345-6789.</summary>
     public static bool AreCodes(ColumnStatistics column)
     {
-        if (column is not { InfersKeysFromValues: true, HasFractions: false, Numbers: > 0, Min: >= LeastKey }) return false;
+        if (column is not { InfersKeysFromValues: true, HasFractions: false, Numbers: > 0, Min: >= MinKey }) return false;
         bool hasOneWidth = Math.Floor(Math.Log10(column.Min)) == Math.Floor(Math.Log10(column.Max));
         return hasOneWidth && column.Spellings.AllMatch(Variant());
     }

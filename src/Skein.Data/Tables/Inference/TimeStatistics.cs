@@ -25,7 +25,7 @@ internal sealed partial class TimeStatistics
 
     private long twoParts, versions, shortPeriods;
     private double firstShort = double.PositiveInfinity, lastShort = double.NegativeInfinity;
-    private int leastShortYear = int.MaxValue, greatestShortYear;
+    private int minShortYear = int.MaxValue, greatestShortYear;
     private string timeExample = "", dateExample = "";
 
     /// <summary>The number of times of day and durations.</summary>
@@ -57,7 +57,7 @@ internal sealed partial class TimeStatistics
     public void AddDate(SpelledDate date, ReadOnlySpan<char> text, int occurrences)
     {
         if (date.ShortYear is not { } year) return;
-        leastShortYear = Math.Min(leastShortYear, year);
+        minShortYear = Math.Min(minShortYear, year);
         greatestShortYear = Math.Max(greatestShortYear, year);
         if (dateExample is "") dateExample = CellText.Quote(text);
         if (date.MayBeVersion) versions += occurrences;
@@ -71,7 +71,7 @@ internal sealed partial class TimeStatistics
     {
         Array.ForEach([Times, OnFirstDays, DottedMonths, twoParts, versions, shortPeriods], writer.Write);
         Array.ForEach([firstShort, lastShort], writer.Write);
-        Array.ForEach([leastShortYear, greatestShortYear], writer.Write);
+        Array.ForEach([minShortYear, greatestShortYear], writer.Write);
         Array.ForEach([timeExample, dateExample], writer.Write);
     }
 
@@ -85,7 +85,7 @@ internal sealed partial class TimeStatistics
         shortPeriods += reader.ReadInt64();
         firstShort = Math.Min(firstShort, reader.ReadDouble());
         lastShort = Math.Max(lastShort, reader.ReadDouble());
-        leastShortYear = Math.Min(leastShortYear, reader.ReadInt32());
+        minShortYear = Math.Min(minShortYear, reader.ReadInt32());
         greatestShortYear = Math.Max(greatestShortYear, reader.ReadInt32());
         string laterTime = reader.ReadString(), laterDate = reader.ReadString();
         if (timeExample is "") timeExample = laterTime;
@@ -98,7 +98,7 @@ internal sealed partial class TimeStatistics
         if (versions > 0 && versions == dates) return $"{dateExample} may be a version";
         // Jan-49 to Dec-60 would be torn into the 1950s and the year 2049.
         if (lastShort - firstShort > LongestShortYears * Year) return $"the century of {dateExample} is unclear";
-        bool coversDays = leastShortYear >= 1 && greatestShortYear <= LastDay && greatestShortYear - leastShortYear >= DaysSpan;
+        bool coversDays = minShortYear >= 1 && greatestShortYear <= LastDay && greatestShortYear - minShortYear >= DaysSpan;
         return coversDays ? $"the last number of {dateExample} may be a day instead of a year" : null;
     }
 

@@ -145,7 +145,7 @@ internal sealed class TypeSurvey(Table table, bool? infersTimeSpellings = null)
     {
         var count = new RowCount();
         ColumnStatistics[] statistics = Array.ConvertAll(columns, CreateStatistics);
-        CellPacker? packer = table.ColumnNames.Count <= CellPacker.MostColumns ? new() : null;
+        CellPacker? packer = table.ColumnNames.Count <= CellPacker.MaxColumns ? new() : null;
         RowPass.Read(table, columns, Add);
         foreach (ColumnStatistics column in statistics) column.Finish();
 

@@ -15,7 +15,7 @@ internal sealed class UnitRules(ColumnStatistics column, UnitTally main, char? s
 {
     // A few values, such as "36 months" and "60 months", lose nothing as categories.
     private const int FewestValues = 10, FewestValuesBesideOthers = 21;
-    private const double LeastShare = 0.95;
+    private const double MinShare = 0.95;
 
     /// <summary>Whether the column holds numbers, unless the user gives it a type.</summary>
     public bool IsNumber => IsVaried && HasOneUnit && !MayBeCodes && !TypeRules.KeyName().IsMatch(column.Name);
@@ -32,7 +32,7 @@ internal sealed class UnitRules(ColumnStatistics column, UnitTally main, char? s
 
     private long Others => column.Known - Readable - Plain;
 
-    private bool HasOneUnit => Readable >= (column.Distinct >= FewestValuesBesideOthers ? LeastShare : 1) * (column.Known - Zeros);
+    private bool HasOneUnit => Readable >= (column.Distinct >= FewestValuesBesideOthers ? MinShare : 1) * (column.Known - Zeros);
 
     private bool AreOrdinals =>
         main.Attached == main.Cells && main.Unit.ToLowerInvariant() is "st" or "nd" or "rd" or "th" or "e" or "ème" or "ª";

@@ -5,11 +5,11 @@ namespace Skein.Data;
 /// <summary>Counts a column's cells by their currency or unit. A column with very many is text, and has none.</summary>
 internal sealed class UnitStatistics : IMergeable
 {
-    private const int MostUnits = 64;
+    private const int MaxUnits = 64;
 
     private readonly List<UnitTally> tallies = [];
 
-    private bool IsFull => tallies.Count > MostUnits;
+    private bool IsFull => tallies.Count > MaxUnits;
 
     /// <summary>Returns the most frequent unit, or null.</summary>
     public UnitTally? FindMain() =>

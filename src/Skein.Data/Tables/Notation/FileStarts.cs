@@ -7,19 +7,19 @@ namespace Skein.Data;
 /// <summary>Reads the first lines of a table's CSV files.</summary>
 internal static class FileStarts
 {
-    public const int MostBytes = 256 << 10;
+    public const int MaxBytes = 256 << 10;
 
-    private const int MostFiles = 32, EnoughLines = 200;
+    private const int MaxFiles = 32, EnoughLines = 200;
 
     /// <summary>Returns a file's first whole lines, without a byte order mark.</summary>
     public static ReadOnlySpan<byte> Read(DataFile file, string? encoding)
     {
         using Stream text = TextInput.Open(DecompressedStream.Wrap(file).Open(), file.Name, encoding);
-        byte[] buffer = ArrayPool<byte>.Shared.Rent(MostBytes);
-        int length = text.ReadAtLeast(buffer.AsSpan(0, MostBytes), MostBytes, throwOnEndOfStream: false);
+        byte[] buffer = ArrayPool<byte>.Shared.Rent(MaxBytes);
+        int length = text.ReadAtLeast(buffer.AsSpan(0, MaxBytes), MaxBytes, throwOnEndOfStream: false);
         ReadOnlySpan<byte> start = buffer.AsSpan(0, length).ToArray();
         ArrayPool<byte>.Shared.Return(buffer);
-        if (length == MostBytes) start = start[..(start.LastIndexOfAny("\r\n"u8) + 1)];
+        if (length == MaxBytes) start = start[..(start.LastIndexOfAny("\r\n"u8) + 1)];
         return start.StartsWith("\uFEFF"u8) ? start[3..] : start;
     }
 
@@ -31,7 +31,7 @@ internal static class FileStarts
         List<string> lines = [.. firstLines];
         // A single line does not show whether it is a header.
         int headerLines = firstLines.Length > 1 ? first.Layout.Header.Records : 0;
-        foreach ((DataFile file, _) in files.Take(MostFiles).Skip(1).Where(static one => one.Reader is CsvFile))
+        foreach ((DataFile file, _) in files.Take(MaxFiles).Skip(1).Where(static one => one.Reader is CsvFile))
         {
             if (lines.Count >= EnoughLines) break;
             string[] own = ReadLines(file, options.Encoding);

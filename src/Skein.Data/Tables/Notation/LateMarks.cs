@@ -8,7 +8,7 @@ namespace Skein.Data;
 internal sealed record LateMarks(Dictionary<string, char> ByColumn, bool HasReachedLimit = false)
 {
     // Each rank searches for itself.
-    private const long MostBytes = 64 << 20;
+    private const long MaxBytes = 64 << 20;
 
     public static LateMarks Search(IEnumerable<CsvSource> files)
     {
@@ -21,7 +21,7 @@ internal sealed record LateMarks(Dictionary<string, char> ByColumn, bool HasReac
                 Dictionary<string, char> marks = FindProofs(file.Table, reader);
                 if (marks.Count > 0) return new(marks);
                 bytes += reader.Blocks.Bytes.Length;
-                if (bytes > MostBytes) return new([], HasReachedLimit: true);
+                if (bytes > MaxBytes) return new([], HasReachedLimit: true);
             }
         }
 

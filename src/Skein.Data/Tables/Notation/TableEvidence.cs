@@ -32,7 +32,7 @@ internal sealed class TableEvidence : ITableLayout
         {
             // A failed download must not be remembered.
             witnesses.Add(new(() => new(file, FileFormats.Open(file, options)), LazyThreadSafetyMode.PublicationOnly));
-            bytes += Math.Min(file.Length, FileStarts.MostBytes);
+            bytes += Math.Min(file.Length, FileStarts.MaxBytes);
             if (bytes >= TableBytes) break;
         }
 

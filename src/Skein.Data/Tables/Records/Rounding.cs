@@ -32,7 +32,7 @@ internal sealed class ValueLoss(string effect, bool isDefault)
 internal sealed class Rounding(bool? isAllowed, bool hasExactTypes)
 {
     /// <summary>The most losses that a receipt stores, and that the warning names.</summary>
-    public const int MostNamed = 20;
+    public const int MaxNamed = 20;
 
     private readonly ConcurrentDictionary<(string Member, ValueLoss Loss), bool> accepted = [];
 
@@ -45,5 +45,5 @@ internal sealed class Rounding(bool? isAllowed, bool hasExactTypes)
 
     public string[] ListLosses() => accepted.IsEmpty
         ? []
-        : [.. accepted.Keys.Select(static one => $"'{one.Member}' {one.Loss.Effect}").Order(StringComparer.Ordinal).Take(MostNamed)];
+        : [.. accepted.Keys.Select(static one => $"'{one.Member}' {one.Loss.Effect}").Order(StringComparer.Ordinal).Take(MaxNamed)];
 }

@@ -11,13 +11,13 @@ internal static class FrequencyInference
     /// <param name="group">The ranks.</param>
     public static Frequency? Run(IReadOnlyList<SeriesTime[]> series, bool areDates, ReadingGroup group)
     {
-        if (MostFrequent(static time => time.Clock) is not { } step) return null;
+        if (FindTopByCount(static time => time.Clock) is not { } step) return null;
         var local = new Frequency(step, areDates ? StepUnit.Second : StepUnit.Number);
         if (!areDates) return local;
-        if (step > 27 * Day && !MovesThroughMonths()) return new(MostFrequent(Frequency.MonthOf) ?? 1, StepUnit.Month);
+        if (step > 27 * Day && !MovesThroughMonths()) return new(FindTopByCount(Frequency.MonthOf) ?? 1, StepUnit.Month);
         var business = new Frequency(1, StepUnit.BusinessDay);
         if (step == Day && Any(static times => times[^1].Clock - times[0].Clock > Week) && Fits(business)) return business;
-        return !Fits(local) && MostFrequent(static time => time.Instant) is { } utc && Fits(new(utc, StepUnit.UtcSecond))
+        return !Fits(local) && FindTopByCount(static time => time.Instant) is { } utc && Fits(new(utc, StepUnit.UtcSecond))
             ? new(utc, StepUnit.UtcSecond)
             : local;
 
@@ -29,12 +29,12 @@ internal static class FrequencyInference
         bool MovesThroughMonths() => Any(static times => times.Select(static time => Math.Min(time.Date.Day, 28)).Distinct().Count() > 1)
             && !Any(times => times.Any(time => Math.Abs(Math.IEEERemainder(time.Clock - times[0].Clock, step)) > Hour));
 
-        double? MostFrequent(Func<SeriesTime, double> place)
+        double? FindTopByCount(Func<SeriesTime, double> place)
         {
             IEnumerable<double> distances = series
                 .SelectMany(times => times.Zip(times.Skip(1), (before, time) => Math.Round(place(time) - place(before), 6)))
                 .Where(static distance => distance > 0);
-            return ByKey.MostFrequent(group, distances, BitConverter.DoubleToUInt64Bits, count: 1) is [var most] ? most : null;
+            return ByKey.FindTopByCount(group, distances, BitConverter.DoubleToUInt64Bits, count: 1) is [var max] ? max : null;
         }
     }
 }

@@ -11,7 +11,7 @@ namespace Skein.Data;
 /// </summary>
 internal static class DataCopies
 {
-    private const int WholeBytes = 32 << 20, PageBytes = 4 << 10, SampledPart = 10, MostRuns = 1024;
+    private const int WholeBytes = 32 << 20, PageBytes = 4 << 10, SampledPart = 10, MaxRuns = 1024;
 
     /// <summary>Refuses test or validation files that only some ranks have. Collective.</summary>
     /// <exception cref="InvalidDataException">The ranks differ.</exception>
@@ -89,7 +89,7 @@ internal static class DataCopies
         long pages = (bytes + PageBytes - 1) / PageBytes;
         long sampled = bytes <= WholeBytes ? pages : Math.Clamp(pages / SampledPart / copies, 2, WholeBytes / PageBytes);
         (long next, long last, long start) = (sampled * reader / readers, sampled * (reader + 1) / readers, 0);
-        var hashes = new long[Math.Min(files.Count, MostRuns)];
+        var hashes = new long[Math.Min(files.Count, MaxRuns)];
         var buffer = new byte[PageBytes];
         for (int file = 0; file < files.Count && next < last; start += files[file++].Length)
         {
@@ -112,12 +112,12 @@ internal static class DataCopies
         long Offset() => (next * (pages - 1) / Math.Max(1, sampled - 1) * PageBytes) - start;
     }
 
-    private static int RunLength(IReadOnlyList<DataFile> files) => (files.Count + MostRuns - 1) / MostRuns;
+    private static int RunLength(IReadOnlyList<DataFile> files) => (files.Count + MaxRuns - 1) / MaxRuns;
 
     private static long Hash(ReadOnlySpan<byte> bytes) => BitConverter.ToInt64(SHA256.HashData(bytes));
 
     private static long Hash(IEnumerable<string> lines) =>
-        lines.Chunk(MostRuns).Aggregate(0L, static (hash, some) => Hash(Encoding.UTF8.GetBytes($"{hash:x} {string.Join('\n', some)}")));
+        lines.Chunk(MaxRuns).Aggregate(0L, static (hash, some) => Hash(Encoding.UTF8.GetBytes($"{hash:x} {string.Join('\n', some)}")));
 
     /// <summary>A rank's files, with hashes of their sizes and versions, and the first rank that must have the same.</summary>
     private readonly record struct Listing(long Files, long Bytes, long Sizes, long Versions, long Leader)

@@ -44,10 +44,10 @@ internal sealed class LineRangeStream : ReadOnlyStream
         base.Dispose(disposing);
     }
 
-    private static long FindLineStart(Stream stream, long least)
+    private static long FindLineStart(Stream stream, long min)
     {
-        if (least == 0) return 0;
-        stream.Position = least - 1;
+        if (min == 0) return 0;
+        stream.Position = min - 1;
         Span<byte> page = stackalloc byte[4 << 10];
         for (int count; (count = stream.Read(page)) > 0;)
         {

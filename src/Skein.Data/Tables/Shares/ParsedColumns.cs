@@ -17,7 +17,7 @@ namespace Skein.Data;
 /// <param name="localRanks">The ranks that use this machine's memory and disk.</param>
 internal sealed class ParsedColumns(IReadOnlyList<string> names, MissingValues? missing, long? memory, int localRanks)
 {
-    private const int LeastBytes = 16 << 20, BytesOfObjects = 400;
+    private const int MinBytes = 16 << 20, BytesOfObjects = 400;
 
     private readonly ConcurrentDictionary<FileSlice, ParsedPass[]> passes = [];
     private readonly SpillFile spill = new(localRanks);
@@ -39,7 +39,7 @@ internal sealed class ParsedColumns(IReadOnlyList<string> names, MissingValues? 
 
         // Only columnar formats can read a column without the others.
         bool isColumnar = slice.Reader.Kinds is [_, ..];
-        return spill.IsFull || (!isColumnar && names.Count > CellPacker.MostColumns)
+        return spill.IsFull || (!isColumnar && names.Count > CellPacker.MaxColumns)
             ? slice.Read(columns, missing, slice.Rows)
             : Join(slice, columns, earlier, new(isColumnar ? absent : [.. names]));
     }
@@ -113,7 +113,7 @@ internal sealed class ParsedColumns(IReadOnlyList<string> names, MissingValues? 
     {
         long bytes = batch.Columns.Sum(BytesOf) + (8L * (batch.Places.Numbers?.Length ?? 0));
         long total = Interlocked.Add(ref used, bytes);
-        if (total <= (memory ?? LeastBytes) || total <= budget.Value)
+        if (total <= (memory ?? MinBytes) || total <= budget.Value)
         {
             Interlocked.Add(ref held, bytes);
             pass.Batches.Add((batch, null));

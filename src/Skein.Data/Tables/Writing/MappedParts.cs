@@ -18,7 +18,7 @@ internal static partial class MappedParts
     private const int NumbersInLevel = 100_000;
 
     // Keeps the name of a temporary file below 255 bytes.
-    private const int MostLevels = 30;
+    private const int MaxLevels = 30;
 
     public static string NameOf(int part, int count) => NameOf([part], count);
 
@@ -46,7 +46,7 @@ internal static partial class MappedParts
             first = last - count;
         }
 
-        if (count > 0 && (parent.Length >= MostLevels || first + count > NumbersInLevel))
+        if (count > 0 && (parent.Length >= MaxLevels || first + count > NumbersInLevel))
         {
             throw new InvalidDataException($"no names are left for new parts beside {after ?? before}: choose another output folder");
         }

@@ -18,10 +18,10 @@ internal static class LossDistribution
     {
         var distribution = new Complex[points];
         double shift = 1 / mechanism.NoiseMultiplier, upperPart = 1 - Math.Exp(-width);
-        double least = mechanism.LogRatio(-SampledGaussian.Reach), most = mechanism.LogRatio(shift + SampledGaussian.Reach);
-        if (isAdded) (least, most) = (-most, -least);
+        double min = mechanism.LogRatio(-SampledGaussian.Reach), max = mechanism.LogRatio(shift + SampledGaussian.Reach);
+        if (isAdded) (min, max) = (-max, -min);
 
-        long first = (long)Math.Floor(least / width), last = (long)Math.Ceiling(most / width);
+        long first = (long)Math.Floor(min / width), last = (long)Math.Ceiling(max / width);
         double edge = OutcomeAt(first);
         for (long point = first; point < last; point++)
         {

@@ -96,7 +96,7 @@ public abstract class PrivacyAccountant
         while (IsEnough(tooLittle))
         {
             (enough, tooLittle) = (tooLittle, tooLittle / 2);
-            if (tooLittle < SampledGaussian.LeastNoise) return enough;
+            if (tooLittle < SampledGaussian.MinNoise) return enough;
         }
 
         while (enough - tooLittle > 1e-5 * enough)

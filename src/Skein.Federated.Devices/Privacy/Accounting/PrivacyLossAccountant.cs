@@ -11,20 +11,20 @@ public sealed class PrivacyLossAccountant : PrivacyAccountant
 {
     // Of δ, for what lies outside of the part of the distribution that is computed.
     private const double OutsideShare = 1e-4;
-    private const int MostPoints = 1 << 22;
+    private const int MaxPoints = 1 << 22;
 
     // Of all probabilities, for each step: a power multiplies the rounding of what it is taken of.
     private const double Rounding = 1.0 / (1L << 52);
-    private const double LeastDelta = 1e-10;
+    private const double MinDelta = 1e-10;
 
     private protected override PrivacyCost Compute(double delta)
     {
         long steps = Spent.Values.Sum();
-        double least = Math.Max(LeastDelta, 40 * Rounding * steps);
-        if (delta < least)
+        double min = Math.Max(MinDelta, 40 * Rounding * steps);
+        if (delta < min)
         {
             throw new ArgumentException(
-                $"delta is {delta}, and after {steps} steps the PLD accountant needs {least:0.#E0} or more: "
+                $"delta is {delta}, and after {steps} steps the PLD accountant needs {min:0.#E0} or more: "
                 + "use the RDP accountant");
         }
 
@@ -35,10 +35,10 @@ public sealed class PrivacyLossAccountant : PrivacyAccountant
     private double Epsilon(bool isAdded, double delta)
     {
         double outside = OutsideShare * delta;
-        double least = -Bound(isAdded, -1, outside), most = Bound(isAdded, 1, outside);
+        double min = -Bound(isAdded, -1, outside), max = Bound(isAdded, 1, outside);
         int points = (int)BitOperations.RoundUpToPowerOf2(
-            (uint)Math.Clamp(1024 * Math.Sqrt(Spent.Values.Sum()), 1 << 16, MostPoints));
-        double width = (most - least) / (points - 2);
+            (uint)Math.Clamp(1024 * Math.Sqrt(Spent.Values.Sum()), 1 << 16, MaxPoints));
+        double width = (max - min) / (points - 2);
 
         var spectrum = new Complex[points];
         Array.Fill(spectrum, Complex.One);
@@ -52,23 +52,23 @@ public sealed class PrivacyLossAccountant : PrivacyAccountant
         }
 
         Fourier.Inverse(spectrum, FourierOptions.AsymmetricScaling);
-        return Invert(spectrum, (long)Math.Floor(least / width), width, delta - outside - (Rounding * Spent.Values.Sum()));
+        return Invert(spectrum, (long)Math.Floor(min / width), width, delta - outside - (Rounding * Spent.Values.Sum()));
     }
 
     /// <summary>Returns what the loss, in that direction, exceeds with no more than that probability (Chernoff's bound).</summary>
     private double Bound(bool isAdded, int sign, double probability)
     {
-        double least = double.PositiveInfinity;
+        double min = double.PositiveInfinity;
         for (double power = 0.25; power <= 4096; power *= 1.5)
         {
             double moment = Spent.Sum(used => used.Value * used.Key.LogMoment(isAdded ? -sign * power : 1 + (sign * power)));
             double bound = (moment - Math.Log(probability)) / power;
             // It falls to its minimum, and then only rises.
-            if (bound > least) break;
-            least = bound;
+            if (bound > min) break;
+            min = bound;
         }
 
-        return least;
+        return min;
     }
 
     /// <summary>Returns the ε from 0 on at which δ is that, where δ is the mean of 1 - exp(ε - loss) over the losses above ε.</summary>

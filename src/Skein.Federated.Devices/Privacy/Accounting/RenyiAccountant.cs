@@ -34,12 +34,12 @@ public sealed class RenyiAccountant(RenyiConversion conversion = RenyiConversion
     private protected override PrivacyCost Compute(double delta)
     {
         foreach (SampledGaussian used in Spent.Keys.Except(moments.Keys).ToArray()) moments[used] = [.. Orders.Select(used.LogMoment)];
-        PrivacyCost least = Orders.Index().Select(order =>
+        PrivacyCost min = Orders.Index().Select(order =>
         {
             double divergence = Spent.Sum(used => used.Value * moments[used.Key][order.Index]) / (order.Item - 1);
             return new PrivacyCost(Convert(order.Item, divergence, delta), order.Item);
         }).MinBy(static cost => cost.Epsilon);
-        return least with { Epsilon = Math.Max(0, least.Epsilon) };
+        return min with { Epsilon = Math.Max(0, min.Epsilon) };
     }
 
     private double Convert(double order, double divergence, double delta) => conversion == RenyiConversion.Classic

@@ -10,7 +10,7 @@ public readonly record struct SampledGaussian
     internal const double Reach = 12;
 
     /// <summary>The least noise multiplier: with less, ε is in the hundreds.</summary>
-    internal const double LeastNoise = 0.05;
+    internal const double MinNoise = 0.05;
 
     // What an integral's step may be, relative to its integrand's width: the trapezoidal rule then errs by less than rounding does.
     private const double Step = 0.25;
@@ -26,11 +26,11 @@ public readonly record struct SampledGaussian
                 nameof(samplingRate), $"the sampling rate is {samplingRate}: it must be above 0 and at most 1");
         }
 
-        if (!(noiseMultiplier >= LeastNoise && double.IsFinite(noiseMultiplier)))
+        if (!(noiseMultiplier >= MinNoise && double.IsFinite(noiseMultiplier)))
         {
             throw new ArgumentOutOfRangeException(
                 nameof(noiseMultiplier),
-                $"the noise multiplier is {noiseMultiplier}: it must be {LeastNoise} or more, since less gives no privacy");
+                $"the noise multiplier is {noiseMultiplier}: it must be {MinNoise} or more, since less gives no privacy");
         }
 
         SamplingRate = samplingRate;

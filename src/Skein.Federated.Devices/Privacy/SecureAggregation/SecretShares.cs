@@ -10,22 +10,22 @@ namespace Skein.Federated.Privacy.SecureAggregation;
 internal static class SecretShares
 {
     /// <summary>The maximum number of shares of a secret: the nonzero elements of the field.</summary>
-    public const int Most = ushort.MaxValue;
+    public const int Max = ushort.MaxValue;
 
     // x^16 + x^12 + x^3 + x + 1 is primitive, so the powers of x are all nonzero elements.
     private const int Modulus = 0x1100B;
 
     // Two periods, so that a sum of two logarithms needs no reduction.
-    private static readonly ushort[] Powers = new ushort[2 * Most];
+    private static readonly ushort[] Powers = new ushort[2 * Max];
     private static readonly ushort[] Logarithms = Tabulate();
 
     /// <summary>Splits a secret into shares of the same length.</summary>
     /// <param name="secret">An even number of bytes.</param>
-    /// <param name="count">The number of shares, up to <see cref="Most"/>.</param>
+    /// <param name="count">The number of shares, up to <see cref="Max"/>.</param>
     /// <param name="threshold">The number of shares that recover the secret, from 2.</param>
     public static byte[][] Split(byte[] secret, int count, int threshold)
     {
-        ArgumentOutOfRangeException.ThrowIfGreaterThan(count, Most);
+        ArgumentOutOfRangeException.ThrowIfGreaterThan(count, Max);
         ArgumentOutOfRangeException.ThrowIfNotEqual(secret.Length % sizeof(ushort), 0);
         byte[][] coefficients =
             [secret, .. Enumerable.Range(1, threshold - 1).Select(_ => RandomNumberGenerator.GetBytes(secret.Length))];
@@ -55,7 +55,7 @@ internal static class SecretShares
             long logarithm = 0;
             foreach (int other in points)
             {
-                if (other != place + 1) logarithm += Most + Logarithms[other] - Logarithms[other ^ (place + 1)];
+                if (other != place + 1) logarithm += Max + Logarithms[other] - Logarithms[other ^ (place + 1)];
             }
 
             AddMultiple(secret, share, logarithm);
@@ -68,7 +68,7 @@ internal static class SecretShares
     {
         Span<ushort> target = MemoryMarshal.Cast<byte, ushort>(sum);
         ReadOnlySpan<ushort> source = MemoryMarshal.Cast<byte, ushort>(values);
-        int shift = (int)(logarithmOfFactor % Most);
+        int shift = (int)(logarithmOfFactor % Max);
         for (int i = 0; i < source.Length; i++)
         {
             if (source[i] != 0) target[i] ^= Powers[Logarithms[source[i]] + shift];
@@ -77,13 +77,13 @@ internal static class SecretShares
 
     private static ushort[] Tabulate()
     {
-        var logarithms = new ushort[Most + 1];
-        for (int exponent = 0, power = 1; exponent < Most; exponent++)
+        var logarithms = new ushort[Max + 1];
+        for (int exponent = 0, power = 1; exponent < Max; exponent++)
         {
-            Powers[exponent] = Powers[exponent + Most] = (ushort)power;
+            Powers[exponent] = Powers[exponent + Max] = (ushort)power;
             logarithms[power] = (ushort)exponent;
             power <<= 1;
-            if (power > Most) power ^= Modulus;
+            if (power > Max) power ^= Modulus;
         }
 
         return logarithms;

@@ -24,7 +24,7 @@ public sealed class SecureSumPlan
     {
         ArgumentOutOfRangeException.ThrowIfLessThan(length, 1);
         ArgumentNullException.ThrowIfNull(identities);
-        ArgumentOutOfRangeException.ThrowIfGreaterThan(identities.Count, SecretShares.Most);
+        ArgumentOutOfRangeException.ThrowIfGreaterThan(identities.Count, SecretShares.Max);
         ArgumentOutOfRangeException.ThrowIfLessThan(minimumClients, 3);
         Round = round;
         Length = length;

@@ -21,10 +21,10 @@ namespace Skein.Federated;
 internal sealed class BatchedClipping
 {
     // Bounds the memory of a pass.
-    private const int MostRowsInPass = 256;
+    private const int MaxRowsInPass = 256;
 
     // The cost of a unit's norm grows with the square of its rows.
-    private const int MostRowsInUnit = 32;
+    private const int MaxRowsInUnit = 32;
 
     // Beyond it, a unit's weight could be too small for single precision.
     private const double LargestNorm = 1e24;
@@ -83,9 +83,9 @@ internal sealed class BatchedClipping
     public double AddTo(
         Span<float> sum, Dataset<(Tensor Features, Tensor Labels)> data, List<long[]> units, double clip, List<long[]> rest)
     {
-        rest.AddRange(units.Where(static unit => unit.Length > MostRowsInUnit));
+        rest.AddRange(units.Where(static unit => unit.Length > MaxRowsInUnit));
         double losses = 0;
-        foreach (List<long[]> batch in Divide(units.Where(static unit => unit.Length <= MostRowsInUnit)))
+        foreach (List<long[]> batch in Divide(units.Where(static unit => unit.Length <= MaxRowsInUnit)))
         {
             // A weight of zero would not remove NaN from the sum, so the pass is repeated without such units.
             double? ofBatch = null;
@@ -102,7 +102,7 @@ internal sealed class BatchedClipping
         int rows = 0;
         foreach (long[] unit in units)
         {
-            if (rows + unit.Length > MostRowsInPass)
+            if (rows + unit.Length > MaxRowsInPass)
             {
                 yield return batch;
                 batch = [];

@@ -11,7 +11,7 @@ internal sealed partial class SshClient(SshHost host, string? configuration)
     /// <summary>Precedes a script's own output, since login scripts may print too.</summary>
     private const string Start = "skein-output-follows";
 
-    private const int MostLogins = 6;
+    private const int MaxLogins = 6;
 
     // The script travels on standard input up to a NUL, so the login shell, whichever it is, never parses users' text. The timeout ends a
     // session whose connection falls silent before the script arrives.
@@ -40,7 +40,7 @@ internal sealed partial class SshClient(SshHost host, string? configuration)
     public async Task<ClientProcess> StartAsync(string script, CancellationToken cancellationToken)
     {
         bool wasDropped = false;
-        return await Backoff.RunAsync(LogInAsync, (_, attempts) => wasDropped && attempts < MostLogins, cancellationToken)
+        return await Backoff.RunAsync(LogInAsync, (_, attempts) => wasDropped && attempts < MaxLogins, cancellationToken)
             .ConfigureAwait(false);
 
         async Task<ClientProcess> LogInAsync()

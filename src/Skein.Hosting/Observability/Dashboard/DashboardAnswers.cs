@@ -11,9 +11,9 @@ namespace Skein.Hosting.Observability;
 /// <summary>The answers to the dashboard's page. Thread-safe.</summary>
 internal sealed class DashboardAnswers(RunLibrary library)
 {
-    private const int MostPoints = 2000;
-    private const int MostNames = 300;
-    private const int MostCheckpoints = 500;
+    private const int MaxPoints = 2000;
+    private const int MaxNames = 300;
+    private const int MaxCheckpoints = 500;
 
     /// <summary>The format of answers: numbers of curves are as exact as a screen is.</summary>
     public static JsonSerializerOptions Json { get; } = new()
@@ -120,7 +120,7 @@ internal sealed class DashboardAnswers(RunLibrary library)
             Generations = generations,
             Faults = RunTimeline.Faults(run.Directory)
                 .Select(fault => fault with { Step = fault.Step ?? StepOf(fault, generations, leader) }),
-            Checkpoints = RunTimeline.Checkpoints(run.Directory).TakeLast(MostCheckpoints),
+            Checkpoints = RunTimeline.Checkpoints(run.Directory).TakeLast(MaxCheckpoints),
             HasTrace = File.Exists(Path.Combine(run.Directory, ChromeTrace.FileName)),
         };
     }
@@ -142,7 +142,7 @@ internal sealed class DashboardAnswers(RunLibrary library)
             .. (run.Leader?.Names(withZeros: text.Length > 0) ?? [])
                 .Where(name => name.Replace('_', ' ').Contains(text.Replace('_', ' '), StringComparison.OrdinalIgnoreCase)),
         ];
-        return new { Names = names.Take(MostNames), names.Length };
+        return new { Names = names.Take(MaxNames), names.Length };
     }
 
     private static object Curves(RunFolder run, IQueryCollection query)
@@ -201,7 +201,7 @@ internal sealed class DashboardAnswers(RunLibrary library)
 
     private static RunCalls Calls(RunFolder run) => RunCalls.Read(run.Directory, run.ChooseRanks().Ranks);
 
-    private static int Points(IQueryCollection query) => (int)Math.Clamp(Number(query, "points", 300), 10, MostPoints);
+    private static int Points(IQueryCollection query) => (int)Math.Clamp(Number(query, "points", 300), 10, MaxPoints);
 
     private static long Number(IQueryCollection query, string name, long usual) =>
         long.TryParse(query[name], CultureInfo.InvariantCulture, out long number) ? number : usual;

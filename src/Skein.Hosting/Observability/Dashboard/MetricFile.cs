@@ -19,7 +19,7 @@ internal sealed class MetricFile(string path, int detail)
     private const int BeginningBytes = 1024;
 
     // More than this takes longer than somebody who zooms wants to wait.
-    private const long MostReadAgain = 24 << 20;
+    private const long MaxReadAgain = 24 << 20;
 
     private readonly Lock gate = new();
     private readonly List<Piece> pieces = [];
@@ -114,7 +114,7 @@ internal sealed class MetricFile(string path, int detail)
             if (width < kept)
             {
                 again = [.. pieces.Where(piece => piece.First <= to && piece.Last >= from)];
-                if (again.Sum(static piece => (long)piece.Length) > MostReadAgain) (again, width) = ([], kept);
+                if (again.Sum(static piece => (long)piece.Length) > MaxReadAgain) (again, width) = ([], kept);
             }
 
             from -= from % width;

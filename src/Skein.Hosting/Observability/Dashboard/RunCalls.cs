@@ -15,8 +15,8 @@ internal sealed record RunCalls(
     IReadOnlyList<RunCalls.RankCalls> Ranks, IReadOnlyList<RunCalls.Link> Links)
 {
     // As many as a screen can tell apart, and few enough to send them again and again.
-    private const int MostShown = 2000;
-    private const int MostOfRank = 100;
+    private const int MaxShown = 2000;
+    private const int MaxOfRank = 100;
 
     // What ranks say when they meet is too short to tell how fast the network is.
     private const long FewestBytes = 1 << 20;
@@ -33,7 +33,7 @@ internal sealed record RunCalls(
         List<FlightRecording> all =
             [.. aligned.Where(static rank => rank.Entries.Count > 0).OrderBy(rank => Array.IndexOf(wanted, rank.Rank))];
         if (all.Count == 0) return new RunCalls([], [], 0, 0, [], []);
-        int shown = Math.Min(MostOfRank, MostShown / all.Count);
+        int shown = Math.Min(MaxOfRank, MaxShown / all.Count);
         // A time that all ranks tell of.
         long began = all.Max(rank => rank.Entries[^Math.Min(shown, rank.Entries.Count)].Began);
         long now = all.Max(static rank => Math.Max(rank.Alive, rank.Entries[^1].Ended ?? 0));

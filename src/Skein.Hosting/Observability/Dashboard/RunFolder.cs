@@ -20,7 +20,7 @@ internal sealed class RunFolder(string name, string directory)
     // An answer says how much has been read, and the next one goes on. With shorter ones a page would mostly draw.
     private static readonly TimeSpan ReadingTime = TimeSpan.FromMilliseconds(200);
 
-    private const int LeastPause = 20;
+    private const int MinPause = 20;
 
     // Of a large run: as many rows as the page can label.
     private const int SampledRanks = 24;
@@ -135,7 +135,7 @@ internal sealed class RunFolder(string name, string directory)
             // Only with its result is a run known to be over: one that hangs writes nothing either.
             if (stamp == diagnosedStamp && File.Exists(Result)) return findings;
             // It takes a twentieth of a core at most.
-            if (Stopwatch.GetElapsedTime(diagnosedAt) < LeastPause * diagnosisTime) return findings;
+            if (Stopwatch.GetElapsedTime(diagnosedAt) < MinPause * diagnosisTime) return findings;
             long start = Stopwatch.GetTimestamp();
             try
             {

@@ -10,7 +10,7 @@ internal sealed class RunLibrary(IReadOnlyList<string> folders)
     private const int Depth = 3;
 
     // Whoever names the root of a disk does not want to wait for all of it.
-    private const int MostFolders = 20_000;
+    private const int MaxFolders = 20_000;
     private static readonly TimeSpan Refreshed = TimeSpan.FromSeconds(1);
 
     private readonly Lock gate = new();
@@ -46,7 +46,7 @@ internal sealed class RunLibrary(IReadOnlyList<string> folders)
 
     private void Add(string root, string folder, int depth, Dictionary<string, RunFolder> found, ref int visited)
     {
-        if (++visited > MostFolders) return;
+        if (++visited > MaxFolders) return;
         try
         {
             bool isRun = RunState.IsRun(folder);

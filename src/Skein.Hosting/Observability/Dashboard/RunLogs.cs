@@ -8,9 +8,9 @@ namespace Skein.Hosting.Observability;
 /// <param name="IsCut">Whether there is more than was looked through.</param>
 internal sealed partial record RunLogs(IReadOnlyList<string> Logs, IReadOnlyList<RunLogs.Line> Lines, bool IsCut)
 {
-    private const int MostLines = 1000;
+    private const int MaxLines = 1000;
     private const int LongestLine = 2000;
-    private const long MostBytes = 16 << 20;
+    private const long MaxBytes = 16 << 20;
     private const long BytesOfAllLogs = 128 << 20;
     private const int LinesOfManyLogs = 50;
 
@@ -23,8 +23,8 @@ internal sealed partial record RunLogs(IReadOnlyList<string> Logs, IReadOnlyList
         string[] paths = [.. Directory.EnumerateFiles(directory, "*.log").OrderBy(static path => path.Length).ThenBy(static path => path)];
         string[] wanted = [.. paths.Where(path => log is null || Path.GetFileNameWithoutExtension(path) == log)];
         bool areMany = wanted.Length > RankOverview.FewRanks;
-        int linesPerLog = areMany ? LinesOfManyLogs : MostLines / Math.Max(1, wanted.Length);
-        long bytesPerLog = Math.Min(MostBytes, BytesOfAllLogs / Math.Max(1, wanted.Length));
+        int linesPerLog = areMany ? LinesOfManyLogs : MaxLines / Math.Max(1, wanted.Length);
+        long bytesPerLog = Math.Min(MaxBytes, BytesOfAllLogs / Math.Max(1, wanted.Length));
         var lines = new List<Line>();
         bool isCut = false;
         foreach (string path in wanted)
@@ -51,8 +51,8 @@ internal sealed partial record RunLogs(IReadOnlyList<string> Logs, IReadOnlyList
             lines.AddRange(last);
         }
 
-        if (areMany) lines = [.. MergeEqualLogs(lines).Take(MostLines)];
-        isCut |= areMany && lines.Count == MostLines;
+        if (areMany) lines = [.. MergeEqualLogs(lines).Take(MaxLines)];
+        isCut |= areMany && lines.Count == MaxLines;
         return new RunLogs([.. paths.Select(static path => Path.GetFileNameWithoutExtension(path)!)], lines, isCut);
     }
 

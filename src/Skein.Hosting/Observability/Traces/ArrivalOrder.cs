@@ -7,9 +7,9 @@ namespace Skein.Hosting.Observability;
 /// <param name="Last">The one that it has waited for.</param>
 /// <param name="FirstCall">What the first has entered.</param>
 /// <param name="LastCall">The same collective on the last.</param>
-/// <param name="Least">How much earlier it was there at least, in nanoseconds: above 0.</param>
-/// <param name="Most">How much at most.</param>
-internal sealed record ArrivalOrder(int First, int Last, TraceEvent FirstCall, TraceEvent LastCall, double Least, double Most)
+/// <param name="Min">How much earlier it was there at least, in nanoseconds: above 0.</param>
+/// <param name="Max">How much at most.</param>
+internal sealed record ArrivalOrder(int First, int Last, TraceEvent FirstCall, TraceEvent LastCall, double Min, double Max)
 {
     /// <summary>Finds the collectives of which the order of the first and the last to come is certain.</summary>
     public static IEnumerable<ArrivalOrder> Find(IReadOnlyList<RankTrace> traces, IReadOnlyList<RankClock> clocks)
@@ -18,18 +18,18 @@ internal sealed record ArrivalOrder(int First, int Last, TraceEvent FirstCall, T
             .Where(entry => clocks[entry.Index].IsKnown).GroupBy(static entry => entry.Key);
         foreach (var ranks in calls)
         {
-            (int Index, TraceEvent Call, double Least, double Most)[] entered = [.. ranks.Select(entry =>
+            (int Index, TraceEvent Call, double Min, double Max)[] entered = [.. ranks.Select(entry =>
             {
-                (double least, double most) = clocks[entry.Index].OffsetAt(entry.Value.Began);
+                (double min, double max) = clocks[entry.Index].OffsetAt(entry.Value.Began);
                 // By the first rank's clock, from its own beginning: the numbers are small enough to be exact.
                 double began = entry.Value.Began - traces[0].Events[0].Began;
-                return (entry.Index, entry.Value, began + least, began + most);
+                return (entry.Index, entry.Value, began + min, began + max);
             })];
-            var first = entered.MinBy(static rank => rank.Most);
-            var last = entered.MaxBy(static rank => rank.Least);
-            if (last.Least <= first.Most) continue;
+            var first = entered.MinBy(static rank => rank.Max);
+            var last = entered.MaxBy(static rank => rank.Min);
+            if (last.Min <= first.Max) continue;
             yield return new ArrivalOrder(
-                first.Index, last.Index, first.Call, last.Call, last.Least - first.Most, last.Most - first.Least);
+                first.Index, last.Index, first.Call, last.Call, last.Min - first.Max, last.Max - first.Min);
         }
     }
 }

@@ -104,8 +104,8 @@ public static class ChromeTrace
         {
             if (process == 0) return "";
             if (!clocks[process].IsKnown) return ", clock offset unknown";
-            (double least, double most) = clocks[process].OffsetAt(traces[process].Events[^1].Ended);
-            return string.Create(CultureInfo.InvariantCulture, $", clock known to {(most - least) / 1e3:0.0} µs");
+            (double min, double max) = clocks[process].OffsetAt(traces[process].Events[^1].Ended);
+            return string.Create(CultureInfo.InvariantCulture, $", clock known to {(max - min) / 1e3:0.0} µs");
         }
 
         private void WriteEvent(in Mark mark, ArrivalOrder? late)
@@ -155,7 +155,7 @@ public static class ChromeTrace
 
         private string Bound(ArrivalOrder order) => string.Create(
             CultureInfo.InvariantCulture,
-            $"{order.Least / 1e3:0.0} to {order.Most / 1e3:0.0} µs after rank {traces[order.First].Rank}");
+            $"{order.Min / 1e3:0.0} to {order.Max / 1e3:0.0} µs after rank {traces[order.First].Rank}");
 
         private void WriteArrow(in Mark mark, ArrivalOrder order, int number)
         {

@@ -13,9 +13,9 @@ internal sealed class RankClock
 
     private static readonly HashSet<string> Meetings = ["AllReduce", "AllGather", "ReduceScatter", "AllToAll", "Barrier"];
 
-    private readonly (long Time, double Least, double Most)[] bounds;
+    private readonly (long Time, double Min, double Max)[] bounds;
 
-    private RankClock((long Time, double Least, double Most)[] bounds) => this.bounds = bounds;
+    private RankClock((long Time, double Min, double Max)[] bounds) => this.bounds = bounds;
 
     /// <summary>True if the process has met the first rank, so that anything is known.</summary>
     public bool IsKnown => bounds.Length > 0;
@@ -43,8 +43,8 @@ internal sealed class RankClock
                 let theirs = known.GetValueOrDefault((mine.Group, mine.Sequence))
                 where theirs is not null
                 select Bound((mine.Began, mine.Ended!.Value), (theirs.Began, theirs.Ended!.Value)));
-            (_, double least, double most) = clock.bounds.LastOrDefault();
-            aligned.Add(Moved(recording, least <= most ? (long)Math.Clamp(0, least, most) : 0));
+            (_, double min, double max) = clock.bounds.LastOrDefault();
+            aligned.Add(Moved(recording, min <= max ? (long)Math.Clamp(0, min, max) : 0));
             foreach (RecordedCall call in MeetingsOf(aligned[^1])) known.TryAdd((call.Group, call.Sequence), call);
         }
 
@@ -69,22 +69,22 @@ internal sealed class RankClock
     /// Returns what has to be added to the process's time to get that of the first rank: at least and at most, in nanoseconds.
     /// </summary>
     /// <param name="time">By the process's clock.</param>
-    public (double Least, double Most) OffsetAt(long time)
+    public (double Min, double Max) OffsetAt(long time)
     {
         if (IsFirst) return (0, 0);
         if (!IsKnown) return (double.NegativeInfinity, double.PositiveInfinity);
         int next = Array.BinarySearch(bounds, (time, 0.0, 0.0), Comparer<(long Time, double, double)>.Create(
             static (one, other) => one.Time.CompareTo(other.Time)));
         if (next < 0) next = ~next;
-        (double least, double most) = (double.NegativeInfinity, double.PositiveInfinity);
+        (double min, double max) = (double.NegativeInfinity, double.PositiveInfinity);
         foreach (int at in (ReadOnlySpan<int>)[next - 1, next])
         {
             if (at < 0 || at == bounds.Length) continue;
             double drift = Drift * Math.Abs(time - bounds[at].Time);
-            (least, most) = (Math.Max(least, bounds[at].Least - drift), Math.Min(most, bounds[at].Most + drift));
+            (min, max) = (Math.Max(min, bounds[at].Min - drift), Math.Min(max, bounds[at].Max + drift));
         }
 
-        return (least, most);
+        return (min, max);
     }
 
     /// <summary>The most likely time by the first rank's clock, of which nothing is certain but the order of what one process
@@ -92,8 +92,8 @@ internal sealed class RankClock
     public long ToFirst(long time)
     {
         if (!IsKnown) return time;
-        (double least, double most) = OffsetAt(time);
-        return time + (long)((least + most) / 2);
+        (double min, double max) = OffsetAt(time);
+        return time + (long)((min + max) / 2);
     }
 
     private bool IsFirst { get; init; }
@@ -101,7 +101,7 @@ internal sealed class RankClock
     private static RankClock Compare(
         Dictionary<(RecordedGroup, long, int), TraceEvent> first, Dictionary<(RecordedGroup, long, int), TraceEvent> own)
     {
-        var bounds = new List<(long Time, double Least, double Most)>();
+        var bounds = new List<(long Time, double Min, double Max)>();
         foreach ((var key, TraceEvent mine) in own)
         {
             if (!IsMeeting(mine.Name, mine.Bytes) || !first.TryGetValue(key, out TraceEvent theirs)) continue;
@@ -134,21 +134,21 @@ internal sealed class RankClock
     }
 
     // Each has ended after the other has begun.
-    private static (long Time, double Least, double Most) Bound((long Began, long Ended) mine, (long Began, long Ended) theirs) =>
+    private static (long Time, double Min, double Max) Bound((long Began, long Ended) mine, (long Began, long Ended) theirs) =>
         (mine.Ended, theirs.Began - mine.Ended, theirs.Ended - mine.Began);
 
-    private static RankClock Within(IEnumerable<(long Time, double Least, double Most)> bounds)
+    private static RankClock Within(IEnumerable<(long Time, double Min, double Max)> bounds)
     {
-        (long Time, double Least, double Most)[] sorted = [.. bounds.OrderBy(static bound => bound.Time)];
+        (long Time, double Min, double Max)[] sorted = [.. bounds.OrderBy(static bound => bound.Time)];
         for (int i = 1; i < sorted.Length; i++) Tighten(ref sorted[i], sorted[i - 1]);
         for (int i = sorted.Length - 2; i >= 0; i--) Tighten(ref sorted[i], sorted[i + 1]);
         return new RankClock(sorted);
     }
 
-    private static void Tighten(ref (long Time, double Least, double Most) bound, (long Time, double Least, double Most) neighbour)
+    private static void Tighten(ref (long Time, double Min, double Max) bound, (long Time, double Min, double Max) neighbour)
     {
         double drift = Drift * Math.Abs(bound.Time - neighbour.Time);
-        bound.Least = Math.Max(bound.Least, neighbour.Least - drift);
-        bound.Most = Math.Min(bound.Most, neighbour.Most + drift);
+        bound.Min = Math.Max(bound.Min, neighbour.Min - drift);
+        bound.Max = Math.Min(bound.Max, neighbour.Max + drift);
     }
 }

@@ -8,7 +8,7 @@ namespace Skein.Hosting.Observability;
 public sealed record TraceChange(string What, int? Rank, double Before, double After)
 {
     // Less is noise.
-    private const double LeastShare = 0.02;
+    private const double MinShare = 0.02;
 
     /// <summary>Compares two traced runs. The whole step comes first, followed by the largest changes.</summary>
     /// <param name="before">The first run's traces.</param>
@@ -17,14 +17,14 @@ public sealed record TraceChange(string What, int? Rank, double Before, double A
     {
         ArgumentNullException.ThrowIfNull(before);
         ArgumentNullException.ThrowIfNull(after);
-        double least = LeastShare * Math.Max(before.StepSeconds, after.StepSeconds);
+        double min = MinShare * Math.Max(before.StepSeconds, after.StepSeconds);
         Dictionary<(string, int?), double> first = Parts(before), second = Parts(after);
         return
         [
             new TraceChange("step", null, before.StepSeconds, after.StepSeconds),
             .. first.Keys.Union(second.Keys)
                 .Select(part => new TraceChange(part.Item1, part.Item2, first.GetValueOrDefault(part), second.GetValueOrDefault(part)))
-                .Where(change => Math.Abs(change.After - change.Before) >= least)
+                .Where(change => Math.Abs(change.After - change.Before) >= min)
                 .OrderByDescending(static change => Math.Abs(change.After - change.Before)),
         ];
     }

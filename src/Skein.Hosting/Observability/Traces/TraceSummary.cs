@@ -98,12 +98,12 @@ public sealed record TraceSummary(
         (long began, long ended) = (traced.Min(static step => step.Began), traced.Max(static step => step.Ended));
         TraceEvent[] calls =
             [.. trace.Events.Where(part => part.Kind == TraceKind.Communication && part.Began >= began && part.Ended <= ended)];
-        (double least, double most) = clock.OffsetAt(ended);
+        (double min, double max) = clock.OffsetAt(ended);
         return new RankSummary(
             trace.Rank, steps.Average(static step => step.Total), Mean(TraceKind.Data), Mean(TraceKind.Forward), Mean(TraceKind.Backward),
             Mean(TraceKind.Communication), Mean(TraceKind.Optimizer), Mean(TraceKind.Checkpoint), Mean(TraceKind.Other),
             calls.Sum(static call => call.Seconds) / steps.Length, calls.Sum(static call => (double)call.Bytes) / steps.Length,
-            clock.IsKnown ? least / 1e9 : null, clock.IsKnown ? most / 1e9 : null);
+            clock.IsKnown ? min / 1e9 : null, clock.IsKnown ? max / 1e9 : null);
 
         double Mean(TraceKind kind) => steps.Average(step => step[kind]);
     }

@@ -6,15 +6,15 @@ namespace Skein.Jobs;
 internal sealed record FederationSize(int? Clients, double? Samples)
 {
     // With so few rows, the classic recipe takes at most four steps of a new Adam, which sends little more than signs.
-    private const int MostSamplesOfDevice = 64;
+    private const int MaxSamplesOfDevice = 64;
 
     /// <summary>A small table at so few sites is no fleet.</summary>
-    public const int MostSites = 10;
+    public const int MaxSites = 10;
 
     // So many participants of an unknown size are devices rather than organizations.
     private const int FewestAssumedDevices = 50;
 
     /// <summary>Whether the clients are many and small.</summary>
     public bool IsFleet =>
-        Samples is null ? Clients >= FewestAssumedDevices : Samples <= MostSamplesOfDevice && Clients is not <= MostSites;
+        Samples is null ? Clients >= FewestAssumedDevices : Samples <= MaxSamplesOfDevice && Clients is not <= MaxSites;
 }

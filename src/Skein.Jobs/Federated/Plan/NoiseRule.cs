@@ -25,7 +25,7 @@ internal static class NoiseRule
     public const double NetworkSignal = 2500;
 
     // A table with a rare class learns nothing at half of the first.
-    private const double LeastModelSignal = 50, LeastScoreSignal = 20;
+    private const double MinModelSignal = 50, MinScoreSignal = 20;
 
     // The norm of the noise grows with the square root of the parameters, and that of the clipped gradients does not.
     private const double SignalPerRootOfParameters = 0.5;
@@ -49,14 +49,14 @@ internal static class NoiseRule
     }
 
     /// <summary>Returns the signal below which a model of so many trainable parameters learns little.</summary>
-    public static double FindLeastSignal(long parameters) => Math.Max(LeastModelSignal, SignalPerRootOfParameters * Math.Sqrt(parameters));
+    public static double FindMinSignal(long parameters) => Math.Max(MinModelSignal, SignalPerRootOfParameters * Math.Sqrt(parameters));
 
     /// <summary>Returns whether a score would only waste budget and rows.</summary>
     /// <param name="noise">The noise of one sum that costs as much as all sums of the score.</param>
     /// <param name="clients">The number of clients.</param>
     /// <param name="unitsPerClient">The protected units that each adds to the smallest sum that the score needs.</param>
     public static bool DrownsScore(StatisticsNoise noise, int clients, double unitsPerClient) =>
-        clients * unitsPerClient < LeastScoreSignal * noise.DeviationOfSum(clients);
+        clients * unitsPerClient < MinScoreSignal * noise.DeviationOfSum(clients);
 
     // The deviation of one sum that spends all of it, by concentrated differential privacy (Bun and Steinke 2016).
     private static double EstimateNoiseOfBudget(PrivacySettings privacy)

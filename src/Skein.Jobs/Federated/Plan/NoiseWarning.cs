@@ -28,34 +28,34 @@ internal sealed class NoiseWarning(FederatedJob job, FederatedTask task, Federat
     public Notice? Find()
     {
         if (privacy.Scope is null) return null;
-        double least = NoiseRule.FindLeastSignal(task.CountParameters());
-        if (NoiseRule.EstimateSignal(privacy, size, run) >= least) return null;
-        string?[] offers = [OfferSamples(least), OfferClients(least), OfferSmallModel(), OfferEpsilon(least)];
+        double min = NoiseRule.FindMinSignal(task.CountParameters());
+        if (NoiseRule.EstimateSignal(privacy, size, run) >= min) return null;
+        string?[] offers = [OfferSamples(min), OfferClients(min), OfferSmallModel(), OfferEpsilon(min)];
         string[] remedies = [.. offers.OfType<string>()];
         string advice = remedies is [] ? $"No epsilon up to {LargestEpsilon} is enough" : $"Instead, {string.Join("; or ", remedies)}";
         if (job is CoordinatorJob { Clients: null }) advice += ". If there are more sites, state their number with --clients";
         if (job is CoordinatorJob) advice += ". To change an option, restart the server with --new-run";
-        return new(NoticeCode.LargeNoise, $"the noise will probably drown the model, {DescribeNeed(least)}. {advice}");
+        return new(NoticeCode.LargeNoise, $"the noise will probably drown the model, {DescribeNeed(min)}. {advice}");
     }
 
-    private string DescribeNeed(double least)
+    private string DescribeNeed(double min)
     {
         int clients = size.Clients ?? 1;
         if (privacy.Scope == PrivacyScope.Samples)
         {
-            string samples = FindRoundNumber(count => Clears(least, privacy, size with { Samples = count })) is { } enough
+            string samples = FindRoundNumber(count => Clears(min, privacy, size with { Samples = count })) is { } enough
                 ? $"about {enough:N0}"
                 : "far more";
             return $"because with {Plural.Count(clients, "site")}, each needs {samples} {NameSamples()}";
         }
 
-        string sites = FindRoundNumber(count => Clears(least, privacy, size with { Clients = count })) is { } needed
+        string sites = FindRoundNumber(count => Clears(min, privacy, size with { Clients = count })) is { } needed
             ? $"about {needed:N0}"
             : "far more";
         return $"because protecting whole sites takes {sites} of them, and this run has {clients:N0}";
     }
 
-    private string? OfferSamples(double least)
+    private string? OfferSamples(double min)
     {
         if (privacy.Scope == PrivacyScope.Samples) return null;
         PrivacySettings ofSamples = privacy with { Scope = PrivacyScope.Samples };
@@ -63,41 +63,41 @@ internal sealed class NoiseWarning(FederatedJob job, FederatedTask task, Federat
         if (privacy.Clip is null) protect += " --clip 1";
         if (job.Augment is not (null or "none")) protect += " --augment none";
         if (job is { Sized: not null, GivenStrategy: not null }) protect += $" --strategy {FederatedJob.DefaultStrategy}";
-        if (privacy.DeviceSamples is { } declared) return Clears(least, ofSamples, size with { Samples = declared }) ? protect : null;
-        return FindRoundNumber(count => Clears(least, ofSamples, size with { Samples = count })) is { } fewest
+        if (privacy.DeviceSamples is { } declared) return Clears(min, ofSamples, size with { Samples = declared }) ? protect : null;
+        return FindRoundNumber(count => Clears(min, ofSamples, size with { Samples = count })) is { } fewest
             ? $"{protect} --device-samples N, where N is the sites' usual number of {NameSamples()}, if that is at least {fewest:N0}"
             : null;
     }
 
-    private string? OfferClients(double least) =>
-        privacy.Scope == PrivacyScope.Updates && Clears(least, privacy with { Scope = PrivacyScope.Clients }, size)
+    private string? OfferClients(double min) =>
+        privacy.Scope == PrivacyScope.Updates && Clears(min, privacy with { Scope = PrivacyScope.Clients }, size)
             ? "add the noise once for all sites with --privacy clients, which trusts the server more"
             : null;
 
     private string? OfferSmallModel()
     {
         if (task.SmallModel is not { } small || small == task.Model || job.Spec.InitFrom is not null || job.Lora is not null) return null;
-        double least = NoiseRule.FindLeastSignal(SchemaFederation.Of(job with { Model = small }).CountParameters());
-        return Clears(least, privacy, size) ? $"train a smaller model with --model {small}" : null;
+        double min = NoiseRule.FindMinSignal(SchemaFederation.Of(job with { Model = small }).CountParameters());
+        return Clears(min, privacy, size) ? $"train a smaller model with --model {small}" : null;
     }
 
-    private string? OfferEpsilon(double least)
+    private string? OfferEpsilon(double min)
     {
         PrivacySettings ofBudget = privacy with { NoiseMultiplier = null };
         string replaced = privacy.NoiseMultiplier is null ? "" : " in place of --noise-multiplier";
         return Enumerable.Range(1, LargestEpsilon)
-            .Where(epsilon => Clears(least, ofBudget with { TargetEpsilon = epsilon }, size))
+            .Where(epsilon => Clears(min, ofBudget with { TargetEpsilon = epsilon }, size))
             .Select(epsilon => $"accept a weaker guarantee with --target-epsilon {epsilon}{replaced}")
             .FirstOrDefault();
     }
 
     // Other options may select another recipe, so this assumes the one with the least signal for a given noise multiplier.
-    private bool Clears(double least, PrivacySettings changed, FederationSize sized)
+    private bool Clears(double min, PrivacySettings changed, FederationSize sized)
     {
         int batch = job.BatchSize ?? Math.Min(SmallestBatch, TableRecipes.ChoosePrivateBatch(sized));
         int rounds = job.Spec.Rounds ?? Math.Min(run.Rounds, FederationDefaults.Usual.Rounds);
         var weakest = new RunShape(rounds, run.Fraction, new LocalTraining(job.LocalEpochs ?? 1, batch, LearningRate: 1));
-        return NoiseRule.EstimateSignal(changed, sized, weakest) >= Margin * least;
+        return NoiseRule.EstimateSignal(changed, sized, weakest) >= Margin * min;
     }
 
     private string NameSamples() => job.GroupColumn is not null ? "groups" : job.Schema is { Image: null } ? "rows" : "samples";

@@ -41,7 +41,7 @@ internal static class TableRecipes
     private const double PrivateDistance = 4;
 
     // Higher rates oscillate, sooner for a squared error.
-    private const double MostClassifierRate = 0.5, MostRegressionRate = 0.2;
+    private const double MaxClassifierRate = 0.5, MaxRegressionRate = 0.2;
 
     /// <summary>Returns the default model. It is needed to read the data, so only declared sizes count.</summary>
     public static string ChooseModel(FederatedJob job, FederatedTask task) =>
@@ -79,8 +79,8 @@ internal static class TableRecipes
         RunShape run = PlanRun(job, job.Size);
         double steps = (double)run.Rounds * job.Privacy.PlanRound(run, job.Size.Samples ?? 1).Steps;
         double rate = PrivateDistance * Math.Sqrt(EstimateSignal(job, job.Size)) / steps / (job.Privacy.Clip ?? 1);
-        double most = job.Schema!.ToTarget().IsClassification ? MostClassifierRate : MostRegressionRate;
-        rate = AdjustRate(job, double.MinNumber(rate, most));
+        double max = job.Schema!.ToTarget().IsClassification ? MaxClassifierRate : MaxRegressionRate;
+        rate = AdjustRate(job, double.MinNumber(rate, max));
         var local = new Hyperparameters(Epochs: 1, ChoosePrivateBatch(job.Size), LocalTraining.Sgd, rate);
         return new(model, local, FederationDefaults.Usual, "the private recipe");
     }

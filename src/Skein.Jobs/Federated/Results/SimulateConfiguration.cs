@@ -10,7 +10,7 @@ internal sealed record SimulateConfiguration(
     double OverSelection, string? Compression, string? ModelCompression, long Seed, int Workers)
 {
     // More fit on no screen.
-    private const int MostClientsShown = 1000;
+    private const int MaxClientsShown = 1000;
 
     public required PrivacySettings Protection { get; init; }
 
@@ -38,7 +38,7 @@ internal sealed record SimulateConfiguration(
         WeightDecay = local.WeightDecay,
         MaxGradientNorm = local.MaxGradientNorm,
         Lora = task.Lora,
-        ClientLabels = data.Clients.Count <= MostClientsShown && job.Privacy.Scope is null
+        ClientLabels = data.Clients.Count <= MaxClientsShown && job.Privacy.Scope is null
             ? ClientSplit.CountLabels(data.Samples, data.Clients)
             : null,
     };

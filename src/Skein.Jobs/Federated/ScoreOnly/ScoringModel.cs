@@ -25,7 +25,7 @@ internal sealed class ScoringModel : IDisposable
         Description = task.OwnScore is null ? WithPlainTarget(initial.Description, task.Options.Threshold) : initial.Description;
         task.Adopt(Description, own: null);
         pooled = task.OwnScore is { } sums ? new TaskScoring(task, sums, Description) : new PooledScoring(task, Description);
-        if (Length == 0) throw new UsageException($"sites pool a score of at most {PooledScoring.MostClasses} classes: use skein evaluate");
+        if (Length == 0) throw new UsageException($"sites pool a score of at most {PooledScoring.MaxClasses} classes: use skein evaluate");
         trained = Usage.OfData(() => TrainedModel.Load(initial.Folder));
         Checksum = ParameterChecksum.Of(trained.Module);
     }

@@ -11,13 +11,13 @@ namespace Skein.Jobs;
 /// </summary>
 internal sealed record ClassSums(Target Target) : TargetSums(Target)
 {
-    private const int MostCounts = 1 << 22;
+    private const int MaxCounts = 1 << 22;
 
     public override int CalibrationLength => Classes + (MayTune ? 2 * BlockLength : 0);
 
     public override int BlockLength => (Classes * Classes) + (Curves * Bins.Count * 2);
 
-    public override int Blocks => Math.Min(MostBlocks, MostCounts / BlockLength);
+    public override int Blocks => Math.Min(MaxBlocks, MaxCounts / BlockLength);
 
     private int Classes => Target.Width;
 

@@ -14,7 +14,7 @@ internal sealed record CompactTotal(CompactQuery Query, double[] Sums, double De
     private const int Resamples = 200, Tail = 5, FewUnits = 30;
 
     // A total of fewer standard deviations of its noise may be no rows at all.
-    private const double LeastSignal = 2;
+    private const double MinSignal = 2;
 
     // An evaluation counts whole rows, and a protected unit is spread over several bins.
     private double RowsPerUnit => Query.Noise is null ? 1 : 1000;
@@ -81,7 +81,7 @@ internal sealed record CompactTotal(CompactQuery Query, double[] Sums, double De
         _ => StandsOut(Sums),
     };
 
-    private bool StandsOut(double[] counts) => counts.Sum() > LeastSignal * Deviation * Math.Sqrt(counts.Length);
+    private bool StandsOut(double[] counts) => counts.Sum() > MinSignal * Deviation * Math.Sqrt(counts.Length);
 
     private (IReadOnlyDictionary<string, double> Model, IReadOnlyDictionary<string, double> Baseline) Measure(Target target)
     {

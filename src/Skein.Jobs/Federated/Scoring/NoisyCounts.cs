@@ -4,13 +4,13 @@ namespace Skein.Jobs;
 internal static class NoisyCounts
 {
     // In standard deviations: the charge for each bin of a range, and the rest that noise alone reaches once in a hundred histograms.
-    private const double BinCost = 0.5, LeastSignal = 7;
+    private const double BinCost = 0.5, MinSignal = 7;
 
     /// <summary>Sets all counts to 0 but those of the range that stands out most from the noise, if any does.</summary>
     public static double[] KeepSignal(double[] counts, double deviation)
     {
         Range range = ..0;
-        double best = LeastSignal * deviation;
+        double best = MinSignal * deviation;
         double gain = 0;
         for (int start = 0, bin = 0; bin < counts.Length; bin++)
         {

@@ -17,7 +17,7 @@ internal sealed record NumberSums(Target Target) : TargetSums(Target)
     private const double Reach = 30;
 
     // Each is 3 % wider than the last, from 2^-32 to 2^48.
-    private const int BinsPerOctave = 24, LeastOctave = -32, ErrorBins = 80 * BinsPerOctave;
+    private const int BinsPerOctave = 24, MinOctave = -32, ErrorBins = 80 * BinsPerOctave;
 
     public override int CalibrationLength => BlockLength + ErrorBins;
 
@@ -41,7 +41,7 @@ internal sealed record NumberSums(Target Target) : TargetSums(Target)
         });
         foreach ((double error, long count) in errors.Zip(GroupCounts.CountPeaks(errors, rows.Groups.Validation)))
         {
-            double bin = Math.Ceiling((Math.Log2(error) - LeastOctave) * BinsPerOctave);
+            double bin = Math.Ceiling((Math.Log2(error) - MinOctave) * BinsPerOctave);
             sums[BlockLength + (int)Math.Clamp(bin, 0, ErrorBins - 1)] += count;
         }
     }
@@ -50,7 +50,7 @@ internal sealed record NumberSums(Target Target) : TargetSums(Target)
     {
         if (RealSum.Read(total, Rows) is not (> 0 and var rows)) return [];
         (double, long)[] bins =
-            [.. total.Skip(BlockLength).Select(static (count, bin) => (Math.Pow(2, LeastOctave + ((double)bin / BinsPerOctave)), count))];
+            [.. total.Skip(BlockLength).Select(static (count, bin) => (Math.Pow(2, MinOctave + ((double)bin / BinsPerOctave)), count))];
         List<(double Value, long Rows)> errors = GroupCounts.HideTail(bins, MinimumGroups);
         float[] quantiles = errors is [] ? [] : IntervalCalibration.QuantilesOf((int)rows, ErrorAt);
         return [RealSum.Read(total, BaselineAbsolutes) / rows, RealSum.Read(total, Absolutes) / rows, rows, .. quantiles];

@@ -41,7 +41,7 @@ internal sealed record SiteRows(InMemoryDataset Train, InMemoryDataset? Validati
 internal sealed class PooledScoring : SiteScoring
 {
     /// <summary>The confusion matrices of more classes would make the second sum too long.</summary>
-    public const int MostClasses = 1000;
+    public const int MaxClasses = 1000;
 
     private const int Loss = 0, ImportanceRows = 1, ImportanceWeight = 2, FirstColumn = 3;
 
@@ -61,8 +61,8 @@ internal sealed class PooledScoring : SiteScoring
 
     public override int CalibrationLength => task.Calibration?.Names.Count ?? sums.CalibrationLength;
 
-    /// <summary>Zero if the model has no target, or more than <see cref="MostClasses"/>.</summary>
-    public override int ScoreLength => task.Calibration is null && sums.Target.Width <= MostClasses ? HeaderLength + sums.ScoreLength : 0;
+    /// <summary>Zero if the model has no target, or more than <see cref="MaxClasses"/>.</summary>
+    public override int ScoreLength => task.Calibration is null && sums.Target.Width <= MaxClasses ? HeaderLength + sums.ScoreLength : 0;
 
     private int HeaderLength => (FirstColumn + columns.Length) * RealSum.Length;
 

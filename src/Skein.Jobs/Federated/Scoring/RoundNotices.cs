@@ -8,7 +8,7 @@ namespace Skein.Jobs;
 /// <summary>Tells the user which round of a federation on their own data was saved.</summary>
 internal static class RoundNotices
 {
-    private const double WorseLoss = 1.1, LeastGap = 0.01, LeastAccuracyGap = 0.03;
+    private const double WorseLoss = 1.1, MinGap = 0.01, MinAccuracyGap = 0.03;
 
     /// <summary>Says what differential privacy rules out in a run without noisy sums.</summary>
     public static void Private(bool hasPublicTestData) => NoticeLog.Raise(NoticeCode.WithheldScore,
@@ -71,9 +71,9 @@ internal static class RoundNotices
 
         (int index, EvaluationReport? lowest) = evaluations.Index().MinBy(static one => one.Item?.Loss ?? double.PositiveInfinity);
         EvaluationReport? saved = evaluations[(best ?? evaluations.Count) - 1];
-        if (!(lowest is { Loss: > 0 } && saved?.Loss > (WorseLoss * lowest.Loss) + LeastGap)) return;
+        if (!(lowest is { Loss: > 0 } && saved?.Loss > (WorseLoss * lowest.Loss) + MinGap)) return;
         // A round that another loss has chosen may well have a higher cross-entropy.
-        if (hasOtherLoss && lowest.Accuracy < saved.Accuracy + LeastAccuracyGap) return;
+        if (hasOtherLoss && lowest.Accuracy < saved.Accuracy + MinAccuracyGap) return;
         NoticeLog.Raise(NoticeCode.WorseRound,
             $"round {index + 1} was better than the saved model (test loss {lowest.Loss:G4}, against {saved.Loss:G4}): "
             + (best is null ? "lower --rounds or the learning rate" : "the validation rows are too few or unlike the test rows"));

@@ -15,7 +15,7 @@ internal delegate void RowAction(long row, ReadOnlySpan<float> prediction, doubl
 /// </remarks>
 internal abstract record TargetSums(Target Target)
 {
-    protected const int MostBlocks = 32;
+    protected const int MaxBlocks = 32;
 
     /// <inheritdoc cref="SchemaFederation.MinimumGroups"/>
     public int MinimumGroups { get; init; } = 1;
@@ -24,7 +24,7 @@ internal abstract record TargetSums(Target Target)
 
     public abstract int BlockLength { get; }
 
-    public virtual int Blocks => MostBlocks;
+    public virtual int Blocks => MaxBlocks;
 
     public virtual int ScoreLength => Blocks * BlockLength;
 

@@ -12,7 +12,7 @@ internal sealed record CellRecord(PrintedRows[] Tables)
     private const string FileName = "cells.bin";
 
     // 128 MB for the rows that have left a table, beyond which the oldest are forgotten.
-    private const int MostEarlierCells = 1 << 26;
+    private const int MaxEarlierCells = 1 << 26;
 
     private static readonly StoredFormat Stored = new("skein-site-cells", 1);
 
@@ -43,8 +43,8 @@ internal sealed record CellRecord(PrintedRows[] Tables)
         HashSet<long> added = [.. today.Rows.Select(static row => row.Key)];
         PrintedRows[] earlier = [.. Tables.Select(table => table.Filter(row => keeps(row) && !added.Contains(row.Key)))];
         ILookup<bool, PrintedRows> hasSameColumns = earlier.ToLookup(table => table.Columns.SequenceEqual(today.Columns));
-        int most = MostEarlierCells / Math.Max(1, today.Columns.Length);
-        IEnumerable<RowPrint> kept = hasSameColumns[true].SelectMany(static table => table.Rows).Take(most);
+        int max = MaxEarlierCells / Math.Max(1, today.Columns.Length);
+        IEnumerable<RowPrint> kept = hasSameColumns[true].SelectMany(static table => table.Rows).Take(max);
         PrintedRows merged = today with { Rows = [.. today.Rows, .. kept] };
         return new([.. hasSameColumns[false].Prepend(merged).Where(static table => table.Rows is not [])]);
     }

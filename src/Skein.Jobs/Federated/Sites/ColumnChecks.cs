@@ -18,10 +18,10 @@ internal static class ColumnChecks
     private const int FewestValues = 20;
 
     // Just below the share of the other site in a federation of two equal ones.
-    private const double LeastShareOutside = 0.4;
+    private const double MinShareOutside = 0.4;
 
     // Just below the smallest common ratio of units, that of pounds and kilograms.
-    private const double LeastRatio = 1.8;
+    private const double MinRatio = 1.8;
 
     /// <summary>Returns a warning for each column that is empty, or seems to have other units or codes.</summary>
     public static IEnumerable<Notice> Compare(SchemaRows rows, LocalColumns own, TablePreprocessor agreed)
@@ -51,11 +51,11 @@ internal static class ColumnChecks
         double low = own[own.Length / 100];
         double high = own[^(1 + (own.Length / 100))];
         double[] outside = Array.FindAll(pooled, value => (float)value < (float)low || (float)value > (float)high);
-        if (outside.Length < LeastShareOutside * pooled.Length) return null;
+        if (outside.Length < MinShareOutside * pooled.Length) return null;
 
         double elsewhere = outside[outside.Length / 2];
         double ratio = elsewhere / own[own.Length / 2];
-        if (ratio is > 1 / LeastRatio and < LeastRatio) return null;
+        if (ratio is > 1 / MinRatio and < MinRatio) return null;
         return $"lies from {low:G4} to {high:G4} at this site, but around {elsewhere:G4} at others: check its unit and its codes";
     }
 

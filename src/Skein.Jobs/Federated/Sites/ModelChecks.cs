@@ -12,7 +12,7 @@ namespace Skein.Jobs;
 /// </remarks>
 internal static class ModelChecks
 {
-    private const int MostRows = 2000, FewestOfClass = 5, RareRows = 100;
+    private const int MaxRows = 2000, FewestOfClass = 5, RareRows = 100;
 
     // In standard errors: predictions that are unrelated to the labels fall below it once in 160 times.
     private const double WorstAgreement = -2.5;
@@ -37,8 +37,8 @@ internal static class ModelChecks
         foreach (IGrouping<int, ScoredRow> same in all.GroupBy(static row => (int)row.Truth))
         {
             double probability = same.Average(row => row.Prediction[same.Key]);
-            double least = Math.Min(UnlearnedProbability, UnlearnedShare * same.Sum(static row => row.Weight) / allRows);
-            if (same.Count() < FewestOfClass || probability >= least) continue;
+            double min = Math.Min(UnlearnedProbability, UnlearnedShare * same.Sum(static row => row.Weight) / allRows);
+            if (same.Count() < FewestOfClass || probability >= min) continue;
             yield return new(NoticeCode.RareClass,
                 $"the shared model has not learned the class '{target.Labels[same.Key]}', whose rows here get a probability of "
                 + $"{probability:G2}: if this site joined late, ask for a --new-run that waits for all sites with --clients");
@@ -47,11 +47,11 @@ internal static class ModelChecks
 
     private static ScoredRow[] PredictSample(Target target, InMemoryDataset rows, Action<InMemoryDataset, RowAction> predict)
     {
-        int fewest = Math.Clamp(MostRows / target.Width, FewestOfClass, RareRows);
+        int fewest = Math.Clamp(MaxRows / target.Width, FewestOfClass, RareRows);
         List<(long Row, double Weight)> chosen = [];
         foreach (int[] members in GroupByClass(target, rows))
         {
-            int proportional = (int)((long)MostRows * members.Length / rows.Count);
+            int proportional = (int)((long)MaxRows * members.Length / rows.Count);
             long[] places = SpreadRows.Choose(members.Length, Math.Max(fewest, proportional));
             foreach (long place in places) chosen.Add((members[place], (double)members.Length / places.Length));
         }

@@ -11,7 +11,7 @@ namespace Skein.Jobs;
 /// </remarks>
 internal sealed class UpdateSearch
 {
-    private const int SampledRows = 64, MostPasses = 4;
+    private const int SampledRows = 64, MaxPasses = 4;
 
     // Each guess reads all rows, so a large table gets only the most frequent ones.
     private const int RowsOfAllGuesses = 1 << 20, FewestGuesses = 4;
@@ -44,7 +44,7 @@ internal sealed class UpdateSearch
     {
         var search = new UpdateSearch(earlier, today);
         search.LinkCorrections([]);
-        for (int pass = 0; pass < MostPasses && !search.IsDone; pass++)
+        for (int pass = 0; pass < MaxPasses && !search.IsDone; pass++)
         {
             int before = search.updates.Count;
             foreach (int[] changed in search.GuessChangedColumns()) search.Link(changed, isGuess: true);
@@ -83,8 +83,8 @@ internal sealed class UpdateSearch
             .GroupBy(static set => string.Join(',', set))
             .OrderByDescending(static equal => equal.Count())
             .Select(static equal => equal.First());
-        int most = Math.Max(FewestGuesses, RowsOfAllGuesses / (recorded.Length + unknown.Count));
-        return [.. sets.Take(most).OrderBy(static set => set.Length)];
+        int max = Math.Max(FewestGuesses, RowsOfAllGuesses / (recorded.Length + unknown.Count));
+        return [.. sets.Take(max).OrderBy(static set => set.Length)];
 
         int[] Compare(Row row)
         {

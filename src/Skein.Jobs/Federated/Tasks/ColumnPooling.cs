@@ -14,7 +14,7 @@ namespace Skein.Jobs;
 /// </remarks>
 internal static class ColumnPooling
 {
-    private const int MostNewValues = 5000, LongestCountedVector = 256;
+    private const int MaxNewValues = 5000, LongestCountedVector = 256;
 
     // A standard deviation of so many robust spreads comes from a few values.
     private const double InflatedDeviation = 2;
@@ -31,7 +31,7 @@ internal static class ColumnPooling
         ])
     {
         MinimumCount = schema.MinimumCount,
-        MaximumCategories = MostNewValues,
+        MaximumCategories = MaxNewValues,
         Histograms = [.. schema.Inputs.Append(schema.Target).Where(static one => one.Length <= LongestCountedVector).SelectMany(NumbersOf)],
     };
 
@@ -43,8 +43,8 @@ internal static class ColumnPooling
         foreach ((string name, Func<int, double> read) in ListNumbers(schema, table)) columns.AddNumbers(name, rows.Select(read));
         foreach ((SchemaColumn column, Func<int, IEnumerable<string>> read) in ListTokens(schema, table))
         {
-            if (groups is null) columns.AddTokens(column.Name, rows.Select(read), CountMostTokens(column));
-            else columns.AddGroupedTokens(column.Name, rows.Select(read), CountMostTokens(column), groups);
+            if (groups is null) columns.AddTokens(column.Name, rows.Select(read), CountMaxTokens(column));
+            else columns.AddGroupedTokens(column.Name, rows.Select(read), CountMaxTokens(column), groups);
         }
 
         return columns;
@@ -75,7 +75,7 @@ internal static class ColumnPooling
     }
 
     /// <summary>Returns the most categories or tokens of one row.</summary>
-    public static int CountMostTokens(SchemaColumn column) => column.Type == ColumnType.Category ? 1 : column.Length;
+    public static int CountMaxTokens(SchemaColumn column) => column.Type == ColumnType.Category ? 1 : column.Length;
 
     /// <summary>Returns the preprocessing. No value in it lies beyond the <paramref name="minimumGroups"/> outermost ones.</summary>
     public static TablePreprocessor Fit(

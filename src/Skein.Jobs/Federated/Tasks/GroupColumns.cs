@@ -32,8 +32,8 @@ internal static class GroupColumns
 
         foreach ((SchemaColumn column, Func<int, IEnumerable<string>> read) in ColumnPooling.ListTokens(schema, table))
         {
-            int mostPerGroup = hasNoise ? ColumnPooling.CountMostTokens(column) : int.MaxValue;
-            columns.AddTokens(column.Name, groups.Select(group => group.Rotate().SelectMany(read)), mostPerGroup);
+            int maxPerGroup = hasNoise ? ColumnPooling.CountMaxTokens(column) : int.MaxValue;
+            columns.AddTokens(column.Name, groups.Select(group => group.Rotate().SelectMany(read)), maxPerGroup);
         }
 
         return columns;

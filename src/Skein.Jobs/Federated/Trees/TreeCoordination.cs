@@ -45,7 +45,7 @@ internal sealed class TreeCoordination(CoordinatorJob job, FederatedTask task, M
             summary = scoring.AddTo(summary, scoring.Calibrate(calibration), score) with { TestData = "devices" };
             if (summary.TestMetrics is null)
             {
-                NoticeLog.Raise(NoticeCode.ScoreCaveat, $"metrics need held-out rows and at most {PooledScoring.MostClasses} classes");
+                NoticeLog.Raise(NoticeCode.ScoreCaveat, $"metrics need held-out rows and at most {PooledScoring.MaxClasses} classes");
             }
         }
 

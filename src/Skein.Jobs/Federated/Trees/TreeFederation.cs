@@ -69,7 +69,7 @@ internal static class TreeFederation
     public static IFederatedLearner PlanRefit(IFederatedLearner learner, LearnerRound last)
     {
         int rounds = (int)Math.Round(last.Best / FittedShare);
-        return learner.WithRounds(Math.Clamp(rounds, 1, learner.MostRounds(stopsEarly: last.StoppingLoss is not null)));
+        return learner.WithRounds(Math.Clamp(rounds, 1, learner.MaxRounds(stopsEarly: last.StoppingLoss is not null)));
     }
 
     public static byte[] Serialize(TreeRecord record) => JsonSerializer.SerializeToUtf8Bytes(record, Json);

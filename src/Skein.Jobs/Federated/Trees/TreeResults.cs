@@ -41,7 +41,7 @@ internal sealed class TreeResults(
         IFederatedLearner refit = TreeFederation.PlanRefit(learner, Last!);
         Refitted = createModel();
         follow = refit.Follow(Refitted);
-        lastRefitRound = rounds.Count + refit.MostRounds(stopsEarly: false);
+        lastRefitRound = rounds.Count + refit.MaxRounds(stopsEarly: false);
         Messages.Inform("training again on all rows");
         return refit;
     }
@@ -72,9 +72,9 @@ internal sealed class TreeResults(
         run.Results.AddRound(round, evaluation: null, clock.FindEnd(rounds.Count), before: null, after: null, grown.StoppingLoss);
         if (clock.Elapsed < due) return;
         if (due > TimeSpan.Zero) due = clock.Elapsed + ProgressInterval;
-        int most = lastRefitRound ?? learner.MostRounds(grown.StoppingLoss is not null);
+        int max = lastRefitRound ?? learner.MaxRounds(grown.StoppingLoss is not null);
         Messages.Inform(
-            $"round {round.Round}/{most}  {round.Arrived} of {round.Selected} clients"
+            $"round {round.Round}/{max}  {round.Arrived} of {round.Selected} clients"
             + $"  loss {grown.Loss:0.0000}" + (grown.StoppingLoss is { } loss ? $"  validation loss {loss:0.0000}" : ""));
     }
 
@@ -87,7 +87,7 @@ internal sealed class TreeResults(
         (long values, IEnumerable<Notice> notes) = learner.Describe(model);
         foreach (Notice note in notes) NoticeLog.Raise(note);
         var untested = new EvaluationReport?[rounds.Count];
-        RoundNotices.Saved(best, untested, learner.MostRounds(stopsEarly: true));
+        RoundNotices.Saved(best, untested, learner.MaxRounds(stopsEarly: true));
         return FederatedSummary.Of(
             task.Name, task.Model, "federated", job.Seed, new LocalTraining(Epochs: 1, (int)rounds[^1].Samples, LearningRate: 1), model,
             rounds, untested, clock.Elapsed, run.FullPath) with

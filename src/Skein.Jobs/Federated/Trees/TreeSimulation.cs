@@ -9,7 +9,7 @@ namespace Skein.Jobs;
 internal sealed class TreeSimulation(SimulationJob job, FederatedTask task, SimulationData data)
 {
     // Every site finds all splits by itself, so further clients share a thread. The sums are the same.
-    private const int MostThreads = 16;
+    private const int MaxThreads = 16;
 
     private readonly IFederatedLearner learner = task.Learner!;
 
@@ -50,7 +50,7 @@ internal sealed class TreeSimulation(SimulationJob job, FederatedTask task, Simu
 
     private Task GrowAsync(Phase phase, TreeResults rounds, CancellationToken cancellationToken)
     {
-        int count = Math.Clamp(phase.Clients.Count(rows => rows.Count >= learner.FewestRows), 1, MostThreads);
+        int count = Math.Clamp(phase.Clients.Count(rows => rows.Count >= learner.FewestRows), 1, MaxThreads);
         int[] clients = [.. Enumerable.Range(0, data.Clients.Count)];
         IReadOnlyList<int>[] largestFirst = [.. phase.Clients.OrderByDescending(static rows => rows.Count)];
         var threads = new ThreadSites(count, job.Workers);

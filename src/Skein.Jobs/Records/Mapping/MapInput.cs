@@ -73,11 +73,11 @@ internal sealed class MapInput
     /// <param name="hasReadAll">Whether they have read every part.</param>
     public List<Notice> GatherNotices(bool hasReadAll)
     {
-        const int MostNotices = 10;
+        const int MaxNotices = 10;
         IEnumerable<Notice> local = readers.Where(static file => file.IsValueCreated).SelectMany(static file => file.Value.ReadingNotices);
-        Notice[][] ofRanks = share.Group.AllGather(FooterNotices.Merge(local).Take(MostNotices).ToArray());
+        Notice[][] ofRanks = share.Group.AllGather(FooterNotices.Merge(local).Take(MaxNotices).ToArray());
         List<Notice> notices = [.. share.GatherFindings()];
-        notices.AddRange(ofRanks.SelectMany(static some => some).Take(MostNotices));
+        notices.AddRange(ofRanks.SelectMany(static some => some).Take(MaxNotices));
         foreach (string value in hasReadAll ? share.GatherUnseenMissing() : [])
         {
             notices.Add(NoticeCode.OptionEffect, $"no mapped cell of {share.Name} is {CellText.Quote(value)}, which --missing names");

@@ -21,7 +21,7 @@ internal static class MapWarnings
         string[] losses = [.. parts.SelectMany(static part => part.Losses).Distinct().Order(StringComparer.Ordinal)];
         if (losses is []) return;
         JobHost.RaiseAlways(new(NoticeCode.RoundedValues,
-            $"in the map to {output}, {string.Join(", ", losses.Take(Rounding.MostNamed))}: set MapOptions.AllowRounding to true to accept "
+            $"in the map to {output}, {string.Join(", ", losses.Take(Rounding.MaxNamed))}: set MapOptions.AllowRounding to true to accept "
             + "this, or to false to require exact values"));
     }
 

@@ -18,11 +18,11 @@ internal sealed class PartCuts(MapManifest manifest)
     private const int ChunksPerWorker = 25_000;
 
     // The parts' numbers have five digits. This applies once to the cuts by lines, and once to those by bytes.
-    private const int MostParts = 20_000;
+    private const int MaxParts = 20_000;
     private const long UsualBytes = 32 << 20;
 
     private readonly TableLines lines = new(manifest.Indexes);
-    private readonly long mostBytes = Math.Max(UsualBytes, manifest.Files.Sum(static file => file.Length) / MostParts);
+    private readonly long maxBytes = Math.Max(UsualBytes, manifest.Files.Sum(static file => file.Length) / MaxParts);
 
     /// <summary>Returns the kept parts, which must be in order, with new ones in the gaps.</summary>
     public MapPart[] Fill(MapPart[] kept)
@@ -30,9 +30,9 @@ internal sealed class PartCuts(MapManifest manifest)
         double missing = lines.Count - kept.Sum(static part => part.To - part.From);
         int partsPerWorker = Math.Clamp(ChunksPerWorker / Math.Max(1, manifest.KeptTypes.Length), 1, PartsPerWorker);
         double perWorker = Math.Min(missing, (double)lines.Count / partsPerWorker) / manifest.Workers;
-        long mostLines = (long)Math.Ceiling(Math.Max(perWorker, missing / MostParts));
+        long maxLines = (long)Math.Ceiling(Math.Max(perWorker, missing / MaxParts));
         MapPart?[] borders = [null, .. kept, null];
-        List<long>[] gaps = [.. borders.Zip(borders[1..], (before, after) => Cut(before?.To ?? 0, after?.From ?? lines.Count, mostLines))];
+        List<long>[] gaps = [.. borders.Zip(borders[1..], (before, after) => Cut(before?.To ?? 0, after?.From ?? lines.Count, maxLines))];
         int total = kept.Length + gaps.Sum(static cuts => cuts.Count - 1);
 
         List<MapPart> parts = [];
@@ -47,13 +47,13 @@ internal sealed class PartCuts(MapManifest manifest)
         return [.. parts];
     }
 
-    private List<long> Cut(long from, long to, long mostLines)
+    private List<long> Cut(long from, long to, long maxLines)
     {
         List<long> cuts = [from];
         while (cuts[^1] < to)
         {
             // The table's first line may be a header, which needs no part of its own.
-            long end = Math.Max(2, cuts[^1] + mostLines);
+            long end = Math.Max(2, cuts[^1] + maxLines);
             cuts.Add(LimitBytes(cuts[^1], Math.Min(to, end)));
         }
 
@@ -62,7 +62,7 @@ internal sealed class PartCuts(MapManifest manifest)
 
     private long LimitBytes(long from, long to)
     {
-        double room = mostBytes;
+        double room = maxBytes;
         for (int file = lines.FindFile(from); from < to; file++)
         {
             double lineBytes = (double)manifest.Files[file].Length / manifest.Indexes[file].Lines;

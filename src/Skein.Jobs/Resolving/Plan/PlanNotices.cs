@@ -103,11 +103,11 @@ internal static class PlanNotices
     // A repeated recipe may take far more or fewer steps than the one that the job's data would get.
     private static Notice? WarnOfMisfit(PreparedJob job)
     {
-        const double MostRatio = 2;
+        const double MaxRatio = 2;
         if (job is not { HasOwnData: true, Spec: { Resolved: not null, Epochs: null }, Plan.Choice: { } choice }) return null;
         TrainingPlan usual = PlanBuilder.Build(choice with { Recipe = choice.Usual }, job.Size, job.Spec, job.Layout);
         double? ratio = (double?)job.Plan.ScheduledSteps / usual.ScheduledSteps;
-        if (ratio is null or (>= 1 / MostRatio and <= MostRatio)) return null;
+        if (ratio is null or (>= 1 / MaxRatio and <= MaxRatio)) return null;
         return new(NoticeCode.ChangedSettings,
             $"this job repeats the resolved {Describe(job.Plan)}, but its data would get {Describe(usual)}, so it may train too "
             + $"{(ratio < 1 ? "little" : "long")}: pass those options, or remove 'resolved' and 'model' from the job file");

@@ -11,7 +11,7 @@ namespace Skein.Jobs;
 /// <param name="Labels">The number of test labels behind these scores.</param>
 internal sealed record Guessing(double Loss, double Accuracy, long Labels)
 {
-    private const int MostSamples = 1024;
+    private const int MaxSamples = 1024;
 
     /// <summary>Scores the training data's class shares on a classifier's test rows; null if they are unknown.</summary>
     public static Guessing? Score(Evaluation evaluation)
@@ -45,7 +45,7 @@ internal sealed record Guessing(double Loss, double Accuracy, long Labels)
         // A sample could miss a rare class.
         if (test is InMemoryDataset { IsInMemory: true, Labels.Dimensions: 1 } whole) return whole.Labels.to(CPU, copy: true);
         (int first, int count) = test.Owned;
-        long[] samples = Array.ConvertAll(SpreadRows.Choose(count, MostSamples), sample => first + sample);
+        long[] samples = Array.ConvertAll(SpreadRows.Choose(count, MaxSamples), sample => first + sample);
         return test.Gather(samples, CPU).Labels;
     }
 }

@@ -3,7 +3,7 @@ namespace Skein.Jobs;
 /// <summary>The shape of a fit's training loss. It compares quantiles of many steps, because batches differ by any factor.</summary>
 internal sealed class LossCurve
 {
-    private const int FewestStepsPerWindow = 10, MostWindows = 20;
+    private const int FewestStepsPerWindow = 10, MaxWindows = 20;
 
     // A healthy loss may overshoot its first value in the first steps, but not by these factors.
     private const double Explosion = 2, EarlyExplosion = 10;
@@ -12,7 +12,7 @@ internal sealed class LossCurve
     private const double Relapse = 0.25;
 
     // A loss is still falling if its last third is below the third before by this share, or if a slower fall is steady and significant.
-    private const double LeastFall = 0.02, LeastStandardErrors = 2.5;
+    private const double MinFall = 0.02, MinStandardErrors = 2.5;
 
     private readonly double[] losses;
     private readonly double scale;
@@ -36,9 +36,9 @@ internal sealed class LossCurve
             double middle = losses[third..^third].Average();
             double last = losses[^third..].Average();
             double variance = losses[^third..].Average(loss => Math.Pow(loss - last, 2));
-            bool hasFallen = first - last > LeastStandardErrors * Math.Sqrt(2 * variance / third);
+            bool hasFallen = first - last > MinStandardErrors * Math.Sqrt(2 * variance / third);
             bool keepsItsPace = middle - last > (first - middle) / 3;
-            return last < (1 - LeastFall) * middle || (hasFallen && keepsItsPace);
+            return last < (1 - MinFall) * middle || (hasFallen && keepsItsPace);
         }
     }
 
@@ -49,7 +49,7 @@ internal sealed class LossCurve
     public (double From, double To)? FindRise()
     {
         if (losses.Length < 2) return null;
-        int width = Math.Max(FewestStepsPerWindow, losses.Length / MostWindows);
+        int width = Math.Max(FewestStepsPerWindow, losses.Length / MaxWindows);
         bool isEarly = losses.Length < 2 * width;
         double[] last = losses[^Math.Min(width, losses.Length / 2)..];
         double low = Quantile(last, 0.25);

@@ -24,18 +24,18 @@ internal sealed class OutcomeEvidence(TrainSummary run, Guessing? guessing)
     private const int FewestLabels = 50;
 
     // A model is at chance if it avoids less than these shares of the errors of guessing, of its loss, or of its squared error.
-    private const double LeastAccuracyGain = 0.15, LeastLossGain = 0.15, LeastTokenLossGain = 0.03, LeastR2 = 0.002;
-    private const double LeastAuc = 0.55;
+    private const double MinAccuracyGain = 0.15, MinLossGain = 0.15, MinTokenLossGain = 0.03, MinR2 = 0.002;
+    private const double MinAuc = 0.55;
 
     // A model finds nothing if its F1, Dice or mean average precision is below this.
-    private const double LeastFound = 0.01;
+    private const double MinFound = 0.01;
 
     // If one class is more frequent, a good model may have the accuracy of guessing too.
     private const double EvenShare = 0.6;
 
     public LossCurve Curve { get; } = new(run.LossHistory, run.GuessingLoss);
 
-    public bool FitsTrainingData => run.TrainLoss < (1 - LeastLossGain) * run.GuessingLoss;
+    public bool FitsTrainingData => run.TrainLoss < (1 - MinLossGain) * run.GuessingLoss;
 
     private bool HasEnoughLabels => (guessing?.Labels ?? run.TestRows) is not < FewestLabels;
 
@@ -70,9 +70,9 @@ internal sealed class OutcomeEvidence(TrainSummary run, Guessing? guessing)
         // Without an AUC, the test rows have nothing to find.
         bool judgesClasses = metrics.TryGetValue("auc", out double auc) && HasEnoughLabels;
         string[] names = judgesClasses ? ["f1"] : [MaskOverlap.DiceName, AveragePrecision.Map50];
-        if (Array.Find(names, name => metrics.GetValueOrDefault(name, double.NaN) < LeastFound) is not { } metric) return null;
+        if (Array.Find(names, name => metrics.GetValueOrDefault(name, double.NaN) < MinFound) is not { } metric) return null;
         bool hasThreshold = run.TestCharts is not { Labels.Count: > 2 };
-        if (auc >= LeastAuc && hasThreshold) cause = $"the decision threshold, since the auc is {auc:0.000}: pass a lower --threshold";
+        if (auc >= MinAuc && hasThreshold) cause = $"the decision threshold, since the auc is {auc:0.000}: pass a lower --threshold";
         string figure = $"{metric} {metrics[metric]:0.000}";
         return Warn(NoticeCode.FindsNothing, $"the model finds next to nothing in the held-out data ({figure})", cause);
     }
@@ -89,7 +89,7 @@ internal sealed class OutcomeEvidence(TrainSummary run, Guessing? guessing)
         {
             double? r2 = run.TestResiduals is null ? null : run.TestMetrics!.GetValueOrDefault("r2", double.NaN);
             if (run.TestRmse / run.BaselineRmseGlobalMean is { } ratio) r2 = 1 - (ratio * ratio);
-            return r2 < LeastR2 ? $"r2 {r2:0.000}" : null;
+            return r2 < MinR2 ? $"r2 {r2:0.000}" : null;
         }
 
         if (run.TestMetrics is { } metrics)
@@ -97,17 +97,17 @@ internal sealed class OutcomeEvidence(TrainSummary run, Guessing? guessing)
             double auc = metrics.GetValueOrDefault("auc", double.NaN);
             // On many rows, a weak signal is still a signal.
             bool isSignificant = run.TestIntervals?.GetValueOrDefault("auc") is [> 0.5, _];
-            return auc < LeastAuc && !isSignificant ? $"auc {auc:0.000} against 0.5" : null;
+            return auc < MinAuc && !isSignificant ? $"auc {auc:0.000} against 0.5" : null;
         }
 
         double? lossGain = 1 - (run.TestLoss / run.GuessingLoss);
         if (run.Perplexity is not null)
         {
-            return lossGain < LeastTokenLossGain ? $"loss {run.TestLoss:G3} against {guessing!.Loss:G3} from token frequencies" : null;
+            return lossGain < MinTokenLossGain ? $"loss {run.TestLoss:G3} against {guessing!.Loss:G3} from token frequencies" : null;
         }
 
-        if (guessing!.Accuracy > EvenShare || lossGain >= LeastLossGain) return null;
+        if (guessing!.Accuracy > EvenShare || lossGain >= MinLossGain) return null;
         double? accuracyGain = (run.TestAccuracy - guessing.Accuracy) / (1 - guessing.Accuracy);
-        return accuracyGain < LeastAccuracyGain ? $"accuracy {run.TestAccuracy:0.000} against {guessing.Accuracy:0.000}" : null;
+        return accuracyGain < MinAccuracyGain ? $"accuracy {run.TestAccuracy:0.000} against {guessing.Accuracy:0.000}" : null;
     }
 }

@@ -184,7 +184,7 @@ internal sealed class FunctionRounds : ITrainerCallback, IAsyncDisposable
     /// <summary>A round ends at the next synchronization, or earlier if the trainer needs the model.</summary>
     private long StepsOfRound(FitContext fit)
     {
-        long steps = Math.Min(Math.Min(Strategy.StepsToSynchronization, Invocation.MostSteps), fit.PlannedSteps!.Value - fit.Steps);
+        long steps = Math.Min(Math.Min(Strategy.StepsToSynchronization, Invocation.MaxSteps), fit.PlannedSteps!.Value - fit.Steps);
         if (trainer.Validation is { EverySteps: null })
         {
             steps = Math.Min(steps, ((worker.Data.Count + (long)trainer.BatchSize - 1) / trainer.BatchSize) - fit.Position.Step);

@@ -9,7 +9,7 @@ namespace Skein.Jobs.Functions;
 /// <param name="TimeLimit">The platform's limit for one invocation.</param>
 internal sealed record FunctionSettings(Uri Url, CheckpointStorage Storage, TimeSpan TimeLimit)
 {
-    public const int MostWorkers = 4096;
+    public const int MaxWorkers = 4096;
     public const double LongestTimeLimit = 86_400;
 
     private const double DefaultTimeLimit = 300;
@@ -53,7 +53,7 @@ internal sealed record FunctionSettings(Uri Url, CheckpointStorage Storage, Time
     /// <exception cref="UsageException">The job uses an option that does not work on functions.</exception>
     public static void CheckSupported(JobSpec spec)
     {
-        if (spec.Workers > MostWorkers) throw new UsageException($"--workers is {spec.Workers}: functions support at most {MostWorkers}");
+        if (spec.Workers > MaxWorkers) throw new UsageException($"--workers is {spec.Workers}: functions support at most {MaxWorkers}");
         if ((spec.Device is null or "cpu" ? Unsupported.FirstOrDefault(spec.Has) : "--device") is { } option)
         {
             throw new UsageException($"{option} cannot be combined with --functions: remove it, or train on processes");

@@ -11,7 +11,7 @@ internal sealed record Invocation
     public const int SizeLimit = 1 << 20;
 
     /// <summary>The most steps of a round, which bounds the size of an answer.</summary>
-    public const int MostSteps = 10_000;
+    public const int MaxSteps = 10_000;
 
     /// <summary>The header that carries the job's secret when <c>Authorization</c> holds a signature.</summary>
     public const string TokenHeader = "x-skein-token";
@@ -86,7 +86,7 @@ internal sealed record Invocation
         }
 
         return request is { Worker: >= 0, From.Step: >= 0, Until.Step: > 0, Seconds: > 0 and <= FunctionSettings.LongestTimeLimit }
-            && request.Format == Known.Name && request.Until.Step - request.From.Step is > 0 and <= MostSteps
+            && request.Format == Known.Name && request.Until.Step - request.From.Step is > 0 and <= MaxSteps
                 ? request
                 : throw new InvalidDataException("the request's format, worker, steps or time limit is invalid");
     }

@@ -18,18 +18,18 @@ namespace Skein.Jobs.Functions;
 /// <param name="timeLimit">The platform's limit for one attempt.</param>
 internal sealed class Invoker(FunctionClient client, TimeSpan timeLimit)
 {
-    private const int MostAttempts = 12;
+    private const int MaxAttempts = 12;
     private const int Throttled = 429;
 
     // A URL that has never answered is probably mistyped.
-    private const int MostAttemptsUnanswered = 8;
+    private const int MaxAttemptsUnanswered = 8;
 
     // An attempt is slow once it takes this many times as long as the slowest success.
     private const double Slowness = 3;
 
     private readonly Lock gate = new();
     private TimeSpan slowest;
-    private long mostSteps;
+    private long maxSteps;
     private long lastSuccess;
     private int unanswered;
     private volatile bool isStopping;
@@ -49,7 +49,7 @@ internal sealed class Invoker(FunctionClient client, TimeSpan timeLimit)
     /// <summary>The attempts' total duration, as the function measured it, or else as the driver did.</summary>
     public double Seconds { get; set; }
 
-    private int AttemptLimit => client.HasAnswered ? MostAttempts : MostAttemptsUnanswered;
+    private int AttemptLimit => client.HasAnswered ? MaxAttempts : MaxAttemptsUnanswered;
 
     /// <summary>Lets invocations fail once none of their attempts is running, because a new one would have no time to train.</summary>
     public void StopRetrying() => isStopping = true;
@@ -125,8 +125,8 @@ internal sealed class Invoker(FunctionClient client, TimeSpan timeLimit)
         lock (gate)
         {
             TimeSpan certain = timeLimit + Patience;
-            if (mostSteps == 0) return certain;
-            TimeSpan expected = Slowness * Math.Max(1, (double)steps / mostSteps) * slowest;
+            if (maxSteps == 0) return certain;
+            TimeSpan expected = Slowness * Math.Max(1, (double)steps / maxSteps) * slowest;
             return expected < Patience ? Patience : expected < certain ? expected : certain;
         }
     }
@@ -154,7 +154,7 @@ internal sealed class Invoker(FunctionClient client, TimeSpan timeLimit)
                 if (result is { Error: null })
                 {
                     lastSuccess = Stopwatch.GetTimestamp();
-                    (slowest, mostSteps) = (elapsed > slowest ? elapsed : slowest, Math.Max(mostSteps, result.Steps));
+                    (slowest, maxSteps) = (elapsed > slowest ? elapsed : slowest, Math.Max(maxSteps, result.Steps));
                 }
             }
         }

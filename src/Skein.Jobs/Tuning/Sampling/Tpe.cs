@@ -9,7 +9,7 @@ namespace Skein.Jobs.Tuning;
 /// </summary>
 internal static class Tpe
 {
-    private const int RandomTrials = 10, Candidates = 24, MostGood = 25;
+    private const int RandomTrials = 10, Candidates = 24, MaxGood = 25;
     private const double GoodShare = 0.15;
 
     /// <summary>Returns the next point of the unit cube.</summary>
@@ -20,7 +20,7 @@ internal static class Tpe
     public static double[] Next(SearchSpace space, IReadOnlyList<Trial> earlier, IReadOnlyList<Trial> ranked, ref SplitMix64 random)
     {
         double[][] tried = [.. earlier.Select(trial => space.PointOf(trial.Parameters))];
-        int[] best = [.. ranked.Take(Math.Min(MostGood, (int)Math.Ceiling(GoodShare * ranked.Count))).Select(static trial => trial.Number)];
+        int[] best = [.. ranked.Take(Math.Min(MaxGood, (int)Math.Ceiling(GoodShare * ranked.Count))).Select(static trial => trial.Number)];
         ParzenEstimator? good = null, bad = null;
         if (earlier.Count >= RandomTrials && best.Length > 0)
         {

@@ -5,7 +5,7 @@ namespace Skein.Jobs.Tuning;
 /// <summary>Reads the syntax of <see cref="SearchSpace.Parse"/>.</summary>
 internal static partial class SpaceParser
 {
-    private const int MostDimensions = 64, LongestText = 64 << 10, LongestShown = 80;
+    private const int MaxDimensions = 64, LongestText = 64 << 10, LongestShown = 80;
 
     // Whole numbers pass through doubles, and the widest range must not overflow.
     private const double LargestInteger = 1e15, LargestReal = 1e300;
@@ -34,7 +34,7 @@ internal static partial class SpaceParser
             }
 
             dimensions.Add(dimension);
-            if (dimensions.Count > MostDimensions) throw new UsageException($"--space has more than {MostDimensions} parameters");
+            if (dimensions.Count > MaxDimensions) throw new UsageException($"--space has more than {MaxDimensions} parameters");
             rest = rest[entry.Length..].TrimStart(Separators);
         }
 

@@ -19,7 +19,7 @@ namespace Skein.Jobs.Tuning;
 internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, TuningMetric metric, StudyData data)
     : TrialRunner(metric.Name, metric.Maximizes)
 {
-    private const int MostUnclear = 3, MostLosses = 6, MostPreemptions = 50;
+    private const int MaxUnclear = 3, MaxLosses = 6, MaxPreemptions = 50;
 
     private readonly string? shared = Absolute(tuner.TrialDirectory);
 
@@ -162,15 +162,15 @@ internal abstract class JobTrials(JobTuner tuner, Study study, JobSpec spec, Tun
             // A job may wait in a queue for hours before it reads its data.
             if (data.FindChange() is { } read) throw StudyData.Changed(read, trial);
             if (end.IsFinal) return end;
-            if (end.Cause == FailureCause.Unclear && ++unclear == MostUnclear) return end;
-            if (end.Cause == FailureCause.Preemption && ++preemptions < MostPreemptions) losses--;
+            if (end.Cause == FailureCause.Unclear && ++unclear == MaxUnclear) return end;
+            if (end.Cause == FailureCause.Preemption && ++preemptions < MaxPreemptions) losses--;
             throw new IOException(end.Failure);
         }
 
         bool ShouldRetry(Exception error, int attempts)
         {
             if (error is not IOException) return false;
-            if (++losses == MostLosses)
+            if (++losses == MaxLosses)
             {
                 throw new IOException(
                     $"the study was stopped, because {trial.Title} was interrupted {attempts} times: {error.Message}. It does not "

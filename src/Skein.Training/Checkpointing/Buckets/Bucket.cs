@@ -18,11 +18,11 @@ internal abstract partial class Bucket(string url, string prefix, BucketTimeouts
     /// <summary>Larger objects are written in parts.</summary>
     protected const long SmallestPart = 32 << 20;
 
-    private const int DeletesAtOnce = 16, PartsAtOnce = 4, MostParts = 10_000;
+    private const int DeletesAtOnce = 16, PartsAtOnce = 4, MaxParts = 10_000;
 
     // Small tensors are read one after another, so one request prefetches many.
     private const int Ahead = 1 << 20;
-    private const int MostAhead = 64;
+    private const int MaxAhead = 64;
     private readonly ConcurrentDictionary<string, (long Offset, byte[] Bytes)> ahead = new();
     private BucketLock? held;
 
@@ -62,7 +62,7 @@ internal abstract partial class Bucket(string url, string prefix, BucketTimeouts
         {
             // The length is read once: if a file grew after a short part, S3 would refuse that part for not being the last.
             long end = content.Length;
-            long size = Math.Max(SmallestPart, (end / MostParts) + 1);
+            long size = Math.Max(SmallestPart, (end / MaxParts) + 1);
             for (int number = 1; content.Position < end; number++)
             {
                 yield return (number, Next(content, Math.Min(size, end - content.Position)));
@@ -124,7 +124,7 @@ internal abstract partial class Bucket(string url, string prefix, BucketTimeouts
         {
             var bytes = new MemoryStream(Ahead);
             content.CopyTo(bytes);
-            if (ahead.Count >= MostAhead) ahead.Clear();
+            if (ahead.Count >= MaxAhead) ahead.Clear();
             ahead[key] = (offset, bytes.ToArray());
             bytes.Position = 0;
             return bytes;

@@ -20,7 +20,7 @@ namespace Skein.Training.Checkpointing;
 internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, Action<string> warn)
 {
     // Up to this many ranks, the first one stores all copies, and its disk alone resumes exactly.
-    private const int MostRelayedRanks = 8;
+    private const int MaxRelayedRanks = 8;
 
     private const string Prefix = "rank-state-";
 
@@ -28,7 +28,7 @@ internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, 
     public static HostCopies? Create(Strategy strategy, CheckpointStorage storage, Action<string> warn)
     {
         ProcessGroup[] groups = [.. strategy.Others.Groups.Where(static group => group.WorldSize > 1)];
-        return groups is [{ WorldSize: > MostRelayedRanks } all] && !strategy.DividesParameters ? new(all, storage, warn) : null;
+        return groups is [{ WorldSize: > MaxRelayedRanks } all] && !strategy.DividesParameters ? new(all, storage, warn) : null;
     }
 
     /// <summary>Deletes a host's copies of all steps but the given ones.</summary>

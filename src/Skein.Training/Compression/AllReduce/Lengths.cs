@@ -5,14 +5,14 @@ internal static class Lengths
 {
     /// <summary>Returns the sum of the lengths.</summary>
     /// <exception cref="InvalidDataException">One is out of range; names the rank.</exception>
-    public static int Check(ReadOnlySpan<int> lengths, int most)
+    public static int Check(ReadOnlySpan<int> lengths, int max)
     {
         for (int rank = 0; rank < lengths.Length; rank++)
         {
-            if (lengths[rank] < 0 || lengths[rank] > most)
+            if (lengths[rank] < 0 || lengths[rank] > max)
             {
                 throw new InvalidDataException(
-                    $"rank {rank} announced a compressed payload of {lengths[rank]} bytes, which exceeds the maximum of {most}");
+                    $"rank {rank} announced a compressed payload of {lengths[rank]} bytes, which exceeds the maximum of {max}");
             }
         }
 

@@ -14,7 +14,7 @@ internal sealed class TwoPassAllReduce : CompressedAllReduce
     private readonly Codec codec;
     private readonly bool keepsRest;
     private readonly int[] starts;
-    private readonly int[] most;
+    private readonly int[] max;
     private readonly int[] sendLengths;
     private readonly int[] receiveLengths;
     private readonly byte[] send;
@@ -33,12 +33,12 @@ internal sealed class TwoPassAllReduce : CompressedAllReduce
         this.keepsRest = keepsRest;
         int size = group.WorldSize;
         starts = [.. Enumerable.Range(0, size + 1).Select(rank => (int)((long)length * rank / size))];
-        most = [.. Enumerable.Range(0, size).Select(rank => codec.MaxEncodedLength(starts[rank + 1] - starts[rank]))];
+        max = [.. Enumerable.Range(0, size).Select(rank => codec.MaxEncodedLength(starts[rank + 1] - starts[rank]))];
         sendLengths = new int[size];
         receiveLengths = new int[size];
         int mine = starts[group.Rank + 1] - starts[group.Rank];
-        send = Buffer(most.Sum());
-        receive = Buffer(Math.Max(send.Length, checked(most[group.Rank] * size)));
+        send = Buffer(max.Sum());
+        receive = Buffer(Math.Max(send.Length, checked(max[group.Rank] * size)));
         part = new float[mine];
         residual = keepsRest ? new float[mine] : [];
         nextResidual = keepsRest ? new float[mine] : [];
@@ -84,17 +84,17 @@ internal sealed class TwoPassAllReduce : CompressedAllReduce
     private void Scatter(ReadOnlySpan<float> values, Span<float> kept)
     {
         int offset = 0;
-        for (int rank = 0; rank < most.Length; rank++)
+        for (int rank = 0; rank < max.Length; rank++)
         {
             ReadOnlySpan<float> those = values[starts[rank]..starts[rank + 1]];
-            int length = codec.Encode(those, send.AsSpan(offset, most[rank]));
+            int length = codec.Encode(those, send.AsSpan(offset, max[rank]));
             Keep(codec, send.AsSpan(offset, length), those, kept.IsEmpty ? default : kept[starts[rank]..starts[rank + 1]]);
             sendLengths[rank] = length;
             offset += length;
         }
 
         long start = Now();
-        int mine = most[Group.Rank];
+        int mine = max[Group.Rank];
         if (codec.HasFixedLength)
         {
             Array.Fill(receiveLengths, mine);
@@ -124,20 +124,20 @@ internal sealed class TwoPassAllReduce : CompressedAllReduce
         long start = Now();
         if (codec.HasFixedLength)
         {
-            most.CopyTo(receiveLengths, 0);
+            max.CopyTo(receiveLengths, 0);
         }
         else
         {
             Group.AllGather([mine], receiveLengths.AsSpan());
         }
 
-        for (int rank = 0; rank < most.Length; rank++)
+        for (int rank = 0; rank < max.Length; rank++)
         {
-            if (receiveLengths[rank] > most[rank])
+            if (receiveLengths[rank] > max[rank])
             {
                 throw new InvalidDataException(
                     $"rank {rank} announced a compressed average of {receiveLengths[rank]} bytes, which exceeds the maximum of "
-                    + $"{most[rank]}");
+                    + $"{max[rank]}");
             }
         }
 
@@ -145,7 +145,7 @@ internal sealed class TwoPassAllReduce : CompressedAllReduce
         Group.AllGather(send.AsSpan(0, mine), receive.AsSpan(0, total), receiveLengths);
         Communicated(start, ((Group.WorldSize - 1L) * total / Group.WorldSize) + LengthBytes);
         int offset = 0;
-        for (int rank = 0; rank < most.Length; rank++)
+        for (int rank = 0; rank < max.Length; rank++)
         {
             codec.Decode(receive.AsSpan(offset, receiveLengths[rank]), values[starts[rank]..starts[rank + 1]]);
             offset += receiveLengths[rank];

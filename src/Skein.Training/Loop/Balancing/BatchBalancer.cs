@@ -38,7 +38,7 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
     private const double UrgentWindowSeconds = 0.5;
 
     // A rank normalizes by its own micro-batch, and the statistics of fewer samples are so noisy that the model gets worse.
-    private const int LeastNormalizedSamples = 16;
+    private const int MinNormalizedSamples = 16;
 
     private readonly SpeedWindow window = new();
     private BusyTimer? timer;
@@ -80,15 +80,15 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
 
         isActive = Strategy.WorldSize > 1 && (Mode != BalanceMode.Off || Strategy.Choices.IsFollowing);
         if (!isActive || equal?.Total == batchSize) return;
-        int least = FindLeastShare(accumulation);
-        if (Mode == BalanceMode.Requested && least > 1 && batchSize <= least * Strategy.WorldSize && Strategy.IsMain)
+        int min = FindLeastShare(accumulation);
+        if (Mode == BalanceMode.Requested && min > 1 && batchSize <= min * Strategy.WorldSize && Strategy.IsMain)
         {
             NoticeLog.Raise(NoticeCode.UnusedOption,
-                $"{nameof(Trainer.Balance)} (--balance) has no effect, because batch norm needs {least} samples on each of the "
-                + $"{Strategy.WorldSize} workers: raise the batch size from {batchSize} to above {least * Strategy.WorldSize}");
+                $"{nameof(Trainer.Balance)} (--balance) has no effect, because batch norm needs {min} samples on each of the "
+                + $"{Strategy.WorldSize} workers: raise the batch size from {batchSize} to above {min * Strategy.WorldSize}");
         }
 
-        equal = BatchShares.CreateEqual(batchSize, Strategy.WorldSize, least);
+        equal = BatchShares.CreateEqual(batchSize, Strategy.WorldSize, min);
         Shares = null;
         window.Restart(SpeedWindow.FewestSteps);
     }
@@ -149,7 +149,7 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
     {
         if (SyncBatchNorm.IsIn(state.Model)) return 2 * accumulation;
         bool normalizesBatches = ModuleTree.Named(state.Model).Any(static entry => entry.Module is BatchNorm);
-        return normalizesBatches ? LeastNormalizedSamples * accumulation : 1;
+        return normalizesBatches ? MinNormalizedSamples * accumulation : 1;
     }
 
     private void WeighRank() =>
@@ -171,7 +171,7 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
         double gain = review.PredictGain(Shares ?? equal!, proposed);
         double seconds = window.Length * review.StepSeconds;
         obviousSeconds = gain >= ObviousGain ? obviousSeconds + seconds : 0;
-        bool changes = gain >= FindLeastGain(isBrief: Math.Max(seconds, obviousSeconds) < FullWindowSeconds);
+        bool changes = gain >= FindMinGain(isBrief: Math.Max(seconds, obviousSeconds) < FullWindowSeconds);
         isRefining = changes;
 
         // Settled shares are reviewed ever more rarely.
@@ -181,7 +181,7 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
         return changes ? proposed : null;
     }
 
-    private double FindLeastGain(bool isBrief)
+    private double FindMinGain(bool isBrief)
     {
         if (isRefining) return RefiningGain;
         if (!isBrief) return ClearGain;

@@ -17,7 +17,7 @@ namespace Skein.Training;
 internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epochLength, int batchSize, bool isPinned)
 {
     // More than a worker reserves at once.
-    private const int MostUnreported = 64;
+    private const int MaxUnreported = 64;
 
     private readonly TrainingPosition origin = state.Position;
     private readonly StepPositions positions = new(state.Position, epochLength, batchSize);
@@ -92,7 +92,7 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
     /// <summary>Records that the oldest chunk from <see cref="Take"/> is trained.</summary>
     public void FinishChunk()
     {
-        if (unreported.Count == MostUnreported) unreported.Dequeue();
+        if (unreported.Count == MaxUnreported) unreported.Dequeue();
         unreported.Enqueue(unfinished.Dequeue());
         trainedChunks++;
     }

@@ -6,7 +6,7 @@ namespace Skein.Training;
 internal static class CalibrationSample
 {
     // The error of a mean is then about 4% of a standard deviation, or less for images.
-    private const int MostSamples = 512;
+    private const int MaxSamples = 512;
 
     // A single sample may have no variance.
     private const int SmallestBatch = 2;
@@ -24,7 +24,7 @@ internal static class CalibrationSample
         // Always the first epoch's order, so that a resumed fit measures on the same samples.
         EpochOrder order = data.Shuffle(trainer.Seed, epoch: 0) ?? EpochOrders.Of(sampler.Order);
         order = data.Weights?.Draw(order, trainer.Seed, 0) ?? order;
-        int batches = Math.Clamp(MostSamples / (localBatch * workers), 1, sampler.BatchesPerEpoch);
+        int batches = Math.Clamp(MaxSamples / (localBatch * workers), 1, sampler.BatchesPerEpoch);
         for (int batch = 0; batch < batches; batch++)
         {
             yield return new SharedSamples<TBatch>(data, trainer.Core.Device, order, sampler.Share(batch), accumulation: 1);

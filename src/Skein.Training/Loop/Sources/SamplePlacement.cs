@@ -77,7 +77,7 @@ internal sealed class SamplePlacement<TBatch>(Trainer<TBatch> trainer, Dataset<T
     {
         if (!NeedsMixing) return shares is null ? data : trainer.MoveRows!(shares);
         int total = Math.Max(trainer.BatchSize, strategy.WorldSize);
-        return mixing!.DealRows!(shares ?? BatchShares.CreateEqual(total, strategy.WorldSize, least: 1));
+        return mixing!.DealRows!(shares ?? BatchShares.CreateEqual(total, strategy.WorldSize, min: 1));
     }
 
     private SampleRange FindLocalRange(SampleRange batch)

@@ -12,7 +12,7 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
 
     // The latest batches, for the dummy passes of a rank whose stream has ended, and to measure batch norm statistics.
     private readonly List<ReadBatch<TBatch>> recent = [];
-    private int mostRecent;
+    private int latest;
     private bool isExhausted;
     private bool hasEnded;
     private StreamCursor cursor = null!;
@@ -35,7 +35,7 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
     public override FitProgress Start(int epochs)
     {
         bool calibrates = strategy.Traits.StepsIndependently && ModuleTree.OfType<BatchNorm>(State.Model).Any();
-        mostRecent = calibrates ? CalibrationBatches : 1;
+        latest = calibrates ? CalibrationBatches : 1;
         TrainingPosition start = State.IsContinuation ? State.NextFitStart : State.Position;
         return new FitProgress(start.TotalSteps, State.Position.Epoch - start.Epoch, trainer.MaxSteps);
     }
@@ -65,8 +65,8 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
                 isExhausted = round.IsOver && !round.IsCancelled;
                 if (ends || isAtLimit) yield break;
                 cursor = cursor.After(round.Batches, round.Checksum);
-                int mostBatches = Math.Max(1, (int)round.Batches.Max());
-                yield return new StreamedSamples<TBatch>(own, Math.Max(1, (int)round.Samples.Sum()), mostBatches, recent.LastOrDefault());
+                int maxBatches = Math.Max(1, (int)round.Batches.Max());
+                yield return new StreamedSamples<TBatch>(own, Math.Max(1, (int)round.Samples.Sum()), maxBatches, recent.LastOrDefault());
                 Release(own);
                 if (!round.IsCancelled) continue;
                 fit.End = FitEnd.Cancellation;
@@ -81,7 +81,7 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
 
     public override IEnumerable<StepSamples<TBatch>> ListCalibrationBatches(int worker) => recent
         .Where(static batch => batch.IsUnchanged())
-        .Select(static batch => new StreamedSamples<TBatch>([batch], batch.Size, mostBatches: 1, last: null));
+        .Select(static batch => new StreamedSamples<TBatch>([batch], batch.Size, maxBatches: 1, last: null));
 
     public override void Finish(FitState fit)
     {
@@ -212,7 +212,7 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
     {
         recent.AddRange(batches);
         batches.Clear();
-        KeepRecent(mostRecent);
+        KeepRecent(latest);
     }
 
     private void KeepRecent(int count)

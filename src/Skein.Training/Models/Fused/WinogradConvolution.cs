@@ -13,7 +13,7 @@ internal sealed class WinogradConvolution : FusedOperator
     private const int Side = 3;
 
     // Below this many values in an image, or above this many channels for each tile, the transforms cost more than they save.
-    private const int FewestValues = 1 << 14, MostChannelsPerTile = 8;
+    private const int FewestValues = 1 << 14, MaxChannelsPerTile = 8;
 
     private const int FewestTilesPerProduct = 64;
 
@@ -23,10 +23,10 @@ internal sealed class WinogradConvolution : FusedOperator
     {
         if (!Accepts(images) || !Accepts(weight) || images.shape is not [long count, long channels, long height, long width]) return false;
         bool isLarge = channels * height * width >= FewestValues;
-        bool hasManyTiles = channels <= MostChannelsPerTile * WinogradTiles.CountTiles(count, height, width);
+        bool hasManyTiles = channels <= MaxChannelsPerTile * WinogradTiles.CountTiles(count, height, width);
         return isLarge && hasManyTiles && FitsTiles(channels) && FitsTiles(weight.size(0));
 
-        static bool FitsTiles(long channels) => channels % Vector<float>.Count == 0 && channels <= WinogradTiles.MostChannels;
+        static bool FitsTiles(long channels) => channels % Vector<float>.Count == 0 && channels <= WinogradTiles.MaxChannels;
     }
 
     /// <summary>Convolves images [n, in, height, width] with a weight [out, in, 3, 3]. The result has its channels last.</summary>

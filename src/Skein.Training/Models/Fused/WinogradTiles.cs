@@ -13,7 +13,7 @@ internal sealed unsafe class WinogradTiles(Tensor pixels)
     public const int Coefficients = Inputs * Inputs;
 
     /// <summary>Limits the copy of a tile on the stack to 144 KiB.</summary>
-    public const int MostChannels = 1024;
+    public const int MaxChannels = 1024;
 
     private readonly FloatRows rows = new(pixels);
     private readonly int height = (int)pixels.size(1), width = (int)pixels.size(2), channels = (int)pixels.size(3);

@@ -108,7 +108,7 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
             EmbeddingBytes = trained.Where(embeddings.Contains).Sum(CountBytes),
             LastGradientBytes = bucketed.Take(1).Sum(CountBytes),
             DefaultBuckets = BucketPlan.CountRefined(model, ranks),
-            CanCompress = trained.All(static one => one.dtype == ScalarType.Float32 && one.numel() <= SyncCosts.MostCompressedValues),
+            CanCompress = trained.All(static one => one.dtype == ScalarType.Float32 && one.numel() <= SyncCosts.MaxCompressedValues),
             Parameters = trained.Sum(static parameter => parameter.numel()),
         };
 

@@ -9,7 +9,7 @@ namespace Skein.Training;
 internal sealed class DriftCheck
 {
     // Batches differ a lot in their loss, so a rise must be large, and far beyond its standard error.
-    private const double LeastRise = 0.1, LeastStandardErrors = 3;
+    private const double MinRise = 0.1, MinStandardErrors = 3;
     private const int FewestRounds = 8;
 
     private double rounds;
@@ -35,6 +35,6 @@ internal sealed class DriftCheck
         if (count < FewestRounds) return false;
         double rise = sums[1] / count;
         double variance = Math.Max(0, (sums[2] / count) - (rise * rise));
-        return rise > LeastRise * sums[3] / count && rise > LeastStandardErrors * Math.Sqrt(variance / (count - 1));
+        return rise > MinRise * sums[3] / count && rise > MinStandardErrors * Math.Sqrt(variance / (count - 1));
     }
 }

@@ -8,7 +8,7 @@ namespace Skein.Training;
 /// <param name="BytesPerSecond">The rate at which one rank sends while all do.</param>
 internal sealed record LinkSpeed(double Latency, double BytesPerSecond)
 {
-    private const int ShortMessages = 20, FirstBytes = 256 << 10, MostBytes = 16 << 20;
+    private const int ShortMessages = 20, FirstBytes = 256 << 10, MaxBytes = 16 << 20;
 
     // Shorter transfers would mostly measure the bursts that switches and rate limits allow.
     private const double ShortestTransfer = 0.02;
@@ -32,7 +32,7 @@ internal sealed record LinkSpeed(double Latency, double BytesPerSecond)
             double transfer = TimeExchange(group, bytesPerPeer, repeats: 1) - latency;
             // One pause of a busy host must not pass for a slow link.
             if (transfer >= shortest) transfer = Math.Min(transfer, TimeExchange(group, bytesPerPeer, repeats: 1) - latency);
-            if (transfer < shortest && bytes < MostBytes) continue;
+            if (transfer < shortest && bytes < MaxBytes) continue;
             double sent = (double)bytesPerPeer * (group.WorldSize - 1);
             return new(latency, sent / Math.Max(transfer, 1e-6));
         }

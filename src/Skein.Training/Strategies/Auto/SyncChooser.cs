@@ -31,7 +31,7 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
     // Adam normalizes each rank's noisy gradient by itself. Even four local steps cost a young language model 3 % of its loss.
     private const int AdaptiveStepsPerLocalStep = 128;
 
-    private const int FewestStepsPerReview = 3, MostStepsPerReview = 256;
+    private const int FewestStepsPerReview = 3, MaxStepsPerReview = 256;
     private const double SecondsPerReview = 0.5;
 
     // Reviews, and measurements of the link, may each take this share of the time. A method that is slower than expected may take more.
@@ -49,7 +49,7 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
     private readonly Dictionary<SyncMethod, double> observed = [];
     private SyncCosts? costs;
     private int stepsPerReview;
-    private int harmlessLocalSteps = SyncCosts.MostLocalSteps;
+    private int harmlessLocalSteps = SyncCosts.MaxLocalSteps;
     private double secondsSinceMeasurement;
     private DriftCheck drift = new();
     private double? lossBeforeAverage;
@@ -72,7 +72,7 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
     {
         if (fit.Obstacle is not null) return 1;
         long allowed = steps / (fit.HasPlainSgd ? SgdStepsPerLocalStep : AdaptiveStepsPerLocalStep);
-        return (int)Math.Clamp(allowed, 1, SyncCosts.MostLocalSteps);
+        return (int)Math.Clamp(allowed, 1, SyncCosts.MaxLocalSteps);
     }
 
     /// <summary>Counts a step.</summary>
@@ -113,9 +113,9 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
             return current;
         }
 
-        int mostLocalSteps = Math.Min(CountSafeLocalSteps(steps, fit), harmlessLocalSteps);
-        SyncMethod next = costs.Choose(mostLocalSteps, method => EstimateAfter(current, method));
-        bool isRestrained = next != costs.Choose(SyncCosts.MostLocalSteps, method => EstimateAfter(current, method));
+        int maxLocalSteps = Math.Min(CountSafeLocalSteps(steps, fit), harmlessLocalSteps);
+        SyncMethod next = costs.Choose(maxLocalSteps, method => EstimateAfter(current, method));
+        bool isRestrained = next != costs.Choose(SyncCosts.MaxLocalSteps, method => EstimateAfter(current, method));
         Restraint = isRestrained ? ExplainRestraint(steps, fit) : null;
         if (next == current || HasNearlyTheSameCost(current, next)) return current;
         drift = new DriftCheck();
@@ -141,7 +141,7 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
         if (secondsSinceMeasurement * (isSurprising ? UrgentReviewShare : ReviewShare) >= costs.Link.MeasurementSeconds) MeasureAgain();
 
         double seconds = Math.Max(SecondsPerReview, 2 * costs.Link.Latency / ReviewShare);
-        stepsPerReview = (int)Math.Clamp(seconds / (compute + wait), FewestStepsPerReview, MostStepsPerReview);
+        stepsPerReview = (int)Math.Clamp(seconds / (compute + wait), FewestStepsPerReview, MaxStepsPerReview);
     }
 
     private void MeasureAgain()

@@ -13,7 +13,7 @@ namespace Skein.Training;
 internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, double ComputeSeconds)
 {
     /// <summary>The most local steps. Longer intervals gain little, and delay a requested checkpoint or stop.</summary>
-    public const int MostLocalSteps = 64;
+    public const int MaxLocalSteps = 64;
 
     /// <summary>Where no method is near the floor, a lossier one must be this much faster than a more faithful one.</summary>
     public const double WorthwhileGain = 1.05;
@@ -33,7 +33,7 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
     private static readonly int LargestBucket = new DataParallelOptions().BucketBytes;
 
     /// <summary>The longest vector that every method can compress.</summary>
-    public static long MostCompressedValues { get; } = VectorLimit.CountMostValues(SyncMethod.Int8);
+    public static long MaxCompressedValues { get; } = VectorLimit.CountMaxValues(SyncMethod.Int8);
 
     /// <summary>The size of the gradients that are complete only at the end of the backward pass, such as an embedding's.</summary>
     public long LastGradientBytes { get; init; }
@@ -57,10 +57,10 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
     public long Parameters { get; init; } = GradientBytes / sizeof(float);
 
     /// <summary>Whether the model fits into the one fragment that local steps have.</summary>
-    public bool CanStepLocally => Parameters <= MostCompressedValues;
+    public bool CanStepLocally => Parameters <= MaxCompressedValues;
 
-    /// <summary>Lists the methods with at most <paramref name="mostLocalSteps"/>, each with the buckets that suit the link.</summary>
-    public IEnumerable<SyncMethod> ListMethods(int mostLocalSteps)
+    /// <summary>Lists the methods with at most <paramref name="maxLocalSteps"/>, each with the buckets that suit the link.</summary>
+    public IEnumerable<SyncMethod> ListMethods(int maxLocalSteps)
     {
         yield return ChooseExact();
         if (CanCompress)
@@ -72,8 +72,8 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
         if (!CanStepLocally) yield break;
 
         // With error feedback, int8 costs no quality, and it shortens the interval that the link needs.
-        double most = Math.Min(mostLocalSteps, LongestRoundSeconds / ComputeSeconds);
-        for (int steps = 2; steps <= most; steps *= 2) yield return new(SyncMethod.Int8, steps);
+        double max = Math.Min(maxLocalSteps, LongestRoundSeconds / ComputeSeconds);
+        for (int steps = 2; steps <= max; steps *= 2) yield return new(SyncMethod.Int8, steps);
     }
 
     /// <summary>Returns exact data parallelism, with few buckets if the latency of more would outweigh their overlap.</summary>
@@ -84,12 +84,12 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
     }
 
     /// <summary>Returns the most faithful method that is near the floor, or else nearly the fastest one.</summary>
-    /// <param name="mostLocalSteps">The longest interval that is allowed.</param>
+    /// <param name="maxLocalSteps">The longest interval that is allowed.</param>
     /// <param name="slowdown">Gives a method's step time over the floor; null predicts it.</param>
-    public SyncMethod Choose(int mostLocalSteps, Func<SyncMethod, double>? slowdown = null)
+    public SyncMethod Choose(int maxLocalSteps, Func<SyncMethod, double>? slowdown = null)
     {
         slowdown ??= PredictSlowdown;
-        SyncMethod[] methods = [.. ListMethods(mostLocalSteps)];
+        SyncMethod[] methods = [.. ListMethods(maxLocalSteps)];
         double goodEnough = Math.Max(NearFloor, WorthwhileGain * methods.Min(slowdown));
         return methods.First(method => slowdown(method) <= goodEnough);
     }

@@ -22,14 +22,14 @@ namespace Skein.Training;
 public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
 {
     // What a late rank still has to catch up with is in its memory, a gradient for each step; with more than this, the others wait.
-    private const int MostMissed = 8;
+    private const int MaxMissed = 8;
 
     private const long Nothing = -1;
     private const long End = -2;
 
     private readonly ProcessGroup meetings;
     private readonly int needed;
-    private readonly BlockingCollection<(float[] Values, bool HasOwn)> sums = new(MostMissed);
+    private readonly BlockingCollection<(float[] Values, bool HasOwn)> sums = new(MaxMissed);
     private readonly Thread meeting;
     private readonly HashSet<int> present = [];
     private Parameter[] parameters = [];

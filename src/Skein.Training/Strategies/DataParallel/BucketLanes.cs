@@ -8,7 +8,7 @@ namespace Skein.Training;
 /// </summary>
 internal sealed class BucketLanes : IDisposable
 {
-    private const int Most = 4;
+    private const int Max = 4;
 
     private readonly (ProcessGroup Group, SerialScheduler InOrder)[] lanes;
     private readonly int buckets;
@@ -30,12 +30,12 @@ internal sealed class BucketLanes : IDisposable
     {
         // NCCL has channels of its own, and MPI is not known to be thread-safe.
         bool usesTcp = group is { UsesNetwork: true, Backend: not CollectiveBackend.Nccl, TransportName: not "mpi" };
-        int count = mayOverlap && usesTcp ? Math.Clamp(buckets, 1, Most) : 1;
+        int count = mayOverlap && usesTcp ? Math.Clamp(buckets, 1, Max) : 1;
         return new(group.OpenLanesAsync(count).Block(), buckets);
     }
 
     /// <summary>Returns the most buckets that follow each other on one lane.</summary>
-    public static int CountTurns(int buckets) => (buckets + Most - 1) / Most;
+    public static int CountTurns(int buckets) => (buckets + Max - 1) / Max;
 
     /// <summary>Ends the schedulers' threads. The groups belong to the caller's group.</summary>
     public void Dispose()

@@ -36,12 +36,12 @@ internal sealed class CompressedBucket : GradientBucket
                 $"parameter '{parameters[0].Name}' is {first.dtype}, but gradient compression requires Float32");
         }
 
-        long most = VectorLimit.CountMostValues(spec, options.WarmupSteps, group.WorldSize);
-        if (FlagsOffset > most)
+        long max = VectorLimit.CountMaxValues(spec, options.WarmupSteps, group.WorldSize);
+        if (FlagsOffset > max)
         {
             string remedy = parameters.Count > 1 ? "use smaller buckets" : "choose a stronger compression, or none";
             throw new NotSupportedException(
-                $"the bucket of '{parameters[0].Name}' has {FlagsOffset:N0} values, but the limit of compression {spec} is {most:N0}: "
+                $"the bucket of '{parameters[0].Name}' has {FlagsOffset:N0} values, but the limit of compression {spec} is {max:N0}: "
                 + remedy);
         }
 

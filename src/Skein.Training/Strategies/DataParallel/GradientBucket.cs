@@ -57,7 +57,7 @@ internal abstract class GradientBucket : IDisposable
     {
         Parameter first = parameters[0].Parameter;
         // So large a parameter has a bucket to itself.
-        bool fitsSharedBuffer = HostStaging.IsAddressable(first) && first.numel() <= VectorLimit.MostLength;
+        bool fitsSharedBuffer = HostStaging.IsAddressable(first) && first.numel() <= VectorLimit.MaxLength;
         if (!fitsSharedBuffer && first.is_floating_point()) return new DeviceBucket(group, parameters);
         return first.dtype switch
         {

@@ -19,7 +19,7 @@ internal sealed class GlobalBatchEstimate
     private const string LossName = "weight", GradientName = "gradient", TermPrefix = "term.";
 
     // Successive gradients also cancel when training oscillates, which must not turn the clipping off.
-    private const double LeastUncancelledPart = 0.5;
+    private const double MinUncancelledPart = 0.5;
 
     private readonly SortedDictionary<string, ShareHistory> histories = new(StringComparer.Ordinal);
     private readonly GradientSketch sketch = new();
@@ -49,7 +49,7 @@ internal sealed class GlobalBatchEstimate
         if (length > 0) TensorPrimitives.Multiply(local, (float)(norm / length), local);
         OpenHistory(GradientName).Add(local, share, pooled);
         TensorPrimitives.Add(pooled, local, pooled);
-        return Math.Max(ComputeNorm(pooled), LeastUncancelledPart * norm * share.Local / share.Global);
+        return Math.Max(ComputeNorm(pooled), MinUncancelledPart * norm * share.Local / share.Global);
     }
 
     /// <summary>Forgets all shares.</summary>

@@ -89,10 +89,10 @@ public sealed class Gossip : GroupStrategy, IDeclaresTraits
     /// <inheritdoc/>
     protected override void Prepare(nn.Module model, bool isChanged)
     {
-        long most = options.Compression == CompressionSpec.None
-            ? VectorLimit.MostLength / sizeof(float)
-            : VectorLimit.CountMostValues(options.Compression);
-        VectorLimit.CheckTrainable(model, "gossip", most);
+        long max = options.Compression == CompressionSpec.None
+            ? VectorLimit.MaxLength / sizeof(float)
+            : VectorLimit.CountMaxValues(options.Compression);
+        VectorLimit.CheckTrainable(model, "gossip", max);
         base.Prepare(model, isChanged);
         if (!isChanged) return;
         parameters = new FlatParameters(model, OptimizedOf);

@@ -41,9 +41,9 @@ internal sealed class OuterOptimizer : IDisposable
     {
         get
         {
-            long most = 0;
-            foreach (ParameterFragment fragment in fragments) most = Math.Max(most, fragment.UnsharedSteps);
-            return most;
+            long max = 0;
+            foreach (ParameterFragment fragment in fragments) max = Math.Max(max, fragment.UnsharedSteps);
+            return max;
         }
     }
 
@@ -103,14 +103,14 @@ internal sealed class OuterOptimizer : IDisposable
     private void CheckSize(IReadOnlyList<NamedParameter> fragment, int ranks)
     {
         long count = fragment.Sum(static entry => entry.Parameter.numel());
-        long most = options.Compression is { } compression
-            ? VectorLimit.CountMostValues(compression.Rules.Common, compression.WarmupSteps, ranks)
-            : VectorLimit.MostLength;
-        if (count <= most) return;
+        long max = options.Compression is { } compression
+            ? VectorLimit.CountMaxValues(compression.Rules.Common, compression.WarmupSteps, ranks)
+            : VectorLimit.MaxLength;
+        if (count <= max) return;
         string remedy = fragment.Count > 1
-            ? $"raise --fragments (LocalSgdOptions.Fragments) to {Math.Ceiling((double)options.Fragments * count / most)} or more"
+            ? $"raise --fragments (LocalSgdOptions.Fragments) to {Math.Ceiling((double)options.Fragments * count / max)} or more"
             : $"freeze '{fragment[0].Name}', or use data parallelism or sharding";
-        throw new NotSupportedException($"a fragment of local SGD has {count:N0} parameters, but the limit is {most:N0}: {remedy}");
+        throw new NotSupportedException($"a fragment of local SGD has {count:N0} parameters, but the limit is {max:N0}: {remedy}");
     }
 
     /// <summary>Fragments synchronize at equal distances, the last one at the end of each H steps.</summary>

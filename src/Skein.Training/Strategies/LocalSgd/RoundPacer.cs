@@ -21,7 +21,7 @@ internal sealed class RoundPacer(ProcessGroup group, TimeProvider time)
     private const double SecondsOfNearSynchronization = 1.5;
 
     // The first steps may be much faster than later ones, for example because their data was prefetched.
-    private const int MostGrowth = 4;
+    private const int MaxGrowth = 4;
 
     private const int RequestSlot = 0, StepSecondsSlot = 1;
 
@@ -79,7 +79,7 @@ internal sealed class RoundPacer(ProcessGroup group, TimeProvider time)
         }
 
         slowestStepSeconds = largest[StepSecondsSlot];
-        interval = (long)Math.Clamp(SecondsBetweenChecks / slowestStepSeconds, 1, MostGrowth * interval);
+        interval = (long)Math.Clamp(SecondsBetweenChecks / slowestStepSeconds, 1, MaxGrowth * interval);
         return largest[RequestSlot] > 0 && !IsNear(stepsLeft);
     }
 

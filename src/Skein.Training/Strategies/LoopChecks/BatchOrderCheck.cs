@@ -15,10 +15,10 @@ internal sealed class BatchOrderCheck(Strategy strategy)
     /// <summary>The last step whose batches are recorded.</summary>
     public const int LastStep = 256;
 
-    private const int MostCallsPerStep = 4;
+    private const int MaxCallsPerStep = 4;
 
     // Two orders of a million samples have about 64 of this many in common.
-    private const int MostSamplesPerCall = 8192;
+    private const int MaxSamplesPerCall = 8192;
 
     // Sampling with replacement passes both limits in about one of 100,000 comparisons.
     private const int FewestMoved = 24;
@@ -27,7 +27,7 @@ internal sealed class BatchOrderCheck(Strategy strategy)
     private readonly Lock gate = new();
     private readonly List<(int Thread, double[] Samples)> pending = [];
     private readonly Dictionary<Place, double[]> batches = [];
-    private readonly int[] recorded = new int[MostCallsPerStep];
+    private readonly int[] recorded = new int[MaxCallsPerStep];
     private int steps;
     private int calls;
     private bool isDone;
@@ -39,8 +39,8 @@ internal sealed class BatchOrderCheck(Strategy strategy)
         {
             if (isDone || steps >= LastStep || strategy.WorldSize == 1 || !is_grad_enabled()) return;
             int call = calls++;
-            if (call >= MostCallsPerStep) return;
-            ulong[] hashes = recorded[call] < MostSamplesPerCall ? hashSamples() : [];
+            if (call >= MaxCallsPerStep) return;
+            ulong[] hashes = recorded[call] < MaxSamplesPerCall ? hashSamples() : [];
             // A double holds 52 bits exactly.
             pending.Add((Environment.CurrentManagedThreadId, Array.ConvertAll(hashes, static hash => (double)(hash >> 12))));
         }

@@ -24,7 +24,7 @@ internal sealed class LocalClippingCheck
 
     // Below this, the epsilon would make any norm look round.
     private const double SmallestLimit = 1e-3;
-    private const double LeastVariation = 1.005;
+    private const double MinVariation = 1.005;
 
     private readonly List<(double Norm, double AbsoluteSum)> gradients = [];
 
@@ -50,7 +50,7 @@ internal sealed class LocalClippingCheck
         if (largest > limit + margin || limit < SmallestLimit) return null;
         double[] sums = [.. gradients.Where(gradient => gradient.Norm >= limit - margin).Select(static gradient => gradient.AbsoluteSum)];
         // A gradient that is constant, or made of signs, keeps its norm without clipping.
-        bool varies = sums.Length >= FewestAtLimit && sums.Max() > sums.Min() * LeastVariation;
+        bool varies = sums.Length >= FewestAtLimit && sums.Max() > sums.Min() * MinVariation;
         return varies ? limit : null;
     }
 

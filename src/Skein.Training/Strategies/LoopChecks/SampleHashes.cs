@@ -9,19 +9,19 @@ namespace Skein.Training;
 /// <summary>Hashes the first samples of a batch, alike in every process. It runs none of the program's code.</summary>
 internal static class SampleHashes
 {
-    private const int MostSamples = 1024;
+    private const int MaxSamples = 1024;
 
     // Of a larger sample, evenly spaced elements stand for all.
-    private const int MostElements = 1024;
+    private const int MaxElements = 1024;
 
     /// <summary>Returns a hash for each slice along a dimension; none if the tensor has no values to read.</summary>
     public static ulong[] Of(Tensor batch, int dimension)
     {
         if (!HasValues(batch)) return [];
         using DisposeScope scope = NewDisposeScope();
-        int count = (int)Math.Min(MostSamples, batch.shape[dimension]);
+        int count = (int)Math.Min(MaxSamples, batch.shape[dimension]);
         Tensor rows = batch.detach().narrow(dimension, 0, count).transpose(0, dimension).reshape(count, -1);
-        long stride = (rows.shape[1] + MostElements - 1) / MostElements;
+        long stride = (rows.shape[1] + MaxElements - 1) / MaxElements;
         Tensor spaced = rows.slice(1, 0, rows.shape[1], stride).clone().contiguous();
         ReadOnlySpan<byte> bytes = HostStaging.ToHost(spaced).view(-1).bytes;
         int length = bytes.Length / count;
@@ -32,7 +32,7 @@ internal static class SampleHashes
 
     /// <summary>Returns a hash for each element; none for a custom list, whose indexer may load samples.</summary>
     public static ulong[] Of<T>(IReadOnlyList<T> batch) =>
-        batch is T[] or List<T> ? [.. batch.Take(MostSamples).Select(static sample => Hash(sample, 0))] : [];
+        batch is T[] or List<T> ? [.. batch.Take(MaxSamples).Select(static sample => Hash(sample, 0))] : [];
 
     private static bool HasValues(Tensor tensor) =>
         !tensor.IsInvalid && !tensor.is_sparse && tensor.device_type != DeviceType.META && tensor.numel() > 0;
@@ -51,7 +51,7 @@ internal static class SampleHashes
     };
 
     private static ulong HashAll(IEnumerable<object?> parts, ulong seed) =>
-        parts.Take(MostElements).Aggregate(seed, static (hash, part) => Hash(part, hash));
+        parts.Take(MaxElements).Aggregate(seed, static (hash, part) => Hash(part, hash));
 
     private static ulong HashTensor(Tensor tensor, ulong seed)
     {

@@ -66,16 +66,16 @@ public sealed class DeviceMesh : IAsyncDisposable
     public override string ToString() => Describe(world.WorldSize);
 
     /// <summary>Describes the grid with a line for each of its first ranks, and counts the rest.</summary>
-    internal string Describe(int mostRanks)
+    internal string Describe(int maxRanks)
     {
         var text = new StringBuilder($"mesh {Shape}");
-        for (int rank = 0; rank < Math.Min(mostRanks, world.WorldSize); rank++)
+        for (int rank = 0; rank < Math.Min(maxRanks, world.WorldSize); rank++)
         {
             int[] coordinates = Shape.CoordinatesOf(rank);
             text.Append($"\n  rank {rank}: {string.Join(", ", Shape.Axes.Select((axis, i) => $"{axis.Name} {coordinates[i]}"))}");
         }
 
-        if (world.WorldSize > mostRanks) text.Append($"\n  and {Plural.Count(world.WorldSize - mostRanks, "more rank")}");
+        if (world.WorldSize > maxRanks) text.Append($"\n  and {Plural.Count(world.WorldSize - maxRanks, "more rank")}");
         return text.ToString();
     }
 

@@ -16,7 +16,7 @@ namespace Skein.Training;
 internal readonly record struct OwnedStack(MatrixStack Stack, int Owner)
 {
     /// <summary>The usual limit of <see cref="SplitIntoExchanges"/>: 1 GiB of float32. It bounds the staging buffers.</summary>
-    public const long MostInExchange = 1 << 28;
+    public const long MaxInExchange = 1 << 28;
 
     // A round ends once every rank has this many elements, so that no rank of a sharded model holds many whole matrices.
     private const long EnoughForRank = 1 << 20;

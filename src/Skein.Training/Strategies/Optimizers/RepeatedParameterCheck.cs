@@ -10,7 +10,7 @@ namespace Skein.Training;
 /// </summary>
 internal sealed class RepeatedParameterCheck(Strategy strategy)
 {
-    private const int MostNames = 5;
+    private const int MaxNames = 5;
 
     // The number of groups that each optimizer had when it was last checked.
     private readonly ConditionalWeakTable<optim.Optimizer, StrongBox<int>> checkedGroups = [];
@@ -38,8 +38,8 @@ internal sealed class RepeatedParameterCheck(Strategy strategy)
     private void Warn(List<Parameter> repeated, nn.Module model)
     {
         string[] names = [.. repeated.SelectMany(parameter => ListNames(parameter, model)).Distinct()];
-        string more = names.Length > MostNames ? $" and {names.Length - MostNames} more" : "";
-        string message = $"the optimizer has {string.Join(", ", names.Take(MostNames))}{more} in several parameter groups, but only the "
+        string more = names.Length > MaxNames ? $" and {names.Length - MaxNames} more" : "";
+        string message = $"the optimizer has {string.Join(", ", names.Take(MaxNames))}{more} in several parameter groups, but only the "
             + "first group will update such a parameter, so the result differs from plain TorchSharp's: put each parameter in one group";
         // The main rank may hold no shard of these parameters.
         bool areShards = strategy.DividesParameters && strategy.Trained.Count > 0;

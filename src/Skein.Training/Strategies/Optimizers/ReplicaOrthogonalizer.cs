@@ -51,7 +51,7 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
     internal bool? PrefersRepeating { get; init; }
 
     /// <summary>The most elements in one all-gather.</summary>
-    internal long MostInExchange { get; init; } = OwnedStack.MostInExchange;
+    internal long MaxInExchange { get; init; } = OwnedStack.MaxInExchange;
 
     public Device? NcclDevice => NcclBackend.FindDevice(group);
 
@@ -142,7 +142,7 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
     {
         var backend = TensorBackend.Of(group, updates[0].Parameter.device, TensorCallKind.AllGather);
         IEnumerable<OwnedStack[]> exchanges =
-            rounds.SelectMany(round => OwnedStack.SplitIntoExchanges(round, static stack => stack.Length, MostInExchange));
+            rounds.SelectMany(round => OwnedStack.SplitIntoExchanges(round, static stack => stack.Length, MaxInExchange));
         List<PlacedStack> local = [];
         TensorCall[] gathers = [.. exchanges.Select(exchange => PrepareGather(exchange, updates, local))];
         // All computation comes first, or the owners in one exchange would wait for those in the one before.

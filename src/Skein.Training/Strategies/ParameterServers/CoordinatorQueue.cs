@@ -88,8 +88,8 @@ internal sealed class CoordinatorQueue(
 
     private void Reserve(ChunkRequest request)
     {
-        long most = Math.Min(CoordinatorState.MostChunks, 1 + (takenInFit / ChunksPerIncrease));
-        int count = (int)Math.Clamp(reserved.Count * (BetweenCalls / Stopwatch.GetElapsedTime(calledAt)), 1, most);
+        long max = Math.Min(CoordinatorState.MaxChunks, 1 + (takenInFit / ChunksPerIncrease));
+        int count = (int)Math.Clamp(reserved.Count * (BetweenCalls / Stopwatch.GetElapsedTime(calledAt)), 1, max);
         calledAt = Stopwatch.GetTimestamp();
         latest = coordinator.TakeChunkAsync(fit, isFitPinned, request, count).Block();
         waited(Stopwatch.GetElapsedTime(calledAt));

@@ -27,7 +27,7 @@ public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>
     private const int ValuesPerPull = 1 << 20;
 
     // Servers store only the rows that were trained, so a table may be far larger than a worker's memory.
-    private const long MostValuesInMemory = 1 << 28;
+    private const long MaxValuesInMemory = 1 << 28;
 
     private readonly List<(long[] Ids, Tensor Rows)> pulled = [];
     private readonly List<BatchView> inputs = [];
@@ -110,7 +110,7 @@ public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>
     {
         foreach ((string name, RemoteEmbedding table) in In(model))
         {
-            if (table.Spec.Rows > MostValuesInMemory / table.Spec.Dimension)
+            if (table.Spec.Rows > MaxValuesInMemory / table.Spec.Dimension)
             {
                 warn($"{nameof(Strategy.FullState)} omits the table '{name}', because it takes more than 1 GiB: save the model with "
                     + "ModelFolder.Write, which streams tables from the servers");

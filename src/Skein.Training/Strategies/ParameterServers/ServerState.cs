@@ -17,7 +17,7 @@ internal sealed class ServerState(ParameterServerClient client, HeldParameters h
     private const string Rows = "table.rows";
 
     // Of a table in a message.
-    private const int MostValues = 1 << 20;
+    private const int MaxValues = 1 << 20;
 
     private readonly string[] vectors = optimizer.Kind switch
     {
@@ -97,7 +97,7 @@ internal sealed class ServerState(ParameterServerClient client, HeldParameters h
         // Of another optimizer the rows alone mean something.
         int length = table.Dimension * (1 + vectors.Length);
         bool isSame = values.shape[1] == length;
-        int atOnce = Math.Max(1, MostValues / length);
+        int atOnce = Math.Max(1, MaxValues / length);
         for (long from = 0; from < numbers.numel(); from += atOnce)
         {
             using DisposeScope scope = NewDisposeScope();

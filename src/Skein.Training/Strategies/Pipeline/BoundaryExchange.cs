@@ -19,7 +19,7 @@ internal enum Crossing
 /// </summary>
 internal sealed class BoundaryExchange(TensorBackend backend, int chunks, Device device)
 {
-    private const int MostDimensions = 8;
+    private const int MaxDimensions = 8;
     private const int Kinds = 4;
     private const int DescriptionKind = 2;
 
@@ -211,19 +211,19 @@ internal sealed class BoundaryExchange(TensorBackend backend, int chunks, Device
     /// </summary>
     private sealed record BoundaryFormat(ScalarType Type, long RowsPerSample, long[] Rest)
     {
-        public const int DescriptionLength = MostDimensions + 2;
+        public const int DescriptionLength = MaxDimensions + 2;
 
         // No device holds more, so such a description is damaged.
-        private const long MostSampleElements = 1L << 36;
+        private const long MaxSampleElements = 1L << 36;
 
         public static BoundaryFormat Of(Tensor value, int samples, int boundary)
         {
             long[] shape = value.shape;
-            if (shape.Length is 0 or > MostDimensions || shape[0] == 0 || shape[0] % samples != 0)
+            if (shape.Length is 0 or > MaxDimensions || shape[0] == 0 || shape[0] % samples != 0)
             {
                 throw new InvalidOperationException(
                     $"chunk {boundary} of the pipeline returned a tensor of shape [{string.Join(", ", shape)}] for {samples} samples: it "
-                    + $"may have at most {MostDimensions} dimensions, and the first must be the batch size or a multiple of it");
+                    + $"may have at most {MaxDimensions} dimensions, and the first must be the batch size or a multiple of it");
             }
 
             return new BoundaryFormat(value.dtype, shape[0] / samples, shape[1..]);
@@ -234,7 +234,7 @@ internal sealed class BoundaryExchange(TensorBackend backend, int chunks, Device
             var description = new long[DescriptionLength];
             description[0] = (long)Type;
             description[1] = RowsPerSample;
-            Array.Fill(description, -1, 2, MostDimensions);
+            Array.Fill(description, -1, 2, MaxDimensions);
             Rest.CopyTo(description, 2);
             return description;
         }
@@ -243,7 +243,7 @@ internal sealed class BoundaryExchange(TensorBackend backend, int chunks, Device
         {
             long[] rest = [.. description.Skip(2).TakeWhile(static length => length >= 0)];
             double elements = rest.Aggregate((double)description[1], static (product, length) => product * length);
-            if (!Enum.IsDefined((ScalarType)description[0]) || description[1] < 1 || elements > MostSampleElements)
+            if (!Enum.IsDefined((ScalarType)description[0]) || description[1] < 1 || elements > MaxSampleElements)
             {
                 throw new InvalidOperationException(
                     $"chunk {boundary} of the pipeline sent the invalid tensor type and shape [{string.Join(", ", description)}]");

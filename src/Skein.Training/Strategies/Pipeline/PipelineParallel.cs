@@ -134,7 +134,7 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
         long start = Stopwatch.GetTimestamp();
         TimeSpan waited = exchange!.Waited;
         // Only some stages would see a collective among the replicas, so all assume one.
-        passes = Math.Max(passes, batch.HasDummy ? batch.MostMicroBatches(WorldSize) : batch.MicroBatches);
+        passes = Math.Max(passes, batch.HasDummy ? batch.MaxMicroBatches(WorldSize) : batch.MicroBatches);
         microBatches = Math.Max(microBatches, passes);
         isTiedComplete = false;
         double loss = run!.Run(batch, scale, passes);

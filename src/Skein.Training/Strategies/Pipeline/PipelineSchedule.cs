@@ -39,7 +39,7 @@ public sealed record PipelineSchedule
     }
 
     // More than any model has layers, and few enough for no product of it to overflow.
-    private const int MostChunks = 1024;
+    private const int MaxChunks = 1024;
 
     private readonly Order order;
 
@@ -85,7 +85,7 @@ public sealed record PipelineSchedule
     public static PipelineSchedule Interleaved(int chunks)
     {
         ArgumentOutOfRangeException.ThrowIfLessThan(chunks, 1);
-        ArgumentOutOfRangeException.ThrowIfGreaterThan(chunks, MostChunks);
+        ArgumentOutOfRangeException.ThrowIfGreaterThan(chunks, MaxChunks);
         return new PipelineSchedule(Order.Interleaved, chunks);
     }
 
@@ -99,7 +99,7 @@ public sealed record PipelineSchedule
         const string Prefix = "interleaved:";
         if (text.StartsWith(Prefix, StringComparison.Ordinal)
             && int.TryParse(text.AsSpan(Prefix.Length), NumberStyles.None, CultureInfo.InvariantCulture, out int chunks)
-            && chunks is >= 1 and <= MostChunks)
+            && chunks is >= 1 and <= MaxChunks)
         {
             return Interleaved(chunks);
         }
@@ -110,7 +110,7 @@ public sealed record PipelineSchedule
             "1f1b" => OneForwardOneBackward,
             "zero-bubble" => ZeroBubble,
             _ => throw new FormatException(
-                $"unknown pipeline schedule '{text}': expected gpipe, 1f1b, interleaved:V (V from 1 to {MostChunks} chunks per stage) or "
+                $"unknown pipeline schedule '{text}': expected gpipe, 1f1b, interleaved:V (V from 1 to {MaxChunks} chunks per stage) or "
                 + "zero-bubble"),
         };
     }

@@ -60,7 +60,7 @@ internal sealed class ShardOrthogonalizer(ProcessGroup group, IReadOnlyList<Shar
 
     private void RunRound(OwnedStack[] round, ShardedMatrix[] matrices, MuonKernels kernels)
     {
-        OwnedStack[][] exchanges = [.. OwnedStack.SplitIntoExchanges(round, CountLargestPart, OwnedStack.MostInExchange)];
+        OwnedStack[][] exchanges = [.. OwnedStack.SplitIntoExchanges(round, CountLargestPart, OwnedStack.MaxInExchange)];
         TensorCall[] toOwners = Array.ConvertAll(exchanges, exchange => PackDirections(exchange, matrices, kernels));
         Exchange(toOwners);
         foreach ((OwnedStack[] exchange, TensorCall call) in exchanges.Zip(toOwners)) OrthogonalizeLocal(exchange, call, matrices, kernels);

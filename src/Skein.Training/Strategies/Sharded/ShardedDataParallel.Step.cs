@@ -151,7 +151,7 @@ public sealed partial class ShardedDataParallel
         }
 
         // So do the many micro-batches of a pipeline; but the last pass sends them, on all ranks in the same order.
-        if (CompleteGradients is not null) return step.Backward(WorldSize, null, step.MostPasses);
+        if (CompleteGradients is not null) return step.Backward(WorldSize, null, step.MaxPasses);
         return step.Run(
             WorldSize,
             (scaled, last) =>
@@ -160,7 +160,7 @@ public sealed partial class ShardedDataParallel
                 passes!.ThrowIfFailed();
                 if (!last) passes.End();
             },
-            step.MostPasses);
+            step.MaxPasses);
     }
 
     private StepOutcome Update(TrainingStep step, StepOutcome outcome)

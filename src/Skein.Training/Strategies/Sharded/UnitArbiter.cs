@@ -31,7 +31,7 @@ internal sealed class UnitArbiter(ProcessGroup group, UnitVisit[] visits, int[] 
     private const int Finished = 0, Lacked = 1, Present = 2, Flags = 3;
 
     // The places of the votes. The all-reduce keeps the largest of each.
-    private const int NegatedEarliestPass = 0, LatestPass = 1, MostUrgentRequest = 2, FirstFlag = 3;
+    private const int NegatedEarliestPass = 0, LatestPass = 1, MaxUrgency = 2, FirstFlag = 3;
 
     private readonly int[] votes = new int[FirstFlag + (Flags * visits.Length)];
     private ShardedUnit? prefetched;
@@ -80,9 +80,9 @@ internal sealed class UnitArbiter(ProcessGroup group, UnitVisit[] visits, int[] 
 
         votes[NegatedEarliestPass] = -Pass;
         votes[LatestPass] = Pass;
-        votes[MostUrgentRequest] = request;
+        votes[MaxUrgency] = request;
         group.AllReduce(votes.AsSpan(), ReduceOperation.Max);
-        return votes[MostUrgentRequest];
+        return votes[MaxUrgency];
     }
 
     private static int PlaceOf(int unit, int flag) => FirstFlag + (Flags * unit) + flag;

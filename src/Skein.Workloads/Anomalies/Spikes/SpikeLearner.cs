@@ -90,8 +90,8 @@ internal sealed class SpikeLearner : ILearner
         float ofSpikes = Math.Min(ClearSquare, squares.ReachedByAtMost(expected + ExtraSpikes));
         float ofClearSpikes = squares.ReachedByAtMost(expected + ExtraClearSpikes);
         // Few rows cannot show that an initial model's limit is too high.
-        float least = expected < ScoreHistogram.EnoughAlarms ? initial : 1;
-        return Math.Max(least, Math.Max(ofSpikes, ofClearSpikes) / model.Threshold);
+        float min = expected < ScoreHistogram.EnoughAlarms ? initial : 1;
+        return Math.Max(min, Math.Max(ofSpikes, ofClearSpikes) / model.Threshold);
     }
 
     private void NoteRaisedLimits(float[] scales)

@@ -12,7 +12,7 @@ namespace Skein.Workloads.Anomalies;
 /// </summary>
 internal sealed class SpikeModel : DetectorModel
 {
-    private const double LeastRate = 1e-15;
+    private const double MinRate = 1e-15;
     private const float Farthest = 1e15f;
 
     private readonly Constant sources, offsets;
@@ -25,7 +25,7 @@ internal sealed class SpikeModel : DetectorModel
         (string Column, NumberEncoder Encoder)[] statistics = ListStatistics(preprocessor);
         if (statistics is []) throw new InvalidDataException($"the detector's {ModelFolder.DescriptionFile} has no window: train it again");
         Columns = [.. statistics.Select(static one => one.Column)];
-        ColumnRate = Math.Max(LeastRate, falseAlarmRate / Columns.Length);
+        ColumnRate = Math.Max(MinRate, falseAlarmRate / Columns.Length);
         Threshold = FindChiSquaredLimit(ColumnRate);
         sources = new(tensor(Array.ConvertAll(statistics, one => (long)preprocessor.OffsetOf(one.Encoder))));
         offsets = new(tensor(Array.ConvertAll(statistics, static one => (float)one.Encoder.Offset)));

@@ -8,7 +8,7 @@ internal delegate object? Evaluator(JinjaScope scope);
 /// <summary>Parses the tokens of one tag by recursive descent, with Jinja's operator precedence.</summary>
 internal sealed class JinjaExpression(string[] tokens)
 {
-    private const int MostTokens = 1000, MostDepth = 32;
+    private const int MaxTokens = 1000, MaxDepth = 32;
 
     private int at, depth;
 
@@ -37,7 +37,7 @@ internal sealed class JinjaExpression(string[] tokens)
 
     public Evaluator Expression()
     {
-        if (++depth > MostDepth || tokens.Length > MostTokens) throw new NotSupportedException("an expression is too long or too deep");
+        if (++depth > MaxDepth || tokens.Length > MaxTokens) throw new NotSupportedException("an expression is too long or too deep");
         Evaluator value = Or();
         if (Accept("if"))
         {

@@ -73,8 +73,8 @@ internal static partial class JinjaFunctions
         (string, "startswith" or "endswith", [List<object?> choices]) => choices.Exists(one => Method(name, owner, new([one], [])) is true),
         (string text, "split", []) => text.Split(Whitespace, StringSplitOptions.RemoveEmptyEntries).ToList<object?>(),
         (string text, "split", [string { Length: > 0 } separator]) => text.Split(separator).ToList<object?>(),
-        (string text, "split", [string { Length: > 0 } separator, long most and >= 0 and < int.MaxValue]) =>
-            text.Split(separator, (int)most + 1).ToList<object?>(),
+        (string text, "split", [string { Length: > 0 } separator, long max and >= 0 and < int.MaxValue]) =>
+            text.Split(separator, (int)max + 1).ToList<object?>(),
         (string separator, "join", [var items]) => Join(items, separator),
         (string text, "replace", [string { Length: > 0 } old, string other])
             when CheckLength(text.Length + ((long)text.AsSpan().Count(old) * other.Length)) =>

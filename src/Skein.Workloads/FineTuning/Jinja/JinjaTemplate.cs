@@ -9,7 +9,7 @@ namespace Skein.Workloads.FineTuning.Jinja;
 /// </summary>
 internal sealed class JinjaTemplate
 {
-    private const int MostDepth = 32;
+    private const int MaxDepth = 32;
 
     private readonly List<JinjaPiece> pieces;
     private readonly Action<JinjaScope> body;
@@ -38,7 +38,7 @@ internal sealed class JinjaTemplate
     /// <summary>Parses up to one of the closing statements, and returns it with the rest of its tag. "" is the template's end.</summary>
     private (Action<JinjaScope> Body, string End, JinjaExpression Tag) Block(int depth, params string[] ends)
     {
-        if (depth > MostDepth) throw new NotSupportedException($"its statements are nested more than {MostDepth} deep");
+        if (depth > MaxDepth) throw new NotSupportedException($"its statements are nested more than {MaxDepth} deep");
         List<Action<JinjaScope>> steps = [];
         while (at < pieces.Count)
         {
@@ -177,7 +177,7 @@ internal sealed class JinjaTemplate
 /// <summary>The variables of a template or of one iteration of a loop, and the text so far.</summary>
 internal sealed class JinjaScope(Dictionary<string, object?> variables, JinjaScope? parent = null, StringBuilder? output = null)
 {
-    private const int MostIterations = 10_000_000;
+    private const int MaxIterations = 10_000_000;
 
     private int iterations;
 
@@ -194,9 +194,9 @@ internal sealed class JinjaScope(Dictionary<string, object?> variables, JinjaSco
         set => variables[name] = value;
     }
 
-    public JinjaScope Nested(StringBuilder? captured = null) => ++Root.iterations <= MostIterations
+    public JinjaScope Nested(StringBuilder? captured = null) => ++Root.iterations <= MaxIterations
         ? new([], this, captured)
-        : throw new NotSupportedException($"it loops more than {MostIterations:N0} times");
+        : throw new NotSupportedException($"it loops more than {MaxIterations:N0} times");
 
     public void Write(string text)
     {

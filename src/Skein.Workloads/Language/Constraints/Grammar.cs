@@ -28,11 +28,11 @@ internal sealed class Grammar(Func<byte, Grammar?> read, bool mayEnd = false, Fu
     /// <summary>One of some ASCII characters.</summary>
     public static Grammar OneOf(string characters, Grammar next) => new(value => characters.Contains((char)value) ? next : null);
 
-    /// <summary>From <paramref name="least"/> to <paramref name="most"/> of some ASCII characters.</summary>
-    public static Grammar Repeat(string characters, int least, int most, Grammar next)
+    /// <summary>From <paramref name="min"/> to <paramref name="max"/> of some ASCII characters.</summary>
+    public static Grammar Repeat(string characters, int min, int max, Grammar next)
     {
         Grammar rest = next;
-        for (int count = most; count > 0; count--) rest = Either(OneOf(characters, rest), count > least ? next : null);
+        for (int count = max; count > 0; count--) rest = Either(OneOf(characters, rest), count > min ? next : null);
         return rest;
     }
 

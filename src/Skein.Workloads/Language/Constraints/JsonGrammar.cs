@@ -85,7 +85,7 @@ internal sealed class JsonGrammar(JsonNode? root)
         List<Grammar> members = [.. names.Select(name => Constant(name, AfterName(properties[name] ?? others, [.. written, name])))];
         bool takesOthers = others is null ? schema["properties"] is null : others.GetValueKind() != JsonValueKind.False;
         bool isDictionary = properties.Count == 0 && takesOthers;
-        if (isDictionary && missing is []) members.Add(Text(format: null, least: 0, most: null, AfterName(others, written)));
+        if (isDictionary && missing is []) members.Add(Text(format: null, min: 0, max: null, AfterName(others, written)));
 
         Grammar another = isFirst ? Either(members) : Separator(",", Either(members));
         return Either(members.Count > 0 ? another : null, missing is [] ? Literal("}", next) : null);

@@ -6,22 +6,22 @@ namespace Skein.Workloads.Language;
 internal static class JsonScalars
 {
     private const string Decimal = "0123456789", Hexadecimal = "0123456789abcdefABCDEF";
-    private const int MostDigits = 18, MostIndentation = 24;
+    private const int MaxDigits = 18, MaxIndentation = 24;
 
     public static Grammar Space(Grammar next) =>
-        Either(next, Literal(" ", next), Defer(() => Repeat("\r\n", 1, 2, Repeat(" \t", 0, MostIndentation, next))));
+        Either(next, Literal(" ", next), Defer(() => Repeat("\r\n", 1, 2, Repeat(" \t", 0, MaxIndentation, next))));
 
     public static Grammar Integer(Grammar next) =>
-        Repeat("-", 0, 1, Either(Literal("0", next), Between('1', '9', Repeat(Decimal, 0, MostDigits - 1, next))));
+        Repeat("-", 0, 1, Either(Literal("0", next), Between('1', '9', Repeat(Decimal, 0, MaxDigits - 1, next))));
 
     public static Grammar Number(Grammar next)
     {
         Grammar exponent = Either(next, OneOf("eE", Repeat("+-", 0, 1, Repeat(Decimal, 1, 2, next))));
-        return Integer(Either(exponent, Literal(".", Repeat(Decimal, 1, MostDigits, exponent))));
+        return Integer(Either(exponent, Literal(".", Repeat(Decimal, 1, MaxDigits, exponent))));
     }
 
     /// <summary>A string in a format of JSON Schema, or else with a number of characters.</summary>
-    public static Grammar Text(string? format, int least, int? most, Grammar next)
+    public static Grammar Text(string? format, int min, int? max, Grammar next)
     {
         Grammar closing = Literal("\"", next);
         return Literal("\"", format switch
@@ -30,7 +30,7 @@ internal static class JsonScalars
             "time" => Time(closing),
             "date-time" => Date(Either(closing, Literal("T", Time(Zone(closing))))),
             "uuid" => Hex(8, Literal("-", Hex(4, Literal("-", Hex(4, Literal("-", Hex(4, Literal("-", Hex(12, closing))))))))),
-            _ => Characters(least, most, closing),
+            _ => Characters(min, max, closing),
         });
     }
 
@@ -42,12 +42,12 @@ internal static class JsonScalars
         return Literal("\"", Repeat("-", 0, 1, Either(time, withDays)));
     }
 
-    private static Grammar Characters(int least, int? most, Grammar closing)
+    private static Grammar Characters(int min, int? max, Grammar closing)
     {
-        if (most <= 0) return closing;
+        if (max <= 0) return closing;
         Grammar? current = null;
-        Grammar rest = Defer(() => least <= 0 && most is null ? current! : Characters(least - 1, most - 1, closing));
-        current = Either(least <= 0 ? closing : null, Character(rest));
+        Grammar rest = Defer(() => min <= 0 && max is null ? current! : Characters(min - 1, max - 1, closing));
+        current = Either(min <= 0 ? closing : null, Character(rest));
         return current;
     }
 

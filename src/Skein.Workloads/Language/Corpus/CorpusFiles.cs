@@ -65,7 +65,7 @@ internal sealed class CorpusFiles
         FileFormats.Likelihood(name) == 2 || FileFormats.ExtensionOf(name) == ".json";
 
     /// <summary>Returns whether earlier releases took this table's file for a text, as they did whatever its extension.</summary>
-    public bool CouldBeText(CorpusOptions options) => IsPlainFile && IsShortFile && Bytes <= options.MostSmallBytes
+    public bool CouldBeText(CorpusOptions options) => IsPlainFile && IsShortFile && Bytes <= options.MaxSmallBytes
         && FileFormats.ExtensionOf(Name) is ".csv" or ".tsv" or ".json" or ".jsonl" or ".ndjson";
 
     /// <summary>Returns the same files, to be read as plain text.</summary>
@@ -98,7 +98,7 @@ internal sealed class CorpusFiles
         TableOptions reading, Func<string, bool> isNeeded, Action undo, CorpusOptions options, Func<SinglePass, T> read)
     {
         var whole = Table.FromFiles(Name, Files, reading with { DefersOpening = true, Progress = reading.Progress ?? options.Progress });
-        return Bytes > options.MostSmallBytes
+        return Bytes > options.MaxSmallBytes
             ? SinglePass.ReadUnsurveyed(whole, options.Group, isNeeded, read, undo)
             : SinglePass.Read(whole, options.Group, read);
     }

@@ -29,13 +29,13 @@ internal sealed record CorpusOptions
     public bool NeedsAllTestSamples { get; init; }
 
     /// <summary>The size of files above which a corpus is large. Tests lower it.</summary>
-    public long MostSmallBytes { get; init; } = LanguageOptions.LongestText;
+    public long MaxSmallBytes { get; init; } = LanguageOptions.LongestText;
 
     /// <summary>The usual size of a cache entry. Tests lower it.</summary>
     public int SegmentBytes { get; init; } = 8 << 20;
 
     /// <summary>The number of held-out tokens above which a sample is scored by default. Tests lower it.</summary>
-    public int MostScoredTokens { get; init; } = 1 << 20;
+    public int MaxScoredTokens { get; init; } = 1 << 20;
 
     public static CorpusOptions Of(TaskOptions job)
     {

@@ -13,7 +13,7 @@ internal sealed class CorpusSample
     private const int ExcerptLength = 1024;
 
     // Bounds the number of excerpts when documents are very short.
-    private const int LeastExcerptBytes = 64;
+    private const int MinExcerptBytes = 64;
 
     private readonly ReadingGroup group;
     private readonly int capacity;
@@ -76,7 +76,7 @@ internal sealed class CorpusSample
         return [.. texts];
     }
 
-    private static long Weigh(byte[] excerpt) => Math.Max(excerpt.Length, LeastExcerptBytes);
+    private static long Weigh(byte[] excerpt) => Math.Max(excerpt.Length, MinExcerptBytes);
 
     private static ulong FindHighestHash(Size[] sizes, long bytes)
     {

@@ -57,10 +57,10 @@ internal sealed record CorpusSplit(TokenSource Corpus, int Count, Division? Divi
         splits.Sum(split => (double)sequenceBytes * split.Sequences / (split.IsLarge ? use.RowShares : 1)));
 
     /// <summary>Returns this rank's part of work on at most so many evenly spaced samples. The parts are in rank order.</summary>
-    public IEnumerable<long> ListShare(int most, ReadingGroup group)
+    public IEnumerable<long> ListShare(int max, ReadingGroup group)
     {
         (int first, int count) = (Division ?? Division.Even(Count, group.Rank, group.Size)).RangeOf(group.Rank);
-        var chosen = new EvenSample(Count, Math.Min(Count, most));
+        var chosen = new EvenSample(Count, Math.Min(Count, max));
         return Enumerable.Range(first, count).Select(static sample => (long)sample).Where(chosen.Contains);
     }
 }
@@ -71,8 +71,8 @@ internal sealed record CorpusSplit(TokenSource Corpus, int Count, Division? Divi
 internal sealed record EvenSample(long Total, long Count)
 {
     /// <summary>Returns the held-out items to score: about so many tokens' worth, or all if there is no limit.</summary>
-    public static EvenSample OfTokens(long items, long tokens, int? most) =>
-        new(items, tokens > most ? Math.Max(1, (long)((double)items * most.Value / tokens)) : items);
+    public static EvenSample OfTokens(long items, long tokens, int? max) =>
+        new(items, tokens > max ? Math.Max(1, (long)((double)items * max.Value / tokens)) : items);
 
     /// <summary>Returns the position of a chosen item among all.</summary>
     public long FindItem(long chosen) => chosen * Total / Count;

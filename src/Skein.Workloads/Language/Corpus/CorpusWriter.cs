@@ -23,7 +23,7 @@ internal sealed class CorpusWriter(SegmentStore store, int width, SourceFolders 
     public List<byte[]> Summaries { get; } = [];
 
     /// <summary>The size of text at which a segment must end. Unless they are its bytes, its tokens take about half as much.</summary>
-    public int MostTextBytes => width == sizeof(byte) ? options.SegmentBytes : 2 * options.SegmentBytes;
+    public int MaxTextBytes => width == sizeof(byte) ? options.SegmentBytes : 2 * options.SegmentBytes;
 
     /// <summary>The segments of an earlier tokenization that some rank still has, by their digests.</summary>
     public required ILookup<Guid, CachedSegment> Surviving { get; init; }

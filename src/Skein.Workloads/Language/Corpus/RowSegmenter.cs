@@ -17,10 +17,10 @@ internal sealed record SequenceEncoding<TRow, TSummary>(
 internal sealed class RowSegmenter<TRow, TSummary>(CorpusWriter writer, SequenceEncoding<TRow, TSummary> encoding, CorpusOptions options)
 {
     // A chat template may add many tokens to a short row.
-    private const int LeastRowBytes = 256;
+    private const int MinRowBytes = 256;
 
     // Parsers, templates and the texts of notices all shape these segments, so only the same build may reuse them.
-    private readonly SegmentText text = new($"{CorpusCache.Build} {encoding.Identity}", options.SegmentBytes, LeastRowBytes);
+    private readonly SegmentText text = new($"{CorpusCache.Build} {encoding.Identity}", options.SegmentBytes, MinRowBytes);
     private readonly List<TRow> rows = [];
 
     /// <inheritdoc cref="CorpusWriter.SetFile"/>

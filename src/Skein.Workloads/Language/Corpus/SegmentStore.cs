@@ -50,7 +50,7 @@ internal readonly record struct TokenRecord(int Length, int Tag, uint Checksum, 
 internal sealed class SegmentStore(DataCache cache, bool isCached)
 {
     // A small corpus needs no writable cache.
-    private const long MostUncachedBytes = 256 << 20;
+    private const long MaxUncachedBytes = 256 << 20;
 
     private readonly Dictionary<Segment, (FileStream File, SafeFileHandle Handle)> files = [];
     private readonly Dictionary<Segment, byte[]> uncached = [];
@@ -170,7 +170,7 @@ internal sealed class SegmentStore(DataCache cache, bool isCached)
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {
-            if (uncachedBytes + content.Length <= MostUncachedBytes) return false;
+            if (uncachedBytes + content.Length <= MaxUncachedBytes) return false;
             throw new IOException($"the corpus's tokens are too many for memory, and cannot be cached: {error.Message}", error);
         }
     }

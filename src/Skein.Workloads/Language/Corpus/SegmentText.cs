@@ -18,12 +18,12 @@ namespace Skein.Workloads.Language;
 /// tokenizer as <c>--tokenizer</c> avoids the latter.
 /// </remarks>
 /// <param name="identity">A text that changes with everything else that shapes the segment.</param>
-/// <param name="mostBytes">The size at which a segment must end.</param>
-/// <param name="leastPieceBytes">The size that a shorter piece counts as, which bounds the number of pieces.</param>
-internal sealed class SegmentText(string identity, int mostBytes, int leastPieceBytes)
+/// <param name="maxBytes">The size at which a segment must end.</param>
+/// <param name="minPieceBytes">The size that a shorter piece counts as, which bounds the number of pieces.</param>
+internal sealed class SegmentText(string identity, int maxBytes, int minPieceBytes)
 {
     // With room for the last piece, so that the buffer need not double.
-    private readonly ArrayBufferWriter<byte> text = new(mostBytes + (mostBytes / 8));
+    private readonly ArrayBufferWriter<byte> text = new(maxBytes + (maxBytes / 8));
     private readonly List<Piece> pieces = [];
     private long weight;
 
@@ -34,13 +34,13 @@ internal sealed class SegmentText(string identity, int mostBytes, int leastPiece
     {
         get
         {
-            if (weight < mostBytes / 4) return false;
-            if (weight >= mostBytes) return true;
+            if (weight < maxBytes / 4) return false;
+            if (weight >= maxBytes) return true;
 
             // Between the two limits, each byte has the same chance of ending the segment.
             ReadOnlySpan<byte> piece = text.WrittenSpan[pieces[^1].Start..];
-            ulong draw = SplitMix64.Hash(Crc32C.Of(piece)) % (ulong)(mostBytes / 2);
-            return draw < (ulong)Math.Max(piece.Length, leastPieceBytes);
+            ulong draw = SplitMix64.Hash(Crc32C.Of(piece)) % (ulong)(maxBytes / 2);
+            return draw < (ulong)Math.Max(piece.Length, minPieceBytes);
         }
     }
 
@@ -49,7 +49,7 @@ internal sealed class SegmentText(string identity, int mostBytes, int leastPiece
         int start = text.WrittenCount;
         int length = (int)Encoding.UTF8.GetBytes(piece, text);
         pieces.Add(new(start, length, place));
-        weight += Math.Max(length, leastPieceBytes);
+        weight += Math.Max(length, minPieceBytes);
     }
 
     public string ReadPiece(int index) => Encoding.UTF8.GetString(text.WrittenSpan.Slice(pieces[index].Start, pieces[index].Length));

@@ -6,7 +6,7 @@ namespace Skein.Workloads.Language;
 internal sealed class SourceFolders
 {
     // Wikipedia has fewer languages. More folders than this hold single documents or shards.
-    private const int MostSources = 400;
+    private const int MaxSources = 400;
 
     private readonly Dictionary<string, int> sourceByFile = [];
 
@@ -16,7 +16,7 @@ internal sealed class SourceFolders
         int shared = paths.Select(path => path.AsSpan().CommonPrefixLength(paths[0])).DefaultIfEmpty().Min();
         string[] sources = Array.ConvertAll(paths, path => path.ElementAtOrDefault(shared) ?? ".");
         string[] distinct = [.. sources.Distinct()];
-        if (distinct.Length is < 2 or > MostSources) return;
+        if (distinct.Length is < 2 or > MaxSources) return;
         Names = distinct;
         foreach ((DataFile file, string source) in files.Zip(sources)) sourceByFile[file.Name] = Array.IndexOf(Names, source);
     }

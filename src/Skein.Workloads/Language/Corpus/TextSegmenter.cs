@@ -22,11 +22,11 @@ internal sealed class TextSegmenter(CorpusWriter writer, TextEncoding encoding, 
     private const int PiecesPerThread = 32;
 
     // Bounds the number of pieces in a segment of very short documents.
-    private const int LeastPieceBytes = 64;
+    private const int MinPieceBytes = 64;
 
     private static readonly Version? LibraryVersion = typeof(Tokenizers.HuggingFace.Tokenizer.Tokenizer).Assembly.GetName().Version;
 
-    private readonly SegmentText text = new($"{FormatVersion} {LibraryVersion} {encoding.Identity}", writer.MostTextBytes, LeastPieceBytes);
+    private readonly SegmentText text = new($"{FormatVersion} {LibraryVersion} {encoding.Identity}", writer.MaxTextBytes, MinPieceBytes);
 
     /// <inheritdoc cref="CorpusWriter.SetFile"/>
     public void SetFile(string name)

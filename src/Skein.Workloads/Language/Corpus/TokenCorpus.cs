@@ -13,7 +13,7 @@ namespace Skein.Workloads.Language;
 internal sealed class TokenCorpus : TokenSource
 {
     // Bounds the memory of a rank from which many others want a segment.
-    private const int MostSentAtOnce = 4;
+    private const int MaxSentAtOnce = 4;
 
     private readonly SegmentStore store;
     private readonly Segment[] segments;
@@ -155,7 +155,7 @@ internal sealed class TokenCorpus : TokenSource
             int? incoming = null;
             foreach ((int rank, Queue<int> queue) in waiting.Index())
             {
-                if (!queue.TryPeek(out int at) || sent[senders[at]] == MostSentAtOnce) continue;
+                if (!queue.TryPeek(out int at) || sent[senders[at]] == MaxSentAtOnce) continue;
                 queue.Dequeue();
                 sent[senders[at]]++;
                 if (rank == group.Rank) incoming = at;

@@ -13,8 +13,8 @@ internal sealed record TokenWindows(TextSelection Text, int Context, bool KeepsR
 {
     public long Count => Math.Max(0, Text.Length - 1 + (KeepsRest ? Context - 1 : 0)) / Context;
 
-    /// <summary>Returns the windows to score, which have about <paramref name="mostTokens"/>; all if that is null.</summary>
-    public EvenSample Sample(int? mostTokens) => EvenSample.OfTokens(Count, Count * Context, mostTokens);
+    /// <summary>Returns the windows to score, which have about <paramref name="maxTokens"/>; all if that is null.</summary>
+    public EvenSample Sample(int? maxTokens) => EvenSample.OfTokens(Count, Count * Context, maxTokens);
 
     /// <summary>Places all windows of a held-out split; returns null if it has none. Collective.</summary>
     public CorpusSplit? PlaceAll(bool isLarge, CorpusOptions options) => Count == 0 ? null : Place(Sample(null), isLarge, options);

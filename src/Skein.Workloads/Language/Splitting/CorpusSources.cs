@@ -44,11 +44,11 @@ internal sealed record CorpusSources(CorpusFiles Training, CorpusFiles? Validati
     /// <param name="tokens">The length of the training files.</param>
     /// <param name="validates">Whether the job needs a validation split.</param>
     /// <param name="request">The options.</param>
-    /// <param name="mostScored">See <see cref="CorpusOptions.MostScoredTokens"/>.</param>
-    public HeldOutShares PlanShares(long tokens, bool validates, SplitRequest request, double mostScored)
+    /// <param name="maxScored">See <see cref="CorpusOptions.MaxScoredTokens"/>.</param>
+    public HeldOutShares PlanShares(long tokens, bool validates, SplitRequest request, double maxScored)
     {
-        double tested = Math.Min(HoldOut.DefaultShare, mostScored / tokens);
-        double validated = Math.Min(HoldOut.DefaultShare, mostScored / TestTokensPerValidationToken / tokens);
+        double tested = Math.Min(HoldOut.DefaultShare, maxScored / tokens);
+        double validated = Math.Min(HoldOut.DefaultShare, maxScored / TestTokensPerValidationToken / tokens);
         if (!request.Rules.SharesHoldOut) tested = HoldOut.DefaultShare;
         else if (Test is not null) validated = request.Share ?? validated;
         return new(Test is null ? request.Share ?? tested : null, validates && Validation is null ? validated : null);

@@ -44,7 +44,7 @@ internal sealed class PlainText
     /// <summary>Reads a short corpus on every rank, and nothing of a long one. Collective.</summary>
     public static PlainText Open(string name, TokenCorpus corpus, TokenSpelling spelling, CorpusOptions options)
     {
-        if (corpus.Length > (long)ShortTextFactor * options.MostScoredTokens) return new(name, corpus, options.Group, whole: null);
+        if (corpus.Length > (long)ShortTextFactor * options.MaxScoredTokens) return new(name, corpus, options.Group, whole: null);
         long[] own = [.. corpus.ReadShare(hasLabels: false).Where(static one => one.Record.Tag == 1).Select(static one => one.Start)];
         long[] starts = [.. options.Group.Concat(own), corpus.Length];
         corpus.Hold([(0, corpus.Length)]);

@@ -14,7 +14,7 @@ internal sealed class ShortText(TokenCorpus corpus, TokenRange[] documents, Toke
     private const int PassagesPerDocument = 20, ShortestPassage = 16;
 
     // Shorter lines repeat by chance, and more frequent ones are boilerplate, which new text has too.
-    private const int FewestLetters = 20, MostCopiesOfLine = 20;
+    private const int FewestLetters = 20, MaxCopiesOfLine = 20;
     private const double NotableShare = 0.05;
 
     private int[] buffer = [];
@@ -42,7 +42,7 @@ internal sealed class ShortText(TokenCorpus corpus, TokenRange[] documents, Toke
     {
         IEnumerable<TokenRange> different = documents.Where(one => !IsKeptWhole(one)).DistinctBy(document => Describe(document).Hash);
         Passage[] lines = [.. different.SelectMany(CutLines).Where(static line => line.IsLong).Select(static line => line.Passage)];
-        var copied = lines.CountBy(static line => line.Hash).Where(static copies => copies.Value is > 1 and <= MostCopiesOfLine)
+        var copied = lines.CountBy(static line => line.Hash).Where(static copies => copies.Value is > 1 and <= MaxCopiesOfLine)
             .Select(static copies => copies.Key).ToHashSet();
         long tokens = lines.Where(line => copied.Contains(line.Hash)).Sum(static line => (long)line.Range.Length);
         return tokens >= NotableShare * corpus.Length ? copied : [];

@@ -17,9 +17,9 @@ internal sealed record TextSides(TextSelection Training, TextSelection? Validati
     /// <summary>Holds out passages from all parts of a corpus. Collective.</summary>
     /// <param name="text">The corpus.</param>
     /// <param name="shares">How much to hold out.</param>
-    /// <param name="least">The fewest tokens of a useful side. Passages differ in length, so a draw with fewer is enlarged.</param>
+    /// <param name="min">The fewest tokens of a useful side. Passages differ in length, so a draw with fewer is enlarged.</param>
     /// <param name="request">The options.</param>
-    public static TextSides Split(PlainText text, HeldOutShares shares, int least, SplitRequest request)
+    public static TextSides Split(PlainText text, HeldOutShares shares, int min, SplitRequest request)
     {
         TokenCorpus corpus = text.Corpus;
         if (!request.Rules.SharesHoldOut) return ReleasedCorpusSplit.HoldOutEnd(corpus, shares);
@@ -47,7 +47,7 @@ internal sealed record TextSides(TextSelection Training, TextSelection? Validati
             TextSelection Select(params RowRole[] sides) => TextSelection.Of(corpus, passages.Where((_, at) => sides.Contains(roles[at])));
         }
 
-        double? Grow(double? share, TextSelection? side) => side?.Length < least && share < LargestGrownShare ? share * Growth : share;
+        double? Grow(double? share, TextSelection? side) => side?.Length < min && share < LargestGrownShare ? share * Growth : share;
     }
 
     /// <summary>Adapts a request to passages, of which every rank has the same, and which have no groups.</summary>

@@ -7,7 +7,7 @@ internal static class ConfigFields
 {
     public const string FullAttention = "full_attention", SlidingAttention = "sliding_attention";
 
-    private const int MostLayers = 1024;
+    private const int MaxLayers = 1024;
 
     /// <summary>Reads a decoder with Llama's field names, without its rotary embeddings.</summary>
     /// <param name="file">The configuration.</param>
@@ -60,7 +60,7 @@ internal static class ConfigFields
     }
 
     public static int? LayersOf(SettingsFile file, string name) =>
-        file.Count(name) > MostLayers ? throw file.Invalid(name, $"the limit is {MostLayers}") : file.Count(name);
+        file.Count(name) > MaxLayers ? throw file.Invalid(name, $"the limit is {MaxLayers}") : file.Count(name);
 
     public static Activation ActivationOf(SettingsFile file, string name, Activation usual) => file.Text(name) switch
     {

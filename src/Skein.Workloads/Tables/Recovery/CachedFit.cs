@@ -27,7 +27,7 @@ namespace Skein.Workloads.Tables;
 /// <param name="group">The ranks.</param>
 internal sealed class CachedFit(DataCache cache, string partKey, ReadingGroup group)
 {
-    private const int MostKeyBytes = sizeof(short) + sizeof(int) + sizeof(double) + sizeof(bool);
+    private const int MaxKeyBytes = sizeof(short) + sizeof(int) + sizeof(double) + sizeof(bool);
 
     // Ranks read different rows even if all of them hold the same.
     private readonly string key = $"{partKey}\nfit of rank {group.Rank} of {group.Size}, share {group.Peers}";
@@ -38,7 +38,7 @@ internal sealed class CachedFit(DataCache cache, string partKey, ReadingGroup gr
         RowRole[][] roles = table.Split.RolesByClass;
         int[] classRows = Array.ConvertAll(roles, static ofClass => ofClass.Length);
         byte[] json = JsonSerializer.SerializeToUtf8Bytes(new Header(RowSummary.Of(source), TableFit.Of(table), classRows));
-        long keyBytes = MostKeyBytes * source.Splits.Sum(static rows => (long)rows.Held);
+        long keyBytes = MaxKeyBytes * source.Splits.Sum(static rows => (long)rows.Held);
         using IDisposable? reservation = cache.Reserve(key);
         try
         {

@@ -11,14 +11,14 @@ namespace Skein.Workloads.Tables;
 internal sealed record RowIndex(MeanWeights? Weights)
 {
     // Every rank holds the whole index.
-    private const long MostRows = 200_000_000;
+    private const long MaxRows = 200_000_000;
 
     /// <summary>The blocks in the order of their rows, those of the test data last. It is empty until the rows have been encoded.</summary>
     public List<IndexedBlock> Blocks { get; init; } = [];
 
     /// <summary>Returns an empty index; null if the table cannot have one.</summary>
     public static RowIndex? For(PreparedTable table) =>
-        table.HasIndependentRows && table.Split.TrainingRows + table.Split.ValidationRows + table.TestRows <= MostRows
+        table.HasIndependentRows && table.Split.TrainingRows + table.Split.ValidationRows + table.TestRows <= MaxRows
             ? new(table.Fitted.Weights)
             : null;
 

@@ -15,7 +15,7 @@ internal sealed class RowFootprint(RowSource source, bool isStreamed)
     private const double SplittingBytes = 48;
 
     // A column's hash tables of distinct values and of quantiles, with the smaller ones that they have outgrown.
-    private const double SketchBytesPerValue = 40, VectorSketchBytesPerValue = 90, MostSketchedValues = 2048;
+    private const double SketchBytesPerValue = 40, VectorSketchBytesPerValue = 90, MaxSketchedValues = 2048;
 
     // Its buffers and its tables of a fixed size.
     private const double ColumnBytes = 40 << 10;
@@ -24,7 +24,7 @@ internal sealed class RowFootprint(RowSource source, bool isStreamed)
     private const double DescriptionBytes = 20 << 10;
 
     // An entry of the tables that count words, n-grams and categories. They keep up to twice their capacity, in two passes.
-    private const double CountBytes = 100, MostCounted = 4 << 16;
+    private const double CountBytes = 100, MaxCounted = 4 << 16;
 
     // About half of a text's n-grams are new to the table. Those that it has dropped stay in the old generation of the heap.
     private const double NewNgramShare = 0.5, NgramTurnover = 4;
@@ -76,11 +76,11 @@ internal sealed class RowFootprint(RowSource source, bool isStreamed)
         double distinct = Math.Min(ownRows, source.DistinctValues.GetValueOrDefault(column.Name));
         return column switch
         {
-            NgramEncoder text => CountBytes * Math.Min(NewNgramShare * ownRows * text.Width, NgramTurnover * MostCounted),
-            TextEncoder text => CountBytes * Math.Min(ownRows * text.Width, MostCounted),
-            CategoryEncoder => CountBytes * Math.Min(distinct, MostCounted),
-            VectorEncoder => VectorSketchBytesPerValue * column.Width * Math.Min(ownRows, MostSketchedValues),
-            _ => SketchBytesPerValue * Math.Min(distinct, MostSketchedValues),
+            NgramEncoder text => CountBytes * Math.Min(NewNgramShare * ownRows * text.Width, NgramTurnover * MaxCounted),
+            TextEncoder text => CountBytes * Math.Min(ownRows * text.Width, MaxCounted),
+            CategoryEncoder => CountBytes * Math.Min(distinct, MaxCounted),
+            VectorEncoder => VectorSketchBytesPerValue * column.Width * Math.Min(ownRows, MaxSketchedValues),
+            _ => SketchBytesPerValue * Math.Min(distinct, MaxSketchedValues),
         };
     }
 }

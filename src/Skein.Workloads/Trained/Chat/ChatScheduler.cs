@@ -16,7 +16,7 @@ namespace Skein.Workloads.Language;
 internal sealed class ChatScheduler : IDisposable
 {
     // A step reads one chunk however many prompts wait, so this limit delays no reading.
-    private const int MostLongPrompts = GenerationBatch.Capacity * 3 / 4;
+    private const int MaxLongPrompts = GenerationBatch.Capacity * 3 / 4;
 
     private readonly nn.Module<Tensor, Tensor> model;
     private readonly GenerationBatch batch;
@@ -83,7 +83,7 @@ internal sealed class ChatScheduler : IDisposable
 
     private ChatRequest? TakeNext()
     {
-        bool takesLong = running.Count(HasLongUnreadPrompt) < MostLongPrompts;
+        bool takesLong = running.Count(HasLongUnreadPrompt) < MaxLongPrompts;
         if (takesLong && postponed.TryDequeue(out ChatRequest? oldest)) return oldest;
         while (waiting.Reader.TryRead(out ChatRequest? request))
         {

@@ -12,7 +12,7 @@ namespace Skein.Workloads;
 internal sealed record ModelOutline
 {
     // Every resume and every rotation reads the index.
-    private const int MostBytes = 128 << 20;
+    private const int MaxBytes = 128 << 20;
 
     /// <summary>Says why the checkpoints hold no whole model; null if they do.</summary>
     public string? Obstacle { get; init; }
@@ -69,7 +69,7 @@ internal sealed record ModelOutline
     public string Pack()
     {
         byte[] json = JsonSerializer.SerializeToUtf8Bytes(this, ModelDescription.Line);
-        if (json.Length > MostBytes) return new ModelOutline { Obstacle = "its preprocessing is too large for every checkpoint" }.Pack();
+        if (json.Length > MaxBytes) return new ModelOutline { Obstacle = "its preprocessing is too large for every checkpoint" }.Pack();
         using var packed = new MemoryStream();
         using (var gzip = new GZipStream(packed, CompressionLevel.Optimal)) gzip.Write(json);
         return Convert.ToBase64String(packed.ToArray());
@@ -83,7 +83,7 @@ internal sealed record ModelOutline
         for (int count = gzip.Read(buffer); count > 0; count = gzip.Read(buffer))
         {
             json.Write(buffer, 0, count);
-            if (json.Length > MostBytes) throw new InvalidDataException($"it has more than {MostBytes:N0} bytes");
+            if (json.Length > MaxBytes) throw new InvalidDataException($"it has more than {MaxBytes:N0} bytes");
         }
 
         return json.ToArray();

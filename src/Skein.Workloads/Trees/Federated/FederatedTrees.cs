@@ -23,7 +23,7 @@ internal sealed class FederatedTrees(TaskOptions options, TreeSettings settings,
     // A site runs two ranks of LightGBM, and each needs a row, also in its sample.
     public int FewestRows => (int)(2 * Math.Ceiling(1 / settings.DrawnShare));
 
-    public int MostRounds(bool stopsEarly) => settings.MostRounds(stopsEarly);
+    public int MaxRounds(bool stopsEarly) => settings.MaxRounds(stopsEarly);
 
     public void Load()
     {

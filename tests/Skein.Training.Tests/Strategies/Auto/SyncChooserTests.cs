@@ -31,7 +31,7 @@ public sealed class SyncChooserTests
         var without = new SyncCosts(Cluster.Ranks, GradientBytes: 4_000_000, Slow, Cluster.Compute);
         SyncCosts with = without with { ResultBytes = 560_000 };
 
-        Assert.All(without.ListMethods(mostLocalSteps: 2), method =>
+        Assert.All(without.ListMethods(maxLocalSteps: 2), method =>
             Assert.Equal(method.IsLocal ? 0 : 1, with.PredictSlowdown(method) - without.PredictSlowdown(method), 9));
     }
 
@@ -125,15 +125,15 @@ public sealed class SyncChooserTests
     public void A_round_of_slow_steps_stays_short_enough_to_save_after_a_signal()
     {
         var costs = new SyncCosts(Ranks: 4, GradientBytes: 44_000_000, Slow with { Latency = 1 }, ComputeSeconds: 1);
-        Assert.Equal(8, costs.Choose(SyncCosts.MostLocalSteps).LocalSteps);
+        Assert.Equal(8, costs.Choose(SyncCosts.MaxLocalSteps).LocalSteps);
     }
 
     [Fact]
     public void A_batch_that_uses_most_of_an_embedding_table_needs_local_steps()
     {
         var costs = new SyncCosts(Ranks: 4, GradientBytes: 1000, Medium, ComputeSeconds: 0.1) { EmbeddingBytes = 8 << 20 };
-        Assert.True((costs with { UsedRowBytes = 50_000 }).Choose(SyncCosts.MostLocalSteps).IsExact);
-        Assert.True((costs with { UsedRowBytes = 7 << 20 }).Choose(SyncCosts.MostLocalSteps).IsLocal);
+        Assert.True((costs with { UsedRowBytes = 50_000 }).Choose(SyncCosts.MaxLocalSteps).IsExact);
+        Assert.True((costs with { UsedRowBytes = 7 << 20 }).Choose(SyncCosts.MaxLocalSteps).IsLocal);
     }
 
     [Theory]

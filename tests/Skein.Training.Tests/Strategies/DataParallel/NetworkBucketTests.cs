@@ -49,7 +49,7 @@ public sealed class NetworkBucketTests
     [InlineData(TableUse.Never, 0.05, Traits = ["Duration", "Long"])]
     [InlineData(TableUse.AlsoAsMatrix, 1.5)]
     [Trait("Tier", "Full")]
-    public async Task A_large_table_trains_as_in_plain_TorchSharp_and_sends_only_its_used_rows(TableUse use, double mostTablesPerStep)
+    public async Task A_large_table_trains_as_in_plain_TorchSharp_and_sends_only_its_used_rows(TableUse use, double maxTablesPerStep)
     {
         const int steps = 3;
         float[] expected = Train(use, steps, [.. Enumerable.Range(0, Ranks)], static _ => static optimizer => optimizer.step());
@@ -69,7 +69,7 @@ public sealed class NetworkBucketTests
 
         Models.AssertClose(expected, ranks[0].Weights, 1e-5, 1e-6);
         Assert.All(ranks, rank => Assert.True(ranks[0].Weights.AsSpan().SequenceEqual(rank.Weights)));
-        Assert.InRange(ranks[0].Bytes, 1, mostTablesPerStep * TableBytes * steps);
+        Assert.InRange(ranks[0].Bytes, 1, maxTablesPerStep * TableBytes * steps);
     }
 
     [Fact]

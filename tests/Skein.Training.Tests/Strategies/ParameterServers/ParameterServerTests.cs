@@ -241,8 +241,8 @@ public sealed class ParameterServerTests : IDisposable
             long before = 0;
             int sent = 0;
             // In the middle of the backward pass, which goes on once the last layer's gradients have left.
-            long least = compression == "none" ? model.LastBytes : 1;
-            model.Reached = () => sent += SpinWait.SpinUntil(() => strategy.BytesSent >= before + least, Limit) ? 1 : 0;
+            long min = compression == "none" ? model.LastBytes : 1;
+            model.Reached = () => sent += SpinWait.SpinUntil(() => strategy.BytesSent >= before + min, Limit) ? 1 : 0;
             Tensor Loss(Tensor output, Tensor labels)
             {
                 before = strategy.BytesSent;

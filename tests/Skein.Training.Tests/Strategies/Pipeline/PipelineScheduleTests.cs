@@ -67,7 +67,7 @@ public class PipelineScheduleTests
     {
         IReadOnlyList<PipelineOperation> operations = schedule.Operations(stages, stage, microBatches);
         int inFlight =
-            MostInFlight(operations, schedule.SplitsBackward ? PipelineOperationKind.BackwardInput : PipelineOperationKind.Backward);
+            MaxInFlight(operations, schedule.SplitsBackward ? PipelineOperationKind.BackwardInput : PipelineOperationKind.Backward);
         int passes = schedule.Chunks * microBatches;
         return schedule.ToString() switch
         {
@@ -75,7 +75,7 @@ public class PipelineScheduleTests
             "1f1b" => inFlight == Math.Min(passes, stages - stage),
             // Qi et al., table 2: as much memory as the first stage of 1F1B, counting what weight gradients still need.
             "zero-bubble" =>
-                inFlight == Math.Min(passes, stages - stage) && MostInFlight(operations, PipelineOperationKind.BackwardWeight) <= stages,
+                inFlight == Math.Min(passes, stages - stage) && MaxInFlight(operations, PipelineOperationKind.BackwardWeight) <= stages,
             _ => inFlight <= Math.Min(passes, (2 * (stages - stage - 1)) + ((schedule.Chunks - 1) * stages) + 1),
         };
     }));
@@ -158,16 +158,16 @@ public class PipelineScheduleTests
         PipelineSchedule schedule, int stages, double forward, double backwardInput, double backwardWeight) =>
         [.. Enumerable.Repeat(new PipelineCosts(forward, backwardInput, backwardWeight), stages * schedule.Chunks)];
 
-    private static int MostInFlight(IReadOnlyList<PipelineOperation> operations, PipelineOperationKind end)
+    private static int MaxInFlight(IReadOnlyList<PipelineOperation> operations, PipelineOperationKind end)
     {
-        int now = 0, most = 0;
+        int now = 0, max = 0;
         foreach (PipelineOperation operation in operations)
         {
-            if (operation.Kind == PipelineOperationKind.Forward) most = Math.Max(most, ++now);
+            if (operation.Kind == PipelineOperationKind.Forward) max = Math.Max(max, ++now);
             else if (operation.Kind == end) now--;
         }
 
-        return most;
+        return max;
     }
 
     private static void ForAll(Func<PipelineSchedule, int, int, bool> property) =>

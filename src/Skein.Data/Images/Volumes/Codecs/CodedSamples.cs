@@ -5,7 +5,7 @@ namespace Skein.Data.Images;
 /// <summary>The samples that a frame of lossless JPEG or JPEG 2000 declares in its own header.</summary>
 internal readonly record struct CodedSamples(long Height, long Width, int Channels, int Bits)
 {
-    private const int MostBits = 16;
+    private const int MaxBits = 16;
 
     /// <summary>Stores decoded samples as an uncompressed frame has them.</summary>
     public static byte[] Pack(ushort[] samples, DicomPixels format)
@@ -28,7 +28,7 @@ internal readonly record struct CodedSamples(long Height, long Width, int Channe
                 + $"{width}×{height}×{format.Channels} of {allocated}");
         }
 
-        if (allocated > MostBits) throw new NotSupportedException($"its samples have {allocated} bits, and the limit is {MostBits}");
+        if (allocated > MaxBits) throw new NotSupportedException($"its samples have {allocated} bits, and the limit is {MaxBits}");
         if (format.HighBit >= Math.Max(Bits, format.Bits)) throw new NotSupportedException("its HighBit lies outside its samples");
     }
 }

@@ -13,7 +13,7 @@ internal abstract class DicomCodec
     private const string Standard = "1.2.840.10008.1.2";
 
     // Noise grows when it is compressed, and a frame may carry a color profile.
-    private const long MostGrowth = 4, MostMetadataBytes = 16 << 20;
+    private const long MaxGrowth = 4, MaxMetadataBytes = 16 << 20;
 
     protected abstract string Name { get; }
 
@@ -51,10 +51,10 @@ internal abstract class DicomCodec
     {
         int count = header.Size.Slices;
         int frameBytes = ScanBytes.CheckSize(header.Size, format.PixelBytes) / count;
-        long mostBytes = Math.Min(ImageDecoder.MaxBytes, (MostGrowth * frameBytes) + MostMetadataBytes);
+        long maxBytes = Math.Min(ImageDecoder.MaxBytes, (MaxGrowth * frameBytes) + MaxMetadataBytes);
         byte[] volume = [];
         int decoded = 0;
-        foreach (byte[] frame in parser.ReadCompressedFrames(SignatureBytes, mostBytes))
+        foreach (byte[] frame in parser.ReadCompressedFrames(SignatureBytes, maxBytes))
         {
             if (decoded == count) throw new InvalidDataException($"it has more {Name} frames than the {count} that its header describes");
             byte[] samples = DecodeNumbered(frame, decoded + 1, header, format);

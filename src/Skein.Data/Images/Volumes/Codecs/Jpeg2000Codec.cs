@@ -25,7 +25,7 @@ internal sealed class Jpeg2000Codec(bool isLossy) : DicomCodec
         }
 
         layout.CheckLimits();
-        stream.CheckPackets(layout.MostPackets);
+        stream.CheckPackets(layout.MaxPackets);
         ushort[] samples = DecodeUnsigned(stream.WriteUnsigned());
         RestoreRange(samples, layout, format);
         return CodedSamples.Pack(samples, format);

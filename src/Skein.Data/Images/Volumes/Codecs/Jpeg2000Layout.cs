@@ -3,7 +3,7 @@ namespace Skein.Data.Images;
 /// <summary>The size and partition of a JPEG 2000 frame (ITU-T T.800, A.5.1 and A.6), which bound the decoder's memory and time.</summary>
 internal sealed class Jpeg2000Layout
 {
-    private const int MostLayers = 256, MostLevels = 32, BytesPerSample = 16, BytesPerBlock = 512;
+    private const int MaxLayers = 256, MaxLevels = 32, BytesPerSample = 16, BytesPerBlock = 512;
 
     private readonly int layers;
 
@@ -29,7 +29,7 @@ internal sealed class Jpeg2000Layout
 
     public bool TransformsColors { get; }
 
-    public long MostPackets => (long)(precincts * layers * Samples.Channels);
+    public long MaxPackets => (long)(precincts * layers * Samples.Channels);
 
     /// <summary>Takes the parameters of a COC marker into account.</summary>
     public void AddComponentStyle(byte[] coding)
@@ -43,7 +43,7 @@ internal sealed class Jpeg2000Layout
     /// <exception cref="NotSupportedException">Decoding would take too much time or memory.</exception>
     public void CheckLimits()
     {
-        if (layers > MostLayers) throw new NotSupportedException($"it has {layers} quality layers, and the limit is {MostLayers}");
+        if (layers > MaxLayers) throw new NotSupportedException($"it has {layers} quality layers, and the limit is {MaxLayers}");
         long needed = Samples.Channels * ((Samples.Height * Samples.Width * BytesPerSample) + ((long)blocks * BytesPerBlock));
         long memory = GC.GetGCMemoryInfo().TotalAvailableMemoryBytes;
         if (needed <= memory / 3) return;
@@ -72,7 +72,7 @@ internal sealed class Jpeg2000Layout
     {
         bool hasPrecincts = (style & 1) != 0;
         int levels = fields.ReadByte();
-        if (levels > MostLevels) throw FrameReader.Invalid("number of resolutions");
+        if (levels > MaxLevels) throw FrameReader.Invalid("number of resolutions");
         int blockWidth = 4 << (fields.ReadByte() & 0xF);
         int blockHeight = 4 << (fields.ReadByte() & 0xF);
         fields.Read(2); // The style of blocks, and the wavelet.

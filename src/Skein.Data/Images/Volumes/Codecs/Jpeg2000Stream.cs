@@ -11,7 +11,7 @@ internal sealed class Jpeg2000Stream
     private const byte Soc = 0x4F, Siz = 0x51, Cod = 0x52, Coc = 0x53, Tlm = 0x55, Plm = 0x57, Plt = 0x58, Qcd = 0x5C, Qcc = 0x5D;
     private const byte Com = 0x64, Sot = 0x90, Sop = 0x91, Eph = 0x92, Sod = 0x93, Eoc = 0xD9;
     private const int TilePartHeaderBytes = 14, SopBytes = 6, FirstComponent = 36, ComponentBytes = 3;
-    private const int MostSegments = 64, MostTileParts = 65_535, MostCodedZeros = 32;
+    private const int MaxSegments = 64, MaxTileParts = 65_535, MaxCodedZeros = 32;
 
     private readonly List<Segment> segments = [];
     private readonly List<Segment> tileSegments = [];
@@ -44,8 +44,8 @@ internal sealed class Jpeg2000Stream
     }
 
     /// <summary>Finds overwritten ranges, which the arithmetic decoder would turn into noise. The format has no checksum.</summary>
-    /// <param name="mostPackets">The most packets of a tile. An empty one may be a single zero.</param>
-    public void CheckPackets(long mostPackets)
+    /// <param name="maxPackets">The most packets of a tile. An empty one may be a single zero.</param>
+    public void CheckPackets(long maxPackets)
     {
         foreach (TilePart part in parts)
         {
@@ -53,7 +53,7 @@ internal sealed class Jpeg2000Stream
             for (int at = 0, zeros = 0; at + 1 < bytes.Length; at++)
             {
                 zeros = bytes[at] == 0 ? zeros + 1 : 0;
-                if (zeros > mostPackets + MostCodedZeros) throw new InvalidDataException("a part of its coded data is zeroed");
+                if (zeros > maxPackets + MaxCodedZeros) throw new InvalidDataException("a part of its coded data is zeroed");
                 if (bytes[at] != 0xFF || bytes[at + 1] is < Sot or Eph) continue;
                 if (bytes[at + 1] != Sop) throw new InvalidDataException("its coded data contains a marker");
                 at += SopBytes - 1;
@@ -100,14 +100,14 @@ internal sealed class Jpeg2000Stream
             ReadOnlySpan<byte> parameters = reader.ReadSegment();
             if (marker is Com or Tlm or Plm or Plt) continue;
             if (marker >= Sot) throw FrameReader.Invalid("header");
-            if (found.Count == MostSegments) throw new NotSupportedException($"its headers have over {MostSegments} segments");
+            if (found.Count == MaxSegments) throw new NotSupportedException($"its headers have over {MaxSegments} segments");
             found.Add(new(marker, parameters.ToArray()));
         }
     }
 
     private void ReadTilePart(ref FrameReader reader, byte[] frame)
     {
-        if (parts.Count == MostTileParts) throw new NotSupportedException($"it has over {MostTileParts} tile-parts");
+        if (parts.Count == MaxTileParts) throw new NotSupportedException($"it has over {MaxTileParts} tile-parts");
         int start = frame.Length - reader.Rest.Length - 2;
         var fields = new FrameReader(reader.ReadSegment());
         int tile = fields.ReadUInt16();

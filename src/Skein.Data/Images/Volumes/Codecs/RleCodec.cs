@@ -5,7 +5,7 @@ namespace Skein.Data.Images;
 /// <summary>Decodes RLE Lossless (PS3.5, annex G): one PackBits segment for each byte of each channel, the highest byte first.</summary>
 internal sealed class RleCodec : DicomCodec
 {
-    private const int HeaderBytes = 64, MostCompression = 64;
+    private const int HeaderBytes = 64, MaxCompression = 64;
 
     protected override string Name => "RLE";
 
@@ -16,7 +16,7 @@ internal sealed class RleCodec : DicomCodec
     {
         int pixels = header.Size.Height * header.Size.Width;
         int segments = format.PixelBytes;
-        if (frame.Length < HeaderBytes + (pixels * segments / MostCompression)) throw FrameReader.Truncated();
+        if (frame.Length < HeaderBytes + (pixels * segments / MaxCompression)) throw FrameReader.Truncated();
         if (ReadField(0) != segments) throw new InvalidDataException($"it lacks the {segments} segments that the DICOM header describes");
 
         var samples = new byte[pixels * segments];

@@ -8,7 +8,7 @@ namespace Skein.Training;
 /// </summary>
 internal sealed class ChunkClient(MeetingGuest meeting)
 {
-    private const int MostAhead = 16;
+    private const int MaxAhead = 16;
 
     private int ahead;
 
@@ -17,7 +17,7 @@ internal sealed class ChunkClient(MeetingGuest meeting)
     {
         int wanted = meeting.ArrivedGrants switch
         {
-            0 => Math.Min(ahead + 1, MostAhead),
+            0 => Math.Min(ahead + 1, MaxAhead),
             1 => ahead,
             _ => ahead - 1,
         };

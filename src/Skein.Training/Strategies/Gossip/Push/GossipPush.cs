@@ -35,7 +35,7 @@ namespace Skein.Training;
 public sealed partial class GossipPush : Strategy
 {
     // A longer sum takes several rounds, because a frame's length is limited.
-    private const int MostValuesPerRound = 1 << 17;
+    private const int MaxValuesPerRound = 1 << 17;
 
     private readonly PushNetwork network;
     private readonly GossipOptions options;
@@ -130,13 +130,13 @@ public sealed partial class GossipPush : Strategy
             return;
         }
 
-        VectorLimit.CheckTrainable(model, "push gossip", VectorLimit.MostLength / sizeof(float));
+        VectorLimit.CheckTrainable(model, "push gossip", VectorLimit.MaxLength / sizeof(float));
         parameters = new FlatParameters(model, OptimizedOf);
         own = parameters.NewVector();
         change = parameters.NewVector();
         exchange = new PushExchange(network, options, parameters.Length);
         int longest = Math.Max(exchange.MaximumLength, ModelState.MaximumLength(model));
-        longest = Math.Max(longest, (MostValuesPerRound + network.WorldSize) * sizeof(double));
+        longest = Math.Max(longest, (MaxValuesPerRound + network.WorldSize) * sizeof(double));
         host = network.Rank == 0 ? new MeetingHost(network, longest) : null;
         meeting = host ?? (Meeting)MeetingGuest.JoinAsync(network, longest, CancellationToken.None).Block();
         broadcast = new ModelBroadcast(network, meeting);
@@ -259,9 +259,9 @@ public sealed partial class GossipPush : Strategy
     protected internal override void Sum(Span<double> values)
     {
         CheckFitted();
-        for (int start = 0; start < values.Length; start += MostValuesPerRound)
+        for (int start = 0; start < values.Length; start += MaxValuesPerRound)
         {
-            SumInOneRound(values.Slice(start, Math.Min(MostValuesPerRound, values.Length - start)));
+            SumInOneRound(values.Slice(start, Math.Min(MaxValuesPerRound, values.Length - start)));
         }
     }
 

@@ -20,7 +20,7 @@ internal sealed class PushSender : IAsyncDisposable
     /// <summary>Before the vector: the weight, and whether the message is relayed.</summary>
     public const int HeaderLength = sizeof(double) + sizeof(int);
 
-    private const double LeastToRelay = 1.5;
+    private const double MinToRelay = 1.5;
 
     private static readonly TimeSpan LongestSending = TimeSpan.FromSeconds(30);
 
@@ -84,7 +84,7 @@ internal sealed class PushSender : IAsyncDisposable
     {
         lock (gate)
         {
-            if (mayRelay && sum.Weight >= LeastToRelay) Start(isRelayed: true);
+            if (mayRelay && sum.Weight >= MinToRelay) Start(isRelayed: true);
         }
     }
 

@@ -11,7 +11,7 @@ namespace Skein.Training;
 internal sealed class PushSum(ReadOnlySpan<float> initial)
 {
     /// <summary>Below this weight a peer keeps what it has until it has received something, so that its steps still count.</summary>
-    private const double LeastToShare = 0.4;
+    private const double MinToShare = 0.4;
 
     private readonly Lock gate = new();
     private readonly float[] vector = initial.ToArray();
@@ -117,7 +117,7 @@ internal sealed class PushSum(ReadOnlySpan<float> initial)
         lock (gate)
         {
             AddInbox();
-            if (weight < LeastToShare) return 0;
+            if (weight < MinToShare) return 0;
             Halve();
             vector.CopyTo(half);
             return weight;
