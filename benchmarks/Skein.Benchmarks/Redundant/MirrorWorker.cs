@@ -46,7 +46,7 @@ internal static class MirrorWorker
         {
             group.Barrier();
             long start = Stopwatch.GetTimestamp();
-            mirror.Take(step, State);
+            mirror.SnapshotIfDue(step, State);
             pauses.Add(Stopwatch.GetElapsedTime(start).TotalSeconds);
             mirror.Wait();
             wholes.Add(Stopwatch.GetElapsedTime(start).TotalSeconds);

@@ -21,12 +21,12 @@ internal readonly unsafe ref struct BruckExchange(Links links, int[] members, by
     private readonly ReadOnlySpan<nint> starts = starts;
     private readonly int local = Array.IndexOf(members, links.Rank);
 
-    private bool TakesSingleStep => members.Length == 3 && starts[^1] <= LargestSingleStep;
+    private bool UsesSingleStep => members.Length == 3 && starts[^1] <= LargestSingleStep;
 
     /// <summary>Gives every member the parts of all others.</summary>
     public void AllGather()
     {
-        if (TakesSingleStep)
+        if (UsesSingleStep)
         {
             int next = Wrap(local + 1), previous = Wrap(local - 1);
             links.ExchangeAll([OpenPart(next, local), OpenPart(previous, local)], [OpenPart(next, next), OpenPart(previous, previous)]);
@@ -47,7 +47,7 @@ internal readonly unsafe ref struct BruckExchange(Links links, int[] members, by
     /// <param name="held">How many ranks' contributions each member brings; one by default.</param>
     public void ReduceScatter(CollectiveCall call, int[]? held = null)
     {
-        if (TakesSingleStep)
+        if (UsesSingleStep)
         {
             ReduceScatterInSingleStep(call, held);
             return;

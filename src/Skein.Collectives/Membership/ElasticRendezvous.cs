@@ -84,7 +84,7 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
         if (current > formed + 1) return true;
         string next = Generation.NameOf(job, current);
         if (await store.TryReadAsync(Generation.OutcomeKey(next), cancellationToken).ConfigureAwait(false) is not null) return true;
-        Attendance attendance = await TakeAttendanceAsync(next, expected: [], cancellationToken).ConfigureAwait(false);
+        Attendance attendance = await ReadAttendanceAsync(next, expected: [], cancellationToken).ConfigureAwait(false);
         return size.RanksOf(ranks.Length + attendance.Present.Length) > ranks.Length;
     }
 
@@ -126,7 +126,7 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
             Attendance? attendance = null;
             if (mayBeLast || lease.IsHeld || isLate)
             {
-                attendance = await TakeAttendanceAsync(name, expected, cancellationToken).ConfigureAwait(false);
+                attendance = await ReadAttendanceAsync(name, expected, cancellationToken).ConfigureAwait(false);
                 Entrant[] chosen = attendance.ChooseRanks(size, isLate);
                 if (chosen.Length == 0) await lease.ClaimAsync(attendance.IsTraining, cancellationToken).ConfigureAwait(false);
                 else await Generation.EndAsync(store, name, Entrant.WriteAll(chosen), cancellationToken).ConfigureAwait(false);
@@ -165,7 +165,7 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
         ? [.. Enumerable.Range(0, options.WorldSize).Select(static process => (process, 0))]
         : Array.ConvertAll(ranks, static rank => rank.Id);
 
-    private async Task<Attendance> TakeAttendanceAsync(
+    private async Task<Attendance> ReadAttendanceAsync(
         string name, (int Process, int Restarts)[] expected, CancellationToken cancellationToken)
     {
         int numbers = Math.Max(size.Most, options.WorldSize);

@@ -22,9 +22,9 @@ internal readonly record struct Entrant(int Process, int Restarts, RankAddress A
         var entrants = new Entrant[text.Count('\n') + 1];
         for (int i = 0; i < entrants.Length; i++)
         {
-            int process = ParseNumber(Take(ref text, ' '));
-            int restarts = ParseNumber(Take(ref text, ' '));
-            ReadOnlySpan<char> place = Take(ref text, '\n');
+            int process = ParseNumber(ReadField(ref text, ' '));
+            int restarts = ParseNumber(ReadField(ref text, ' '));
+            ReadOnlySpan<char> place = ReadField(ref text, '\n');
             RankAddress address = i > 0 && place.StartsWith(SameHost, StringComparison.Ordinal)
                 ? entrants[i - 1].Address with { Port = ParseNumber(place[SameHost.Length..], max: ushort.MaxValue) }
                 : RankAddress.Parse(place.ToString());
@@ -63,12 +63,12 @@ internal readonly record struct Entrant(int Process, int Restarts, RankAddress A
     /// <summary>Tells whether a line of a roster is this process with this listener.</summary>
     public bool Matches(Entrant listed) => listed.Id == Id && listed.Address.Host == Address.Host && listed.Address.Port == Address.Port;
 
-    private static ReadOnlySpan<char> Take(ref ReadOnlySpan<char> text, char separator)
+    private static ReadOnlySpan<char> ReadField(ref ReadOnlySpan<char> text, char separator)
     {
         int end = text.IndexOf(separator);
-        ReadOnlySpan<char> taken = end < 0 ? text : text[..end];
+        ReadOnlySpan<char> field = end < 0 ? text : text[..end];
         text = end < 0 ? default : text[(end + 1)..];
-        return taken;
+        return field;
     }
 
     private static int ParseNumber(ReadOnlySpan<char> text, int max = int.MaxValue)

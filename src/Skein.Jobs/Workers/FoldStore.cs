@@ -72,7 +72,7 @@ internal sealed class FoldStore(PreparedJob job, string run, string key)
         IsAutomatic = false,
         IsIntervalOptional = false,
         SavesLastStep = false,
-        TakesLock = false,
+        UsesLock = false,
         Job = null,
         Completed = _ => Try("the job's files and resolved values could not be recorded", () => RecordJob(fold)),
         Resumed = result =>

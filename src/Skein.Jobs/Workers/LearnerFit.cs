@@ -147,7 +147,7 @@ internal sealed class LearnerFit(Worker worker, JoinedStrategy job, string? run)
         // A learner's state belongs to its rows, whichever run saved it.
         checkpoints.Order!.CheckRows(found);
         using Tensor state = empty([.. saved.Shape], uint8);
-        checkpoints.Take(found.State, LearnerState.PartsOf(state), Worker.Model);
+        checkpoints.Restore(found.State, LearnerState.PartsOf(state), Worker.Model);
         step = found.Index.Step;
         return state.bytes.ToArray();
     }

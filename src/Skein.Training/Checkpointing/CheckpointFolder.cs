@@ -231,7 +231,7 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
         foreach (int rank in Enumerable.Range(0, plan.Ranks))
         {
             using var image = new PartImage(plan.ListSlices(rank));
-            image.Take(part => valueOf(rank, part));
+            image.CopyValues(part => valueOf(rank, part));
             WritePart(about.Step, plan.FileOf(rank), image.Open());
             if (image.HasNonFiniteWeights(mustBeFinite: null)) about = about with { IsNonFinite = true };
             files.Add(new WrittenFile(image.Length, image.Checksums()));

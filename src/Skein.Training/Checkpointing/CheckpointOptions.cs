@@ -118,7 +118,7 @@ public sealed record CheckpointOptions(CheckpointStorage Storage)
     internal Func<CheckpointIndex, bool>? ContinuesFinishedRun { get; init; }
 
     /// <summary>Whether the storage is locked against other jobs. A subfolder that only one job can name needs no lock.</summary>
-    internal bool TakesLock { get; init; } = true;
+    internal bool UsesLock { get; init; } = true;
 
     /// <summary>The job that saves; null for a program's own trainer.</summary>
     internal ICheckpointedJob? Job { get; init; }

@@ -73,7 +73,7 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
             image = new PartImage(plan.ListSlices(plan.Rank));
         }
 
-        image!.Take(part => parts[part].Value);
+        image!.CopyValues(part => parts[part].Value);
         StateMemory.Release(division?.Reduced ?? [], kept: []);
         (CheckpointPlan now, PartImage copy) = (plan!, image);
         string? failure = WriteRelayed(now, copy, index.Step);

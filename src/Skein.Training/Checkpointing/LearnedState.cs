@@ -42,7 +42,7 @@ internal static class LearnedState
     /// <param name="model">The model.</param>
     /// <returns>The names of those that have got values.</returns>
     /// <exception cref="InvalidDataException">It is of another model; says what differs.</exception>
-    public static IReadOnlySet<string> Take(TrainingState saved, IReadOnlyList<StateTensor> parts, Strategy strategy, nn.Module model)
+    public static IReadOnlySet<string> Restore(TrainingState saved, IReadOnlyList<StateTensor> parts, Strategy strategy, nn.Module model)
     {
         saved = saved.WithTiedNames(model);
         if (strategy.FrozenBase?.DifferenceFrom(saved) is { } difference)

@@ -43,7 +43,7 @@ internal sealed unsafe class PartImage : IDisposable
 
     /// <summary>Copies the values of this rank's parts.</summary>
     /// <param name="valueOf">Returns a part's by its place among those of which the plan was made.</param>
-    public void Take(Func<int, Tensor> valueOf)
+    public void CopyValues(Func<int, Tensor> valueOf)
     {
         using var noGradient = no_grad();
         foreach ((PlannedSlice slice, SafeTensor place) in slices.Zip(places))

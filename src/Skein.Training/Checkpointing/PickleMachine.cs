@@ -48,8 +48,8 @@ internal sealed class PickleMachine
             byte code = pickle[at++];
             switch (code)
             {
-                case 0x80: Take(1); break; // PROTO
-                case 0x95: Take(sizeof(long)); break; // FRAME
+                case 0x80: ReadBytes(1); break; // PROTO
+                case 0x95: ReadBytes(sizeof(long)); break; // FRAME
                 case (byte)'.': return stack.Pop();
                 case (byte)'(': stack.Push(Mark); break;
                 case (byte)'}': stack.Push(new PickledDictionary()); break;
@@ -58,16 +58,16 @@ internal sealed class PickleMachine
                 case (byte)'N': stack.Push(null); break;
                 case 0x88 or 0x89: stack.Push(code == 0x88); break;
                 case (byte)'K': stack.Push((long)pickle[at++]); break;
-                case (byte)'M': stack.Push((long)BinaryPrimitives.ReadUInt16LittleEndian(Take(2))); break;
+                case (byte)'M': stack.Push((long)BinaryPrimitives.ReadUInt16LittleEndian(ReadBytes(2))); break;
                 case (byte)'J': stack.Push((long)Int32()); break;
-                case 0x8a: stack.Push(Integer(Take(pickle[at++]))); break;
-                case 0x8b: stack.Push(Integer(Take(Int32()))); break;
-                case (byte)'G': stack.Push(BinaryPrimitives.ReadDoubleBigEndian(Take(8))); break;
-                case (byte)'X' or (byte)'T': stack.Push(Encoding.UTF8.GetString(Take(Int32()))); break;
-                case 0x8c or (byte)'U': stack.Push(Encoding.UTF8.GetString(Take(pickle[at++]))); break;
+                case 0x8a: stack.Push(Integer(ReadBytes(pickle[at++]))); break;
+                case 0x8b: stack.Push(Integer(ReadBytes(Int32()))); break;
+                case (byte)'G': stack.Push(BinaryPrimitives.ReadDoubleBigEndian(ReadBytes(8))); break;
+                case (byte)'X' or (byte)'T': stack.Push(Encoding.UTF8.GetString(ReadBytes(Int32()))); break;
+                case 0x8c or (byte)'U': stack.Push(Encoding.UTF8.GetString(ReadBytes(pickle[at++]))); break;
                 case (byte)'C': SkipBytes(pickle[at++]); break;
                 case (byte)'B': SkipBytes(Int32()); break;
-                case 0x8e or 0x96: SkipBytes(checked((int)BinaryPrimitives.ReadInt64LittleEndian(Take(8)))); break;
+                case 0x8e or 0x96: SkipBytes(checked((int)BinaryPrimitives.ReadInt64LittleEndian(ReadBytes(8)))); break;
                 case (byte)'c': stack.Push(Global(Line(), Line())); break;
                 case 0x93: Make(2, static names => Global((string)names[0]!, (string)names[1]!)); break;
                 case (byte)'q': memo[pickle[at++]] = stack.Peek(); break;
@@ -123,24 +123,24 @@ internal sealed class PickleMachine
     private static object Integer(ReadOnlySpan<byte> digits) =>
         digits.Length > sizeof(long) ? new Opaque("large integer") : (long)new BigInteger(digits);
 
-    private int Int32() => BinaryPrimitives.ReadInt32LittleEndian(Take(sizeof(int)));
+    private int Int32() => BinaryPrimitives.ReadInt32LittleEndian(ReadBytes(sizeof(int)));
 
-    private ReadOnlySpan<byte> Take(int count)
+    private ReadOnlySpan<byte> ReadBytes(int count)
     {
-        ReadOnlySpan<byte> taken = pickle.AsSpan(at, count);
+        ReadOnlySpan<byte> bytes = pickle.AsSpan(at, count);
         at += count;
-        return taken;
+        return bytes;
     }
 
     private void SkipBytes(int count)
     {
-        Take(count);
+        ReadBytes(count);
         stack.Push(new Opaque("byte string"));
     }
 
     private string Line()
     {
-        ReadOnlySpan<byte> line = Take(pickle.AsSpan(at).IndexOf((byte)'\n'));
+        ReadOnlySpan<byte> line = ReadBytes(pickle.AsSpan(at).IndexOf((byte)'\n'));
         at++;
         return Encoding.UTF8.GetString(line);
     }

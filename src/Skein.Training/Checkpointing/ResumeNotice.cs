@@ -18,10 +18,10 @@ internal static class ResumeNotice
     /// <param name="index">The checkpoint's.</param>
     /// <param name="name">The present strategy's, as an index would have it.</param>
     /// <param name="strategy">The present one.</param>
-    /// <param name="taken">The names of the tensors that have got their values.</param>
-    public static string? Of(CheckpointIndex index, string name, Strategy strategy, IReadOnlySet<string> taken)
+    /// <param name="restored">The names of the tensors that have got their values.</param>
+    public static string? Of(CheckpointIndex index, string name, Strategy strategy, IReadOnlySet<string> restored)
     {
-        string[] carried = [.. taken.Select(KindOf).OfType<string>().Distinct().Order(StringComparer.Ordinal)];
+        string[] carried = [.. restored.Select(KindOf).OfType<string>().Distinct().Order(StringComparer.Ordinal)];
         string[] dropped = [.. index.Tensors.Select(tensor => KindOf(tensor.Name)).OfType<string>().Except(carried)];
         int writers = strategy.Others.Groups.Aggregate(1, static (all, group) => all * group.WorldSize);
         return (index.World.Strategy, index.World.Size, dropped.Length) == (name, writers, 0)

@@ -32,11 +32,11 @@ internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy,
     /// <param name="order">The job's data; null if it is not known.</param>
     public ResumePoint? Find(bool isSuccessor, SampleOrder? order)
     {
-        bool takesLatest = isSuccessor || PrefersLatest();
+        bool prefersLatest = isSuccessor || PrefersLatest();
         for (long below = long.MaxValue; ;)
         {
-            (int chooser, bool chooses) = relay is null ? (0, strategy.IsMain) : FindHolder(takesLatest, below);
-            (Checkpoint? local, long choice) = chooses ? Choose(takesLatest, below, order) : (null, None);
+            (int chooser, bool chooses) = relay is null ? (0, strategy.IsMain) : FindHolder(prefersLatest, below);
+            (Checkpoint? local, long choice) = chooses ? Choose(prefersLatest, below, order) : (null, None);
             choice = relay is null ? strategy.Others.OfFirst(choice) : Agreement.Gather(groups, choice).All[chooser];
             if (choice == None) return null;
 
@@ -57,9 +57,9 @@ internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy,
         return Agreement.Gather(groups, resumeChoice.PrefersLatest()).All.Contains(true);
     }
 
-    private (Checkpoint? Checkpoint, long Choice) Choose(bool takesLatest, long below, SampleOrder? order)
+    private (Checkpoint? Checkpoint, long Choice) Choose(bool prefersLatest, long below, SampleOrder? order)
     {
-        if (takesLatest && resumeChoice.FindLatest(options.Warn, below) is { } latest)
+        if (prefersLatest && resumeChoice.FindLatest(options.Warn, below) is { } latest)
         {
             bool isFinished = folder.IsFinished(latest.Step);
             if (isFinished && TryStartAnew(latest, order)) return (null, None);
@@ -145,9 +145,9 @@ internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy,
     }
 
     /// <summary>Returns the rank whose disk has the latest checkpoint, since rank 0 may have moved to another host. Collective.</summary>
-    private (int Rank, bool IsThis) FindHolder(bool takesLatest, long below)
+    private (int Rank, bool IsThis) FindHolder(bool prefersLatest, long below)
     {
-        long own = takesLatest ? resumeChoice.FindLatest(static _ => { }, below)?.Step ?? -1 : -1;
+        long own = prefersLatest ? resumeChoice.FindLatest(static _ => { }, below)?.Step ?? -1 : -1;
         (int rank, IReadOnlyList<long> steps) = Agreement.Gather(groups, own);
         int holder = steps.Index().MaxBy(static step => step.Item).Index;
         return (holder, holder == rank);

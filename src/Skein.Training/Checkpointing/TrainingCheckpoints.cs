@@ -126,7 +126,7 @@ public sealed class TrainingCheckpoints : IDisposable
     public TrainingPosition? Load(nn.Module model, optim.Optimizer optimizer)
     {
         if (Find() is not { } checkpoint) return null;
-        Take(checkpoint.State, [.. LearnedState.Of(strategy, model, optimizer, checkpoint.State), RankGenerator.State(strategy)], model);
+        Restore(checkpoint.State, [.. LearnedState.Of(strategy, model, optimizer, checkpoint.State), RankGenerator.State(strategy)], model);
         ReleaseFound();
         isLoopRunning = true;
         return loopSaves.Resume(checkpoint.Index, optimizer, isOwn: ownResumed is not null);
@@ -261,14 +261,14 @@ public sealed class TrainingCheckpoints : IDisposable
     }
 
     /// <summary>Restores a rank's parts from a state, which may be that of the checkpoint from <see cref="Find"/>. Collective.</summary>
-    internal void Take(TrainingState state, IReadOnlyList<StateTensor> parts, nn.Module model)
+    internal void Restore(TrainingState state, IReadOnlyList<StateTensor> parts, nn.Module model)
     {
         Checkpoint? checkpoint = strategy.IsMain && found?.State == state ? found : null;
-        IReadOnlySet<string> taken = LearnedState.Take(state, parts, strategy, model);
+        IReadOnlySet<string> restored = LearnedState.Restore(state, parts, strategy, model);
         if (checkpoint is null) return;
         long step = checkpoint.Index.Step;
         options.Report(new ResumeResult(checkpoint.Name, step));
-        if (ResumeNotice.Of(checkpoint.Index, StrategyName, strategy, taken) is { } notice) options.Warn(notice);
+        if (ResumeNotice.Of(checkpoint.Index, StrategyName, strategy, restored) is { } notice) options.Warn(notice);
         if (ownResumed is null) return;
         if (isNamed) new RunHistory(options).RollBackTo(step);
         else if (!isSuccessor) new RunHistory(options).ContinueFrom(checkpoint.Index);
@@ -334,7 +334,7 @@ public sealed class TrainingCheckpoints : IDisposable
     // Without shared storage, an earlier run's rank 0 may have been on any host.
     private bool ReadsStorage => strategy.IsMain || (relay is not null && groups.All(static group => group.LocalRank == 0));
 
-    private bool LocksInBackground => options is { IsIntervalOptional: true, TakesLock: true } && strategy.IsMain;
+    private bool LocksInBackground => options is { IsIntervalOptional: true, UsesLock: true } && strategy.IsMain;
 
     private void AwaitLock()
     {
@@ -377,7 +377,7 @@ public sealed class TrainingCheckpoints : IDisposable
     /// <summary>Takes the place for this job. Ranks that wait for that hear from the first one meanwhile, and so do not give up.</summary>
     private void Hold(bool othersWait)
     {
-        if (!options.TakesLock) return;
+        if (!options.UsesLock) return;
         if (strategy.IsMain) held.Ask();
         try
         {

@@ -91,7 +91,7 @@ internal sealed class LoopIterations(LoopJob job, LoopMeetings meetings, LoopRec
         job.Fit.IsAtMark = false;
         SeedGenerator(isLocal: level.Kind == LoopKind.Batches, key: 0);
         // The next step must not look stalled by the code between two loops.
-        if (level.Index == 0 || level.Kind == LoopKind.Epochs) clock?.Take();
+        if (level.Index == 0 || level.Kind == LoopKind.Epochs) clock?.ReadAndReset();
         clock?.Enter(StepPhase.Data);
         bool isRead = source.TryRead(level, out item);
         clock?.Enter(StepPhase.Forward);
@@ -149,7 +149,7 @@ internal sealed class LoopIterations(LoopJob job, LoopMeetings meetings, LoopRec
         // The meeting may have aligned the schedules.
         fit.SetMark();
         // With a point at every edge, a recovery seldom has to leave a loop.
-        if (isEdge || IsRecoveryPointDue(fit)) fit.Points?.Take(position.Tick, waits: isEdge);
+        if (isEdge || IsRecoveryPointDue(fit)) fit.Points?.Capture(position.Tick, waits: isEdge);
         meetings.IsRecoveryPointWanted = false;
 
         // A resume from the end of an inner loop would run that loop empty, and one from the start of an evaluation would skip it.
@@ -213,7 +213,7 @@ internal sealed class LoopIterations(LoopJob job, LoopMeetings meetings, LoopRec
         // No checkpoint is written here: a resume repeats the last iterations, and then decides again whether to stop.
         bool mayRest = job.Fit.KeepsState && level.HasTrained && level.Depth == 1 && meetings.AreAllPresent;
         if (mayRest) job.Fit.SetMark();
-        if (mayRest) job.Fit.Points?.Take(position.Tick, waits: true);
+        if (mayRest) job.Fit.Points?.Capture(position.Tick, waits: true);
         position.Tick++;
         steps.BeginIteration();
         return false;
@@ -224,7 +224,7 @@ internal sealed class LoopIterations(LoopJob job, LoopMeetings meetings, LoopRec
         if (job.HasEnded) return;
         job.Fit.IsAtMark = false;
         position.Close(level);
-        if (!level.HasTrained) job.Fit.State?.Clock.Take();
+        if (!level.HasTrained) job.Fit.State?.Clock.ReadAndReset();
         SeedGenerator(isLocal: false, key: -1 - level.Ordinal);
     }
 

@@ -30,7 +30,7 @@ internal sealed class LoopRecords(FitState fit, LoopPosition position)
     {
         state.Position = state.Position.Next(share.Global);
         fit.Tally.Add(new StepOutcome(loss, Stop: false), Math.Max(1, share.Global));
-        StepPhases phases = fit.Clock.Take();
+        StepPhases phases = fit.Clock.ReadAndReset();
         double rate = step.Optimizer.ParamGroups.First().LearningRate;
         TimeSpan computing = phases.Forward + phases.Backward + phases.Optimizer;
         int epoch = state.Position.Epoch;
@@ -40,7 +40,7 @@ internal sealed class LoopRecords(FitState fit, LoopPosition position)
             OwnLoss = step.LocalLoss,
             OwnLossIsFinite = double.IsFinite(step.LocalLoss ?? 0),
             OwnSamples = share.Local,
-            OwnGradient = step.TakeLocalGradient(),
+            OwnGradient = step.ConsumeLocalGradient(),
             Metrics = fit.Metrics,
         };
         state.Membership?.OnStepEnd(fit, info);

@@ -28,8 +28,8 @@ internal sealed class LossStep(optim.Optimizer optimizer, IReadOnlyList<Paramete
     internal override LocalGradientNorm? LocalNorm => Norm;
 
     /// <summary>Returns the gradient of this rank's mean loss; null if this step has not measured it.</summary>
-    public LocalGradient? TakeLocalGradient() =>
-        Norm?.Take(modelPart: 0) is { } scaled && LocalLoss is { } local ? scaled with { Norm = scaled.Norm / factor, Loss = local } : null;
+    public LocalGradient? ConsumeLocalGradient() =>
+        Norm?.ReadAndReset(modelPart: 0) is { } scaled && LocalLoss is { } local ? scaled with { Norm = scaled.Norm / factor, Loss = local } : null;
 
     internal override StepOutcome Run(double scale, Action<Tensor, bool> backward, int passes)
     {

@@ -35,12 +35,12 @@ internal sealed class RecoveryPoints(TrainerState state, StateMirror? mirror) : 
     /// <summary>Keeps the state of the mark. Collective.</summary>
     /// <param name="tick">The boundary.</param>
     /// <param name="waits">Whether a failure right after the call must already return here.</param>
-    public void Take(long tick, bool waits)
+    public void Capture(long tick, bool waits)
     {
         IsEmpty = false;
         if (mirror is not null)
         {
-            mirror.TakeNow(tick, state.Snapshot);
+            mirror.Snapshot(tick, state.Snapshot);
             if (waits) mirror.Wait();
             return;
         }

@@ -24,7 +24,7 @@ internal sealed class ElasticCallback(TrainerState state, GenerationLog log, Sta
     public void OnStepStart(FitContext fit)
     {
         if (!state.Replicas.IsTrusted) return;
-        mirror?.Take(fit.Position.TotalSteps, state.Snapshot);
+        mirror?.SnapshotIfDue(fit.Position.TotalSteps, state.Snapshot);
         if (mirror is not null || state.Replicas.EverySteps is null) return;
         Verified?.Dispose();
         Verified = LiveState.Of(state.Snapshot(), fit.Position.TotalSteps);

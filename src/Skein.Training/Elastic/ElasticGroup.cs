@@ -192,7 +192,7 @@ public sealed class ElasticGroup : IAsyncDisposable
         Strategy = strategy;
         LoopProgress.CheckStart(group, strategy, hasState: state is not null);
         if (state is null) return strategy;
-        LearnedState.Take(state, [.. Learned(state)], strategy, model);
+        LearnedState.Restore(state, [.. Learned(state)], strategy, model);
         long missed = Steps - seenSteps - (Steps > before ? 1 : 0);
         settings = new OptimizerSettings(group, optimizer, missed);
         settings.Synchronize();

@@ -22,7 +22,7 @@ internal sealed unsafe class MirroredStep : IDisposable
     private nint Parity => memory + (nint)layout!.OwnBytes;
 
     /// <summary>Takes this rank's state, in the place of what it was.</summary>
-    public void Take(MirrorLayout layout, int rank, Stripes stripes, IReadOnlyList<StateTensor> own)
+    public void CopyState(MirrorLayout layout, int rank, Stripes stripes, IReadOnlyList<StateTensor> own)
     {
         Forget();
         (this.layout, this.rank) = (layout, rank);

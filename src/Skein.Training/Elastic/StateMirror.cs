@@ -51,16 +51,16 @@ internal sealed class StateMirror(Redundancy redundancy) : IAsyncDisposable
     /// <summary>Before a step: if it is time, copies what the steps before have led to, and begins to give it to other ranks.</summary>
     /// <param name="step">How many steps have been made.</param>
     /// <param name="state">Tells this rank's state.</param>
-    public void Take(long step, Func<IReadOnlyList<StateTensor>> state)
+    public void SnapshotIfDue(long step, Func<IReadOnlyList<StateTensor>> state)
     {
-        if (IsDue(step)) TakeNow(step, state);
+        if (IsDue(step)) Snapshot(step, state);
     }
 
     /// <summary>Returns whether it is time for a mirror, which all ranks know alike.</summary>
     public bool IsDue(long step) => step >= due;
 
-    /// <summary>Like <see cref="Take"/>, but whether it is time or not. Collective.</summary>
-    public void TakeNow(long step, Func<IReadOnlyList<StateTensor>> state)
+    /// <summary>Like <see cref="SnapshotIfDue"/>, but whether it is time or not. Collective.</summary>
+    public void Snapshot(long step, Func<IReadOnlyList<StateTensor>> state)
     {
         Wait();
         long start = Stopwatch.GetTimestamp();
@@ -68,7 +68,7 @@ internal sealed class StateMirror(Redundancy redundancy) : IAsyncDisposable
         Agree(step, own, Stopwatch.GetElapsedTime(lastStart, start) / Math.Max(1, step - LastStep));
         (LastStep, lastStart) = (step, start);
         MirroredStep mirror = mirrors[made++ % 2];
-        mirror.Take(layout!, group!.Rank, stripes!, own);
+        mirror.CopyState(layout!, group!.Rank, stripes!, own);
         foreach (StateTensor part in own) part.Value.Dispose();
         spreading = Task.Factory.StartNew(
             () =>

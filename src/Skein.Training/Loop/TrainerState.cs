@@ -148,15 +148,15 @@ internal sealed class TrainerState
         TrainingState saved = pending;
         pending = null;
         StateTensor[] parts = [.. targets, RankGenerator.State(Strategy)];
-        if (Checkpoints.Current is { } checkpoints) checkpoints.Take(saved, parts, Model);
-        else LearnedState.Take(saved, parts, Strategy, Model);
+        if (Checkpoints.Current is { } checkpoints) checkpoints.Restore(saved, parts, Model);
+        else LearnedState.Restore(saved, parts, Strategy, Model);
         Schedules.Restore(saved);
         Strategy.TrainedAhead.Restore(saved);
         (StreamCursor, Extra.Restored) = (StreamCursor.Of(saved), saved);
     }
 
     /// <summary>Applies <see cref="Resumed"/> a second time, before the fit has started. Collective.</summary>
-    public void RestoreAgain() => LearnedState.Take(Resumed!, Parts(Resumed), Strategy, Model);
+    public void RestoreAgain() => LearnedState.Restore(Resumed!, Parts(Resumed), Strategy, Model);
 
     /// <summary>Attaches the model for evaluation or prediction, which need an optimizer only to apply a restore. Collective.</summary>
     public void PrepareForInference<TInput>(Dataset<TInput> data, int batchSize)

@@ -16,7 +16,7 @@ internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> sou
     /// <summary>Trains until the source is exhausted, or the ranks agree to stop or to resize.</summary>
     public void Run()
     {
-        fit.Clock.Take();
+        fit.Clock.ReadAndReset();
         while (fit.IsRunning && source.HasNextEpoch(fit))
         {
             RunEpoch();
@@ -80,7 +80,7 @@ internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> sou
         source.Advance(samples);
         state.Schedules.EndStep(source.JobPosition, double.NaN);
         // The next step must not look stalled by the reading of these samples.
-        fit.Clock.Take();
+        fit.Clock.ReadAndReset();
         if (hasRequests) fit.AgreeOnRequests();
     }
 
@@ -108,8 +108,8 @@ internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> sou
 
     private StepInfo Describe(StepOutcome outcome, int localSamples, TimeSpan elapsed, TimeSpan waited)
     {
-        StepPhases phases = fit.Clock.Take();
-        LocalGradient? gradient = step.Batch.LocalNorm.Take(state.Strategy.ModelPart);
+        StepPhases phases = fit.Clock.ReadAndReset();
+        LocalGradient? gradient = step.Batch.LocalNorm.ReadAndReset(state.Strategy.ModelPart);
         StepInfo info = state.Strategy.WithMeasurements(new StepInfo(
             fit.Steps, state.Position.Epoch, outcome.Loss, step.Batch.GlobalSize, step.Optimizer.ParamGroups.First().LearningRate,
             step.GradientNorm, elapsed - waited, waited)

@@ -30,7 +30,7 @@ internal interface IModelLayout
 
     /// <summary>Returns what an optimizer updates in place of the trained parameters, with the values that the model has.</summary>
     /// <param name="byName">Whether each is to belong to one of the model's parameters, from now on.</param>
-    IReadOnlyList<Parameter> TakeOptimized(bool byName = false);
+    IReadOnlyList<Parameter> GetOptimizedParameters(bool byName = false);
 
     /// <summary>
     /// Returns what holds this rank's values of the attached model's parameters, trained or frozen: how the model, and an optimizer's state

@@ -39,7 +39,7 @@ internal sealed class LocalGradientNorm
     }
 
     /// <summary>Returns the last step's measurement, once; null if it has none.</summary>
-    public LocalGradient? Take(int modelPart)
+    public LocalGradient? ReadAndReset(int modelPart)
     {
         bool hasValue = isMeasuring && local.Weight > 0;
         isMeasuring = false;

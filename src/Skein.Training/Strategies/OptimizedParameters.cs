@@ -19,7 +19,7 @@ public sealed class OptimizedParameters : IReadOnlyList<Parameter>
     {
         this.strategy = strategy;
         this.model = model;
-        all = strategy.Layout.TakeOptimized(byName: false);
+        all = strategy.Layout.GetOptimizedParameters(byName: false);
     }
 
     /// <inheritdoc/>
@@ -34,7 +34,7 @@ public sealed class OptimizedParameters : IReadOnlyList<Parameter>
     /// </summary>
     public IReadOnlyList<OptimizedParameter> ByName()
     {
-        all = strategy.Layout.TakeOptimized(byName: true);
+        all = strategy.Layout.GetOptimizedParameters(byName: true);
         return
         [
             .. strategy.Layout.Holders(model).Where(static holder => holder.IsTrained)

@@ -39,7 +39,7 @@ internal static class OptimizerParameters
         }
 
         (optimizer as Muon)?.MarkMatrices(Muon.Classify(all)[true].Intersect<Parameter>(added, ModelParameters.Identity));
-        TakeOn(optimizer, groups, groups[0], added);
+        CreateState(optimizer, groups, groups[0], added);
         groups[0].Parameters = [.. groups[0].Parameters, .. added];
     }
 
@@ -91,7 +91,7 @@ internal static class OptimizerParameters
             foreach ((ParamGroup group, string[] had, Parameter[] foreign) in groups)
             {
                 Parameter[] now = [.. parts is null ? parameters : had.SelectMany(name => parts[name]), .. foreign];
-                TakeOn(optimizer, list, group, now);
+                CreateState(optimizer, list, group, now);
                 group.Parameters = now;
             }
 
@@ -107,7 +107,7 @@ internal static class OptimizerParameters
         for (int i = 0; i < groups.Count; i++)
         {
             Parameter[] parameters = i < earlier.Count ? earlier[i] : [.. groups[i].Parameters];
-            TakeOn(optimizer, groups, groups[i], parameters);
+            CreateState(optimizer, groups, groups[i], parameters);
             groups[i].Parameters = parameters;
         }
     }
@@ -120,7 +120,7 @@ internal static class OptimizerParameters
         state.GetType().GetFields().Select(field => field.GetValue(state));
 
     /// <summary>Makes an optimizer's state for parameters that a group is to have.</summary>
-    private static void TakeOn(optim.Optimizer optimizer, IList<ParamGroup> groups, ParamGroup group, Parameter[] added)
+    private static void CreateState(optim.Optimizer optimizer, IList<ParamGroup> groups, ParamGroup group, Parameter[] added)
     {
         // TorchSharp makes state for new groups only; the options, which are shared, would begin anew with one.
         double initial = group.InitialLearningRate;

@@ -50,7 +50,7 @@ internal sealed class StepClock(Strategy strategy, ModuleSpans? modules = null)
     }
 
     /// <summary>Returns what has been booked, and begins anew.</summary>
-    public StepPhases Take()
+    public StepPhases ReadAndReset()
     {
         Enter(phase);
         // Some strategies tell only at the end of a step how long they have waited in its passes.

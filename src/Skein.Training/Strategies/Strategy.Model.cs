@@ -144,7 +144,7 @@ public abstract partial class Strategy
     }
 
     /// <summary>Hands the gradients on to what the optimizer updates.</summary>
-    internal void TakeGradients()
+    internal void MoveGradientsToMasters()
     {
         // A forward pass may have written to its parameters too.
         masters?.TakeWrites();

@@ -14,7 +14,7 @@ public abstract partial class Strategy
 
         public bool ForwardIsCollective => false;
 
-        public IReadOnlyList<Parameter> TakeOptimized(bool byName = false) => strategy.OptimizedOf(strategy.Trained);
+        public IReadOnlyList<Parameter> GetOptimizedParameters(bool byName = false) => strategy.OptimizedOf(strategy.Trained);
 
         public IReadOnlyList<ParameterHolder> Holders(nn.Module model)
         {

@@ -193,7 +193,7 @@ public class TrainingStep
     /// <returns>The given outcome, for <see cref="Strategy.Step(TrainingStep)"/> to return.</returns>
     public StepOutcome Update(StepOutcome agreed)
     {
-        Owner.TakeGradients();
+        Owner.MoveGradientsToMasters();
         agreed = Apply(agreed);
         Owner.GiveParameters();
         return agreed;

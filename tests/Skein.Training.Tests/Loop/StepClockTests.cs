@@ -27,7 +27,7 @@ public class StepClockTests
             Assert.True(underWay.Wait(Ranks.Limit));
             Thread.Sleep(pass);
             (early ?? group.AllReduceAsync(values.AsMemory())).Wait();
-            return (clock.Take(), Stopwatch.GetElapsedTime(began));
+            return (clock.ReadAndReset(), Stopwatch.GetElapsedTime(began));
         });
         (StepPhases phases, TimeSpan wall) = ranks[0];
         Assert.InRange(phases.Overlapped, pass * 0.9, wall);

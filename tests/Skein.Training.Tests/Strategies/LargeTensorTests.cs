@@ -74,7 +74,7 @@ public sealed class LargeTensorTests : IDisposable
         weight.grad = (mean + (group.Rank == 0 ? 1 : -1)).expand(Rows, Width);
         using var bucket = GradientBucket.Create(group, [new("weight", weight)]);
 
-        bucket.Take();
+        bucket.MoveGradientsIn();
         bucket.AllReduce(inBackground: false);
         bucket.Wait();
         bucket.Give();

@@ -142,11 +142,11 @@ internal abstract partial class Bucket(string url, string prefix, BucketTimeouts
         }
     }
 
-    public override IDisposable? TryLock() => BucketLock.TryTake(this, LockBeat, null) is { } taken ? held = taken : null;
+    public override IDisposable? TryLock() => BucketLock.TryAcquire(this, LockBeat, null) is { } acquired ? held = acquired : null;
 
     /// <summary>Takes the lock together with the other processes of a job. It is held as long as any of them lives.</summary>
     /// <returns>Null if another job holds the lock.</returns>
-    public IDisposable? TryShareLock(string job) => BucketLock.TryTake(this, LockBeat, job) is { } taken ? held = taken : null;
+    public IDisposable? TryShareLock(string job) => BucketLock.TryAcquire(this, LockBeat, job) is { } acquired ? held = acquired : null;
 
     // One request per file, since not every service supports bulk deletion.
     public void Delete(string folder, IReadOnlyCollection<string> files, BucketTimeouts limits) => Parallel.ForEachAsync(

@@ -42,7 +42,7 @@ internal sealed class BucketLock : IDisposable
     /// <param name="beat">The interval between heartbeats.</param>
     /// <param name="job">The job whose other processes may hold the lock too; null for none.</param>
     /// <returns>Null if a live job holds the lock.</returns>
-    public static BucketLock? TryTake(Bucket storage, TimeSpan beat, string? job)
+    public static BucketLock? TryAcquire(Bucket storage, TimeSpan beat, string? job)
     {
         var own = new BucketLock(storage, beat, job) { lastSign = Stopwatch.GetTimestamp() };
         storage.TryReplace(own.file, own.holder, null, storage.Timeouts);

@@ -156,7 +156,7 @@ internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, 
     {
         var plan = CheckpointPlan.Make([Array.ConvertAll(parts, static part => HeldPart.Of(part.Name, part.Type, part.Placement))]);
         using var image = new PartImage(plan.ListSlices(0));
-        image.Take(part => parts[part].Value);
+        image.CopyValues(part => parts[part].Value);
         foreach (StateTensor part in parts) part.Value.Dispose();
         var bare = CheckpointIndex.Empty(about.Position, about.World.Strategy);
         CheckpointIndex index = plan.Describe(bare, [new(image.Length, image.Checksums())]);

@@ -51,17 +51,17 @@ internal static unsafe class StateMessages
     /// <param name="lacks">Tells which other ranks take part; null for all.</param>
     public static void Spread(ProcessGroup group, Tensor value, int root, Func<int, bool>? lacks = null)
     {
-        if (!TakesPart(group.Rank)) return;
+        if (!Participates(group.Rank)) return;
         Peer? source = group.Rank == root ? null : FindNeighbour(group.WorldSize - 1);
         Peer next = FindNeighbour(1);
         Pass(value, source, next.Rank == root ? null : next);
 
-        bool TakesPart(int rank) => rank == root || lacks is null || lacks(rank);
+        bool Participates(int rank) => rank == root || lacks is null || lacks(rank);
 
         Peer FindNeighbour(int stride)
         {
             int rank = (group.Rank + stride) % group.WorldSize;
-            while (!TakesPart(rank)) rank = (rank + stride) % group.WorldSize;
+            while (!Participates(rank)) rank = (rank + stride) % group.WorldSize;
             return new(group, rank);
         }
     }

@@ -58,12 +58,12 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
     }
 
     /// <summary>Takes chunks of the next <paramref name="steps"/> steps on demand, and yields this rank's samples of each.</summary>
-    public IEnumerable<SampleRange> Take(long steps)
+    public IEnumerable<SampleRange> AcquireChunks(long steps)
     {
         long end = (Step + steps) * queue.Workers;
         while (true)
         {
-            long chunk = waiting ??= TakeChunk();
+            long chunk = waiting ??= AcquireChunk();
             if (chunk >= end) yield break;
             waiting = null;
 
@@ -86,10 +86,10 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
     /// <summary>Trains the chunks of earlier steps that lost workers have left to this one.</summary>
     public void ReplaceLostWorkers() => Train(queue.Elastic?.Adopt(Step) ?? []);
 
-    /// <summary>Announces that the oldest chunk from <see cref="Take"/> is trained next.</summary>
+    /// <summary>Announces that the oldest chunk from <see cref="AcquireChunks"/> is trained next.</summary>
     public void BeginChunk() => queue.Elastic?.BeginChunk(unfinished.Peek());
 
-    /// <summary>Records that the oldest chunk from <see cref="Take"/> is trained.</summary>
+    /// <summary>Records that the oldest chunk from <see cref="AcquireChunks"/> is trained.</summary>
     public void FinishChunk()
     {
         if (unreported.Count == MaxUnreported) unreported.Dequeue();
@@ -177,7 +177,7 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
 
     private bool IsSkipped(long chunk) => state.SkippedSteps.Contains(origin.TotalSteps + (chunk / queue.Workers) + 1);
 
-    private long TakeChunk()
+    private long AcquireChunk()
     {
         long firstUnfinished = unfinished.Count > 0 ? unfinished.Peek() : long.MaxValue;
         bool wantsMeeting = state.Fit!.OwnRequests() != ControlRequests.None;

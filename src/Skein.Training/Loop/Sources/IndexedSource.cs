@@ -227,7 +227,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         if (chunked is null) return ReadAhead.Of(ranges.Select(CreateStep), prefetch, watch);
 
         long stepsLeft = Math.Min(sampler.BatchesPerEpoch - State.Position.Step, stepLimit - State.Fit!.Steps);
-        IEnumerable<SharedSamples<TBatch>> chunks = ReadAhead.Of(State.SharedWork!.Take(stepsLeft).Select(CreateStep), prefetch, watch);
+        IEnumerable<SharedSamples<TBatch>> chunks = ReadAhead.Of(State.SharedWork!.AcquireChunks(stepsLeft).Select(CreateStep), prefetch, watch);
         return chunked.Read(ranges.Select(range => CreateStep(new SampleRange(range.Start, 0, range.GlobalBatchSize))), chunks);
 
         SharedSamples<TBatch> CreateStep(SampleRange equal)

@@ -57,7 +57,7 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
                 bool isAtLimit = fit.Steps >= trainer.MaxSteps;
                 // Any other stream is read once more, to see whether the epoch is complete.
                 if (isAtLimit && data.IsLive) yield break;
-                own = Take(reader, accumulation, fit.CancellationToken);
+                own = ReadBatches(reader, accumulation, fit.CancellationToken);
                 Round round = Exchange(own.Count, own.Sum(static batch => batch.Size), ChecksumOf(own), fit.CancellationToken);
                 // A cancelled read may have been cut short, so its step counts only if a resumed fit could not read it again.
                 bool ends = round.IsCancelled ? !MustTrain(round) : round.IsOver;
@@ -129,7 +129,7 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
         (long skipped, uint checksum) = (0, 0);
         for (long due = saved.BatchesOf(strategy.Rank, strategy.WorldSize); skipped < due; skipped++)
         {
-            if (Take(reader, 1, cancellationToken) is not [var batch] one) break;
+            if (ReadBatches(reader, 1, cancellationToken) is not [var batch] one) break;
             checksum += batch.Checksum;
             Release(one);
         }
@@ -159,7 +159,7 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
         bool bySamples = at.Samples > 0 && data.Ends != UnevenEnds.Repeat;
         for (long left = bySamples ? at.Samples : at.Step; left > 0;)
         {
-            List<ReadBatch<TBatch>> own = Take(reader, bySamples ? 1 : trainer.GradientAccumulation, cancellationToken);
+            List<ReadBatch<TBatch>> own = ReadBatches(reader, bySamples ? 1 : trainer.GradientAccumulation, cancellationToken);
             Round round = Exchange(own.Count, own.Sum(static batch => batch.Size), ChecksumOf(own), cancellationToken);
             bool isOver = round.IsOver || round.IsCancelled;
             if (!isOver && bySamples && round.Samples.Sum() > left)
@@ -180,7 +180,7 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
         }
     }
 
-    private List<ReadBatch<TBatch>> Take(BatchReader<TBatch> reader, int count, CancellationToken cancellationToken)
+    private List<ReadBatch<TBatch>> ReadBatches(BatchReader<TBatch> reader, int count, CancellationToken cancellationToken)
     {
         List<ReadBatch<TBatch>> batches = reader.Take(count);
         hasEnded |= batches.Count == 0;

@@ -106,7 +106,7 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
         }
         else if (window.Steps >= stepsPerReview)
         {
-            TakeMeasurements(current);
+            UpdateMeasurements(current);
         }
         else if (isAllowed)
         {
@@ -124,7 +124,7 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
         return next;
     }
 
-    private void TakeMeasurements(SyncMethod current)
+    private void UpdateMeasurements(SyncMethod current)
     {
         int steps = window.Steps;
         (double compute, double wait) = window.Agree(group);

@@ -93,7 +93,7 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
 
         if (!sum.HasOwn) Dropped++;
         steps++;
-        return step.Update(Take(sum.Values, step.IsSum));
+        return step.Update(UnpackAverage(sum.Values, step.IsSum));
     }
 
     /// <inheritdoc/>
@@ -146,7 +146,7 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
         (there[^3], there[^2], there[^1]) = (mine.Loss, mine.Weight, mine.Stop ? 1 : 0);
     }
 
-    private StepOutcome Take(float[] sum, bool isSum)
+    private StepOutcome UnpackAverage(float[] sum, bool isSum)
     {
         using var noGradient = no_grad();
         ReadOnlySpan<float> there = sum.AsSpan(sum.Length - parameters.Length - 3);

@@ -329,7 +329,7 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
         GradientBucket bucket = buckets[started++];
         long begin = Stopwatch.GetTimestamp();
         localNorm?.Add(bucket.Parameters);
-        bucket.Take();
+        bucket.MoveGradientsIn();
         long start = Stopwatch.GetTimestamp();
         copyTime += Stopwatch.GetElapsedTime(begin, start);
         if (TraceLog.OfThisProcess is { IsOn: true } trace) trace.Add(TraceKind.Backward, $"bucket {started}", begin, start);

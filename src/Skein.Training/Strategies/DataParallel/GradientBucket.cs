@@ -80,9 +80,9 @@ internal abstract class GradientBucket : IDisposable
     public StepOutcome GetScalars() => new(this[scalarsOffset], this[scalarsOffset + 2] > 0, this[scalarsOffset + 1]);
 
     /// <summary>Moves the parameters' gradients into the bucket.</summary>
-    public void Take()
+    public void MoveGradientsIn()
     {
-        for (int i = 0; i < slots.Count; i++) this[FlagsOffset + i] = slots[i].Take() ? 1 : 0;
+        for (int i = 0; i < slots.Count; i++) this[FlagsOffset + i] = slots[i].MoveGradientsIn() ? 1 : 0;
     }
 
     /// <summary>Averages the bucket over the ranks: on the group's thread, or at once on this one.</summary>
@@ -92,7 +92,7 @@ internal abstract class GradientBucket : IDisposable
     public abstract void Wait();
 
     /// <summary>Hands the averaged gradients to the parameters.</summary>
-    /// <exception cref="InvalidOperationException">A parameter got another gradient after <see cref="Take"/>.</exception>
+    /// <exception cref="InvalidOperationException">A parameter got another gradient after <see cref="MoveGradientsIn"/>.</exception>
     public void Give()
     {
         for (int i = 0; i < slots.Count; i++)
@@ -144,7 +144,7 @@ internal abstract class GradientBucket : IDisposable
         /// Moves the parameter's gradient into the bucket and away from the parameter, so that a later one can be told from it.
         /// </summary>
         /// <returns>Whether the parameter had a gradient; the slot is zero if not.</returns>
-        public bool Take()
+        public bool MoveGradientsIn()
         {
             using Tensor? gradient = parameter.grad;
             if (gradient is null)
@@ -169,7 +169,7 @@ internal abstract class GradientBucket : IDisposable
         }
 
         /// <summary>Hands the averaged gradient to the parameter; without one on any rank the parameter stays without.</summary>
-        /// <returns>False when the parameter got another gradient after <see cref="Take"/>.</returns>
+        /// <returns>False when the parameter got another gradient after <see cref="MoveGradientsIn"/>.</returns>
         public bool Give(bool anyRankHadOne)
         {
             using Tensor? late = parameter.grad;

@@ -58,7 +58,7 @@ internal sealed class OuterOptimizer : IDisposable
     {
         if (!isChanged)
         {
-            foreach (ParameterFragment fragment in fragments.Where(static fragment => !fragment.HasStepped)) fragment.TakeAnchor();
+            foreach (ParameterFragment fragment in fragments.Where(static fragment => !fragment.HasStepped)) fragment.CopyParametersToAnchor();
             return;
         }
 

@@ -52,7 +52,7 @@ internal sealed class ParameterFragment : IDisposable
             offset += parameter.numel();
         }
 
-        TakeAnchor();
+        CopyParametersToAnchor();
         if (compression is not null)
         {
             Compressed = new CompressedAverage(group, compression.Rules.Common, compression, places, length, index);
@@ -94,7 +94,7 @@ internal sealed class ParameterFragment : IDisposable
     }
 
     /// <summary>Makes the parameters' present values, equal on all ranks, the anchor.</summary>
-    public void TakeAnchor()
+    public void CopyParametersToAnchor()
     {
         using var noGradient = no_grad();
         for (int i = 0; i < views.Count; i++) views[i].Anchor.copy_(optimized(parameters[i]));

@@ -26,7 +26,7 @@ internal sealed class CoordinatorQueue(
     private int passedOn;
     private ChunkGrant? latest;
     private long calledAt;
-    private long takenInFit;
+    private long reservedInFit;
     private int fit;
     private bool isFitPinned;
 
@@ -53,7 +53,7 @@ internal sealed class CoordinatorQueue(
         fit++;
         reserved.Clear();
         passedOn = 0;
-        takenInFit = 0;
+        reservedInFit = 0;
         isFitPinned = isPinned;
         member.MeetsForRequests = true;
     }
@@ -88,7 +88,7 @@ internal sealed class CoordinatorQueue(
 
     private void Reserve(ChunkRequest request)
     {
-        long max = Math.Min(CoordinatorState.MaxChunks, 1 + (takenInFit / ChunksPerIncrease));
+        long max = Math.Min(CoordinatorState.MaxChunks, 1 + (reservedInFit / ChunksPerIncrease));
         int count = (int)Math.Clamp(reserved.Count * (BetweenCalls / Stopwatch.GetElapsedTime(calledAt)), 1, max);
         calledAt = Stopwatch.GetTimestamp();
         latest = coordinator.TakeChunkAsync(fit, isFitPinned, request, count).Block();
@@ -96,7 +96,7 @@ internal sealed class CoordinatorQueue(
 
         reserved.Clear();
         passedOn = 0;
-        takenInFit += count;
+        reservedInFit += count;
         int stride = isFitPinned ? Workers : 1;
         for (int before = count - 1; before >= 0; before--) reserved.Add(latest.Chunk - (before * stride));
     }

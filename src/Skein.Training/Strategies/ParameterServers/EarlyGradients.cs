@@ -17,7 +17,7 @@ internal sealed class EarlyGradients : IDisposable
     private readonly BackwardObserver? observer;
     private readonly TaskScheduler inOrder = new ConcurrentExclusiveSchedulerPair().ExclusiveScheduler;
     private readonly List<Task> sending = [];
-    private readonly List<(NamedParameter Of, Tensor Gradient, Tensor Sent)> taken = [];
+    private readonly List<(NamedParameter Of, Tensor Gradient, Tensor Sent)> detached = [];
     private bool isLastBackward;
     private int next;
     private Exception? failure;
@@ -52,7 +52,7 @@ internal sealed class EarlyGradients : IDisposable
 
         var sent = new HashSet<int>();
         using var noGradient = no_grad();
-        foreach (((string name, Parameter parameter), Tensor gradient, Tensor wide) in taken)
+        foreach (((string name, Parameter parameter), Tensor gradient, Tensor wide) in detached)
         {
             using (wide)
             using (gradient)
@@ -65,7 +65,7 @@ internal sealed class EarlyGradients : IDisposable
             }
         }
 
-        taken.Clear();
+        detached.Clear();
         return sent;
     }
 
@@ -102,7 +102,7 @@ internal sealed class EarlyGradients : IDisposable
             // A view of the same memory, unless the gradient is in half precision or on an accelerator.
             using Tensor single = gradient.to(float32);
             Tensor wide = HostStaging.ToHost(single).DetachFromDisposeScope();
-            taken.Add((entry, gradient.DetachFromDisposeScope(), wide));
+            detached.Add((entry, gradient.DetachFromDisposeScope(), wide));
             gradients.Add(places[entry.Name], new ParameterMemory(HostStaging.Address(wide), wide.numel()));
         }
 

@@ -54,7 +54,7 @@ internal sealed class ElasticWork(CoordinatorClient coordinator, JobMember membe
     }
 
     /// <summary>Returns the name by which servers recognize the next push if it is repeated; null if it is not of a chunk.</summary>
-    public (int Block, int Chunk)? TakePushName()
+    public (int Block, int Chunk)? ConsumePushId()
     {
         (int, int)? name = current;
         current = null;

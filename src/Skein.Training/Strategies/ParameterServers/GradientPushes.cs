@@ -69,7 +69,7 @@ internal sealed class GradientPushes(nn.Module model, ServedParameters served, b
             MaxNorm = step.MaxNorm,
             MaxValue = step.MaxValue,
             Stop = own.Stop,
-            Work = Elastic?.TakePushName(),
+            Work = Elastic?.ConsumePushId(),
             Gradients = gradients,
             SentAhead = sentAhead,
             Rows = rows,

@@ -145,7 +145,7 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
         double rate = leader?.Rates.Accept(step.Optimizer) ?? 0;
         float loss = step.BackwardMeasured(1).Loss;
         step.Probe?.Check();
-        TakeGradients();
+        MoveGradientsToMasters();
         step.HasChanged = true;
         long start = Stopwatch.GetTimestamp();
         Span<float> all = buffer!.GetSpan(), values = all[..^(Extra + trained.Length)];

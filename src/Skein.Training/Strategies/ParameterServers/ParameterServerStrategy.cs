@@ -197,7 +197,7 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
 
         (StepOutcome own, IReadOnlySet<int> sent) = pushes!.Backward(step);
         step.Probe?.Check();
-        TakeGradients();
+        MoveGradientsToMasters();
         using var gradients = new StepGradients(served.Held!, served.Embeddings);
         if (step.Weight == 0 && !Synchronous) gradients.Clear();
         step.HasChanged = true;

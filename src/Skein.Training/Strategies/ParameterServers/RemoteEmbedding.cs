@@ -70,7 +70,7 @@ public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>
         (Tensor distinct, Tensor? inverse, _) = Flat(input).unique(return_inverse: true);
         long[] ids = distinct.data<long>().ToArray();
         var values = new float[ids.Length * Spec.Dimension];
-        if (!training || !TakeAhead(ids, values)) servers.PullRows(table, ids, values);
+        if (!training || !TryCopyPrefetched(ids, values)) servers.PullRows(table, ids, values);
         Tensor rows = tensor(values, [ids.Length, Spec.Dimension], device: input.device);
         if (training && is_grad_enabled())
         {
@@ -149,26 +149,26 @@ public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>
     }
 
     /// <summary>The gradients since the last call, of which each may name the same rows.</summary>
-    internal IEnumerable<RowGradients> TakeGradients()
+    internal IEnumerable<RowGradients> ReadAndResetGradients()
     {
-        var taken = new List<RowGradients>(pulled.Count);
+        var gradients = new List<RowGradients>(pulled.Count);
         foreach ((long[] ids, Tensor rows) in pulled)
         {
             using (rows)
             using (Tensor? gradient = rows.grad)
             {
-                if (gradient is not null) taken.Add(new RowGradients(table, ids, HostStaging.ToHost(gradient).data<float>().ToArray()));
+                if (gradient is not null) gradients.Add(new RowGradients(table, ids, HostStaging.ToHost(gradient).data<float>().ToArray()));
             }
         }
 
         pulled.Clear();
-        return taken;
+        return gradients;
     }
 
     private static Tensor Flat(Tensor indices) => indices.reshape(-1).to(ScalarType.Int64).cpu();
 
     // A few megabytes at a time, each with the index of its first row.
-    private void PullRows(Action<long, ReadOnlySpan<float>> take)
+    private void PullRows(Action<long, ReadOnlySpan<float>> consume)
     {
         var ids = new long[Math.Min(Spec.Rows, Math.Max(1, ValuesPerPull / Spec.Dimension))];
         var values = new float[ids.Length * Spec.Dimension];
@@ -178,7 +178,7 @@ public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>
             for (int i = 0; i < count; i++) ids[i] = first + i;
             Span<float> rows = values.AsSpan(0, count * Spec.Dimension);
             Servers.PullRows(table, ids.AsSpan(0, count), rows);
-            take(first, rows);
+            consume(first, rows);
         }
     }
 
@@ -186,7 +186,7 @@ public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>
     /// <param name="ids">Ascending, each once.</param>
     /// <param name="values">Gets them.</param>
     /// <returns>False if one of them has not.</returns>
-    private bool TakeAhead(long[] ids, Span<float> values)
+    private bool TryCopyPrefetched(long[] ids, Span<float> values)
     {
         if (Ahead is null) return false;
         int place = 0;

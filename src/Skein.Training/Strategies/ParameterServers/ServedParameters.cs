@@ -66,7 +66,7 @@ internal sealed class ServedParameters(CoordinatorClient coordinator, JobMember 
         if (coordinator.Id == 0) Client.Initialize(values.Memory);
         Client.Pull(Client.StartClock, values.Memory);
         RecordValues();
-        TakePulled();
+        LoadPulledValues();
     }
 
     /// <summary>Follows parameters that have moved, or have been frozen or unfrozen.</summary>
@@ -99,7 +99,7 @@ internal sealed class ServedParameters(CoordinatorClient coordinator, JobMember 
         {
             Client!.PullAll(values!.Memory);
             RecordValues();
-            TakePulled();
+            LoadPulledValues();
         }
 
         ShareBuffers();
@@ -124,7 +124,7 @@ internal sealed class ServedParameters(CoordinatorClient coordinator, JobMember 
     public PullAnswer PushPull(StepPush push)
     {
         PullAnswer answer = Client!.PushPull(push, values!.Memory, [.. Embeddings.Select(static table => table.Ahead).OfType<RowPull>()]);
-        TakePulled();
+        LoadPulledValues();
         compression?.Settle();
         return answer;
     }
@@ -132,7 +132,7 @@ internal sealed class ServedParameters(CoordinatorClient coordinator, JobMember 
     public void PullLatest()
     {
         Client!.Pull(-1, values!.Memory);
-        TakePulled();
+        LoadPulledValues();
     }
 
     /// <summary>Returns worker 0's compression residuals. Those of the others are not saved.</summary>
@@ -167,7 +167,7 @@ internal sealed class ServedParameters(CoordinatorClient coordinator, JobMember 
         {
             using ParameterServerClient reader = Client!.ReconnectAfterFailure();
             reader.PullAll(values!.Memory);
-            TakePulled();
+            LoadPulledValues();
             readMore?.Invoke(reader);
             return true;
         }
@@ -194,7 +194,7 @@ internal sealed class ServedParameters(CoordinatorClient coordinator, JobMember 
         foreach (StateTensor part in salvaged ?? []) part.Value.Dispose();
     }
 
-    private void TakePulled()
+    private void LoadPulledValues()
     {
         values!.ToDevice();
         pulled();

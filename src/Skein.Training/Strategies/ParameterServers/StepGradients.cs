@@ -16,7 +16,7 @@ internal sealed class StepGradients(HeldParameters held, IEnumerable<RemoteEmbed
     public ParameterMemory[] Memory => [.. gradients.Zip(held.All, static (gradient, entry) =>
         new ParameterMemory(gradient is null ? 0 : HostStaging.Address(gradient), entry.Parameter.numel()))];
 
-    public IReadOnlyList<RowGradients> Rows { get; private set; } = [.. tables.SelectMany(static table => table.TakeGradients())];
+    public IReadOnlyList<RowGradients> Rows { get; private set; } = [.. tables.SelectMany(static table => table.ReadAndResetGradients())];
 
     /// <summary>Drops all gradients, for a push without samples.</summary>
     public void Clear()

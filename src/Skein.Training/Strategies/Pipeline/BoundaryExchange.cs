@@ -177,7 +177,7 @@ internal sealed class BoundaryExchange(TensorBackend backend, int chunks, Device
             format = formats[boundary] = BoundaryFormat.Read(description, boundary);
         }
 
-        return TensorCall.Receive(Take(message.Crossing, format, samples), peer, TagOf(message));
+        return TensorCall.Receive(AcquireBuffer(message.Crossing, format, samples), peer, TagOf(message));
     }
 
     private void Reap()
@@ -192,7 +192,7 @@ internal sealed class BoundaryExchange(TensorBackend backend, int chunks, Device
     }
 
     // Parameters may keep a view of a gradient as theirs, so that its memory cannot be used again.
-    private Tensor Take(Crossing crossing, BoundaryFormat format, int samples)
+    private Tensor AcquireBuffer(Crossing crossing, BoundaryFormat format, int samples)
     {
         long[] shape = format.Shape(samples);
         if (crossing == Crossing.Activation && pool.TryGetValue(format.Elements(samples), out Stack<Tensor>? free))

@@ -112,7 +112,7 @@ internal sealed class DeferredGradients
     public GraphAnchor Anchor { get; } = new();
 
     /// <summary>Puts deferring layers in the place of the trained linear ones, wherever the module that holds one allows it.</summary>
-    public void TakeOver(nn.Module root)
+    public void ReplaceLinearLayers(nn.Module root)
     {
         foreach ((string name, nn.Module module) in root.named_modules().ToArray())
         {

@@ -27,7 +27,7 @@ public sealed partial class PipelineParallel : IModelLayout
 
     bool IModelLayout.OptimizesPieces => Inner.Layout.OptimizesPieces;
 
-    IReadOnlyList<Parameter> IModelLayout.TakeOptimized(bool byName) => Inner.Layout.TakeOptimized(byName);
+    IReadOnlyList<Parameter> IModelLayout.GetOptimizedParameters(bool byName) => Inner.Layout.GetOptimizedParameters(byName);
 
     IReadOnlyList<ParameterHolder> IModelLayout.Holders(nn.Module model) =>
         [.. Inner.Layout.Holders(Stage.Module).Select(holder => holder.Map(piece => piece with { Name = Stage.NameOf(piece.Name) }))];

@@ -86,7 +86,7 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
         ArgumentNullException.ThrowIfNull(model);
         if (run is not null)
         {
-            TakeChanges();
+            AttachStage();
             return;
         }
 
@@ -106,8 +106,8 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
         stage = new PipelineStage(model, LayersPerChunk, Group.WorldSize, Group.Rank);
         Inner.Layout.ReplaceModules(stage.Module);
         DeferredGradients? deferred = options.Schedule.SplitsBackward ? new DeferredGradients() : null;
-        deferred?.TakeOver(stage.Module);
-        TakeChanges();
+        deferred?.ReplaceLinearLayers(stage.Module);
+        AttachStage();
         exchange = new BoundaryExchange(backend, chunks, device);
         run = new StageRun(options.Schedule, stage, exchange, times, (Group.Rank, Group.WorldSize))
         {
@@ -148,7 +148,7 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
         Span<double> shared = stackalloc double[4 + StepTimes.SharedLength(chunks)];
         (shared[0], shared[1], shared[2]) = (loss, batch.Weight, batch.StopRequested ? 1 : 0);
         bool computesLoss = Group.Rank == Group.WorldSize - 1;
-        shared[3] = computesLoss ? Stage.TakeForeignUse() : 0;
+        shared[3] = computesLoss ? Stage.ClearForeignGradients() : 0;
         times.Write(shared[4..]);
         Group.AllReduce(shared);
         if (shared[3] >= 0) throw ErrorOfForeignUse(Stage.Parameters[(int)shared[3]].Name);
@@ -215,13 +215,13 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
         return LayerPartition.BalanceStages(costs, Group.WorldSize, chunks, bytes, limit, trained);
     }
 
-    private void TakeChanges()
+    private void AttachStage()
     {
         IReadOnlyList<NamedParameter> now = ModelParameters.Of(Stage.Module);
         if (attached is not null) ModelParameters.CheckSame(attached, now);
         attached = now;
         Inner.Attach(Stage.Module);
-        tied.Find(Stage.Parameters, Stage.Module, Inner.Layout.OptimizesPieces ? null : Inner.Layout.TakeOptimized());
+        tied.Find(Stage.Parameters, Stage.Module, Inner.Layout.OptimizesPieces ? null : Inner.Layout.GetOptimizedParameters());
     }
 
     // All pipelines have to be cut in the same way.

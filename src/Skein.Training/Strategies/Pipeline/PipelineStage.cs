@@ -105,7 +105,7 @@ internal sealed class PipelineStage
     /// Returns the index of a parameter of another stage that has a gradient here, or -1, and discards all such gradients. Such a parameter
     /// is empty, so a penalty on it would be zero.
     /// </summary>
-    public int TakeForeignUse()
+    public int ClearForeignGradients()
     {
         int first = -1;
         foreach (int index in foreign)

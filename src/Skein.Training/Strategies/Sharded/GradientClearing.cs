@@ -70,7 +70,7 @@ internal sealed class GradientClearing(ProcessGroup group, IReadOnlyList<Sharded
     public void BeginBackward()
     {
         if (IsSuspended) return;
-        if (unknown?.TakeCleared() == true && hasBegunBackward) Clear(unknown.Names);
+        if (unknown?.ReadAndResetCleared() == true && hasBegunBackward) Clear(unknown.Names);
         hasBegunBackward = true;
     }
 
@@ -129,7 +129,7 @@ internal sealed class GradientClearing(ProcessGroup group, IReadOnlyList<Sharded
     private IEnumerable<Parameter> Observe(Parameter[] parameters, OptimizerProbe probe)
     {
         foreach (Parameter parameter in parameters) yield return parameter;
-        if (probe.TakeCleared()) Clear(probe.Names);
+        if (probe.ReadAndResetCleared()) Clear(probe.Names);
     }
 
     private void Clear(IReadOnlySet<string> names)

@@ -30,7 +30,7 @@ internal sealed class OptimizerProbe(IReadOnlyList<Parameter> shards, IReadOnlyS
     }
 
     /// <summary>Returns whether the gradients were cleared since the last call, or since <see cref="Arm"/>.</summary>
-    public bool TakeCleared()
+    public bool ReadAndResetCleared()
     {
         if (flag is null || shards.Count == 0) return false;
         using Tensor? gradient = shards[0].grad;
@@ -45,7 +45,7 @@ internal sealed class OptimizerProbe(IReadOnlyList<Parameter> shards, IReadOnlyS
     /// optimizers zero an earlier gradient instead of dropping it, so momentum and weight decay still move its parameter.
     /// </summary>
     /// <returns>The names that were removed.</returns>
-    public string[] TakeZeroed(HashSet<string> unused)
+    public string[] RemoveZeroed(HashSet<string> unused)
     {
         string[] zeroed = wasCleared && withoutGradient is not null ? [.. unused.Where(names.Contains).Except(withoutGradient)] : [];
         unused.ExceptWith(zeroed);

@@ -109,7 +109,7 @@ internal sealed class ShardOrthogonalizer(ProcessGroup group, IReadOnlyList<Shar
         MatrixStack[] local = [.. exchange.Where(owned => owned.Owner == group.Rank).Select(static owned => owned.Stack)];
         long[] offsets = FindOffsets(call.Counts!);
         Tensor gathered = call.Output;
-        Tensor[][] pieces = Array.ConvertAll(local, stack => TakePieces(stack.Pick(matrices), gathered, offsets));
+        Tensor[][] pieces = Array.ConvertAll(local, stack => SliceNextPieces(stack.Pick(matrices), gathered, offsets));
         MatrixShape[] shapes = Array.ConvertAll(local, static stack => stack.Shape);
         kernels.PlanThreads(shapes, areOnCpu: gathered.device_type == DeviceType.CPU).ForEach(shapes, index =>
         {
@@ -120,7 +120,7 @@ internal sealed class ShardOrthogonalizer(ProcessGroup group, IReadOnlyList<Shar
     }
 
     /// <summary>Returns the pieces of a stack that start at each rank's offset, and advances the offsets past them.</summary>
-    private static Tensor[] TakePieces(ShardedMatrix[] stack, Tensor gathered, long[] offsets)
+    private static Tensor[] SliceNextPieces(ShardedMatrix[] stack, Tensor gathered, long[] offsets)
     {
         List<Tensor> pieces = [];
         foreach (ShardedMatrix matrix in stack)

@@ -38,7 +38,7 @@ public sealed partial class ShardedDataParallel
 
         long start = Stopwatch.GetTimestamp();
         using var noGradient = no_grad();
-        foreach (ShardedUnit unit in units) unit.TakeUpdate();
+        foreach (ShardedUnit unit in units) unit.AllGatherAfterStep();
         // Freed memory would otherwise stay with the process, beside that of the next gathered unit and its gradient.
         if (returnsMemory) NativePages.TrimHeap();
         CommunicationTime += Stopwatch.GetElapsedTime(start);
@@ -134,7 +134,7 @@ public sealed partial class ShardedDataParallel
         passes.End();
         long start = Stopwatch.GetTimestamp();
         StepOutcome mean = unused!.Agree(own);
-        ShardedUnit? outside = passes.TakeUsedOutside();
+        ShardedUnit? outside = passes.ReadAndResetUsedOutside();
         // Where it has made the loss no number, ExplainNonFinite tells more, and to all who divide the model.
         if (outside is not null && float.IsFinite(mean.Loss)) throw OutsideUses.ErrorOf(outside.Parameters);
         CommunicationTime += Stopwatch.GetElapsedTime(start);
@@ -165,7 +165,7 @@ public sealed partial class ShardedDataParallel
 
     private StepOutcome Update(TrainingStep step, StepOutcome outcome)
     {
-        foreach (ShardedUnit unit in units) unit.TakeWrites();
+        foreach (ShardedUnit unit in units) unit.CopyParametersToShardIfWritten();
         step.Orthogonalizer = orthogonalizer ??= new(Group, units, waited => CommunicationTime += waited);
         unused!.Spare(step.Optimizer, () => outcome = step.Update(outcome));
         return outcome;

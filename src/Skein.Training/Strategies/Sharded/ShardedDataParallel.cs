@@ -65,7 +65,7 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
     // A custom unit may be the projection alone, which is not gathered while chunks run backward.
     Objective IModelLayout.LossOf(Objective loss) => loss.OffersLabels && (options.Units is not null || HasBlocks) ? new(loss.Sum!) : loss;
 
-    IReadOnlyList<Parameter> IModelLayout.TakeOptimized(bool byName)
+    IReadOnlyList<Parameter> IModelLayout.GetOptimizedParameters(bool byName)
     {
         if (byName) foreach (ShardedUnit unit in units) unit.Shard.Split();
         passes?.Clearing.Arm();
@@ -89,7 +89,7 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
         ArgumentNullException.ThrowIfNull(model);
         if (this.model is not null)
         {
-            TakeChanges();
+            Reattach();
             return;
         }
 
@@ -172,7 +172,7 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
 
     IReadOnlyList<ParameterHolder> IModelLayout.Holders(nn.Module model)
     {
-        foreach (ShardedUnit unit in units) unit.TakeWrites();
+        foreach (ShardedUnit unit in units) unit.CopyParametersToShardIfWritten();
         return [.. units.SelectMany(static unit => unit.Shard.Holders)];
     }
 
@@ -182,7 +182,7 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
         using var noGradient = no_grad();
         // A frozen LoRA base is never restored.
         bool hasBase = Lora.IsApplied(model);
-        foreach (ShardedUnit unit in units.Where(unit => unit.IsTrained || !hasBase)) unit.TakeShards();
+        foreach (ShardedUnit unit in units.Where(unit => unit.IsTrained || !hasBase)) unit.AllGatherShards();
     }
 
     double IModelLayout.SquaredGradientNorm(Func<Parameter, double> weight)
@@ -240,7 +240,7 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
         base.Dispose(disposing);
     }
 
-    private void TakeChanges()
+    private void Reattach()
     {
         passes!.Clearing.Invalidate();
         ModelParameters.CheckSame(attached, ModelParameters.Of(model!));
@@ -254,7 +254,7 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
         foreach (ShardedUnit unit in units)
         {
             unit.LookAtTrained();
-            unit.TakeChanges();
+            unit.CopyParametersToShard();
         }
     }
 
@@ -268,7 +268,7 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
             if (group.WorldSize > 1) Replicas.Unify(group, [.. held]);
             foreach (ShardedUnit unit in units.Where(static unit => unit.IsHeld))
             {
-                unit.TakeChanges();
+                unit.CopyParametersToShard();
                 unit.IsHeld = false;
                 unit.Release();
             }

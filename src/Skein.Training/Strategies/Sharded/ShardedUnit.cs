@@ -205,29 +205,29 @@ internal sealed class ShardedUnit : IDisposable
     /// <summary>
     /// The shard takes what was put into the parameters since it was last rounded into them; while they have their values.
     /// </summary>
-    public void TakeChanges()
+    public void CopyParametersToShard()
     {
         if (IsGathered && !shardIsOwnPart) MasterWeights.TakeChanges(Shard.Whole, ownPart);
     }
 
     /// <summary>Before the shard is updated or saved: if it is a copy, it takes the program's writes, such as clamping.</summary>
-    public void TakeWrites()
+    public void CopyParametersToShardIfWritten()
     {
         if (shardIsOwnPart || (FreesParameters && !IsHeld)) return;
         long version = ParameterData.CountWrites(parameters);
-        if (version != checkedVersion) TakeChanges();
+        if (version != checkedVersion) CopyParametersToShard();
         checkedVersion = version;
     }
 
     /// <summary>After the optimizer's step: the parameters take what the shards have become.</summary>
-    public void TakeUpdate()
+    public void AllGatherAfterStep()
     {
         Release();
-        if (IsTrained) TakeShards();
+        if (IsTrained) AllGatherShards();
     }
 
     /// <summary>After the shards have got other values on all ranks: the parameters take them.</summary>
-    public void TakeShards()
+    public void AllGatherShards()
     {
         Release();
         if (!IsGathered) return;

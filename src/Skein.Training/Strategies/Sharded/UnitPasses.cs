@@ -116,7 +116,7 @@ internal sealed partial class UnitPasses : IDisposable
     }
 
     /// <summary>A unit that was used where its values were elsewhere since the last call, or null.</summary>
-    public ShardedUnit? TakeUsedOutside()
+    public ShardedUnit? ReadAndResetUsedOutside()
     {
         ShardedUnit? first = Array.Find(visits, static visit => visit.IsUsedOutside)?.Unit;
         foreach (UnitVisit visit in visits) visit.IsUsedOutside = false;

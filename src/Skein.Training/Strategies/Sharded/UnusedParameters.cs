@@ -36,7 +36,7 @@ internal sealed class UnusedParameters(ProcessGroup group, IReadOnlyList<Sharded
     /// <summary>Lets a custom loop's step update the unused parameters whose gradients its optimizer has only zeroed.</summary>
     public void IncludeZeroed(OptimizerProbe optimizer)
     {
-        string[] zeroed = optimizer.TakeZeroed(names);
+        string[] zeroed = optimizer.RemoveZeroed(names);
         if (zeroed.Length == 0) return;
         foreach (ShardedUnit unit in units.Where(static unit => !unit.Shard.HasGradient))
         {

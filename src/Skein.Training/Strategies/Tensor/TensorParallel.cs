@@ -57,7 +57,7 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
 
     bool IModelLayout.OptimizesPieces => Inner.Layout.OptimizesPieces;
 
-    IReadOnlyList<Parameter> IModelLayout.TakeOptimized(bool byName) => Inner.Layout.TakeOptimized(byName);
+    IReadOnlyList<Parameter> IModelLayout.GetOptimizedParameters(bool byName) => Inner.Layout.GetOptimizedParameters(byName);
 
     void IModelLayout.ReadMissingAsNaN(bool isAllowed) => Inner.Layout.ReadMissingAsNaN(isAllowed);
 
@@ -81,7 +81,7 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
         }
 
         Inner.Attach(model);
-        optimized = Layout.OptimizesPieces ? Inner.Trained : Inner.Layout.TakeOptimized();
+        optimized = Layout.OptimizesPieces ? Inner.Trained : Inner.Layout.GetOptimizedParameters();
         this.model = model;
         if (!isChanged) return;
         replicated = new ReplicatedGradients(collectives, Inner.Trained.Zip(optimized)

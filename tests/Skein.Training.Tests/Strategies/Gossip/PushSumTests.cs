@@ -92,7 +92,7 @@ public class PushSumTests
             sum.Receive([0], 0.25);
         }
 
-        Assert.Equal(1, sum.TakeAll(values));
+        Assert.Equal(1, sum.ReadAndClear(values));
         Assert.Equal([8f], values);
     }
 
@@ -103,7 +103,7 @@ public class PushSumTests
         sum.Receive([1, 1], 0.5);
         sum.Begin([4, 6]);
         var all = new float[2];
-        Assert.Equal(1.5, sum.TakeAll(all));
+        Assert.Equal(1.5, sum.ReadAndClear(all));
         Assert.Equal([5f, 7f], all);
         Assert.Equal(0, sum.Weight);
     }

@@ -13,7 +13,7 @@ internal sealed class ChunkClient(MeetingGuest meeting)
     private int ahead;
 
     /// <inheritdoc cref="ChunkQueue.Take"/>
-    public ChunkGrant Take(ChunkRequest request)
+    public ChunkGrant AcquireChunk(ChunkRequest request)
     {
         int wanted = meeting.ArrivedGrants switch
         {

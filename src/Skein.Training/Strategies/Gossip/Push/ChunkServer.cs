@@ -14,10 +14,10 @@ internal sealed class ChunkServer(int[] ranks, bool isPinned)
     private readonly long[] firstSteps = new long[ranks.Length];
 
     /// <inheritdoc cref="ChunkQueue.Take"/>
-    public ChunkGrant Take(int rank, ChunkRequest request)
+    public ChunkGrant GrantChunk(int rank, ChunkRequest request)
     {
         int worker = Array.IndexOf(ranks, rank);
-        lock (gate) return firstSteps[worker] == 0 ? queue.Take(worker, request) : TakeAfterRejoining(worker, request);
+        lock (gate) return firstSteps[worker] == 0 ? queue.Take(worker, request) : GrantChunkAfterRejoining(worker, request);
     }
 
     /// <summary>Returns the job's progress as a rank counts it, without granting a chunk.</summary>
@@ -32,7 +32,7 @@ internal sealed class ChunkServer(int[] ranks, bool isPinned)
         lock (gate) firstSteps[Array.IndexOf(ranks, rank)] = step;
     }
 
-    private ChunkGrant TakeAfterRejoining(int worker, ChunkRequest request)
+    private ChunkGrant GrantChunkAfterRejoining(int worker, ChunkRequest request)
     {
         long firstStep = firstSteps[worker];
         long firstChunk = firstStep * ranks.Length;

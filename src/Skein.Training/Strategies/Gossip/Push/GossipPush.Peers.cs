@@ -33,7 +33,7 @@ public sealed partial class GossipPush
             Meeting meeting = push.meeting!;
             if (!meeting.SetupsDiffer) return (ControlRequests)meeting.CombineFlags("the agreement to save or stop", (int)own);
             meeting.Request(own);
-            return meeting.TakeRequests();
+            return meeting.ConsumeRequests();
         }
     }
 
@@ -42,7 +42,7 @@ public sealed partial class GossipPush
     {
         private const int StepsBetweenReports = 4;
 
-        private ChunkClient? client;
+        private ChunkClient? chunkClient;
         private long reportedStep;
 
         public int Worker => Array.IndexOf(push.workers, push.network.Rank);
@@ -75,7 +75,7 @@ public sealed partial class GossipPush
             if (push.meeting is not MeetingGuest guest) return;
             // Rank 0 has answered the last fit's requests before that round.
             guest.DiscardGrants();
-            client = new ChunkClient(guest);
+            chunkClient = new ChunkClient(guest);
 
             byte[] StartServer(byte[]?[] all)
             {
@@ -90,7 +90,7 @@ public sealed partial class GossipPush
             push.host?.DropStalled();
             // Before its first step, a fit has collectives that a restarted rank would repeat alone.
             if (push.host is { IsAsked: true } && request.Step > 0) Admit(request.Step);
-            ChunkGrant grant = client?.Take(request) ?? push.host!.Chunks!.Take(0, request);
+            ChunkGrant grant = chunkClient?.AcquireChunk(request) ?? push.host!.Chunks!.GrantChunk(0, request);
             if (request.Step >= reportedStep + StepsBetweenReports)
             {
                 reportedStep = request.Step;

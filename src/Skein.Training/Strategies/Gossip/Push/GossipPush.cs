@@ -126,7 +126,7 @@ public sealed partial class GossipPush : Strategy
         ArgumentNullException.ThrowIfNull(model);
         if (this.model is not null)
         {
-            TakeChanges();
+            ResetPushSumFromModel();
             return;
         }
 
@@ -168,7 +168,7 @@ public sealed partial class GossipPush : Strategy
         }
 
         base.OnRestored(model, names);
-        TakeChanges();
+        ResetPushSumFromModel();
     }
 
     /// <inheritdoc/>
@@ -324,7 +324,7 @@ public sealed partial class GossipPush : Strategy
     }
 
     /// <summary>Values that were put into the model between two fits become x, on all ranks the same.</summary>
-    private void TakeChanges()
+    private void ResetPushSumFromModel()
     {
         if (!parameters!.AreThoseOf(model!))
         {

@@ -58,7 +58,7 @@ internal abstract class Meeting : IAsyncDisposable
     }
 
     /// <summary>Returns the requests, and clears all but those to stop.</summary>
-    public ControlRequests TakeRequests() =>
+    public ControlRequests ConsumeRequests() =>
         (ControlRequests)Interlocked.And(ref requests, (int)(ControlRequests.Cancel | ControlRequests.Finish));
 
     /// <summary>Restarts the timeout of the peers that wait for this one. Most calls send nothing.</summary>

@@ -140,7 +140,7 @@ internal sealed class MeetingGuest : Meeting
         {
             while (await host.ReceiveAsync().ConfigureAwait(false) is { } frame)
             {
-                Take(frame);
+                HandleFrame(frame);
                 if (changed.CurrentCount == 0) changed.Release();
             }
 
@@ -154,7 +154,7 @@ internal sealed class MeetingGuest : Meeting
         changed.Release();
     }
 
-    private void Take(byte[] frame)
+    private void HandleFrame(byte[] frame)
     {
         (byte kind, long number, long incarnation, byte[] content) = Read(frame);
         if (kind is Lost or Alive or Dropped && (number <= 0 || number >= Network.WorldSize))

@@ -139,7 +139,7 @@ internal sealed class MeetingHost : Meeting
         if (!Enter(guest)) return;
         try
         {
-            while (await connection.ReceiveAsync().ConfigureAwait(false) is { } frame) Take(guest, frame);
+            while (await connection.ReceiveAsync().ConfigureAwait(false) is { } frame) HandleFrame(guest, frame);
         }
         finally
         {
@@ -247,7 +247,7 @@ internal sealed class MeetingHost : Meeting
         guest.IsSeated = true;
     }
 
-    private void Take(Guest guest, byte[] frame)
+    private void HandleFrame(Guest guest, byte[] frame)
     {
         if (guest.IsDismissed) return;
         guest.HeardAt = Stopwatch.GetTimestamp();
@@ -263,7 +263,7 @@ internal sealed class MeetingHost : Meeting
     private void Grant(Guest guest, ChunkRequest request)
     {
         if (Chunks is null || !guest.IsSeated) throw new InvalidDataException($"rank {guest.Peer} asked for work outside a fit");
-        ChunkGrant grant = Chunks.Take(guest.Peer, request);
+        ChunkGrant grant = Chunks.GrantChunk(guest.Peer, request);
         _ = guest.Connection.SendAsync(Frame(Chunk, 0, content: ChunkMessages.Encode(grant)));
     }
 

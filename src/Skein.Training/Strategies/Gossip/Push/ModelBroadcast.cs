@@ -14,7 +14,7 @@ internal sealed class ModelBroadcast(PushNetwork network, Meeting meeting) : IAs
     internal const byte Lacking = 0, Holding = 1, Failed = 2;
 
     // The first byte of rank 0's answer. Fetch is followed by a rank, and the last two by the content.
-    private const byte Wait = 0, End = 1, Fetch = 2, Take = 3, TakeAndEnd = 4;
+    private const byte Wait = 0, End = 1, Fetch = 2, Deliver = 3, DeliverAndEnd = 4;
 
     private const int FirstReceivers = 3;
 
@@ -39,14 +39,14 @@ internal sealed class ModelBroadcast(PushNetwork network, Meeting meeting) : IAs
             }
 
             byte[] answer = meeting.Scatter(what, [state], states => PlanRound(states, content!));
-            if (answer is [Take or TakeAndEnd, ..]) content = answer[1..];
-            if (answer is [End or TakeAndEnd, ..] && content is not null)
+            if (answer is [Deliver or DeliverAndEnd, ..]) content = answer[1..];
+            if (answer is [End or DeliverAndEnd, ..] && content is not null)
             {
                 links.Withdraw();
                 return content;
             }
 
-            if (answer is [Wait or Take, ..]) continue;
+            if (answer is [Wait or Deliver, ..]) continue;
             content = links.TryFetch(ReadSource(answer, network.WorldSize), number);
             if (content is null) state = Failed;
         }
@@ -69,7 +69,7 @@ internal sealed class ModelBroadcast(PushNetwork network, Meeting meeting) : IAs
         byte[]? delivery = null;
         foreach (int rank in lacking.Take(direct).Concat(FindRanks(states, Failed)))
         {
-            delivery ??= [isLast ? TakeAndEnd : Take, .. content];
+            delivery ??= [isLast ? DeliverAndEnd : Deliver, .. content];
             answers[rank] = delivery;
         }
 

@@ -102,7 +102,7 @@ internal sealed class PushExchange : IDisposable
     private List<FinalAverage> AverageSlices(Meeting meeting)
     {
         var mass = new float[Sum.Length];
-        double weight = Sum.TakeAll(mass);
+        double weight = Sum.ReadAndClear(mass);
         List<FinalAverage> slices = [];
         int start = 0;
         do

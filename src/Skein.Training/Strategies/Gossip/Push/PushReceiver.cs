@@ -32,7 +32,7 @@ internal sealed class PushReceiver(PushNetwork network, PushSum sum, PushSender 
         try
         {
             do await stream.ReadExactlyAsync(message).ConfigureAwait(false);
-            while (Take(peer, incarnation, stream, message));
+            while (TryAccumulate(peer, incarnation, stream, message));
         }
         catch (Exception error) when (error is IOException or ObjectDisposedException)
         {
@@ -85,7 +85,7 @@ internal sealed class PushReceiver(PushNetwork network, PushSum sum, PushSender 
             : throw new InvalidDataException($"rank {peer} sent the invalid push-sum weight {weight}; it must be greater than 0");
 
     /// <returns>Whether more is wanted of this connection.</returns>
-    private bool Take(int peer, long incarnation, PeerStream stream, byte[] message)
+    private bool TryAccumulate(int peer, long incarnation, PeerStream stream, byte[] message)
     {
         double weight = ReadWeight(peer, message);
         lock (gate)

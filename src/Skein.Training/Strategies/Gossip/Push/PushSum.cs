@@ -50,7 +50,7 @@ internal sealed class PushSum(ReadOnlySpan<float> initial)
     }
 
     /// <summary>Copies x to <paramref name="values"/> and gives w, with what was received, and leaves neither here.</summary>
-    public double TakeAll(Span<float> values)
+    public double ReadAndClear(Span<float> values)
     {
         lock (gate)
         {
