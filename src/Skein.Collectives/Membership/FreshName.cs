@@ -19,7 +19,7 @@ internal static class FreshName
     /// A name that begins with <paramref name="job"/>: drawn by rank 0, which tells it to the others until nobody can join any more.
     /// </summary>
     /// <exception cref="CollectiveTimeoutException">Rank 0 did not answer in time.</exception>
-    public static async Task<string> AgreeAsync(
+    public static async Task<string> BroadcastAsync(
         Store store, string job, int rank, int worldSize, TimeSpan timeout, CancellationToken joining, CancellationToken cancellationToken)
     {
         if (rank > 0) return await AskAsync(store, job, rank, timeout, cancellationToken).ConfigureAwait(false);

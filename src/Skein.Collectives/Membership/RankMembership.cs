@@ -319,7 +319,7 @@ public sealed partial class RankMembership : IAsyncDisposable
     {
         try
         {
-            JobName = await FreshName.AgreeAsync(
+            JobName = await FreshName.BroadcastAsync(
                 Store!, Options.JobId, Options.Rank, Options.WorldSize, Options.Timeout, Joining, cancellationToken).ConfigureAwait(false);
         }
         catch (CollectiveTimeoutException error)

@@ -100,7 +100,7 @@ internal sealed unsafe class Links(Transport transport, Waiting waiting, int[] m
             foreach (ref Stream stream in outgoing)
             {
                 if (Sent(stream)) continue;
-                if (sends is not null) Agree(sends[stream.Peer], receives![stream.Peer]);
+                if (sends is not null) SetPairCounts(sends[stream.Peer], receives![stream.Peer]);
                 moved |= Push(ref stream, stream.Length);
                 if (!Sent(stream)) waitSend[unsent++] = stream.Peer;
             }
@@ -108,7 +108,7 @@ internal sealed unsafe class Links(Transport transport, Waiting waiting, int[] m
             foreach (ref Stream stream in arriving)
             {
                 if (Received(stream)) continue;
-                if (sends is not null) Agree(sends[stream.Peer], receives![stream.Peer]);
+                if (sends is not null) SetPairCounts(sends[stream.Peer], receives![stream.Peer]);
                 moved |= Pull(ref stream);
                 if (!Received(stream)) waitReceive[unreceived++] = stream.Peer;
             }
@@ -292,7 +292,7 @@ internal sealed unsafe class Links(Transport transport, Waiting waiting, int[] m
         + $"rank {members[peer]} called {theirs}; all ranks have to make the same calls with the same arguments in the same order");
 
     /// <summary>Sets what is sent to and expected from a peer, in a call where each pair has a count of its own.</summary>
-    private void Agree(long sends, long receives)
+    private void SetPairCounts(long sends, long receives)
     {
         signature.Count = sends;
         expected.Count = receives;

@@ -202,7 +202,7 @@ internal sealed class CrossValidation(FitControl control, CancellationToken canc
     {
         var others = new RanksOfGroups([queue.Teams.Everyone]);
         bool isKnown = queue.Teams.Everyone.GatherObjects(scheduler.Find($"{fold}") is not null).Contains(true);
-        if (!isKnown && control.Agree(others, control.ReadPause()).HasFlag(ControlRequests.Resize)) return null;
+        if (!isKnown && control.AllReduceRequests(others, control.ReadPause()).HasFlag(ControlRequests.Resize)) return null;
         try
         {
             if (scheduler.Complete(queue, [$"{fold}"], cancellationToken) is [var bytes])
@@ -217,7 +217,7 @@ internal sealed class CrossValidation(FitControl control, CancellationToken canc
         }
 
         // All ranks must know whether the one that was stopped wants the job saved.
-        control.Agree(others, control.Read(cancellationToken));
+        control.AllReduceRequests(others, control.Read(cancellationToken));
         throw new OperationCanceledException(cancellationToken);
     }
 

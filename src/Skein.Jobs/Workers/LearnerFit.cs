@@ -110,7 +110,7 @@ internal sealed class LearnerFit(Worker worker, JoinedStrategy job, string? run)
         });
 
     protected override Task ThrowIfCanceledAsync(CancellationToken cancellationToken) =>
-        control.Agree(Strategy.Others, control.Read(cancellationToken)).HasFlag(ControlRequests.Cancel)
+        control.AllReduceRequests(Strategy.Others, control.Read(cancellationToken)).HasFlag(ControlRequests.Cancel)
             ? throw new OperationCanceledException("the job was cancelled", cancellationToken)
             : Task.CompletedTask;
 
@@ -185,7 +185,7 @@ internal sealed class LearnerFit(Worker worker, JoinedStrategy job, string? run)
             {
                 TakeStep(learner, supervision.Log);
                 ControlRequests local = control.Read(cancellationToken) | control.ReadPause();
-                agreed = control.Agree(Strategy.Others, checkpoints!.IsDue ? local | ControlRequests.Save : local);
+                agreed = control.AllReduceRequests(Strategy.Others, checkpoints!.IsDue ? local | ControlRequests.Save : local);
                 checkpoints.IsStopping = agreed.HasFlag(ControlRequests.Cancel);
                 if (agreed.HasFlag(ControlRequests.Save) || step % (Saving!.EverySteps ?? learner.CheckpointEvery) == 0) Save(learner);
             }

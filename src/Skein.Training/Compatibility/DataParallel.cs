@@ -15,7 +15,7 @@ public sealed partial class DataParallel
     public void SynchronizeGradients()
     {
         DenseGradients.Make(AttachedParameters());
-        Agree(step: null, new StepOutcome(0, false));
+        AllReduceGradients(step: null, new StepOutcome(0, false));
     }
 
     /// <summary>

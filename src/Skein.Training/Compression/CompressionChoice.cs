@@ -87,11 +87,11 @@ internal sealed class CompressionChoice
         if (++steps < Window) return false;
         steps = 0;
         // Of all ranks, the last to come to an exchange has waited for nothing but the line.
-        double[] agreed = [.. quickest, options.Clock.GetElapsedTime(chosen) / cost];
-        group.AllReduce(agreed.AsSpan(), ReduceOperation.Min);
-        double now = TensorPrimitives.Sum<double>(agreed.AsSpan(0, quickest.Length));
+        double[] minima = [.. quickest, options.Clock.GetElapsedTime(chosen) / cost];
+        group.AllReduce(minima.AsSpan(), ReduceOperation.Min);
+        double now = TensorPrimitives.Sum<double>(minima.AsSpan(0, quickest.Length));
         if (expected == 0) expected = now;
-        if (agreed[^1] < MinPause || (now <= expected * ChangedLine && now * ChangedLine >= expected)) return false;
+        if (minima[^1] < MinPause || (now <= expected * ChangedLine && now * ChangedLine >= expected)) return false;
         CompressionSpec before = Method;
         Method = Choose();
         Expect(quickest.Length);

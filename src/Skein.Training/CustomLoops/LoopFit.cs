@@ -150,7 +150,7 @@ internal sealed class LoopFit : IFit
     /// <param name="hasRequests">Whether any rank has a request.</param>
     public void Rest(bool hasRequests)
     {
-        if (hasRequests) State!.AgreeOnRequests();
+        if (hasRequests) State!.SynchronizeRequests();
         State!.IsSaveDue |= IsSaveDue;
         if (Steps > 0) core!.Checkpoints.OnStepBoundary(State);
         savedSteps = Steps;

@@ -196,7 +196,7 @@ internal sealed class LoopSteps
             MeasuresNorm = TrainingStep.IsNormDue(fit.State.Position, strategy),
             Norm = stepped.Count == 0 && !hasAccumulated && job.Models.Optimizers.Count == 1 ? localNorm : null,
             Surround = backward => RunBackward(backward, synchronized),
-            Agreed = _ =>
+            BeforeUpdate = _ =>
             {
                 fit.State.Clock.Enter(StepPhase.Optimizer);
                 fit.State.Trainer.Membership?.BeforeUpdate();

@@ -65,7 +65,7 @@ internal sealed class StateMirror(Redundancy redundancy) : IAsyncDisposable
         Wait();
         long start = Stopwatch.GetTimestamp();
         IReadOnlyList<StateTensor> own = state();
-        Agree(step, own, Stopwatch.GetElapsedTime(lastStart, start) / Math.Max(1, step - LastStep));
+        SynchronizeSchedule(step, own, Stopwatch.GetElapsedTime(lastStart, start) / Math.Max(1, step - LastStep));
         (LastStep, lastStart) = (step, start);
         MirroredStep mirror = mirrors[made++ % 2];
         mirror.CopyState(layout!, group!.Rank, stripes!, own);
@@ -108,7 +108,7 @@ internal sealed class StateMirror(Redundancy redundancy) : IAsyncDisposable
     }
 
     /// <summary>Lets all ranks know the same: the layout, and when the next mirror is due.</summary>
-    private void Agree(long step, IReadOnlyList<StateTensor> own, TimeSpan stepTime)
+    private void SynchronizeSchedule(long step, IReadOnlyList<StateTensor> own, TimeSpan stepTime)
     {
         double[] slowest = [layout is not null && layout.Fits(group!.Rank, own) ? 0 : 1, cost.TotalSeconds / stepTime.TotalSeconds];
         group!.AllReduce<double>(slowest, ReduceOperation.Max);

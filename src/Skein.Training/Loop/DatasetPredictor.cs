@@ -74,7 +74,7 @@ internal sealed class DatasetPredictor(TrainerState state, InferenceBatches batc
     /// <summary>Puts the ranks' rows together, padded to the largest size of each dimension.</summary>
     private Tensor Gather(List<(int Start, Tensor Rows)> own, int count, CancellationToken cancellationToken)
     {
-        (long[] shape, ScalarType type) = AgreeOnRows([.. own.Select(static part => part.Rows)], cancellationToken);
+        (long[] shape, ScalarType type) = AllGatherRowFormat([.. own.Select(static part => part.Rows)], cancellationToken);
         Tensor rows = zeros([count, .. shape], type);
         foreach ((int start, Tensor part) in own)
         {
@@ -91,7 +91,7 @@ internal sealed class DatasetPredictor(TrainerState state, InferenceBatches batc
     }
 
     /// <summary>Returns the shape and type of a padded row, which ranks without rows need too. Collective.</summary>
-    private (long[] Shape, ScalarType Type) AgreeOnRows(Tensor[] parts, CancellationToken cancellationToken)
+    private (long[] Shape, ScalarType Type) AllGatherRowFormat(Tensor[] parts, CancellationToken cancellationToken)
     {
         const int Cancelled = 0, Kinds = 1, Dimensions = 2, Type = 3, Sizes = 4;
         var own = new double[Sizes + MaxDimensions];

@@ -32,7 +32,7 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
         using var locking = new Core.OnDispose(() => Strategy.Layout.ReadMissingAsNaN(false));
         objective.Begin(Strategy);
         Device device = state.Device;
-        int[] counts = TrainingAgreement.CountsOfRanks(Strategy, data);
+        int[] counts = TrainingSetupCheck.CountsOfRanks(Strategy, data);
         bool isReplicated = data is { IsOfThisRank: false, Division: null };
         (int First, int Count)? bySpeed = isReplicated ? state.SharedWork?.DivideBySpeed(data.Count) : null;
         IEnumerable<SampleRange> shares = bySpeed is { } range ? batches.Cut(Strategy, range, range.Count) : Shares(data, counts.Max());

@@ -70,15 +70,15 @@ internal sealed class FitControl
     }
 
     /// <summary>Returns the union of all ranks' requests, and consumes this rank's request for a checkpoint. Collective.</summary>
-    public ControlRequests Agree(IOtherRanks others, ControlRequests local)
+    public ControlRequests AllReduceRequests(IOtherRanks others, ControlRequests local)
     {
         bool saves = local.HasFlag(ControlRequests.Save);
         if (saves) IsCheckpointRequested = false;
         try
         {
-            ControlRequests agreed = others.OfAny(local);
-            if (agreed.HasFlag(ControlRequests.Cancel | ControlRequests.Save)) IsSavingToStop = true;
-            return agreed;
+            ControlRequests combined = others.OfAny(local);
+            if (combined.HasFlag(ControlRequests.Cancel | ControlRequests.Save)) IsSavingToStop = true;
+            return combined;
         }
         catch (SkeinException) when (saves)
         {

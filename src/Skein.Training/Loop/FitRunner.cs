@@ -24,7 +24,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         state.Attach();
         foreach (var average in trainer.Callbacks.OfType<ExponentialMovingAverage>()) average.Attach(state.Strategy, state.Model);
         using TrainingCheckpoints? storage = state.Checkpoints.Open();
-        source.CheckAgreement(
+        source.CheckSettingsMatch(
             ("the number of epochs", epochs), ("the validation", trainer.Validation is null ? null : "given"),
             ("the mixed precision", trainer.MixedPrecision), ("the balancing", state.Balancer.Mode),
             ("the steps to skip", state.SkippedSteps.Format()));

@@ -113,24 +113,24 @@ internal sealed class FitState(
     }
 
     /// <summary>Finds out which requests the ranks have, after a step that carried one. Collective.</summary>
-    public void AgreeOnRequests()
+    public void SynchronizeRequests()
     {
         ControlRequests local = OwnRequests();
-        ControlRequests agreed = trainer.Control.Agree(Strategy.Others, local);
+        ControlRequests combined = trainer.Control.AllReduceRequests(Strategy.Others, local);
         bool isElastic = Strategy.Queue?.Elastic is not null;
-        if (isElastic && local.HasFlag(ControlRequests.Cancel) && !agreed.HasFlag(ControlRequests.Cancel))
+        if (isElastic && local.HasFlag(ControlRequests.Cancel) && !combined.HasFlag(ControlRequests.Cancel))
         {
             trainer.Control.HasLeftJob = true;
             TrainingReport report = Report(Steps, CompletedEpochs, FitEnd.Cancellation);
             throw new TrainingCanceledException($"this worker left the job after step {Steps}", report, null, cancellationToken);
         }
 
-        IsSaveDue = agreed.HasFlag(ControlRequests.Save);
-        hasNewcomers = agreed.HasFlag(ControlRequests.Resize);
+        IsSaveDue = combined.HasFlag(ControlRequests.Save);
+        hasNewcomers = combined.HasFlag(ControlRequests.Resize);
         // Parameter servers do not relay this request.
-        mustFail = agreed.HasFlag(ControlRequests.Fail) || DeferredError is not null;
-        if (agreed.HasFlag(ControlRequests.Cancel)) End = FitEnd.Cancellation;
-        else if (agreed.HasFlag(ControlRequests.Finish)) End = FitEnd.Requested;
+        mustFail = combined.HasFlag(ControlRequests.Fail) || DeferredError is not null;
+        if (combined.HasFlag(ControlRequests.Cancel)) End = FitEnd.Cancellation;
+        else if (combined.HasFlag(ControlRequests.Finish)) End = FitEnd.Requested;
         // Some strategies relay the flag but not the request. Without checkpoints or resizing, it can only mean a stop.
         else if (trainer.Checkpoints.Current is null && trainer.Membership is null && !isElastic) End = FitEnd.Cancellation;
         else Strategy.ClearStopRequest();

@@ -91,7 +91,7 @@ public sealed class OptimizerStep<TBatch>
             MaxNorm = MaxGradientNorm,
             MaxValue = MaxGradientValue,
             MeasuresNorm = TrainingStep.IsNormDue(position, strategy),
-            Agreed = check ??= Check,
+            BeforeUpdate = check ??= Check,
             AdjustGradients = AdjustGradients,
         };
         using OneDnnMatmul.Scope? products = OneDnn?.TurnOn();
@@ -105,10 +105,10 @@ public sealed class OptimizerStep<TBatch>
             : outcome with { Weight = outcome.Weight > 0 ? 1 : 0 };
     }
 
-    private void Check(StepOutcome agreed)
+    private void Check(StepOutcome reduced)
     {
         foreach (BackwardFailure failure in Failures) failure.ThrowIfAny();
-        if (!float.IsFinite(agreed.Loss)) strategy.Layout.ExplainNonFinite(() => Batch.HasFiniteLoss(strategy));
+        if (!float.IsFinite(reduced.Loss)) strategy.Layout.ExplainNonFinite(() => Batch.HasFiniteLoss(strategy));
         BeforeUpdate?.Invoke();
     }
 }

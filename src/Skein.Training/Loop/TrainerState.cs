@@ -162,7 +162,7 @@ internal sealed class TrainerState
     public void PrepareForInference<TInput>(Dataset<TInput> data, int batchSize)
     {
         Attach();
-        TrainingAgreement.Check(Strategy, data, ("the batch size", batchSize));
+        TrainingSetupCheck.Check(Strategy, data, ("the batch size", batchSize));
         if (pending is not null) PrepareOptimizer();
         inferences++;
         // Training steps have the streams from 0 up.

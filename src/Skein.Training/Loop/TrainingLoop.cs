@@ -70,7 +70,7 @@ internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> sou
 
         state.Metrics.Clear();
         state.Schedules.EndStep(source.JobPosition, outcome.Loss);
-        if (outcome.Stop) fit.AgreeOnRequests();
+        if (outcome.Stop) fit.SynchronizeRequests();
     }
 
     private void SkipStep(StepSamples<TBatch> samples)
@@ -81,7 +81,7 @@ internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> sou
         state.Schedules.EndStep(source.JobPosition, double.NaN);
         // The next step must not look stalled by the reading of these samples.
         fit.Clock.ReadAndReset();
-        if (hasRequests) fit.AgreeOnRequests();
+        if (hasRequests) fit.SynchronizeRequests();
     }
 
     private void EndEpoch()

@@ -26,7 +26,7 @@ internal interface IStepQueue
     /// Called first in a fit, which uses the queue only if all ranks have the same setup. By default they have, because
     /// <see cref="IOtherRanks.Difference"/> has compared it. Collective.
     /// </summary>
-    bool TryAgree(string setup) => true;
+    bool IsSetupEqualOnAllRanks(string setup) => true;
 
     /// <summary>Starts a new queue for a fit. Until the fit ends, <see cref="IOtherRanks.OfAny"/> must be a collective.</summary>
     void Begin(bool isPinned);

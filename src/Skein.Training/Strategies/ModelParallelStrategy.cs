@@ -76,10 +76,10 @@ public abstract partial class ModelParallelStrategy : IDeclaresTraits
 
         internal override bool CanAll(bool own) => Outer.CanAll(own);
 
-        internal override StepOutcome Apply(StepOutcome agreed)
+        internal override StepOutcome Apply(StepOutcome outcome)
         {
             Outer.Orthogonalizer = Orthogonalizer;
-            return Outer.Apply(agreed);
+            return Outer.Apply(outcome);
         }
     }
 }

@@ -70,7 +70,7 @@ public class TrainingStep
     internal double? MaxValue { get; init; }
 
     /// <summary>Looks at what the ranks have agreed on, before anything is updated.</summary>
-    internal Action<StepOutcome>? Agreed { get; init; }
+    internal Action<StepOutcome>? BeforeUpdate { get; init; }
 
     /// <summary>Finds layers that bypass their LoRA adapters; null without adapters.</summary>
     internal AdapterProbe? Probe { get; set; }
@@ -200,14 +200,14 @@ public class TrainingStep
     }
 
     /// <summary>Updates what the optimizer has, once its gradients are there.</summary>
-    internal virtual StepOutcome Apply(StepOutcome agreed)
+    internal virtual StepOutcome Apply(StepOutcome outcome)
     {
         Probe?.Check();
-        Agreed?.Invoke(agreed);
+        BeforeUpdate?.Invoke(outcome);
         StepPhase before = batch?.Clock?.Enter(StepPhase.Optimizer) ?? default;
         LossScaler? scaler = batch?.Scaler;
         if (Owner.KeepsSparseGradients) PrepareSparseGradients();
-        double batchWeight = IsSum ? agreed.Weight : 1;
+        double batchWeight = IsSum ? outcome.Weight : 1;
         if (IsSum && Owner.UpdatesLocally) batchWeight = Owner.GlobalBatch.EstimateWeight(batchWeight, Share);
         double divisor = batchWeight * (batch?.LossFactor ?? 1);
         if (!(divisor > 0))
@@ -221,7 +221,7 @@ public class TrainingStep
         bool isApplied = scaler is null || scaler.Update(double.IsFinite(squaredNorm!.Value), batchWeight);
         if (isApplied) Optimize(divisor > 0 ? 1 / divisor : 1, squaredNorm);
         batch?.Clock?.Enter(before);
-        return agreed;
+        return outcome;
     }
 
     private void PrepareSparseGradients()

@@ -67,7 +67,7 @@ public class TrainingAgreementTests
             await using DeviceMesh mesh = await DeviceMesh.CreateAsync(group, new MeshShape(data: 2, pipeline: 2));
             using var strategy = new PipelineParallel(mesh[MeshShape.Pipeline], inner: new DataParallel(mesh[MeshShape.Data]));
             using InMemoryDataset data = Models.Data(count: group.Rank == 3 ? 95 : 96);
-            return Record.Exception(() => TrainingAgreement.Check(strategy, data));
+            return Record.Exception(() => TrainingSetupCheck.Check(strategy, data));
         });
         Assert.Null(errors[0]);
         Assert.All(errors[1..], static error =>

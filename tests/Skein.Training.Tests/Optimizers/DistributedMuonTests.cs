@@ -168,7 +168,7 @@ public sealed class DistributedMuonTests
             float[] before = ReadState();
             RunBackward(model, optimizer, CreateBatch(1));
             strategy.Layout.BeginCustomStep();
-            var step = new TrainingStep(optimizer, [.. optimizer.parameters()], 1, stop: false) { Agreed = FailOnRank1 };
+            var step = new TrainingStep(optimizer, [.. optimizer.parameters()], 1, stop: false) { BeforeUpdate = FailOnRank1 };
             Exception? error = Record.Exception(() => strategy.Run(step));
             if (group.Rank == 1)
             {

@@ -43,7 +43,7 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
     public TrainingCheckpoints? Open()
     {
         if (Options is not { } options) return null;
-        TrainingAgreement.Check(
+        TrainingSetupCheck.Check(
             state.Strategy, ("whether to resume", options.Resume), ("the checkpoint to resume from", options.ResumeFrom),
             ("the steps between checkpoints", options.EverySteps), ("the time between checkpoints", options.Interval),
             // If the first rank writes alone, the others need not know where.
@@ -143,7 +143,7 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
         bool isMilestone = !isCancelled && KeepsLastStep(fit);
         if (isMilestone) Current.RequestMilestone(beginsDecay: false);
         bool saves = isCancelled
-            ? state.Control.Agree(fit.Strategy.Others, fit.OwnRequests() & ControlRequests.Save).HasFlag(ControlRequests.Save)
+            ? state.Control.AllReduceRequests(fit.Strategy.Others, fit.OwnRequests() & ControlRequests.Save).HasFlag(ControlRequests.Save)
             : Options!.EverySteps is not null || isMilestone;
         if (saves && isCancelled) state.Control.IsSavingToStop = true;
         if (saves) Save(fit);

@@ -19,7 +19,7 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
                 + $"{nameof(settings.KeepBest)}, and save the best model in {nameof(Trainer.EvaluationCompleted)} instead");
         }
 
-        TrainingAgreement.Check(
+        TrainingSetupCheck.Check(
             state.Strategy, settings.Data, ("the number of steps between evaluations", settings.EverySteps),
             ("the patience", settings.Patience), ("the minimum change", settings.MinimumChange),
             ("whether larger is better", settings.LargerIsBetter), ("whether the best model is kept", settings.KeepBest));

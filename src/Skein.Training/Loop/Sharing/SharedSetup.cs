@@ -12,7 +12,7 @@ internal static class SharedSetup
 
     /// <summary>Returns whether all ranks have the same setup, and warns if not. Collective.</summary>
     /// <exception cref="InvalidOperationException">The setups differ, and the fit validates.</exception>
-    public static bool TryAgree<TBatch>(IStepQueue queue, Trainer<TBatch> trainer, Dataset<TBatch> data, int epochs)
+    public static bool CompareSetups<TBatch>(IStepQueue queue, Trainer<TBatch> trainer, Dataset<TBatch> data, int epochs)
     {
         object?[] setup =
         [
@@ -20,7 +20,7 @@ internal static class SharedSetup
             trainer.Checkpoints is null, trainer.Checkpoints?.EverySteps,
             trainer.Validation?.Data.Count, trainer.Validation?.EverySteps, trainer.Validation?.KeepBest,
         ];
-        if (queue.TryAgree(string.Join('\n', setup))) return true;
+        if (queue.IsSetupEqualOnAllRanks(string.Join('\n', setup))) return true;
         if (trainer.Validation is not null)
         {
             throw new InvalidOperationException($"{Difference}, so they cannot validate: use the same data and settings on every rank");

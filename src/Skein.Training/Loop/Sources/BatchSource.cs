@@ -29,7 +29,7 @@ internal abstract class BatchSource<TBatch>(TrainerState state)
     public abstract void Open();
 
     /// <summary>Checks that all ranks have the same data settings, and the same <paramref name="settings"/>.</summary>
-    public abstract void CheckAgreement(params (string What, object? Value)[] settings);
+    public abstract void CheckSettingsMatch(params (string What, object? Value)[] settings);
 
     /// <summary>Determines where the fit starts, once any checkpoint is restored. It may move the position.</summary>
     public abstract FitProgress Start(int epochs);

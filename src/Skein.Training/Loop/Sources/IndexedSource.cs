@@ -59,14 +59,14 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         ReleasedCheckpoints.Migrate(State.Checkpoints.Options, strategy, State.Model, () => CreateSampler(data.Count, 0, 1));
     }
 
-    public override void CheckAgreement(params (string What, object? Value)[] settings)
+    public override void CheckSettingsMatch(params (string What, object? Value)[] settings)
     {
         // Only now, because it depends on the checkpoint that the fit resumes from.
         int assumed = trainer.BatchSize;
         trainer.ChooseBatchSize(data);
         if (trainer.BatchSize != assumed) OpenBalancer();
-        count = TrainingAgreement.CountsOfRanks(strategy, data).Sum();
-        TrainingAgreement.Check(
+        count = TrainingSetupCheck.CountsOfRanks(strategy, data).Sum();
+        TrainingSetupCheck.Check(
             strategy, data,
             [
                 ("the seed", trainer.Seed), ("the batch size", trainer.BatchSize), ("the shuffling", trainer.Shuffle),
@@ -193,7 +193,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
                 $"{nameof(trainer.Partition)} fixes each worker's samples, but an elastic job's workers come and go: remove --balance");
         }
 
-        setupsDiffer = !SharedSetup.TryAgree(queue, trainer, data, epochs);
+        setupsDiffer = !SharedSetup.CompareSetups(queue, trainer, data, epochs);
         if (setupsDiffer) return;
         bool keepsShares = !queue.AllowsSharing || ownShare is not null || trainer.BatchSize < queue.Workers;
         bool isPinned = keepsShares && !IsElastic;

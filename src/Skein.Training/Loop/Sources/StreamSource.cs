@@ -21,11 +21,11 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
 
     public override void Open()
     {
-        TrainingAgreement.CheckSynchronous(strategy, "streams");
+        TrainingSetupCheck.CheckSynchronous(strategy, "streams");
         State.Balancer.RuleOut("each rank's stream sets the size of its batches: pass a map-style dataset");
     }
 
-    public override void CheckAgreement(params (string What, object? Value)[] settings) => TrainingAgreement.Check(
+    public override void CheckSettingsMatch(params (string What, object? Value)[] settings) => TrainingSetupCheck.Check(
         strategy,
         [
             ("the most steps", trainer.MaxSteps), ("the micro-batches", trainer.GradientAccumulation), ("uneven ends", data.Ends),

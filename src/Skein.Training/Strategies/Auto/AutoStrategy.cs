@@ -242,7 +242,7 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
     {
         if (Choices.IsFollowing) return Choices.Find(done, ChoiceName) is { } text ? SyncMethod.Parse(text) : SyncMethod.Exact;
         // A new strategy would forget an agreed stop, and so delay it by a round.
-        if (!ReplicasAreEqual || inner is LocalSgd { IsStopAgreed: true }) return Method;
+        if (!ReplicasAreEqual || inner is LocalSgd { IsStopScheduled: true }) return Method;
         if (Choices.Proposal is { Name: ChoiceName, Value: { } proposed }) return AcceptIfAllowed(SyncMethod.Parse(proposed), fit);
         // A job can resume on one host, where nothing is gained from a lossy method.
         return chooser?.Review(Method, done, fit) ?? SyncMethod.Exact;

@@ -21,7 +21,7 @@ internal sealed class ReviewWindow
 
     /// <summary>Returns the mean times of a step, the same on all ranks, and empties the window. It needs two steps. Collective.</summary>
     /// <returns>The slowest rank's computation, and the shortest wait: any longer one was for another rank, not for the network.</returns>
-    public (double Compute, double Wait) Agree(ProcessGroup group)
+    public (double Compute, double Wait) AllReduceAndReset(ProcessGroup group)
     {
         // The slowest step is left out, because one pause of a host says nothing about the next steps.
         Span<double> values = stackalloc double[2];

@@ -127,7 +127,7 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
     private void UpdateMeasurements(SyncMethod current)
     {
         int steps = window.Steps;
-        (double compute, double wait) = window.Agree(group);
+        (double compute, double wait) = window.AllReduceAndReset(group);
         if (current.IsLocal && drift.FindsHarm(group)) harmlessLocalSteps = current.LocalSteps / 2;
         if (Differ(compute, costs!.ComputeSeconds)) costs = costs with { ComputeSeconds = compute };
         if (Differ(UsedRowBytes, costs.UsedRowBytes)) costs = costs with { UsedRowBytes = UsedRowBytes };

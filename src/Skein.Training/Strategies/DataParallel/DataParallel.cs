@@ -147,7 +147,7 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
         localNorm?.Begin(step);
         StepOutcome local = RunPasses(step);
         localNorm?.End(local);
-        return step.Update(Agree(step, local));
+        return step.Update(AllReduceGradients(step, local));
     }
 
     /// <inheritdoc/>
@@ -218,7 +218,7 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
     }
 
     // Waits for what the backward pass has started, and sends the rest.
-    private StepOutcome Agree(TrainingStep? step, StepOutcome own)
+    private StepOutcome AllReduceGradients(TrainingStep? step, StepOutcome own)
     {
         if (WorldSize == 1) return own;
         try

@@ -28,7 +28,7 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
     private RoundPacer? pacer;
     private StepOutcome last;
     private bool stopRequested;
-    private bool stopAgreed;
+    private bool isStopScheduled;
 
     /// <summary>Creates the strategy for the ranks of <paramref name="group"/>. The caller disposes the group after the strategy.</summary>
     /// <exception cref="ArgumentException">An option is out of range.</exception>
@@ -48,7 +48,7 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
 
     internal bool HasUnsynchronizedSteps => outer.HasPending;
 
-    internal bool IsStopAgreed => stopAgreed;
+    internal bool IsStopScheduled => isStopScheduled;
 
     /// <summary>The clock that times the steps of a round.</summary>
     internal TimeProvider Time { get; init; } = TimeProvider.System;
@@ -81,7 +81,7 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
         ThrowIfLost();
         if (isPaced) pacer ??= new RoundPacer(Group, Time);
         stopRequested = step.StopRequested;
-        bool stops = stopAgreed;
+        bool stops = isStopScheduled;
         if (step.HasSamples) last = step.BackwardMeasured(step.ScaleOfOwn);
         else step.JoinOtherPasses();
         step.Update(last);
@@ -96,7 +96,7 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
     }
 
     /// <inheritdoc/>
-    protected internal override void ClearStopRequest() => stopRequested = stopAgreed = false;
+    protected internal override void ClearStopRequest() => stopRequested = isStopScheduled = false;
 
     /// <inheritdoc/>
     protected internal override void Finish()
@@ -122,7 +122,7 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
         // A callback's stop waits for the synchronization, so that the final model does not depend on timing.
         bool isUrgent = step.StopRequested && step.Batch?.Requests != ControlRequests.Finish;
         long start = Stopwatch.GetTimestamp();
-        bool interrupts = pacer.Pace(isUrgent && !stopAgreed, outer);
+        bool interrupts = pacer.Pace(isUrgent && !isStopScheduled, outer);
         CommunicationTime += Stopwatch.GetElapsedTime(start);
         return interrupts;
     }
@@ -132,7 +132,7 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
         long start = Stopwatch.GetTimestamp();
         foreach (ParameterFragment fragment in due)
         {
-            stopAgreed |= fragment.Synchronize(outer.LearningRate, outer.Momentum, RelativeShare, stopRequested);
+            isStopScheduled |= fragment.Synchronize(outer.LearningRate, outer.Momentum, RelativeShare, stopRequested);
         }
 
         if (due.Count > 0) GiveParameters();

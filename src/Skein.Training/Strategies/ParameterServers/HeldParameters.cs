@@ -50,7 +50,7 @@ internal sealed class HeldParameters
 
     /// <summary>Checks that all workers train the same of them. Collective.</summary>
     /// <exception cref="InvalidOperationException">They do not; on every worker, naming the first.</exception>
-    public void Agree(JobMember member)
+    public void CheckSameTrainable(JobMember member)
     {
         SumResult all = member.AddUp([.. All.Select(static entry => entry.Parameter.requires_grad ? 1.0 : 0)]);
         foreach (((string name, Parameter parameter), double trained) in All.Zip(all.Sums))

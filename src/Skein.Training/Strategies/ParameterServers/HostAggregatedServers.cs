@@ -172,11 +172,11 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
             outcome = leader.Exchange(step, Memory(present), [], rate, outcome, weight, sentAhead: new HashSet<int>());
         }
 
-        Span<float> agreed = [outcome.Loss, outcome.Weight, outcome.Stop ? 1 : 0];
-        host.Broadcast(agreed);
+        Span<float> hostOutcome = [outcome.Loss, outcome.Weight, outcome.Stop ? 1 : 0];
+        host.Broadcast(hostOutcome);
         ShareParameters();
         CommunicationTime += Stopwatch.GetElapsedTime(start);
-        return new StepOutcome(agreed[0], agreed[2] > 0, agreed[1]);
+        return new StepOutcome(hostOutcome[0], hostOutcome[2] > 0, hostOutcome[1]);
     }
 
     /// <inheritdoc/>

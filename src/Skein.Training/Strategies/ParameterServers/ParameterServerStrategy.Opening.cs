@@ -62,13 +62,13 @@ public sealed partial class ParameterServerStrategy
         bool overlaps = options.Overlap ?? (!served.Client!.IsLocal || Environment.ProcessorCount > Settings.Workers + Settings.Servers);
         pushes = new GradientPushes(model, served, Synchronous, AddWait) { Overlaps = overlaps, Elastic = elastic };
         using var fixedState = FixedState.Of(model, served.Held!, coordinator.Id);
-        mayStartAlone = Settings.Elastic || AgreeToStartAlone(fixedState);
+        mayStartAlone = Settings.Elastic || BroadcastWhetherToStartAlone(fixedState);
         if (mayStartAlone) fixedState.Share(coordinator);
         else fixedState.Unify(member.AddUp);
     }
 
     // A slow host also starts slowly. The workers of one host start at about the same time, and would only divide a short fit badly.
-    private bool AgreeToStartAlone(FixedState fixedState)
+    private bool BroadcastWhetherToStartAlone(FixedState fixedState)
     {
         if (queue is not { AllowsSharing: true }) return false;
         bool isLoopback = IPAddress.TryParse(options.CoordinatorHost, out IPAddress? address) && IPAddress.IsLoopback(address);

@@ -236,7 +236,7 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
 
         // With fixed shares, whoever started first would train its share alone.
         bool startsAlone = fits == 0 && mayStartAlone && (Settings.Elastic || queue!.IsSharing);
-        if (!startsAlone) served.Held!.Agree(member);
+        if (!startsAlone) served.Held!.CheckSameTrainable(member);
         fits++;
     }
 

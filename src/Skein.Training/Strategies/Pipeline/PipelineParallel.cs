@@ -243,11 +243,11 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
 
         internal override bool CanAll(bool own) => base.CanAll(Agreement.All(owner.Group, own));
 
-        internal override StepOutcome Apply(StepOutcome agreed)
+        internal override StepOutcome Apply(StepOutcome outcome)
         {
             // Of whatever the inner strategy made of each copy's gradient, so that compression cannot drive the copies apart.
             if (owner.tied.AreOptimized) owner.tied.SumGradients(owner.backend!);
-            return base.Apply(agreed);
+            return base.Apply(outcome);
         }
     }
 }

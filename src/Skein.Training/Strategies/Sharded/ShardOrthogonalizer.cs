@@ -29,7 +29,7 @@ internal sealed class ShardOrthogonalizer(ProcessGroup group, IReadOnlyList<Shar
                 + "choose its matrices from parameters.ByName()");
         }
 
-        ShardedMatrix[] matrices = AgreeOnMatrices(updates);
+        ShardedMatrix[] matrices = ListMatricesOfAllRanks(updates);
         if (matrices.Length == 0) return;
         foreach (ShardedMatrix matrix in matrices) matrix.Local?.Shape = matrix.Shape;
         bool isBatched = kernels.IsBatched(matrices[0].Unit.Shard.Whole);
@@ -38,7 +38,7 @@ internal sealed class ShardOrthogonalizer(ProcessGroup group, IReadOnlyList<Shar
     }
 
     // A rank's optimizer knows nothing of a matrix that lies wholly in other ranks' shards.
-    private ShardedMatrix[] AgreeOnMatrices(MatrixUpdate[] updates)
+    private ShardedMatrix[] ListMatricesOfAllRanks(MatrixUpdate[] updates)
     {
         Dictionary<Tensor, MatrixUpdate> byPiece = updates.ToDictionary(static update => update.Parameter, ModelParameters.Identity);
         Dictionary<string, MatrixUpdate> byName = [];

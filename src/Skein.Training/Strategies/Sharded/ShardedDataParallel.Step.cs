@@ -133,7 +133,7 @@ public sealed partial class ShardedDataParallel
         passes.ThrowIfFailed();
         passes.End();
         long start = Stopwatch.GetTimestamp();
-        StepOutcome mean = unused!.Agree(own);
+        StepOutcome mean = unused!.AllReduceOutcomeAndUsage(own);
         ShardedUnit? outside = passes.ReadAndResetUsedOutside();
         // Where it has made the loss no number, ExplainNonFinite tells more, and to all who divide the model.
         if (outside is not null && float.IsFinite(mean.Loss)) throw OutsideUses.ErrorOf(outside.Parameters);

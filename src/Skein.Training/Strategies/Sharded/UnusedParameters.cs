@@ -15,7 +15,7 @@ internal sealed class UnusedParameters(ProcessGroup group, IReadOnlyList<Sharded
     private readonly HashSet<string> names = [];
 
     /// <summary>Finds out which those are, once a step's gradients are reduced, and agrees on its outcome. Collective.</summary>
-    public StepOutcome Agree(StepOutcome own)
+    public StepOutcome AllReduceOutcomeAndUsage(StepOutcome own)
     {
         names.Clear();
         bool[] used = [.. units.SelectMany(static unit => unit.Gradients.Used.Select(isUsed => isUsed || !unit.IsTrained))];

@@ -288,10 +288,10 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
 
         internal override bool CanAll(bool own) => base.CanAll(Agreement.All(owner.Group, own));
 
-        internal override StepOutcome Apply(StepOutcome agreed)
+        internal override StepOutcome Apply(StepOutcome outcome)
         {
             if (!owner.Layout.OptimizesPieces) owner.SynchronizeReplicated(owner.optimized);
-            return base.Apply(agreed with { Stop = !Agreement.All(owner.Group, !agreed.Stop) });
+            return base.Apply(outcome with { Stop = !Agreement.All(owner.Group, !outcome.Stop) });
         }
     }
 }

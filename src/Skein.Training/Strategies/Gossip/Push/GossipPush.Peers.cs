@@ -53,7 +53,7 @@ public sealed partial class GossipPush
 
         public bool LeavesLastSaveToOthers => !push.network.IsAbandoned && push.meeting is MeetingGuest { MustSave: false };
 
-        public bool TryAgree(string setup)
+        public bool IsSetupEqualOnAllRanks(string setup)
         {
             push.training = true;
             push.isOwnLoop = false;

@@ -7,7 +7,7 @@ namespace Skein.Training;
 /// <summary>
 /// The settings that ranks which train together have to share, besides the model: without that each would go its own way, unnoticed.
 /// </summary>
-internal static class TrainingAgreement
+internal static class TrainingSetupCheck
 {
     /// <summary>
     /// Compares the data, by their number and a few samples, and the settings. Every rank calls it, and it is cheap.
