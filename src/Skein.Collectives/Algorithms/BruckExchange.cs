@@ -148,9 +148,9 @@ internal readonly unsafe ref struct BruckExchange(Links links, int[] members, by
             nint start = Math.Max(pieceStart, starts[part]);
             nint end = Math.Min(pieceEnd, starts[part + 1]);
             if (start >= end) continue;
-            int ownRanks = CountRanks(step, part, back);
+            int localRanks = CountRanks(step, part, back);
             int arrivingRanks = CountRanks(step, part, back + step.Distance);
-            links.Accumulate(step.Call, buffer + start, links.Scratch + (start - pieceStart), end - start, ownRanks, arrivingRanks);
+            links.Accumulate(step.Call, buffer + start, links.Scratch + (start - pieceStart), end - start, localRanks, arrivingRanks);
         }
     }
 

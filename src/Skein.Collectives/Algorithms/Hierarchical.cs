@@ -14,14 +14,14 @@ internal static class Hierarchical
     /// <param name="hosts">The ranks of each host, in rank order.</param>
     public static void AllReduce(Links links, CollectiveCall call, int[][] hosts)
     {
-        int[] mine = Array.Find(hosts, host => host.Contains(links.Rank))!;
-        Tree.Reduce(links, call, mine, 0);
-        if (hosts.Length > 1 && mine[0] == links.Rank)
+        int[] localRanks = Array.Find(hosts, host => host.Contains(links.Rank))!;
+        Tree.Reduce(links, call, localRanks, 0);
+        if (hosts.Length > 1 && localRanks[0] == links.Rank)
         {
             int[] leaders = Array.ConvertAll(hosts, static host => host[0]), held = Array.ConvertAll(hosts, static host => host.Length);
             RingAllReduce.Run(links, call, leaders, held);
         }
 
-        Tree.Broadcast(links, call, mine, 0);
+        Tree.Broadcast(links, call, localRanks, 0);
     }
 }

@@ -19,11 +19,11 @@ internal static unsafe class Rounds
     {
         int n = links.WorldSize, rank = links.Rank, size = call.ElementSize;
         long[] counts = call.SendCounts;
-        byte* own = Address(rank);
-        if (own != call.Input) Copy(own, call.Input, Length(rank));
+        byte* localPart = Address(rank);
+        if (localPart != call.Input) Copy(localPart, call.Input, Length(rank));
         if (n <= MaxAtOnce && counts.Max() * size <= LargestAtOnce)
         {
-            AtOnce(links, call, counts, own);
+            AtOnce(links, call, counts, localPart);
             return;
         }
 

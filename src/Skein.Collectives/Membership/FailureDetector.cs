@@ -127,8 +127,8 @@ internal sealed class FailureDetector : IAsyncDisposable
     {
         using var changed = new ManualResetEventSlim();
         Changed += changed.Set;
-        var own = new JobFailure(FailureKind.Timeout, rank, message);
-        Send(new FailureDetectorMessage.Failed(own));
+        var localFailure = new JobFailure(FailureKind.Timeout, rank, message);
+        Send(new FailureDetectorMessage.Failed(localFailure));
         long start = Stopwatch.GetTimestamp();
         while (failure is null && VerdictLimit - Stopwatch.GetElapsedTime(start) is var rest && rest > TimeSpan.Zero)
         {
@@ -138,7 +138,7 @@ internal sealed class FailureDetector : IAsyncDisposable
 
         Changed -= changed.Set;
         Apply(new FailureDetectorMessage.Failed(
-            own with { Message = $"{message}; rank 0 does not answer: it is frozen, or its host is lost" }));
+            localFailure with { Message = $"{message}; rank 0 does not answer: it is frozen, or its host is lost" }));
         return failure!;
     }
 

@@ -164,7 +164,7 @@ internal sealed partial class Job : IAsyncDisposable
             Options.Logger.LogInformation("rank {Rank} failed: {Message}; its flight recorder is in {Path}", Rank, known.Message, dump);
         }
 
-        return error is SkeinException own && own.Message == known.Message ? own : known.ToException();
+        return error is SkeinException skeinError && skeinError.Message == known.Message ? skeinError : known.ToException();
     }
 
     /// <summary>Ends the job on every rank as the loss of a rank does. A rank that is alone continues.</summary>

@@ -36,7 +36,7 @@ internal static class MpiRendezvous
             try
             {
                 IPAddress here = node.AdvertisedHost is null
-                    ? await OwnAddressAsync(options, cancellationToken).ConfigureAwait(false)
+                    ? await FindLocalAddressAsync(options, cancellationToken).ConfigureAwait(false)
                     : node.ChooseInterface(IPAddress.Any);
                 server = TcpStoreServer.StartWithin(node.Ports, new IPEndPoint(here, 0), secret, options.Logger);
                 Write(message, true, $"{node.Advertise(here)} {server.Endpoint.Port} {secret.ToHex()}");
@@ -92,7 +92,7 @@ internal static class MpiRendezvous
     }
 
     // Slurm, or who set MASTER_ADDR, has said where the master is; mpirun says nothing.
-    private static async Task<IPAddress> OwnAddressAsync(ProcessGroupOptions options, CancellationToken cancellationToken)
+    private static async Task<IPAddress> FindLocalAddressAsync(ProcessGroupOptions options, CancellationToken cancellationToken)
     {
         if (options.LocalWorldSize == options.WorldSize) return IPAddress.Loopback;
         if (options.MasterPort == 0)

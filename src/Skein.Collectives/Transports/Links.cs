@@ -128,7 +128,7 @@ internal sealed unsafe class Links(Transport transport, Waiting waiting, int[] m
     /// piece, so that the reduction overlaps with the transfer.
     /// </summary>
     public void ExchangeReduce(
-        int to, byte* send, nint sendBytes, int from, byte* accumulator, nint receiveBytes, CollectiveCall call, int own, int arrivingRanks)
+        int to, byte* send, nint sendBytes, int from, byte* accumulator, nint receiveBytes, CollectiveCall call, int localRanks, int arrivingRanks)
     {
         var outgoing = new Stream(to, send, sendBytes);
         var arriving = new Stream(from, Scratch, receiveBytes) { Wraps = true };
@@ -141,7 +141,7 @@ internal sealed unsafe class Links(Transport transport, Waiting waiting, int[] m
             if (arriving.Done != before && arriving.AtPieceEnd(pieceBytes))
             {
                 nint start = (arriving.Done - 1) / pieceBytes * pieceBytes;
-                Accumulate(call, accumulator + start, scratch, arriving.Done - start, own, arrivingRanks);
+                Accumulate(call, accumulator + start, scratch, arriving.Done - start, localRanks, arrivingRanks);
             }
 
             bool sent = Sent(outgoing), received = Received(arriving);
@@ -156,19 +156,19 @@ internal sealed unsafe class Links(Transport transport, Waiting waiting, int[] m
     /// <param name="accumulator">A partial result, replaced.</param>
     /// <param name="operand">The partial result of other ranks.</param>
     /// <param name="bytes">As long is each.</param>
-    /// <param name="own">How many ranks the accumulator stands for.</param>
+    /// <param name="localRanks">How many ranks the accumulator stands for.</param>
     /// <param name="arriving">How many the operand stands for.</param>
-    public void Accumulate(CollectiveCall call, byte* accumulator, byte* operand, nint bytes, int own, int arriving)
+    public void Accumulate(CollectiveCall call, byte* accumulator, byte* operand, nint bytes, int localRanks, int arriving)
     {
         if (!transport.CarriesPayloads) return;
         nint count = bytes / call.ElementSize;
         if (call is { Operation: ReduceOperation.Average, Type: ElementType.Float16 or ElementType.BFloat16 })
         {
-            HalfAverage.Accumulate(call.Type, (ushort*)accumulator, (ushort*)operand, count, own, arriving, WorldSize);
+            HalfAverage.Accumulate(call.Type, (ushort*)accumulator, (ushort*)operand, count, localRanks, arriving, WorldSize);
             return;
         }
 
-        int divisor = own + arriving == WorldSize ? call.Divisor(WorldSize) : 1;
+        int divisor = localRanks + arriving == WorldSize ? call.Divisor(WorldSize) : 1;
         ReductionKernels.Accumulate(call.Type, call.Operation, accumulator, operand, count, divisor);
     }
 

@@ -153,7 +153,7 @@ public sealed partial class FederatedSimulation
         {
             int client = measured[index];
             Verdicts verdicts = common ?? Judge(model, CombineFor(client));
-            accuracies[index] = samples?[client] is { Count: > 0 } own ? verdicts.AccuracyOf(own) : verdicts.AccuracyFor(ClassesOf(client));
+            accuracies[index] = samples?[client] is { Count: > 0 } clientSamples ? verdicts.AccuracyOf(clientSamples) : verdicts.AccuracyFor(ClassesOf(client));
         }
 
         Verdicts Judge(ClientModel model, float[] vector)

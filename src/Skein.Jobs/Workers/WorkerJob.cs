@@ -181,9 +181,9 @@ internal sealed class WorkerJob : IAsyncDisposable
         bool leavesRanksOut = worker.Options.Network is not null && worker.FitWorkers < worker.Options.WorldSize;
         if (!leavesRanksOut) return worker;
         var teams = FitTeams.Split(worker.Group!, worker.FitWorkers!.Value);
-        NetworkTeam team = supervisor.Own(new NetworkTeam(teams, worker.Options.Task.Traits.EncodesRows));
+        NetworkTeam team = supervisor.DisposeWithGeneration(new NetworkTeam(teams, worker.Options.Task.Traits.EncodesRows));
         team.CopyRows(worker.Splits);
-        watch = supervisor.Own(await FitWatch.StartAsync(worker, supervisor.Control, isWaiting: !team.IsMember, Token));
+        watch = supervisor.DisposeWithGeneration(await FitWatch.StartAsync(worker, supervisor.Control, isWaiting: !team.IsMember, Token));
         return await team.EnterAsync(worker, watch);
     }
 
@@ -214,7 +214,7 @@ internal sealed class WorkerJob : IAsyncDisposable
     private async Task<RunResult?> MeasureAsync(Worker worker, IWorkerFit fit)
     {
         RunResult? result = await fit.MeasureAsync(watch.Token);
-        if (worker.Team is null) watch = supervisor.Own(await FitWatch.StartAsync(worker, supervisor.Control, isWaiting: false, Token));
+        if (worker.Team is null) watch = supervisor.DisposeWithGeneration(await FitWatch.StartAsync(worker, supervisor.Control, isWaiting: false, Token));
         watch.EndFit();
         if (worker.Everyone is { WorldSize: > 1 } everyone) NoticeLog.Record(everyone.GatherObjects(NoticeLog.All).SelectMany(all => all));
         return result;

@@ -222,11 +222,11 @@ public sealed partial class Checkpoint
         foreach (int? copy in copies)
         {
             // What means nothing among another number of ranks.
-            if (Read(tensor.Name, copy) is not { } own || other.Read(tensor.Name, copy) is not { } its) continue;
-            Tensor differs = own.ne(its).logical_and_(own.isnan().logical_and_(its.isnan()).logical_not_());
+            if (Read(tensor.Name, copy) is not { } values || other.Read(tensor.Name, copy) is not { } its) continue;
+            Tensor differs = values.ne(its).logical_and_(values.isnan().logical_and_(its.isnan()).logical_not_());
             bool isSame = !differs.any().item<bool>();
-            if (isSame && own.dtype == its.dtype) continue;
-            double difference = isSame ? 0 : (own[differs].to(float64) - its[differs].to(float64)).abs().max().item<double>();
+            if (isSame && values.dtype == its.dtype) continue;
+            double difference = isSame ? 0 : (values[differs].to(float64) - its[differs].to(float64)).abs().max().item<double>();
             largest = double.IsNaN(difference) ? difference : Math.Max(largest ?? 0, difference);
         }
 

@@ -124,14 +124,14 @@ internal sealed class CheckpointPlan
         bool[][] writes = [.. ranks.Select(static rank => new bool[rank.Parts.Count])];
         var load = new long[ranks.Count];
         // Unless the model is divided, no two ranks have the same copy, which saves a look-up for each of a million parts.
-        bool haveOwnCopies = ranks.DistinctBy(static rank => rank.Copy).Count() == ranks.Count;
+        bool areCopiesDistinct = ranks.DistinctBy(static rank => rank.Copy).Count() == ranks.Count;
         Dictionary<(string Identity, int Copy), List<(int Rank, int Index)>> holders = [];
         foreach ((int rank, RankParts held) in ranks.Index())
         {
             foreach ((int index, HeldPart part) in held.Parts.Index())
             {
                 (string, int) key = (part.Identity, held.CopyOf(part));
-                if (haveOwnCopies && part.IsRankCopy) Assign((rank, index));
+                if (areCopiesDistinct && part.IsRankCopy) Assign((rank, index));
                 else if (holders.TryGetValue(key, out List<(int, int)>? others)) others.Add((rank, index));
                 else holders[key] = [(rank, index)];
             }

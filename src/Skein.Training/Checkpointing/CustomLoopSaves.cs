@@ -29,12 +29,12 @@ internal sealed class CustomLoopSaves(Strategy strategy, IReadOnlyList<ProcessGr
     /// <summary>Notes a checkpoint that was loaded, and returns the position that the loop gave for it.</summary>
     /// <param name="index">The checkpoint's index.</param>
     /// <param name="optimizer">The loop's optimizer.</param>
-    /// <param name="isOwn">Whether the checkpoint is in the storage that the loop saves to.</param>
-    public TrainingPosition Resume(CheckpointIndex index, optim.Optimizer optimizer, bool isOwn)
+    /// <param name="isInRunStorage">Whether the checkpoint is in the storage that the loop saves to.</param>
+    public TrainingPosition Resume(CheckpointIndex index, optim.Optimizer optimizer, bool isInRunStorage)
     {
         TrainingPosition given = index.Position with { TotalSteps = index.CustomLoop?.GivenSteps ?? index.Position.TotalSteps };
         offset = index.Step - CompletedSteps;
-        if (isOwn) last = new Mark(given, index.Step, CompletedSteps);
+        if (isInRunStorage) last = new Mark(given, index.Step, CompletedSteps);
         strategy.StepCheck.RatesOf(optimizer).ExpectToContinue(index.CustomLoop?.LearningRates, WarnOfRestart);
         return given;
     }

@@ -100,9 +100,9 @@ internal static class LearnedState
         string prefix = StateTensor.NameOf("model");
         string[] names = [.. saved.Names.Where(name => name.StartsWith(prefix, StringComparison.Ordinal)).Order(StringComparer.Ordinal)];
         // Files of others have a tied parameter under each of its names.
-        HashSet<string> own = [.. parts.Select(static part => part.Name), .. model.state_dict().Keys.Select(name => prefix + name)];
+        HashSet<string> localNames = [.. parts.Select(static part => part.Name), .. model.state_dict().Keys.Select(name => prefix + name)];
         bool[] isHeld = strategy.Others.Groups.Aggregate(
-            Array.ConvertAll(names, own.Contains), static (any, group) => Agreement.Any(group, any));
+            Array.ConvertAll(names, localNames.Contains), static (any, group) => Agreement.Any(group, any));
         return names.Where((_, i) => !isHeld[i]).Select(name => name[prefix.Length..]);
     }
 }

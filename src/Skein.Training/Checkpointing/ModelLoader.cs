@@ -19,7 +19,7 @@ internal static class ModelLoader
         StoredTensor[] known = [.. stored.Where(tensor => targets.ContainsKey(tensor.Name))];
         StoredTensor[] mismatched = [.. known.Where(tensor => !targets[tensor.Name].shape.SequenceEqual(tensor.Shape))];
         var found = new HashSet<Tensor>(known.Select(tensor => targets[tensor.Name]), ModelParameters.Identity);
-        string[] missing = [.. model.state_dict().Keys.Where(name => targets.TryGetValue(name, out Tensor? own) && !found.Contains(own))];
+        string[] missing = [.. model.state_dict().Keys.Where(name => targets.TryGetValue(name, out Tensor? target) && !found.Contains(target))];
 
         // A tied parameter is one group, under however many names it is stored.
         IGrouping<Tensor, StoredTensor>[] groups =

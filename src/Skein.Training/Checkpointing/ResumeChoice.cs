@@ -8,9 +8,9 @@ internal sealed class ResumeChoice(CheckpointOptions options)
     private readonly CheckpointFolder folder = new(options.Storage);
 
     /// <summary>The step of <see cref="CheckpointOptions.ResumeFrom"/>, if that names one of the run's own checkpoints.</summary>
-    public long? RollbackStep => NamesOwnRun ? options.ResumeFrom!.NamedStep : null;
+    public long? RollbackStep => NamesThisRun ? options.ResumeFrom!.NamedStep : null;
 
-    private bool NamesOwnRun => options.ResumeFrom?.IsIn(options.Storage) == true;
+    private bool NamesThisRun => options.ResumeFrom?.IsIn(options.Storage) == true;
 
     // Kubernetes and Slurm restart a job with --resume. A launcher repeats the command unchanged.
     private bool MayBeRestart => options.Resume || (LauncherEnvironment.HasRank() && LauncherEnvironment.Read().Restarts > 0);
@@ -36,7 +36,7 @@ internal sealed class ResumeChoice(CheckpointOptions options)
     {
         RepeatedWork.Report(RepeatedWork.CheckpointSearch);
         CheckpointIndex? latest = folder.Latest(skipped, below);
-        if (latest is not { IsAutomatic: true } || NamesOwnRun || !folder.IsFinished(latest.Step)) return latest;
+        if (latest is not { IsAutomatic: true } || NamesThisRun || !folder.IsFinished(latest.Step)) return latest;
         return options.ContinuesFinishedRun?.Invoke(latest) == false && folder.AreAllAutomatic() ? null : latest;
     }
 
@@ -52,7 +52,7 @@ internal sealed class ResumeChoice(CheckpointOptions options)
     public StepRanges FindSkippedSteps(CheckpointIndex resumed)
     {
         var ofCheckpoint = StepRanges.Parse(resumed.SkipSteps);
-        bool continuesRun = options.Resume || NamesOwnRun;
+        bool continuesRun = options.Resume || NamesThisRun;
         if (!continuesRun) return ofCheckpoint;
         CheckpointIndex? latest = options.ResumeFrom is null ? resumed : FindLatest(static _ => { });
         if (latest is null) return ofCheckpoint;

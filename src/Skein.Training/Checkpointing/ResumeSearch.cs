@@ -147,8 +147,8 @@ internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy,
     /// <summary>Returns the rank whose disk has the latest checkpoint, since rank 0 may have moved to another host. Collective.</summary>
     private (int Rank, bool IsThis) FindHolder(bool prefersLatest, long below)
     {
-        long own = prefersLatest ? resumeChoice.FindLatest(static _ => { }, below)?.Step ?? -1 : -1;
-        (int rank, IReadOnlyList<long> steps) = Agreement.Gather(groups, own);
+        long localStep = prefersLatest ? resumeChoice.FindLatest(static _ => { }, below)?.Step ?? -1 : -1;
+        (int rank, IReadOnlyList<long> steps) = Agreement.Gather(groups, localStep);
         int holder = steps.Index().MaxBy(static step => step.Item).Index;
         return (holder, holder == rank);
     }

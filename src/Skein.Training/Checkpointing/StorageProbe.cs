@@ -14,16 +14,16 @@ internal static class StorageProbe
         if (storage.AsBucket is not null || !groups.Any(static group => group.JobSpansHosts)) return true;
         (int rank, IReadOnlyList<Guid> names) = Agreement.Gather(groups, Guid.NewGuid());
         string folder = $"probe-{names[0]:N}";
-        string own = rank.ToString(CultureInfo.InvariantCulture);
+        string localFile = rank.ToString(CultureInfo.InvariantCulture);
 
         // Every rank writes and none lists, because NFS answers both listings and known misses from its cache.
-        bool hasWritten = Succeeds(() => storage.Write(folder, own, new MemoryStream([1])));
+        bool hasWritten = Succeeds(() => storage.Write(folder, localFile, new MemoryStream([1])));
         bool hasFirstWritten = Agreement.Gather(groups, hasWritten).All[0];
         // A folder that cannot be written is reported by the lock, or by the first checkpoint.
         bool sees = !hasFirstWritten || Succeeds(() => storage.ReadAll(folder, "0", 1));
         bool isShared = !Agreement.Gather(groups, sees).All.Contains(false);
 
-        Succeeds(() => storage.Delete(folder, [own]));
+        Succeeds(() => storage.Delete(folder, [localFile]));
         // A job that is refused next must find its new folders empty.
         Agreement.Gather(groups, true);
         return isShared;

@@ -28,7 +28,7 @@ public sealed class TrainingCheckpoints : IDisposable
     private Checkpoint? found;
 
     // The step of the resumed checkpoint, if that is in this run's own storage.
-    private long? ownResumed;
+    private long? resumedStepInStorage;
     private bool isNamed;
     private DateTimeOffset origin;
     private bool isMilestoneDue;
@@ -112,7 +112,7 @@ public sealed class TrainingCheckpoints : IDisposable
     internal bool IsStopping { get; set; }
 
     /// <summary>The latest step that is known to be in this run's storage, written or resumed from.</summary>
-    internal long? Stored => Latest ?? ownResumed;
+    internal long? Stored => Latest ?? resumedStepInStorage;
 
     /// <summary>Loads the model and optimizer from <see cref="CheckpointOptions.ResumeFrom"/> or the latest intact checkpoint.</summary>
     /// <remarks>
@@ -129,7 +129,7 @@ public sealed class TrainingCheckpoints : IDisposable
         Restore(checkpoint.State, [.. LearnedState.Of(strategy, model, optimizer, checkpoint.State), RankGenerator.State(strategy)], model);
         ReleaseFound();
         isLoopRunning = true;
-        return loopSaves.Resume(checkpoint.Index, optimizer, isOwn: ownResumed is not null);
+        return loopSaves.Resume(checkpoint.Index, optimizer, isInRunStorage: resumedStepInStorage is not null);
     }
 
     /// <summary>
@@ -164,7 +164,7 @@ public sealed class TrainingCheckpoints : IDisposable
     {
         Wait();
         isLoopRunning = false;
-        if (strategy.IsMain && ownResumed is { } before) folder.Succeeded(before);
+        if (strategy.IsMain && resumedStepInStorage is { } before) folder.Succeeded(before);
     }
 
     /// <summary>Records an error of the training itself, which the resumed checkpoint may have caused. A killed process has none.</summary>
@@ -172,7 +172,7 @@ public sealed class TrainingCheckpoints : IDisposable
     {
         isLoopRunning = false;
         // A driver computes nothing from the checkpoint, so its workers' failures must not make later resumes skip it.
-        if (!strategy.IsMain || strategy is LocalSgdDriver || ownResumed is not { } step) return;
+        if (!strategy.IsMain || strategy is LocalSgdDriver || resumedStepInStorage is not { } step) return;
         try
         {
             folder.CountCrash(step);
@@ -226,7 +226,7 @@ public sealed class TrainingCheckpoints : IDisposable
     /// <summary>Lets a job's new run replace an earlier one. Call it before the first step, once nothing can refuse the job.</summary>
     internal void ReplaceEarlierRun(TrainingPosition start)
     {
-        bool isNewRun = ownResumed is null && start.TotalSteps == (ResumedFrom ?? 0);
+        bool isNewRun = resumedStepInStorage is null && start.TotalSteps == (ResumedFrom ?? 0);
         if (options.Job is null || !isNewRun || !ReadsStorage || !folder.AreReplaceable()) return;
         // Their job may still be running.
         Hold(othersWait: false);
@@ -252,10 +252,10 @@ public sealed class TrainingCheckpoints : IDisposable
         found = copies?.Complete(point.Checkpoint) ?? point.Checkpoint;
         ResumedFrom = found.Index.Step;
         origin = options.Clock.GetUtcNow().AddSeconds(-found.Index.TrainedSeconds);
-        if (!isNamed || source!.IsIn(options.Storage)) saved = ownResumed = ResumedFrom;
+        if (!isNamed || source!.IsIn(options.Storage)) saved = resumedStepInStorage = ResumedFrom;
         Order?.CheckPreprocessing(found);
         // Naming another run's checkpoint is a way to go on training with other rows, which gets a warning.
-        if (ownResumed is not null) Order?.CheckRows(found);
+        if (resumedStepInStorage is not null) Order?.CheckRows(found);
         if (!isSuccessor && options.Job?.CheckResume(point) is { } warning && strategy.IsMain) options.Warn(warning);
         return found;
     }
@@ -269,7 +269,7 @@ public sealed class TrainingCheckpoints : IDisposable
         long step = checkpoint.Index.Step;
         options.Report(new ResumeResult(checkpoint.Name, step));
         if (ResumeNotice.Of(checkpoint.Index, StrategyName, strategy, restored) is { } notice) options.Warn(notice);
-        if (ownResumed is null) return;
+        if (resumedStepInStorage is null) return;
         if (isNamed) new RunHistory(options).RollBackTo(step);
         else if (!isSuccessor) new RunHistory(options).ContinueFrom(checkpoint.Index);
     }
@@ -369,9 +369,9 @@ public sealed class TrainingCheckpoints : IDisposable
     /// <summary>Returns the last step of any checkpoint, or 0; only on the first rank if the storage is shared. Collective.</summary>
     private long FindLastStep()
     {
-        long own = 0;
-        if (ReadsStorage) own = options.Job is null ? folder.CompletedSteps().FirstOrDefault() : folder.FindProtectedStep();
-        return relay is null ? own : Agreement.Gather(groups, own).All.Max();
+        long localStep = 0;
+        if (ReadsStorage) localStep = options.Job is null ? folder.CompletedSteps().FirstOrDefault() : folder.FindProtectedStep();
+        return relay is null ? localStep : Agreement.Gather(groups, localStep).All.Max();
     }
 
     /// <summary>Takes the place for this job. Ranks that wait for that hear from the first one meanwhile, and so do not give up.</summary>

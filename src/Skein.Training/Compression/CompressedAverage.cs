@@ -179,7 +179,7 @@ internal sealed class CompressedAverage
         // A shared codec makes the same random choices on all ranks.
         long seed = unchecked((options.Seed * 1_000_003) + index);
         Codec Shared() => Spec.CreateCodec(seed, options.WarmupSteps);
-        Codec Own()
+        Codec CreateLocalCodec()
         {
             Codec codec = Spec.CreateCodec(unchecked((seed * 1_000_003) + group.Rank + 1), options.WarmupSteps);
             if (codec is QsgdCodec qsgd) qsgd.MayWriteRice = true;
@@ -191,12 +191,12 @@ internal sealed class CompressedAverage
             "none" => new PlainAllReduce(group),
             "fp16" => new Float16AllReduce(group, Shared(), length),
             "bf16" => new ReducedAllReduce<BFloat16>(group, Shared(), head: 0, length),
-            "topk" => new GatheredAllReduce(group, Own(), length),
+            "topk" => new GatheredAllReduce(group, CreateLocalCodec(), length),
             "randomk" => new ReducedAllReduce<float>(group, Shared(), PayloadLayout.RandomKHead, length),
             "powersgd" => new PowerSgdAllReduce(group, places, (int)Spec.Parameter, seed),
             "auto" => throw new NotSupportedException(
                 $"compression {Spec} cannot run directly: it must first be resolved to a concrete method"),
-            _ => new TwoPassAllReduce(group, Own(), length, KeepsRest),
+            _ => new TwoPassAllReduce(group, CreateLocalCodec(), length, KeepsRest),
         };
         made.Clock = options.Clock;
         return made;

@@ -106,7 +106,7 @@ internal sealed class LoopIterations(LoopJob job, LoopMeetings meetings, LoopRec
         bool mayRest = fit.KeepsState && level.IsResumable && !position.IsSeeking;
         bool compares = isEdge || replicas.IsDue(level);
         if (level.Kind == LoopKind.Epochs && level.Index != LoopPosition.Left) fit.Records?.BeginEpoch((int)level.Index);
-        Announcement own;
+        Announcement proposal;
         do
         {
             bool hasWork = fit.KeepsState && (isEdge || HasWork(fit));
@@ -115,9 +115,9 @@ internal sealed class LoopIterations(LoopJob job, LoopMeetings meetings, LoopRec
             // A rank that has skipped a step always comes here, and the others meet it in that step.
             if (steps.HasSteppedAll && !compares && !hasWork) return;
             uint checksum = compares ? replicas.ComputeChecksum() : 0;
-            own = new Announcement(hasNext ? Intent.Next : Intent.End, level.Depth, Value: checksum) { HasGradients = hasGradients };
+            proposal = new Announcement(hasNext ? Intent.Next : Intent.End, level.Depth, Value: checksum) { HasGradients = hasGradients };
         }
-        while (!meetings.TryOnce(own) && meetings.Leaving is null);
+        while (!meetings.TryOnce(proposal) && meetings.Leaving is null);
 
         if (meetings.Leaving is not null || !meetings.AreAllPresent || position.IsSeeking) return;
         replicas.Align(level, isEdge);

@@ -110,33 +110,33 @@ internal sealed class LoopMeetings(LoopJob job)
     public bool Attend(Intent intent) => Attend(new Announcement(intent));
 
     /// <summary>Meets the other ranks until this rank is served. Returns false if they have left the loop instead. Collective.</summary>
-    public bool Attend(Announcement own)
+    public bool Attend(Announcement local)
     {
         while (Leaving is null)
         {
-            if (TryOnce(own)) return true;
+            if (TryOnce(local)) return true;
         }
 
         return false;
     }
 
     /// <summary>Meets the other ranks once. Returns false if it has assisted them instead. Collective.</summary>
-    public bool TryOnce(Announcement own)
+    public bool TryOnce(Announcement local)
     {
         LoopFit fit = job.Fit;
-        own = own with
+        local = local with
         {
-            Tick = own.Intent == Intent.Arrive ? long.MaxValue : job.Position.Tick,
+            Tick = local.Intent == Intent.Arrive ? long.MaxValue : job.Position.Tick,
             RatesHash = job.Models.HashRates(),
             SkippedSteps = skippedSteps,
-            Requests = fit.State!.OwnRequests(),
+            Requests = fit.State!.ReadLocalRequests(),
             WantsRecoveryPoint = fit.Points?.IsCopyDue == true,
             MayLag = MayLag || job.Position.IsSeeking,
         };
-        Exchange(fit, own);
+        Exchange(fit, local);
         if (!AreAllPresent) CheckAbsentRanks();
         if (Served.Intent == Intent.Step || (AreAllPresent && Served.Intent is Intent.Next or Intent.End)) AlignSchedules();
-        if (IsPresent(own)) return true;
+        if (IsPresent(local)) return true;
 
         if (Served.Intent == Intent.Step) skippedSteps++;
         if (Served.Intent == Intent.Leave) Leaving = Served;
@@ -159,14 +159,14 @@ internal sealed class LoopMeetings(LoopJob job)
         _ => $"disposed the {nameof(DistributedLoop)}",
     };
 
-    private void Exchange(LoopFit fit, Announcement own)
+    private void Exchange(LoopFit fit, Announcement local)
     {
         if (all.Length != fit.Group.WorldSize) all = new Announcement[fit.Group.WorldSize];
-        all[0] = own;
+        all[0] = local;
         if (all.Length > 1)
         {
             long start = Stopwatch.GetTimestamp();
-            fit.Group.AllGather(MemoryMarshal.AsBytes(new ReadOnlySpan<Announcement>(in own)), MemoryMarshal.AsBytes(all.AsSpan()));
+            fit.Group.AllGather(MemoryMarshal.AsBytes(new ReadOnlySpan<Announcement>(in local)), MemoryMarshal.AsBytes(all.AsSpan()));
             fit.Strategy.AddCommunicationTime(Stopwatch.GetElapsedTime(start));
         }
 

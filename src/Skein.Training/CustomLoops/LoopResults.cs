@@ -70,8 +70,8 @@ internal sealed class LoopResults
         Tensor local = rows.detach().narrow(0, 0, IsDummy ? 0 : rows.shape[0]);
         try
         {
-            var own = new Announcement(Intent.Gather, Weight: local.shape[0], Value: UnevenRows.CountRowBytes(rows));
-            if (Combine(own)) return GatherRows(local).MoveToOuterDisposeScope();
+            var proposal = new Announcement(Intent.Gather, Weight: local.shape[0], Value: UnevenRows.CountRowBytes(rows));
+            if (Combine(proposal)) return GatherRows(local).MoveToOuterDisposeScope();
         }
         catch (SkeinException error)
         {
@@ -145,7 +145,7 @@ internal sealed class LoopResults
     }
 
     /// <summary>Meets the other ranks with a value. Returns false if the result is going to be dropped.</summary>
-    private bool Combine(Announcement own)
+    private bool Combine(Announcement proposal)
     {
         Calls++;
         isEvaluationUncombined = false;
@@ -155,7 +155,7 @@ internal sealed class LoopResults
             recovery.Prepare();
             try
             {
-                if (!meetings.AreOpen || !meetings.Attend(own)) return false;
+                if (!meetings.AreOpen || !meetings.Attend(proposal)) return false;
                 break;
             }
             catch (SkeinException error)

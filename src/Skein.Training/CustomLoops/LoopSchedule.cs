@@ -14,7 +14,7 @@ namespace Skein.Training;
 /// </summary>
 internal sealed class LoopSchedule
 {
-    private const BindingFlags OwnFields = BindingFlags.Instance | BindingFlags.Public | BindingFlags.NonPublic | BindingFlags.DeclaredOnly;
+    private const BindingFlags DeclaredFields = BindingFlags.Instance | BindingFlags.Public | BindingFlags.NonPublic | BindingFlags.DeclaredOnly;
 
     private readonly optim.Optimizer optimizer;
     private readonly bool hasScheduler;
@@ -93,7 +93,7 @@ internal sealed class LoopSchedule
         if (!seen.Add(scheduler)) return;
         for (Type? type = scheduler.GetType(); type is not null; type = type.BaseType)
         {
-            foreach (FieldInfo field in type.GetFields(OwnFields).OrderBy(static one => one.Name, StringComparer.Ordinal))
+            foreach (FieldInfo field in type.GetFields(DeclaredFields).OrderBy(static one => one.Name, StringComparer.Ordinal))
             {
                 AddField(scheduler, field, seen);
             }

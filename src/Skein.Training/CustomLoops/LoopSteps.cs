@@ -52,11 +52,11 @@ internal sealed class LoopSteps
         if (!Begin(loss, weight)) return;
         try
         {
-            var own = new Announcement(Intent.Backward, Weight: WeightOf(weight));
-            if (!meetings.Attend(own)) return;
+            var proposal = new Announcement(Intent.Backward, Weight: WeightOf(weight));
+            if (!meetings.Attend(proposal)) return;
             PrepareModels(loss);
             hasAccumulated = true;
-            using Tensor scaled = loss * (job.Fit.Group.WorldSize * ShareOf(own));
+            using Tensor scaled = loss * (job.Fit.Group.WorldSize * ShareOf(proposal));
             StepPhase before = job.Fit.State!.Clock.Enter(StepPhase.Backward);
             RunBackward(() => scaled.backward(), synchronized: null);
             job.Fit.State.Clock.Enter(before);
@@ -77,8 +77,8 @@ internal sealed class LoopSteps
             if (Begin(loss, weight))
             {
                 InjectFaults();
-                var own = new Announcement(Intent.Step, optimizer, loss is null ? 0 : WeightOf(weight), maxNorm ?? 0);
-                if (meetings.Attend(own)) return Update(loss, ShareOf(own));
+                var proposal = new Announcement(Intent.Step, optimizer, loss is null ? 0 : WeightOf(weight), maxNorm ?? 0);
+                if (meetings.Attend(proposal)) return Update(loss, ShareOf(proposal));
             }
         }
         catch (SkeinException error)
@@ -139,7 +139,7 @@ internal sealed class LoopSteps
         null => given ?? 1,
     };
 
-    private double ShareOf(Announcement own) => own.Weight > 0 ? own.Weight / meetings.SumWeights() : 0;
+    private double ShareOf(Announcement proposal) => proposal.Weight > 0 ? proposal.Weight / meetings.SumWeights() : 0;
 
     private void InjectFaults()
     {

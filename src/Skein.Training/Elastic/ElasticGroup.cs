@@ -32,13 +32,13 @@ public sealed class ElasticGroup : IAsyncDisposable
 
     // The steps of the job that this process's loop has run.
     private long seenSteps;
-    private bool hasOwnRates;
+    private bool hadDifferentRates;
 
     private ElasticGroup(
         Func<ProcessGroup, Strategy> create, nn.Module model, optim.Optimizer optimizer, ProcessGroupOptions? options, ProcessGroup group)
     {
         (this.create, this.model, this.optimizer, this.options, this.group) = (create, model, optimizer, options, group);
-        initialRates = [.. optimizer.ParamGroups.Select(static own => own.LearningRate)];
+        initialRates = [.. optimizer.ParamGroups.Select(static paramGroup => paramGroup.LearningRate)];
         Strategy = Meet([], before: long.MaxValue);
     }
 
@@ -87,7 +87,7 @@ public sealed class ElasticGroup : IAsyncDisposable
     {
         ArgumentNullException.ThrowIfNull(createScheduler);
         if (schedules is not null) throw new InvalidOperationException("the group already has a scheduler: chain several with ChainedLR");
-        foreach ((optim.ILearningRateController own, double rate) in optimizer.ParamGroups.Zip(initialRates)) own.LearningRate = rate;
+        foreach ((optim.ILearningRateController paramGroup, double rate) in optimizer.ParamGroups.Zip(initialRates)) paramGroup.LearningRate = rate;
         schedules = new Schedules(createScheduler, null);
         schedules.GoTo(optimizer, new TrainingPosition { TotalSteps = Steps });
     }
@@ -159,7 +159,7 @@ public sealed class ElasticGroup : IAsyncDisposable
     {
         try
         {
-            hasOwnRates |= settings?.Synchronize() == true;
+            hadDifferentRates |= settings?.Synchronize() == true;
             return true;
         }
         catch (PeerLostException)
@@ -196,9 +196,9 @@ public sealed class ElasticGroup : IAsyncDisposable
         long missed = Steps - seenSteps - (Steps > before ? 1 : 0);
         settings = new OptimizerSettings(group, optimizer, missed);
         settings.Synchronize();
-        if (settings.IsLeader && hasOwnRates && schedules is null)
+        if (settings.IsLeader && hadDifferentRates && schedules is null)
         {
-            hasOwnRates = false;
+            hadDifferentRates = false;
             Core.HostProcess.WriteLine(
                 $"elastic: the learning rate now follows a rank whose scheduler has missed {missed} steps: "
                 + $"use {nameof(ElasticGroup)}.{nameof(UseScheduler)}, or compute the rate from {nameof(Steps)}");

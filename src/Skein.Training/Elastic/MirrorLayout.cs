@@ -24,7 +24,7 @@ internal sealed class MirrorLayout
         this.copies = copies;
         this.ranks = ranks;
         BlockBytes = RoundUp((LongestOf(static place => place.IsMirrored) + blocks - 1) / blocks);
-        OwnBytes = Math.Max(BlockBytes * blocks, LongestOf(static _ => true));
+        LocalBytes = Math.Max(BlockBytes * blocks, LongestOf(static _ => true));
 
         long LongestOf(Func<Place, bool> which) =>
             ranks.SelectMany(places => places.Where(which)).Select(static place => place.End).DefaultIfEmpty().Max();
@@ -37,14 +37,14 @@ internal sealed class MirrorLayout
     public long BlockBytes { get; }
 
     /// <summary>The bytes that a rank needs for its own state, the blocks' padding included.</summary>
-    public long OwnBytes { get; }
+    public long LocalBytes { get; }
 
     /// <summary>Makes the layout for what the ranks have. Collective.</summary>
-    public static MirrorLayout Of(ProcessGroup group, IReadOnlyList<StateTensor> own, Stripes stripes)
+    public static MirrorLayout Of(ProcessGroup group, IReadOnlyList<StateTensor> localParts, Stripes stripes)
     {
-        int copy = own.FirstOrDefault(static part => part.Placement.IsRankCopy)?.Placement.Index ?? 0;
+        int copy = localParts.FirstOrDefault(static part => part.Placement.IsRankCopy)?.Placement.Index ?? 0;
         int[] copies = group.GatherObjects(copy);
-        PartDescription[][] all = RankLists.Gather([group], own.Select(part => PartDescription.Of(part).ShiftCopy(-copy)));
+        PartDescription[][] all = RankLists.Gather([group], localParts.Select(part => PartDescription.Of(part).ShiftCopy(-copy)));
         Dictionary<string, int> holders = all.SelectMany(static parts => parts).CountBy(static part => part.Held.Identity).ToDictionary();
         var places = all.Distinct().ToDictionary(static parts => parts, parts => Arrange(parts, IsMirrored));
         return new MirrorLayout(Array.ConvertAll(all, parts => places[parts]), copies, stripes.Blocks);
@@ -53,16 +53,16 @@ internal sealed class MirrorLayout
     }
 
     /// <summary>Tells whether the rank's state still has the same parts.</summary>
-    public bool Fits(int rank, IReadOnlyList<StateTensor> own) =>
-        own.Count == ranks[rank].Length && own.Zip(ranks[rank]).All(static pair =>
+    public bool Fits(int rank, IReadOnlyList<StateTensor> localParts) =>
+        localParts.Count == ranks[rank].Length && localParts.Zip(ranks[rank]).All(static pair =>
             pair.First.Kind == pair.Second.Part.Kind && pair.First.Parameter == pair.Second.Part.Parameter
             && pair.First.Type == pair.Second.Part.Held.Type && pair.First.Placement.Slice.Count == pair.Second.Part.Held.Count);
 
-    /// <summary>Copies a rank's state to memory of <see cref="OwnBytes"/>.</summary>
-    public void Write(int rank, IReadOnlyList<StateTensor> own, nint memory)
+    /// <summary>Copies a rank's state to memory of <see cref="LocalBytes"/>.</summary>
+    public void Write(int rank, IReadOnlyList<StateTensor> localParts, nint memory)
     {
         using var noGradient = no_grad();
-        foreach ((StateTensor part, Place place) in own.Zip(ranks[rank]))
+        foreach ((StateTensor part, Place place) in localParts.Zip(ranks[rank]))
         {
             using DisposeScope scope = NewDisposeScope();
             using Tensor copy = place.In(memory);

@@ -19,14 +19,14 @@ internal sealed unsafe class MirroredStep : IDisposable
     /// <summary>The description that others get of it; null while it is not whole.</summary>
     public Held? Description => Step < 0 ? null : new Held(Step, rank, layout!.Ranks);
 
-    private nint Parity => memory + (nint)layout!.OwnBytes;
+    private nint Parity => memory + (nint)layout!.LocalBytes;
 
     /// <summary>Takes this rank's state, in the place of what it was.</summary>
-    public void CopyState(MirrorLayout layout, int rank, Stripes stripes, IReadOnlyList<StateTensor> own)
+    public void CopyState(MirrorLayout layout, int rank, Stripes stripes, IReadOnlyList<StateTensor> localParts)
     {
         Forget();
         (this.layout, this.rank) = (layout, rank);
-        long bytes = layout.OwnBytes + (stripes.Losses * layout.BlockBytes);
+        long bytes = layout.LocalBytes + (stripes.Losses * layout.BlockBytes);
         if (bytes > capacity)
         {
             Dispose();
@@ -34,7 +34,7 @@ internal sealed unsafe class MirroredStep : IDisposable
             capacity = bytes;
         }
 
-        layout.Write(rank, own, memory);
+        layout.Write(rank, localParts, memory);
     }
 
     /// <summary>Gives parity of it to others, and gets theirs. Collective.</summary>

@@ -43,5 +43,5 @@ internal sealed class OptimizerSettings : IAsyncDisposable
 
     public ValueTask DisposeAsync() => group.DisposeAsync();
 
-    private double[] ReadRates() => [.. optimizer.ParamGroups.Select(static own => own.LearningRate)];
+    private double[] ReadRates() => [.. optimizer.ParamGroups.Select(static paramGroup => paramGroup.LearningRate)];
 }

@@ -64,12 +64,12 @@ internal sealed class StateMirror(Redundancy redundancy) : IAsyncDisposable
     {
         Wait();
         long start = Stopwatch.GetTimestamp();
-        IReadOnlyList<StateTensor> own = state();
-        SynchronizeSchedule(step, own, Stopwatch.GetElapsedTime(lastStart, start) / Math.Max(1, step - LastStep));
+        IReadOnlyList<StateTensor> localParts = state();
+        SynchronizeSchedule(step, localParts, Stopwatch.GetElapsedTime(lastStart, start) / Math.Max(1, step - LastStep));
         (LastStep, lastStart) = (step, start);
         MirroredStep mirror = mirrors[made++ % 2];
-        mirror.CopyState(layout!, group!.Rank, stripes!, own);
-        foreach (StateTensor part in own) part.Value.Dispose();
+        mirror.CopyState(layout!, group!.Rank, stripes!, localParts);
+        foreach (StateTensor part in localParts) part.Value.Dispose();
         spreading = Task.Factory.StartNew(
             () =>
             {
@@ -108,11 +108,11 @@ internal sealed class StateMirror(Redundancy redundancy) : IAsyncDisposable
     }
 
     /// <summary>Lets all ranks know the same: the layout, and when the next mirror is due.</summary>
-    private void SynchronizeSchedule(long step, IReadOnlyList<StateTensor> own, TimeSpan stepTime)
+    private void SynchronizeSchedule(long step, IReadOnlyList<StateTensor> localParts, TimeSpan stepTime)
     {
-        double[] slowest = [layout is not null && layout.Fits(group!.Rank, own) ? 0 : 1, cost.TotalSeconds / stepTime.TotalSeconds];
+        double[] slowest = [layout is not null && layout.Fits(group!.Rank, localParts) ? 0 : 1, cost.TotalSeconds / stepTime.TotalSeconds];
         group!.AllReduce<double>(slowest, ReduceOperation.Max);
-        if (slowest[0] > 0) (layout, made) = (MirrorLayout.Of(group, own, stripes!), made % 2);
+        if (slowest[0] > 0) (layout, made) = (MirrorLayout.Of(group, localParts, stripes!), made % 2);
         // The first ones touch their memory for the first time.
         due = step + (redundancy.EverySteps ?? (made < 4 ? 1 : (int)Math.Clamp(Math.Ceiling(slowest[1] / MaxTime), 1, int.MaxValue)));
     }

@@ -44,10 +44,10 @@ internal sealed unsafe class Stripes
 
     /// <summary>Computes the parity of what all ranks have. Collective, by messages.</summary>
     /// <param name="group">The ranks.</param>
-    /// <param name="own">This rank's blocks.</param>
+    /// <param name="localBlocks">This rank's blocks.</param>
     /// <param name="parity">Becomes the parity that this rank keeps.</param>
     /// <param name="blockBytes">The length of a block, the same on all ranks.</param>
-    public void Spread(ProcessGroup group, nint own, nint parity, long blockBytes)
+    public void Spread(ProcessGroup group, nint localBlocks, nint parity, long blockBytes)
     {
         int[] data = [.. Enumerable.Range(0, Blocks)];
         for (int kept = 0; kept < Losses; kept++)
@@ -59,7 +59,7 @@ internal sealed unsafe class Stripes
                 int to = (group.Rank + distance) % ranks, from = (group.Rank + ranks - distance) % ranks;
                 foreach ((long start, int length) in Pieces(blockBytes))
                 {
-                    using var piece = new SharedBuffer<byte>(own + (nint)((block * blockBytes) + start), length, null);
+                    using var piece = new SharedBuffer<byte>(localBlocks + (nint)((block * blockBytes) + start), length, null);
                     CollectiveHandle sent = group.SendAsync<byte>(piece.Memory, to);
                     Span<byte> sum = Bytes(parity + (nint)((kept * blockBytes) + start), length);
                     // The factor of a stripe's first block is 1, so that the sum can begin in its place.
@@ -76,11 +76,11 @@ internal sealed unsafe class Stripes
     /// <param name="group">The ranks of today.</param>
     /// <param name="places">Where in <paramref name="group"/> the former ranks are, in order of rank; -1 if lost.</param>
     /// <param name="lost">The former rank.</param>
-    /// <param name="own">This rank's blocks, as they were when the parity was computed.</param>
+    /// <param name="localBlocks">This rank's blocks, as they were when the parity was computed.</param>
     /// <param name="parity">The parity that this rank keeps.</param>
     /// <param name="blockBytes">The length of a block.</param>
     /// <param name="rebuilt">Becomes the blocks, on the rank that <see cref="BuilderOf"/> names; unused on the others.</param>
-    public void Rebuild(ProcessGroup group, int[] places, int lost, nint own, nint parity, long blockBytes, nint rebuilt)
+    public void Rebuild(ProcessGroup group, int[] places, int lost, nint localBlocks, nint parity, long blockBytes, nint rebuilt)
     {
         int builder = BuilderOf(lost, places);
         bool builds = places[builder] == group.Rank;
@@ -100,7 +100,7 @@ internal sealed unsafe class Stripes
                 foreach ((long start, int length) in Pieces(blockBytes))
                 {
                     Span<byte> piece = !has ? scratch.AsSpan(0, length)
-                        : member < Blocks ? Bytes(own + (nint)((member * blockBytes) + start), length)
+                        : member < Blocks ? Bytes(localBlocks + (nint)((member * blockBytes) + start), length)
                         : Bytes(parity + (nint)(((member - Blocks) * blockBytes) + start), length);
                     if (!builds) group.Send<byte>(piece, places[builder]);
                     else if (!has) group.Recv(piece, place);

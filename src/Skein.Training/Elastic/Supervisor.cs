@@ -74,7 +74,7 @@ internal sealed partial class Supervisor : IAsyncDisposable
     /// <inheritdoc cref="IFit.RunAsync" path="/returns"/>
     public async Task<bool> FitAsync(IFit created, CancellationToken cancellationToken)
     {
-        fit = Own(created);
+        fit = DisposeWithGeneration(created);
         isCaptured = false;
         isDelivered = false;
         if (Log is not null && fit.DividesState) await kept.MirrorByDefaultAsync(Group!).ConfigureAwait(false);
@@ -90,7 +90,7 @@ internal sealed partial class Supervisor : IAsyncDisposable
     }
 
     /// <summary>Keeps a resource until the generation's state has been captured, and disposes it before the process group.</summary>
-    public T Own<T>(T resource)
+    public T DisposeWithGeneration<T>(T resource)
         where T : IAsyncDisposable
     {
         resources.Push(resource);

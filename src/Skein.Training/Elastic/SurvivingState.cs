@@ -13,19 +13,19 @@ internal static class SurvivingState
 {
     /// <summary>Gives every rank the state of the ranks that have completed the most steps. Collective.</summary>
     /// <param name="group">The next generation.</param>
-    /// <param name="own">This rank's tensors, contiguous in host memory; empty if it is new.</param>
+    /// <param name="localParts">This rank's tensors, contiguous in host memory; empty if it is new.</param>
     /// <param name="steps">The last step that this rank has completed.</param>
     /// <param name="backups">The number of further ranks that keep each rank's own state.</param>
     /// <returns>Null if no rank has a state.</returns>
-    public static TrainingState? Exchange(ProcessGroup group, IReadOnlyList<StateTensor> own, long steps, int backups = 0)
+    public static TrainingState? Exchange(ProcessGroup group, IReadOnlyList<StateTensor> localParts, long steps, int backups = 0)
     {
-        long[] stepsOfRanks = group.GatherObjects(own.Count == 0 ? -1 : steps);
+        long[] stepsOfRanks = group.GatherObjects(localParts.Count == 0 ? -1 : steps);
         long latest = stepsOfRanks.Max();
         if (latest < 0) return null;
 
-        StateTensor[] local = [.. own.Where(static part => !part.Placement.IsRankCopy)];
+        StateTensor[] local = [.. localParts.Where(static part => !part.Placement.IsRankCopy)];
         List<StateTensor> common = ShareCommon(group, local, rank => stepsOfRanks[rank] == latest);
-        var copies = RankCopies.Gather(group, steps == latest ? own : []);
+        var copies = RankCopies.Gather(group, steps == latest ? localParts : []);
         // The reduction of an earlier recovery includes the ranks that were lost since.
         List<StateTensor> reduced = copies.Reduce(except: [.. common.Select(static part => part.Name)]);
         List<StateTensor> kept = copies.Deal(backups);

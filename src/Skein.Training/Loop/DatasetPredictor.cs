@@ -36,11 +36,11 @@ internal sealed class DatasetPredictor(TrainerState state, InferenceBatches batc
         using var noGradient = no_grad();
         using DisposeScope scope = NewDisposeScope();
         begin();
-        return Gather(RunOwn(data, predict, cancellationToken), data.Count, cancellationToken).DetachFromDisposeScope();
+        return Gather(PredictLocalSamples(data, predict, cancellationToken), data.Count, cancellationToken).DetachFromDisposeScope();
     }
 
     /// <summary>Returns this rank's part of the output, and its place.</summary>
-    private List<(int Start, Tensor Rows)> RunOwn<TInput>(
+    private List<(int Start, Tensor Rows)> PredictLocalSamples<TInput>(
         Dataset<TInput> data, Func<TInput, Tensor?> predict, CancellationToken cancellationToken)
     {
         Device device = state.Device;
@@ -48,7 +48,7 @@ internal sealed class DatasetPredictor(TrainerState state, InferenceBatches batc
             [.. batches.Share(Strategy, data.Count).Where(share => share.Count > 0 || Strategy.Layout.ForwardIsCollective)];
         IEnumerable<SharedSamples<TInput>> steps =
             shares.Select(share => new SharedSamples<TInput>(data, device, EpochOrders.Sequential, share, 1));
-        var own = new List<(int, Tensor)>();
+        var local = new List<(int, Tensor)>();
         foreach ((SampleRange share, SharedSamples<TInput> step) in shares.Zip(ReadAhead.Of(steps, data.IsInMemory ? 0 : prefetch)))
         {
             // Where a forward pass needs other ranks, they would wait for this one.
@@ -64,19 +64,19 @@ internal sealed class DatasetPredictor(TrainerState state, InferenceBatches batc
                         $"the prediction for {share.Count} samples has the shape [{string.Join(", ", rows.shape)}]: return one row each");
                 }
 
-                own.Add((share.Start, rows.detach().to(CPU, copy: true).MoveToOuterDisposeScope()));
+                local.Add((share.Start, rows.detach().to(CPU, copy: true).MoveToOuterDisposeScope()));
             }
         }
 
-        return own;
+        return local;
     }
 
     /// <summary>Puts the ranks' rows together, padded to the largest size of each dimension.</summary>
-    private Tensor Gather(List<(int Start, Tensor Rows)> own, int count, CancellationToken cancellationToken)
+    private Tensor Gather(List<(int Start, Tensor Rows)> local, int count, CancellationToken cancellationToken)
     {
-        (long[] shape, ScalarType type) = AllGatherRowFormat([.. own.Select(static part => part.Rows)], cancellationToken);
+        (long[] shape, ScalarType type) = AllGatherRowFormat([.. local.Select(static part => part.Rows)], cancellationToken);
         Tensor rows = zeros([count, .. shape], type);
-        foreach ((int start, Tensor part) in own)
+        foreach ((int start, Tensor part) in local)
         {
             using DisposeScope scope = NewDisposeScope();
             Tensor place = rows.narrow(0, start, part.shape[0]);
@@ -94,17 +94,17 @@ internal sealed class DatasetPredictor(TrainerState state, InferenceBatches batc
     private (long[] Shape, ScalarType Type) AllGatherRowFormat(Tensor[] parts, CancellationToken cancellationToken)
     {
         const int Cancelled = 0, Kinds = 1, Dimensions = 2, Type = 3, Sizes = 4;
-        var own = new double[Sizes + MaxDimensions];
-        own[Cancelled] = cancellationToken.IsCancellationRequested ? 1 : 0;
-        own[Kinds] = parts.DistinctBy(static part => (part.dim(), part.dtype)).Count();
+        var local = new double[Sizes + MaxDimensions];
+        local[Cancelled] = cancellationToken.IsCancellationRequested ? 1 : 0;
+        local[Kinds] = parts.DistinctBy(static part => (part.dim(), part.dtype)).Count();
         foreach (Tensor part in parts)
         {
-            own[Dimensions] = part.dim() - 1;
-            own[Type] = (int)part.dtype;
-            foreach ((int i, long size) in part.shape.Skip(1).Take(MaxDimensions).Index()) own[Sizes + i] = Math.Max(own[Sizes + i], size);
+            local[Dimensions] = part.dim() - 1;
+            local[Type] = (int)part.dtype;
+            foreach ((int i, long size) in part.shape.Skip(1).Take(MaxDimensions).Index()) local[Sizes + i] = Math.Max(local[Sizes + i], size);
         }
 
-        double[][] all = Strategy.Gather(own);
+        double[][] all = Strategy.Gather(local);
         if (all.Any(static rank => rank[Cancelled] > 0)) throw Preemption.SaveTogether(state, "the prediction", cancellationToken);
         double[][] distinct = [.. all.Where(static rank => rank[Kinds] > 0).DistinctBy(static rank => (rank[Dimensions], rank[Type]))];
         double kinds = Math.Max(distinct.Length, all.Max(static rank => rank[Kinds]));

@@ -102,7 +102,7 @@ internal sealed class FitState(
     public void Plan(int allEpochs, long? steps) => plan = (allEpochs, steps);
 
     /// <summary>Returns this rank's requests. A step carries only whether any rank has one.</summary>
-    public ControlRequests OwnRequests()
+    public ControlRequests ReadLocalRequests()
     {
         ControlRequests requests = trainer.Control.Read(cancellationToken);
         if (MayResize) requests |= trainer.Control.ReadPause();
@@ -115,7 +115,7 @@ internal sealed class FitState(
     /// <summary>Finds out which requests the ranks have, after a step that carried one. Collective.</summary>
     public void SynchronizeRequests()
     {
-        ControlRequests local = OwnRequests();
+        ControlRequests local = ReadLocalRequests();
         ControlRequests combined = trainer.Control.AllReduceRequests(Strategy.Others, local);
         bool isElastic = Strategy.Queue?.Elastic is not null;
         if (isElastic && local.HasFlag(ControlRequests.Cancel) && !combined.HasFlag(ControlRequests.Cancel))

@@ -194,7 +194,7 @@ internal sealed class TrainerState
     }
 
     /// <summary>Returns the largest of the ranks' values. Collective.</summary>
-    public long LargestOfRanks(long own) => (long)Strategy.Gather([own]).Max(static rank => rank[0]);
+    public long LargestOfRanks(long local) => (long)Strategy.Gather([local]).Max(static rank => rank[0]);
 
     private IReadOnlyList<StateTensor> Parts(TrainingState? saved = null)
     {

@@ -49,7 +49,7 @@ internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> sou
     {
         step.Batch.MoveTo(samples);
         foreach (ITrainerCallback callback in fit.Callbacks) callback.OnStepStart(fit);
-        step.Batch.Requests = fit.OwnRequests();
+        step.Batch.Requests = fit.ReadLocalRequests();
         (long start, TimeSpan waitedBefore) = (Stopwatch.GetTimestamp(), state.Strategy.CommunicationTime);
         state.Schedules.BeginStep(step.Optimizer, source.JobPosition);
 
@@ -116,8 +116,8 @@ internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> sou
         {
             Phases = phases,
             TimesPlanned = phases.Total / fit.PlannedStepTime,
-            OwnLossIsFinite = step.Batch.OwnLossIsFinite,
-            OwnLoss = step.Batch.OwnLoss,
+            OwnLossIsFinite = step.Batch.LocalLossIsFinite,
+            OwnLoss = step.Batch.LocalLoss,
             OwnSamples = localSamples,
             OwnGradient = source.HasComparableGradients ? gradient : null,
         });

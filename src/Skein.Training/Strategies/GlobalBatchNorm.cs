@@ -41,8 +41,8 @@ internal sealed class GlobalBatchNorm(ProcessGroup group) : IBatchNormalizer, ID
         long[] dimensions = [0, .. Enumerable.Range(2, (int)input.dim() - 2).Select(static dimension => (long)dimension)];
         long[] shape = [1, channels, .. Enumerable.Repeat(1L, (int)input.dim() - 2)];
         Tensor wide = input.to(float32);
-        Tensor own = full(1, (float)(input.numel() / channels), device: input.device);
-        Tensor sums = Total(Counted(cat([wide.sum(dimensions), own])));                                 // [channels + 1]
+        Tensor localCount = full(1, (float)(input.numel() / channels), device: input.device);
+        Tensor sums = Total(Counted(cat([wide.sum(dimensions), localCount])));                                 // [channels + 1]
         Tensor count = sums[channels].detach().clamp_min(1);
         Tensor mean = sums.narrow(0, 0, channels) / count;
         // A single value has no variance, so the running statistics stand in, as in BatchNormHooks. The host need not wait for the count.

@@ -74,7 +74,7 @@ public abstract partial class ModelParallelStrategy : IDeclaresTraits
 
         internal override StepOutcome Run(double scale, Action<Tensor, bool> backward, int passes) => Outer.Run(scale, backward, passes);
 
-        internal override bool CanAll(bool own) => Outer.CanAll(own);
+        internal override bool CanAll(bool canStep) => Outer.CanAll(canStep);
 
         internal override StepOutcome Apply(StepOutcome outcome)
         {

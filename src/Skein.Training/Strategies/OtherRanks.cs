@@ -41,10 +41,10 @@ internal interface IOtherRanks
     void ExplainLeaving(Exception? error);
 
     /// <summary>The first rank's value, on all ranks. Collective.</summary>
-    long OfFirst(long own);
+    long OfFirst(long local);
 
     /// <summary>The requests of all ranks together, after a step in which one had any. Collective.</summary>
-    ControlRequests OfAny(ControlRequests own);
+    ControlRequests OfAny(ControlRequests local);
 
     /// <summary>Tells the ranks that may be waiting for this one that it is still at work. Does not block.</summary>
     void ReportProgress() { }
@@ -76,9 +76,9 @@ internal sealed class RanksOfGroups(IReadOnlyList<ProcessGroup> groups, IOtherRa
 
     public void Abandon(string reason) => outside?.Abandon(reason);
 
-    public long OfFirst(long own) =>
-        Agreement.Gather(groups, groups.All(static group => group.Rank == 0) ? own : long.MinValue).All.Max();
+    public long OfFirst(long local) =>
+        Agreement.Gather(groups, groups.All(static group => group.Rank == 0) ? local : long.MinValue).All.Max();
 
-    public ControlRequests OfAny(ControlRequests own) =>
-        Agreement.Gather(groups, (long)own).All.Aggregate(own, static (all, one) => all | (ControlRequests)one);
+    public ControlRequests OfAny(ControlRequests local) =>
+        Agreement.Gather(groups, (long)local).All.Aggregate(local, static (all, one) => all | (ControlRequests)one);
 }

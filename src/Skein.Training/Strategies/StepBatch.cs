@@ -13,8 +13,8 @@ namespace Skein.Training;
 public abstract class StepBatch
 {
     private readonly List<(LossTerm Term, double Factor, double Count)> unread = [];
-    private double ownLosses;
-    private double ownWeight;
+    private double localLossSum;
+    private double localWeight;
 
     private protected StepBatch() { }
 
@@ -182,9 +182,9 @@ public abstract class StepBatch
         double value = term.Value;
         LossRead?.Invoke(value);
         if (!double.IsFinite(value)) Anomalies?.EndByLoss();
-        OwnLossIsFinite &= double.IsFinite(value);
-        ownLosses += term.Weight is null ? value * counts : value;
-        ownWeight += counts;
+        LocalLossIsFinite &= double.IsFinite(value);
+        localLossSum += term.Weight is null ? value * counts : value;
+        localWeight += counts;
         return value;
     }
 
@@ -260,10 +260,10 @@ public abstract class StepBatch
     internal double Slowdown { get; set; } = 1;
 
     /// <summary>True if the losses of this rank's samples were numbers in this step.</summary>
-    internal bool OwnLossIsFinite { get; private set; } = true;
+    internal bool LocalLossIsFinite { get; private set; } = true;
 
     /// <summary>The mean loss of this rank's samples in this step, by their weights; null where it has computed none.</summary>
-    internal double? OwnLoss => ownWeight > 0 ? ownLosses / ownWeight : null;
+    internal double? LocalLoss => localWeight > 0 ? localLossSum / localWeight : null;
 
     /// <summary>Filled by the strategy that exchanges this rank's gradients or updates, however deeply it is nested.</summary>
     internal LocalGradientNorm LocalNorm { get; } = new();
@@ -271,7 +271,7 @@ public abstract class StepBatch
     /// <summary>Forgets the last step.</summary>
     internal void Restart()
     {
-        (Weight, OwnLossIsFinite, ownLosses, ownWeight) = (0, true, 0, 0);
+        (Weight, LocalLossIsFinite, localLossSum, localWeight) = (0, true, 0, 0);
         DropLosses();
     }
 }

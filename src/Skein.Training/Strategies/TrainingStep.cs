@@ -186,7 +186,7 @@ public class TrainingStep
     /// Tells whether all ranks that hold parts of the same copy of the model can make the step, asked by one that may have to leave it out.
     /// Collective over these.
     /// </summary>
-    internal virtual bool CanAll(bool own) => own;
+    internal virtual bool CanAll(bool canStep) => canStep;
 
     /// <summary>Normalizes the gradients by the loss weight, clips them, and runs the optimizer step.</summary>
     /// <param name="agreed">The outcome that matches the current gradients: averaged across ranks, or this rank's own.</param>

@@ -68,15 +68,15 @@ internal sealed class BucketDownload : ReadOnlyStream
     private async Task<(Connection, Memory<byte>)> ReceiveAsync(CancellationToken token)
     {
         token.ThrowIfCancellationRequested();
-        Connection own = Interlocked.Exchange(ref connection, null) ?? await ConnectAsync(token).ConfigureAwait(false);
+        Connection current = Interlocked.Exchange(ref connection, null) ?? await ConnectAsync(token).ConfigureAwait(false);
         try
         {
-            int count = await own.Content.ReadAsync(own.Buffer, token).ConfigureAwait(false);
-            return count > 0 ? (own, own.Buffer.AsMemory(0, count)) : throw new IOException($"the download of {key} was cut short");
+            int count = await current.Content.ReadAsync(current.Buffer, token).ConfigureAwait(false);
+            return count > 0 ? (current, current.Buffer.AsMemory(0, count)) : throw new IOException($"the download of {key} was cut short");
         }
         catch
         {
-            own.Dispose();
+            current.Dispose();
             throw;
         }
     }

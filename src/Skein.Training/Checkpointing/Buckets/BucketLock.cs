@@ -44,26 +44,26 @@ internal sealed class BucketLock : IDisposable
     /// <returns>Null if a live job holds the lock.</returns>
     public static BucketLock? TryAcquire(Bucket storage, TimeSpan beat, string? job)
     {
-        var own = new BucketLock(storage, beat, job) { lastSign = Stopwatch.GetTimestamp() };
-        storage.TryReplace(own.file, own.holder, null, storage.Timeouts);
-        Dictionary<string, DateTime> others = own.Others();
+        var candidate = new BucketLock(storage, beat, job) { lastSign = Stopwatch.GetTimestamp() };
+        storage.TryReplace(candidate.file, candidate.holder, null, storage.Timeouts);
+        Dictionary<string, DateTime> others = candidate.Others();
         while (others.Count > 0)
         {
             // Random, so that two waiting jobs do not act in lockstep.
             Thread.Sleep(beat * (0.5 + Random.Shared.NextDouble()));
-            Dictionary<string, DateTime> now = own.Others();
+            Dictionary<string, DateTime> now = candidate.Others();
             bool isHeld = now.Any(other => !others.TryGetValue(other.Key, out DateTime before) || other.Value > before);
-            if (isHeld || !own.TryRenew(storage.Timeouts))
+            if (isHeld || !candidate.TryRenew(storage.Timeouts))
             {
-                own.Dispose();
+                candidate.Dispose();
                 return null;
             }
 
             others = now;
         }
 
-        own.timer = new Timer(static state => ((BucketLock)state!).Beat(), own, beat, Timeout.InfiniteTimeSpan);
-        return own;
+        candidate.timer = new Timer(static state => ((BucketLock)state!).Beat(), candidate, beat, Timeout.InfiniteTimeSpan);
+        return candidate;
     }
 
     /// <summary>Checks, after missed heartbeats, that no other job has taken over the lock.</summary>

@@ -94,9 +94,9 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
         HashSet<string> sharded = [];
         if (state.Membership is not null && fit.Strategy.DividesParameters)
         {
-            string[] own =
+            string[] localNames =
                 [.. fit.Strategy.LearnedHolders(fit.Model).SelectMany(static holder => holder.Pieces).Select(static piece => piece.Name)];
-            sharded.UnionWith(Agreement.Gather(fit.Strategy.Others.Groups, own).All.SelectMany(static names => names));
+            sharded.UnionWith(Agreement.Gather(fit.Strategy.Others.Groups, localNames).All.SelectMany(static names => names));
         }
 
         Emergency = new EmergencyCheckpoint(Options!, Current.Describe, sharded);
@@ -143,7 +143,7 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
         bool isMilestone = !isCancelled && KeepsLastStep(fit);
         if (isMilestone) Current.RequestMilestone(beginsDecay: false);
         bool saves = isCancelled
-            ? state.Control.AllReduceRequests(fit.Strategy.Others, fit.OwnRequests() & ControlRequests.Save).HasFlag(ControlRequests.Save)
+            ? state.Control.AllReduceRequests(fit.Strategy.Others, fit.ReadLocalRequests() & ControlRequests.Save).HasFlag(ControlRequests.Save)
             : Options!.EverySteps is not null || isMilestone;
         if (saves && isCancelled) state.Control.IsSavingToStop = true;
         if (saves) Save(fit);

@@ -16,11 +16,11 @@ internal static class ReplicaCheck
     /// <exception cref="ReplicaMismatchException">It differs somewhere.</exception>
     public static bool Run(Strategy strategy, IEnumerable<StateTensor> parts, long step)
     {
-        Copy[] own = [.. parts.Where(static part => part.Placement.Rule == StateRule.Placed && part.FollowsParameter).Select(Copy.Of)];
+        Copy[] localHashes = [.. parts.Where(static part => part.Placement.Rule == StateRule.Placed && part.FollowsParameter).Select(Copy.Of)];
         bool hasCommon = false;
         Mismatch? found = null;
         ProcessGroup[] groups = [.. strategy.Others.Groups.Where(static group => group.WorldSize > 1)];
-        foreach (ProcessGroup group in groups) hasCommon |= Compare(group, own, ref found);
+        foreach (ProcessGroup group in groups) hasCommon |= Compare(group, localHashes, ref found);
         // In a mesh only those with the same part of the model have seen it.
         if (groups.Length > 1) found = Agreement.Gather(groups, found).All.OfType<Mismatch>().FirstOrDefault();
         if (found is not null)
@@ -37,9 +37,9 @@ internal static class ReplicaCheck
         strategy.WorldSize == 1 && strategy.Others.Groups.All(static group => group.WorldSize == 1);
 
     /// <returns>Whether some ranks have something in common.</returns>
-    private static bool Compare(ProcessGroup group, Copy[] own, ref Mismatch? found)
+    private static bool Compare(ProcessGroup group, Copy[] localHashes, ref Mismatch? found)
     {
-        ulong[] mine = [.. own.SelectMany(static copy => (ulong[])[copy.Place, copy.Hash])];
+        ulong[] mine = [.. localHashes.SelectMany(static copy => (ulong[])[copy.Place, copy.Hash])];
         byte[][] everyone = Replicas.Exchange(group, MemoryMarshal.AsBytes(mine.AsSpan()).ToArray(), "hashes");
         var places = new OrderedDictionary<ulong, List<(int Rank, ulong Hash)>>();
         foreach ((int rank, byte[] bytes) in everyone.Index())
@@ -56,7 +56,7 @@ internal static class ReplicaCheck
         {
             if (copies.TrueForAll(copy => copy.Hash == copies[0].Hash)) continue;
             // Ranks that do not hold it have no name for it.
-            string[][] names = Replicas.Exchange(group, [own.FirstOrDefault(copy => copy.Place == place)?.Name ?? ""]);
+            string[][] names = Replicas.Exchange(group, [localHashes.FirstOrDefault(copy => copy.Place == place)?.Name ?? ""]);
             string name = names.First(static lines => lines.Length > 0)[0];
             found ??= new Mismatch(
                 name, [.. copies.Select(copy => group.Members[copy.Rank])], [.. copies.Select(static copy => copy.Hash)]);

@@ -180,7 +180,7 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
     private long AcquireChunk()
     {
         long firstUnfinished = unfinished.Count > 0 ? unfinished.Peek() : long.MaxValue;
-        bool wantsMeeting = state.Fit!.OwnRequests() != ControlRequests.None;
+        bool wantsMeeting = state.Fit!.ReadLocalRequests() != ControlRequests.None;
         grant = queue.Take(new ChunkRequest(Step, firstUnfinished, wantsMeeting));
         return grant.Chunk;
     }

@@ -14,7 +14,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     private readonly SamplePlacement<TBatch> placement = new(trainer, data);
     private int count;
     private DistributedSampler sampler = null!;
-    private OwnShare? ownShare;
+    private OwnShare? fixedPartition;
     private ChunkedSteps<TBatch>? chunked;
     private FitStart start;
     private TrainingPosition plannedEnd;
@@ -29,7 +29,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     // A resumed run may be further on than this fit goes. The next fit then starts where this one would have ended.
     public override TrainingPosition NextFitStart => start.Rank.TotalSteps > plannedEnd.TotalSteps ? plannedEnd : State.Position;
 
-    public override bool MixesSamples => trainer.Shuffle && placement.CanMix && ownShare is null;
+    public override bool MixesSamples => trainer.Shuffle && placement.CanMix && fixedPartition is null;
 
     public override bool HasComparableGradients => placement.HasAlikeSamples && trainer.Partition is null && !IsDynamic && !IsElastic;
 
@@ -79,7 +79,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     {
         State.Checkpoints.RecordOrder(() => SampleOrder.Of(data, count, trainer.Seed, trainer.Shuffle));
         sampler = data.Division is null ? CreateSampler(count, strategy.Rank, strategy.WorldSize) : CreateSampler(count, 0, 1);
-        ownShare = data.IsOfThisRank ? OwnShare.Of(data.Count, strategy.Rank, trainer.Seed)
+        fixedPartition = data.IsOfThisRank ? OwnShare.Of(data.Count, strategy.Rank, trainer.Seed)
             : trainer.Partition is { } partition ? OwnShare.Of(partition, data, strategy.Rank, strategy.WorldSize, trainer.Seed)
             : null;
 
@@ -195,7 +195,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
 
         setupsDiffer = !SharedSetup.CompareSetups(queue, trainer, data, epochs);
         if (setupsDiffer) return;
-        bool keepsShares = !queue.AllowsSharing || ownShare is not null || trainer.BatchSize < queue.Workers;
+        bool keepsShares = !queue.AllowsSharing || fixedPartition is not null || trainer.BatchSize < queue.Workers;
         bool isPinned = keepsShares && !IsElastic;
         queue.Begin(isPinned);
         State.SharedWork = new SharedWork(State, queue, sampler.Length, trainer.BatchSize, isPinned);
@@ -259,7 +259,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         data.Weights?.Draw(OrderOfPlaces(ofEpoch), trainer.Seed, ofEpoch.Epoch) ?? OrderOfPlaces(ofEpoch);
 
     private EpochOrder OrderOfPlaces(DistributedSampler ofEpoch) =>
-        ownShare is not null ? EpochOrders.Of(ownShare.Arrange(ofEpoch))
+        fixedPartition is not null ? EpochOrders.Of(fixedPartition.Arrange(ofEpoch))
         : !trainer.Shuffle ? EpochOrders.Sequential
         : data.Shuffle(trainer.Seed, ofEpoch.Epoch) ?? EpochOrders.Of(ofEpoch.Order);
 

@@ -48,7 +48,7 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
         int prefetch = data.IsLive ? 0 : trainer.StepsAhead * accumulation;
         using var reader = new BatchReader<TBatch>(data, prefetch, fit.CancellationToken);
         (isExhausted, hasEnded, cursor) = (false, false, new StreamCursor(0, 0, new long[strategy.WorldSize]));
-        List<ReadBatch<TBatch>> own = [];
+        List<ReadBatch<TBatch>> local = [];
         try
         {
             SkipTrained(reader, fit.CancellationToken);
@@ -57,8 +57,8 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
                 bool isAtLimit = fit.Steps >= trainer.MaxSteps;
                 // Any other stream is read once more, to see whether the epoch is complete.
                 if (isAtLimit && data.IsLive) yield break;
-                own = ReadBatches(reader, accumulation, fit.CancellationToken);
-                Round round = Exchange(own.Count, own.Sum(static batch => batch.Size), ChecksumOf(own), fit.CancellationToken);
+                local = ReadBatches(reader, accumulation, fit.CancellationToken);
+                Round round = Exchange(local.Count, local.Sum(static batch => batch.Size), ChecksumOf(local), fit.CancellationToken);
                 // A cancelled read may have been cut short, so its step counts only if a resumed fit could not read it again.
                 bool ends = round.IsCancelled ? !MustTrain(round) : round.IsOver;
                 if (round.IsCancelled && ends && !isAtLimit) fit.End = FitEnd.Cancellation;
@@ -66,8 +66,8 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
                 if (ends || isAtLimit) yield break;
                 cursor = cursor.After(round.Batches, round.Checksum);
                 int maxBatches = Math.Max(1, (int)round.Batches.Max());
-                yield return new StreamedSamples<TBatch>(own, Math.Max(1, (int)round.Samples.Sum()), maxBatches, recent.LastOrDefault());
-                Release(own);
+                yield return new StreamedSamples<TBatch>(local, Math.Max(1, (int)round.Samples.Sum()), maxBatches, recent.LastOrDefault());
+                Release(local);
                 if (!round.IsCancelled) continue;
                 fit.End = FitEnd.Cancellation;
                 yield break;
@@ -75,7 +75,7 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
         }
         finally
         {
-            Release(own);
+            Release(local);
         }
     }
 
@@ -159,23 +159,23 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
         bool bySamples = at.Samples > 0 && data.Ends != UnevenEnds.Repeat;
         for (long left = bySamples ? at.Samples : at.Step; left > 0;)
         {
-            List<ReadBatch<TBatch>> own = ReadBatches(reader, bySamples ? 1 : trainer.GradientAccumulation, cancellationToken);
-            Round round = Exchange(own.Count, own.Sum(static batch => batch.Size), ChecksumOf(own), cancellationToken);
+            List<ReadBatch<TBatch>> local = ReadBatches(reader, bySamples ? 1 : trainer.GradientAccumulation, cancellationToken);
+            Round round = Exchange(local.Count, local.Sum(static batch => batch.Size), ChecksumOf(local), cancellationToken);
             bool isOver = round.IsOver || round.IsCancelled;
             if (!isOver && bySamples && round.Samples.Sum() > left)
             {
                 // Only the first ranks' batches of this round were trained.
-                if (round.Samples.Take(strategy.Rank).Sum() >= left && own is [var untrained])
+                if (round.Samples.Take(strategy.Rank).Sum() >= left && local is [var untrained])
                 {
                     reader.PutBack(untrained);
-                    own.Clear();
+                    local.Clear();
                 }
 
-                round = Exchange(own.Count, left, ChecksumOf(own), cancellationToken);
+                round = Exchange(local.Count, left, ChecksumOf(local), cancellationToken);
             }
 
             cursor = cursor.After(round.Batches, round.Checksum);
-            Release(own);
+            Release(local);
             left -= isOver ? left : bySamples ? round.Samples.Sum() : 1;
         }
     }

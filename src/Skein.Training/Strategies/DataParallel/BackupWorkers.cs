@@ -33,7 +33,7 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
     private readonly Thread meeting;
     private readonly HashSet<int> present = [];
     private Parameter[] parameters = [];
-    private volatile float[] own = [];
+    private volatile float[] localValues = [];
     private volatile bool stop;
     private volatile Exception? failure;
     private bool isDisposed;
@@ -74,7 +74,7 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
         VectorLimit.CheckTrainable(model, "backup workers");
         // Before the ranks meet in it: the first to go on may soon need this one's part.
         parameters = ModelParameters.Trainable(model);
-        own = new float[checked((int)parameters.Sum(static parameter => parameter.numel()) + parameters.Length + 3)];
+        localValues = new float[checked((int)parameters.Sum(static parameter => parameter.numel()) + parameters.Length + 3)];
         base.Prepare(model, isChanged);
     }
 
@@ -85,9 +85,9 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
         stop = step.StopRequested;
         if (!sums.TryTake(out (float[] Values, bool HasOwn) sum))
         {
-            StepOutcome mine = step.BackwardMeasured(1);
+            StepOutcome local = step.BackwardMeasured(1);
             long start = Stopwatch.GetTimestamp();
-            if (!sums.TryTake(out sum)) sum = Contribute(mine);
+            if (!sums.TryTake(out sum)) sum = Contribute(local);
             CommunicationTime += Stopwatch.GetElapsedTime(start);
         }
 
@@ -121,9 +121,9 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
         base.Dispose(disposing);
     }
 
-    private (float[] Values, bool HasOwn) Contribute(StepOutcome mine)
+    private (float[] Values, bool HasOwn) Contribute(StepOutcome local)
     {
-        Write(mine);
+        Write(local);
         Tell(steps);
         try
         {
@@ -138,12 +138,12 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
     private void Tell(long what) => meetings.Send<long>([Group.Rank, what], destination: 0);
 
     // All gradients, whether each is there, and what else the ranks agree on.
-    private void Write(StepOutcome mine)
+    private void Write(StepOutcome local)
     {
         using var noGradient = no_grad();
-        Span<float> there = own.AsSpan(^(parameters.Length + 3));
-        Gradients.Flatten(parameters, own, there);
-        (there[^3], there[^2], there[^1]) = (mine.Loss, mine.Weight, mine.Stop ? 1 : 0);
+        Span<float> there = localValues.AsSpan(^(parameters.Length + 3));
+        Gradients.Flatten(parameters, localValues, there);
+        (there[^3], there[^2], there[^1]) = (local.Loss, local.Weight, local.Stop ? 1 : 0);
     }
 
     private StepOutcome UnpackAverage(float[] sum, bool isSum)
@@ -192,9 +192,9 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
                 }
 
                 if (Array.TrueForAll(arrived, static there => there == 0)) continue;
-                float[] sum = new float[own.Length];
+                float[] sum = new float[localValues.Length];
                 bool hasOwn = arrived[Group.Rank] != 0;
-                if (hasOwn) own.CopyTo(sum, 0);
+                if (hasOwn) localValues.CopyTo(sum, 0);
                 else if (stop) sum[^1] = 1;
                 meetings.AllReduce(sum.AsSpan());
                 sums.Add((sum, hasOwn));

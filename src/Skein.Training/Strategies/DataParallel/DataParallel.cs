@@ -218,15 +218,15 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
     }
 
     // Waits for what the backward pass has started, and sends the rest.
-    private StepOutcome AllReduceGradients(TrainingStep? step, StepOutcome own)
+    private StepOutcome AllReduceGradients(TrainingStep? step, StepOutcome local)
     {
-        if (WorldSize == 1) return own;
+        if (WorldSize == 1) return local;
         try
         {
             if (failure is not null) ExceptionDispatchInfo.Throw(failure);
             using var noGradient = no_grad();
             GradientBucket? carrier = buckets.Count > 0 && buckets[^1].CarriesScalars ? buckets[^1] : null;
-            carrier?.SetScalars(own);
+            carrier?.SetScalars(local);
             while (started < buckets.Count) Start(inBackground: lanes!.AreSeveral && started < buckets.Count - 1);
             AverageEmbeddings();
             foreach (GradientBucket bucket in buckets)
@@ -239,7 +239,7 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
 
             AverageSparseTables();
             if (options.Compression is not null) GiveIfFinite(step);
-            return carrier?.GetScalars() ?? Average(own);
+            return carrier?.GetScalars() ?? Average(local);
         }
         finally
         {

@@ -73,8 +73,8 @@ internal abstract class GradientBucket : IDisposable
     }
 
     /// <summary>Sets what is averaged with the gradients; before <see cref="AllReduce"/>.</summary>
-    public void SetScalars(StepOutcome own) =>
-        (this[scalarsOffset], this[scalarsOffset + 1], this[scalarsOffset + 2]) = (own.Loss, own.Weight, own.Stop ? 1 : 0);
+    public void SetScalars(StepOutcome local) =>
+        (this[scalarsOffset], this[scalarsOffset + 1], this[scalarsOffset + 2]) = (local.Loss, local.Weight, local.Stop ? 1 : 0);
 
     /// <summary>The averages, and whether any rank wants to stop; after <see cref="Wait"/>.</summary>
     public StepOutcome GetScalars() => new(this[scalarsOffset], this[scalarsOffset + 2] > 0, this[scalarsOffset + 1]);

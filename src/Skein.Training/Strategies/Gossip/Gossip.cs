@@ -31,7 +31,7 @@ public sealed class Gossip : GroupStrategy, IDeclaresTraits
     private FlatParameters? parameters;
     private NeighbourExchange? exchange;
     private PublicCopies? copies;
-    private float[] own = [];
+    private float[] local = [];
     private float[] change = [];
     private StepOutcome last;
     private long steps;
@@ -64,7 +64,7 @@ public sealed class Gossip : GroupStrategy, IDeclaresTraits
 
     /// <summary>Cumulative compression statistics of this rank, relative to uncompressed float32 messages.</summary>
     public CompressionStatistics CompressionStatistics => new(
-        BytesSent, steps * neighbours.Count * own.Length * sizeof(float), copies?.ComputeTime ?? default, copies?.RelativeError ?? 0);
+        BytesSent, steps * neighbours.Count * local.Length * sizeof(float), copies?.ComputeTime ?? default, copies?.RelativeError ?? 0);
 
     /// <summary>
     /// The RMS distance of the ranks' parameters from their mean at the end of the last fit, just before they were averaged into the final
@@ -96,12 +96,12 @@ public sealed class Gossip : GroupStrategy, IDeclaresTraits
         base.Prepare(model, isChanged);
         if (!isChanged) return;
         parameters = new FlatParameters(model, OptimizedOf);
-        own = parameters.NewVector();
+        local = parameters.NewVector();
         change = parameters.NewVector();
         if (options.Compression != CompressionSpec.None)
         {
-            parameters.Read(own);
-            copies = new PublicCopies(options.Compression, options.Seed, own);
+            parameters.Read(local);
+            copies = new PublicCopies(options.Compression, options.Seed, local);
         }
 
         exchange = new NeighbourExchange(Group, neighbours, copies?.Capacity ?? checked(parameters.Length * sizeof(float)));
@@ -125,9 +125,9 @@ public sealed class Gossip : GroupStrategy, IDeclaresTraits
         if (copies is null || Agreement.All(Group, hasCopies)) return;
 
         // Copies have to begin equal on all ranks; the parameters are, but for a job of as many ranks without copies.
-        parameters!.Read(own);
-        Group.Broadcast(own.AsSpan());
-        copies.Begin(own);
+        parameters!.Read(local);
+        Group.Broadcast(local.AsSpan());
+        copies.Begin(local);
     }
 
     /// <inheritdoc/>
@@ -143,9 +143,9 @@ public sealed class Gossip : GroupStrategy, IDeclaresTraits
         if (copies is null)
         {
             long start = Stopwatch.GetTimestamp();
-            parameters!.Read(own);
-            MemoryMarshal.AsBytes(own.AsSpan()).CopyTo(exchange.Payload);
-            exchange.Start(own.Length * sizeof(float), steps);
+            parameters!.Read(local);
+            MemoryMarshal.AsBytes(local.AsSpan()).CopyTo(exchange.Payload);
+            exchange.Start(local.Length * sizeof(float), steps);
             CommunicationTime += Stopwatch.GetElapsedTime(start);
         }
 
@@ -196,13 +196,13 @@ public sealed class Gossip : GroupStrategy, IDeclaresTraits
             TensorPrimitives.MultiplyAdd(theirs, (float)weight, change, change);
         }
 
-        TensorPrimitives.MultiplyAdd(own, (float)-towards, change, change);
+        TensorPrimitives.MultiplyAdd(local, (float)-towards, change, change);
     }
 
     private void AverageCopies(PublicCopies copies)
     {
-        parameters!.Read(own);
-        exchange!.Start(copies.Publish(own, Mixing[Rank, Rank], exchange.Payload), steps);
+        parameters!.Read(local);
+        exchange!.Start(copies.Publish(local, Mixing[Rank, Rank], exchange.Payload), steps);
         exchange.Finish(steps);
         for (int i = 0; i < neighbours.Count; i++) copies.Mix(exchange.Received(i), Mixing[Rank, neighbours[i]]);
         copies.Change(options.ConsensusStep, change);
@@ -211,10 +211,10 @@ public sealed class Gossip : GroupStrategy, IDeclaresTraits
     /// <summary>Returns √(1/n Σ_i ‖x_i - x̄‖²) and leaves x̄ in <see cref="change"/>, bitwise the same on all ranks. Collective.</summary>
     private double Measure()
     {
-        parameters!.Read(own);
-        own.CopyTo(change, 0);
+        parameters!.Read(local);
+        local.CopyTo(change, 0);
         Group.AllReduce(change.AsSpan(), ReduceOperation.Average);
-        double distance = TensorPrimitives.Distance(own, change);
+        double distance = TensorPrimitives.Distance(local, change);
         Span<double> squares = [distance * distance];
         Group.AllReduce(squares, ReduceOperation.Average);
         return Math.Sqrt(squares[0]);

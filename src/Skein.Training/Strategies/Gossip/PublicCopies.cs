@@ -16,7 +16,7 @@ internal sealed class PublicCopies
     public const string Kind = "gossip.public";
 
     private readonly Codec codec;
-    private readonly float[] own;
+    private readonly float[] localCopy;
     private readonly float[] mixed;
     private readonly float[] decoded;
     private double errors;
@@ -27,7 +27,7 @@ internal sealed class PublicCopies
     public PublicCopies(CompressionSpec compression, long seed, ReadOnlySpan<float> initial)
     {
         codec = compression.CreateCodec(seed);
-        own = initial.ToArray();
+        localCopy = initial.ToArray();
         mixed = initial.ToArray();
         decoded = new float[initial.Length];
         Capacity = codec.MaxEncodedLength(initial.Length);
@@ -43,7 +43,7 @@ internal sealed class PublicCopies
         foreach ((string name, int offset, long[] shape) in parameters.Places)
         {
             var placement = new Placement(TensorSlice.Whole(shape), StateRule.Dropped, rank, ranks);
-            yield return StateTensor.OfArray(Kind, name, own, offset, placement);
+            yield return StateTensor.OfArray(Kind, name, localCopy, offset, placement);
             yield return StateTensor.OfArray($"{Kind}-mixed", name, mixed, offset, placement);
         }
     }
@@ -51,7 +51,7 @@ internal sealed class PublicCopies
     /// <summary>All copies begin anew, with values that are the same on every peer.</summary>
     public void Begin(ReadOnlySpan<float> initial)
     {
-        initial.CopyTo(own);
+        initial.CopyTo(localCopy);
         initial.CopyTo(mixed);
     }
 
@@ -72,12 +72,12 @@ internal sealed class PublicCopies
     public int Publish(ReadOnlySpan<float> values, double selfWeight, Span<byte> payload)
     {
         long start = Stopwatch.GetTimestamp();
-        TensorPrimitives.Subtract(values, own, decoded);
+        TensorPrimitives.Subtract(values, localCopy, decoded);
         double wanted = TensorPrimitives.Norm<float>(decoded);
         int length = codec.Encode(decoded, payload);
         Mix(payload[..length], selfWeight);
-        TensorPrimitives.Add(own, decoded, own);
-        if (wanted > 0) errors += TensorPrimitives.Distance<float>(values, own) / wanted;
+        TensorPrimitives.Add(localCopy, decoded, localCopy);
+        if (wanted > 0) errors += TensorPrimitives.Distance<float>(values, localCopy) / wanted;
         messages++;
         ticks += Stopwatch.GetTimestamp() - start;
         return length;
@@ -94,7 +94,7 @@ internal sealed class PublicCopies
     /// <summary>γ Σ_j W_ij (x̂_j - x̂_i).</summary>
     public void Change(double consensusStep, Span<float> change)
     {
-        TensorPrimitives.Subtract(mixed, own, change);
+        TensorPrimitives.Subtract(mixed, localCopy, change);
         TensorPrimitives.Multiply(change, (float)consensusStep, change);
     }
 }

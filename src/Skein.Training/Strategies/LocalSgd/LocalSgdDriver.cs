@@ -140,10 +140,10 @@ public sealed class LocalSgdDriver : GroupStrategy, IDeclaresTraits
                 {
                     if (worker == 0) buffers.GetValueOrDefault(name)?.copy_(value);
                     if (!missing.Remove(name)) continue;
-                    using Tensor own = HostStaging.ToDevice(value, parameters[name].Anchor.device);
-                    using Tensor difference = parameters[name].Anchor - own;
+                    using Tensor workerValue = HostStaging.ToDevice(value, parameters[name].Anchor.device);
+                    using Tensor difference = parameters[name].Anchor - workerValue;
                     parameters[name].Difference.add_(difference);
-                    parameters[name].Optimized.add_(own);
+                    parameters[name].Optimized.add_(workerValue);
                 }
             }
 

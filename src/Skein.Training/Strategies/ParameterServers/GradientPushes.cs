@@ -30,10 +30,10 @@ internal sealed class GradientPushes(nn.Module model, ServedParameters served, b
         if (!Overlaps || served.Embeddings.Count > 0 || step.Probe is not null) return (step.BackwardMeasured(1), new HashSet<int>());
         early ??= new EarlyGradients(model, served.Held!, served.Client!);
         IReadOnlySet<int> sent;
-        StepOutcome own;
+        StepOutcome local;
         try
         {
-            own = step.Backward(1, early.Begin);
+            local = step.Backward(1, early.Begin);
         }
         finally
         {
@@ -42,8 +42,8 @@ internal sealed class GradientPushes(nn.Module model, ServedParameters served, b
             waited(Stopwatch.GetElapsedTime(start));
         }
 
-        step.Batch?.LocalNorm.Measure(step, own);
-        return (own, sent);
+        step.Batch?.LocalNorm.Measure(step, local);
+        return (local, sent);
     }
 
     /// <summary>Pushes one step's gradients, and pulls the parameters into the model.</summary>
@@ -51,24 +51,24 @@ internal sealed class GradientPushes(nn.Module model, ServedParameters served, b
     /// <param name="gradients">One for each of <see cref="HeldParameters.All"/>.</param>
     /// <param name="rows">Those of tables.</param>
     /// <param name="learningRate">The step's.</param>
-    /// <param name="own">What this worker found.</param>
+    /// <param name="local">What this worker found.</param>
     /// <param name="weight">This push's part of the weight by which the servers divide a global batch's gradient.</param>
     /// <param name="sentAhead">See <see cref="StepPush.SentAhead"/>.</param>
     public StepOutcome Exchange(
         TrainingStep step, IReadOnlyList<ParameterMemory> gradients, IReadOnlyList<RowGradients> rows, double learningRate,
-        StepOutcome own, double weight, IReadOnlySet<int> sentAhead)
+        StepOutcome local, double weight, IReadOnlySet<int> sentAhead)
     {
         bool addsUpToMean = isSynchronous && !step.IsSum;
         var push = new StepPush
         {
             Clock = clock++,
             LearningRate = learningRate,
-            Loss = own.Loss,
+            Loss = local.Loss,
             Weight = addsUpToMean ? null : weight,
             IsPartOfBatch = true,
             MaxNorm = step.MaxNorm,
             MaxValue = step.MaxValue,
-            Stop = own.Stop,
+            Stop = local.Stop,
             Work = Elastic?.ConsumePushId(),
             Gradients = gradients,
             SentAhead = sentAhead,
@@ -77,7 +77,7 @@ internal sealed class GradientPushes(nn.Module model, ServedParameters served, b
         long start = Stopwatch.GetTimestamp();
         PullAnswer answer = served.PushPull(push);
         waited(Stopwatch.GetElapsedTime(start));
-        return isSynchronous ? new StepOutcome((float)answer.Loss, answer.Stop, addsUpToMean ? 1 : (float)answer.Weight) : own;
+        return isSynchronous ? new StepOutcome((float)answer.Loss, answer.Stop, addsUpToMean ? 1 : (float)answer.Weight) : local;
     }
 
     /// <summary>Removes the backward hooks, because the model's parameters may change.</summary>

@@ -47,9 +47,9 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
 
     /// <summary>Adds values up over all workers: in an elastic job those that there are.</summary>
     /// <exception cref="ParameterServerException">A worker has left a job that is not elastic, or the job failed.</exception>
-    public SumResult AddUp(double[] own)
+    public SumResult AddUp(double[] local)
     {
-        SumResult result = Guard(() => coordinator.SumAsync($"sum-{sums++}", own).Block());
+        SumResult result = Guard(() => coordinator.SumAsync($"sum-{sums++}", local).Block());
         if (settings.Elastic) Place(result.Workers);
         else if (result.Workers.Count < WorldSize) throw Missing(result.Workers);
         return result;
@@ -79,24 +79,24 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
     }
 
     /// <summary>Returns what worker 0 says, and waits for it.</summary>
-    public long OfFirst(long own) => Broadcast($"of-first-{told++}", own);
+    public long OfFirst(long local) => Broadcast($"of-first-{told++}", local);
 
     /// <summary>Waits until worker 0 has set the servers' rules. Counted apart, since an extra worker may take no step in a fit.</summary>
     public void AwaitRules() => Broadcast($"rules-{rules++}", 0);
 
-    public ControlRequests OfAny(ControlRequests own)
+    public ControlRequests OfAny(ControlRequests local)
     {
         if (!MeetsForRequests && !Consistency.Parse(settings.Consistency).Synchronous)
         {
             // Workers that do not wait for one another share no other request than this.
-            if (own == SaveAndStop) coordinator.KeepAsync(CoordinatorClient.Preemption, default).Block();
-            return IsPreempted ? SaveAndStop : own;
+            if (local == SaveAndStop) coordinator.KeepAsync(CoordinatorClient.Preemption, default).Block();
+            return IsPreempted ? SaveAndStop : local;
         }
 
-        bool mayLeaveAlone = IsDispensable && own.HasFlag(ControlRequests.Cancel);
-        if (mayLeaveAlone) own &= ~ControlRequests.Cancel;
+        bool mayLeaveAlone = IsDispensable && local.HasFlag(ControlRequests.Cancel);
+        if (mayLeaveAlone) local &= ~ControlRequests.Cancel;
         var counts = AddUp(
-            [(int)(own & ControlRequests.Cancel), (int)(own & ControlRequests.Save), (int)(own & ControlRequests.Finish)]).Sums;
+            [(int)(local & ControlRequests.Cancel), (int)(local & ControlRequests.Save), (int)(local & ControlRequests.Finish)]).Sums;
         if (mayLeaveAlone && counts[0] == 0) coordinator.LeaveAsync().Block();
         // A cancelled fit has not ended well, but one that a callback stops has.
         if (counts[0] > 0) Failed = true;
@@ -176,11 +176,11 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
         return false;
     }
 
-    private long Broadcast(string name, long own) => Guard(() =>
+    private long Broadcast(string name, long local) => Guard(() =>
     {
         if (Id != 0) return BitConverter.ToInt64(coordinator.FetchAsync(name).Block().Span);
-        coordinator.KeepAsync(name, BitConverter.GetBytes(own)).Block();
-        return own;
+        coordinator.KeepAsync(name, BitConverter.GetBytes(local)).Block();
+        return local;
     });
 
     private string[] Told(string name) =>

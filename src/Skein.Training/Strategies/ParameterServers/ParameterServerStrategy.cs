@@ -195,7 +195,7 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
         BeginFit();
         double rate = Rates.Accept(step.Optimizer);
 
-        (StepOutcome own, IReadOnlySet<int> sent) = pushes!.Backward(step);
+        (StepOutcome local, IReadOnlySet<int> sent) = pushes!.Backward(step);
         step.Probe?.Check();
         MoveGradientsToMasters();
         using var gradients = new StepGradients(served.Held!, served.Embeddings);
@@ -203,22 +203,22 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
         step.HasChanged = true;
         served.LookAhead(step.Batch);
         long pulled = served.Client!.Updates;
-        StepOutcome outcome = Exchange(step, gradients.Memory, gradients.Rows, rate, own, step.Weight, sent);
+        StepOutcome outcome = Exchange(step, gradients.Memory, gradients.Rows, rate, local, step.Weight, sent);
 
         // Where every worker tells its own loss, one without samples has none in this step.
         if (Synchronous) return outcome;
         staleness = pulled < 0 ? null : Math.Max(0, served.Client.Updates - pulled - 1);
         float scale = (float)step.ScaleOfOwn;
-        if (step.HasSamples) last = own with { Loss = scale * own.Loss, Weight = scale * own.Weight };
+        if (step.HasSamples) last = local with { Loss = scale * local.Loss, Weight = scale * local.Weight };
         return last with { Stop = outcome.Stop || member.IsPreempted };
     }
 
     /// <inheritdoc cref="GradientPushes.Exchange"/>
     internal StepOutcome Exchange(
         TrainingStep step, IReadOnlyList<ParameterMemory> gradients, IReadOnlyList<RowGradients> rows, double learningRate,
-        StepOutcome own, double weight, IReadOnlySet<int> sentAhead)
+        StepOutcome local, double weight, IReadOnlySet<int> sentAhead)
     {
-        StepOutcome outcome = pushes!.Exchange(step, gradients, rows, learningRate, own, weight, sentAhead);
+        StepOutcome outcome = pushes!.Exchange(step, gradients, rows, learningRate, local, weight, sentAhead);
         member.ReportProgress();
         // A fit that was cancelled has not ended well; a loop of one's own ends as it wants to.
         member.Failed |= outcome.Stop && IsFitting;

@@ -83,7 +83,7 @@ public sealed partial class PipelineParallel : IModelLayout
         using DisposeScope scope = NewDisposeScope();
         given = [];
         bool isFirst = true;
-        InvalidOperationException? own = null;
+        InvalidOperationException? localError = null;
         try
         {
             // One pass through all stages tells each what it is given; after that each looks for itself.
@@ -96,7 +96,7 @@ public sealed partial class PipelineParallel : IModelLayout
         }
         catch (InvalidOperationException error)
         {
-            own = error;
+            localError = error;
         }
         finally
         {
@@ -105,8 +105,8 @@ public sealed partial class PipelineParallel : IModelLayout
         }
 
         // An error that one stage finds is one of all.
-        string[][] errors = Replicas.Exchange(Group, own is null ? [] : [own.Message]);
-        if (errors.SelectMany(static told => told).FirstOrDefault() is { } message) throw new InvalidOperationException(message, own);
+        string[][] errors = Replicas.Exchange(Group, localError is null ? [] : [localError.Message]);
+        if (errors.SelectMany(static told => told).FirstOrDefault() is { } message) throw new InvalidOperationException(message, localError);
     }
 
     double IModelLayout.SquaredGradientNorm(Func<Parameter, double> weight)
@@ -150,7 +150,7 @@ public sealed partial class PipelineParallel : IModelLayout
 
     IEnumerable<(string Name, Tensor Value)> IModelLayout.Parameters(nn.Module model)
     {
-        using IEnumerator<(string Name, Tensor Value)> own = Inner.FullParameters(Stage.Module).GetEnumerator();
+        using IEnumerator<(string Name, Tensor Value)> localParameters = Inner.FullParameters(Stage.Module).GetEnumerator();
         var passed = new Dictionary<string, Tensor>();
         ILookup<Tensor, string> names =
             Stage.Parameters.ToLookup(static entry => (Tensor)entry.Parameter, static entry => entry.Name, ModelParameters.Identity);
@@ -162,7 +162,7 @@ public sealed partial class PipelineParallel : IModelLayout
             if (!tiedValues.Remove(parameter.Parameter, out Tensor? value))
             {
                 value = owner == Group.Rank
-                    ? Find(own, name, passed)
+                    ? Find(localParameters, name, passed)
                     : empty(parameter.Shape, parameter.Parameter.dtype).DetachFromDisposeScope();
                 Replicas.Broadcast(Group, [value], owner);
             }
@@ -172,7 +172,7 @@ public sealed partial class PipelineParallel : IModelLayout
             else value.Dispose();
         }
 
-        while (own.MoveNext()) { }
+        while (localParameters.MoveNext()) { }
     }
 
     IEnumerable<(string Name, Tensor Value)> IModelLayout.Buffers(nn.Module model)
@@ -187,12 +187,12 @@ public sealed partial class PipelineParallel : IModelLayout
     }
 
     // The model's own order may be another one than that of its layers: what comes too early is kept.
-    private static Tensor Find(IEnumerator<(string Name, Tensor Value)> own, string name, Dictionary<string, Tensor> passed)
+    private static Tensor Find(IEnumerator<(string Name, Tensor Value)> localParameters, string name, Dictionary<string, Tensor> passed)
     {
         if (passed.Remove(name, out Tensor? kept)) return kept;
-        while (own.MoveNext())
+        while (localParameters.MoveNext())
         {
-            (string found, Tensor value) = own.Current;
+            (string found, Tensor value) = localParameters.Current;
             // On the host, where it is broadcast: the device may have no room for a second embedding.
             using Tensor detached = value.detach();
             Tensor copy = detached.to(CPU, copy: true).DetachFromDisposeScope();

@@ -241,7 +241,7 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
             scale,
             passes);
 
-        internal override bool CanAll(bool own) => base.CanAll(Agreement.All(owner.Group, own));
+        internal override bool CanAll(bool local) => base.CanAll(Agreement.All(owner.Group, local));
 
         internal override StepOutcome Apply(StepOutcome outcome)
         {

@@ -128,12 +128,12 @@ public sealed partial class ShardedDataParallel
         passes!.Begin();
         passes.LocalNorm = step.LocalNorm;
         passes.LocalNorm?.Begin(step);
-        StepOutcome own = Backward(step);
-        passes.LocalNorm?.End(own);
+        StepOutcome local = Backward(step);
+        passes.LocalNorm?.End(local);
         passes.ThrowIfFailed();
         passes.End();
         long start = Stopwatch.GetTimestamp();
-        StepOutcome mean = unused!.AllReduceOutcomeAndUsage(own);
+        StepOutcome mean = unused!.AllReduceOutcomeAndUsage(local);
         ShardedUnit? outside = passes.ReadAndResetUsedOutside();
         // Where it has made the loss no number, ExplainNonFinite tells more, and to all who divide the model.
         if (outside is not null && float.IsFinite(mean.Loss)) throw OutsideUses.ErrorOf(outside.Parameters);

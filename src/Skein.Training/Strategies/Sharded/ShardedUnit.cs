@@ -16,14 +16,14 @@ internal sealed class ShardedUnit : IDisposable
     private readonly TensorBackend backend;
     private readonly UnitLayout layout;
     private readonly UnitMemory memory;
-    private readonly bool shardIsOwnPart;
+    private readonly bool shardAliasesSlice;
     private readonly Tensor[] parameters;
 
     // Null unless the unit frees its parameters.
     private readonly UnitPlaceholders? placeholders;
 
     // Views of the memory: this rank's shard, and each parameter's values.
-    private readonly Tensor ownPart;
+    private readonly Tensor localSlice;
     private readonly Tensor[] values;
     private IReadOnlyList<nn.Module>? outer;
     private ITransfer? gathering;
@@ -49,9 +49,9 @@ internal sealed class ShardedUnit : IDisposable
         if (!readsShard) memory.Flat.zero_();
         Gradients = new UnitGradients(layout, Parameters);
         parameters = [.. Parameters.Select(static entry => entry.Parameter)];
-        (ownPart, values) = MakeViews();
+        (localSlice, values) = MakeViews();
         placeholders = FreesParameters ? new UnitPlaceholders(Parameters, memory.IsOnDevice) : null;
-        if (readsShard) ReadOwnPart();
+        if (readsShard) LoadDeferredSlice();
         foreach (((_, Parameter parameter), Tensor value) in Parameters.Zip(values))
         {
             if (!readsShard) DeferredWeights.Copy(parameter, 0, value);
@@ -59,10 +59,10 @@ internal sealed class ShardedUnit : IDisposable
             parameter.set_(value);
         }
 
-        shardIsOwnPart = !FreesParameters && first.dtype == ScalarType.Float32 && !(options.OffloadOptimizer && memory.IsOnDevice);
-        Shard = new UnitShard(layout, Parameters, shardIsOwnPart
-            ? ownPart.alias()
-            : ownPart.to(first.dtype, options.OffloadOptimizer ? CPU : first.device, copy: true));
+        shardAliasesSlice = !FreesParameters && first.dtype == ScalarType.Float32 && !(options.OffloadOptimizer && memory.IsOnDevice);
+        Shard = new UnitShard(layout, Parameters, shardAliasesSlice
+            ? localSlice.alias()
+            : localSlice.to(first.dtype, options.OffloadOptimizer ? CPU : first.device, copy: true));
         LookAtTrained();
         Release();
     }
@@ -122,8 +122,8 @@ internal sealed class ShardedUnit : IDisposable
     {
         if (IsGatheredOrGathering) return;
         memory.Populate();
-        FillOwnPart();
-        if (inBackground) gathering = backend.Start(TensorCall.AllGather(ownPart, memory.Flat));
+        CopyShardToSlice();
+        if (inBackground) gathering = backend.Start(TensorCall.AllGather(localSlice, memory.Flat));
         else Exchange();
     }
 
@@ -207,13 +207,13 @@ internal sealed class ShardedUnit : IDisposable
     /// </summary>
     public void CopyParametersToShard()
     {
-        if (IsGathered && !shardIsOwnPart) MasterWeights.TakeChanges(Shard.Whole, ownPart);
+        if (IsGathered && !shardAliasesSlice) MasterWeights.TakeChanges(Shard.Whole, localSlice);
     }
 
     /// <summary>Before the shard is updated or saved: if it is a copy, it takes the program's writes, such as clamping.</summary>
     public void CopyParametersToShardIfWritten()
     {
-        if (shardIsOwnPart || (FreesParameters && !IsHeld)) return;
+        if (shardAliasesSlice || (FreesParameters && !IsHeld)) return;
         long version = ParameterData.CountWrites(parameters);
         if (version != checkedVersion) CopyParametersToShard();
         checkedVersion = version;
@@ -231,14 +231,14 @@ internal sealed class ShardedUnit : IDisposable
     {
         Release();
         if (!IsGathered) return;
-        FillOwnPart();
+        CopyShardToSlice();
         Exchange();
     }
 
     /// <summary>All-gathers the shards into the unit's memory, which must already hold this rank's.</summary>
     public void Exchange()
     {
-        if (group.WorldSize > 1) backend.Run(TensorCall.AllGather(ownPart, memory.Flat));
+        if (group.WorldSize > 1) backend.Run(TensorCall.AllGather(localSlice, memory.Flat));
         Publish();
     }
 
@@ -249,7 +249,7 @@ internal sealed class ShardedUnit : IDisposable
         if (placeholders is null || isAbandoned) CopyParameters();
         else placeholders.InstallLast();
         Shard.Dispose();
-        ownPart.Dispose();
+        localSlice.Dispose();
         foreach (Tensor value in values) value.Dispose();
         placeholders?.Dispose();
         memory.Dispose();
@@ -274,12 +274,12 @@ internal sealed class ShardedUnit : IDisposable
     }
 
     // The other ranks' pages of the unit's memory stay untouched, and so take no memory.
-    private void ReadOwnPart()
+    private void LoadDeferredSlice()
     {
-        ownPart.zero_();
-        foreach (UnitPart part in layout.OwnParts)
+        localSlice.zero_();
+        foreach (UnitPart part in layout.LocalParts)
         {
-            DeferredWeights.Copy(Parameters[part.Parameter].Parameter, part.From, ownPart.narrow(0, part.Start, part.Count));
+            DeferredWeights.Copy(Parameters[part.Parameter].Parameter, part.From, localSlice.narrow(0, part.Start, part.Count));
         }
     }
 
@@ -290,8 +290,8 @@ internal sealed class ShardedUnit : IDisposable
         IsGathered = true;
     }
 
-    private void FillOwnPart()
+    private void CopyShardToSlice()
     {
-        if (!shardIsOwnPart) ownPart.copy_(Shard.Whole);
+        if (!shardAliasesSlice) localSlice.copy_(Shard.Whole);
     }
 }

@@ -63,7 +63,7 @@ internal sealed class UnitArbiter(ProcessGroup group, UnitVisit[] visits, int[] 
                 if (IsVoted(index, Finished)) reduce(visits[index]);
             }
 
-            if (granted >= FirstUse) Serve(granted - FirstUse - uses.Length, isOwn: granted == request);
+            if (granted >= FirstUse) Serve(granted - FirstUse - uses.Length, isLocalRequest: granted == request);
         }
         while (granted != request);
     }
@@ -90,7 +90,7 @@ internal sealed class UnitArbiter(ProcessGroup group, UnitVisit[] visits, int[] 
     private bool IsVoted(int unit, int flag) => votes[PlaceOf(unit, flag)] != 0;
 
     // Positions are negative in the forward pass.
-    private void Serve(int position, bool isOwn)
+    private void Serve(int position, bool isLocalRequest)
     {
         int use = position < 0 ? -1 - position : position;
         ShardedUnit unit = visits[uses[use]].Unit;
@@ -101,7 +101,7 @@ internal sealed class UnitArbiter(ProcessGroup group, UnitVisit[] visits, int[] 
         bool isLackedElsewhere = unit.IsGatheredOrGathering && IsVoted(uses[use], Lacked);
         unit.Gather();
         if (isLackedElsewhere) unit.Exchange();
-        if (!isOwn && !wasGathered) unit.Release();
+        if (!isLocalRequest && !wasGathered) unit.Release();
 
         int next = position < 0 ? use + 1 : use - 1;
         if (!prefetches || next < 0 || next >= uses.Length || uses[next] == uses[use] || IsVoted(uses[next], Present)) return;

@@ -49,7 +49,7 @@ internal sealed class UnitLayout
     }
 
     /// <summary>The parts that lie in this rank's shard.</summary>
-    public IEnumerable<UnitPart> OwnParts => Parts(rank * ShardLength, ShardLength);
+    public IEnumerable<UnitPart> LocalParts => Parts(rank * ShardLength, ShardLength);
 
     /// <summary>Returns the parts that lie in a range of the memory; the rest of that is padding.</summary>
     public IEnumerable<UnitPart> Parts(long start, long count)

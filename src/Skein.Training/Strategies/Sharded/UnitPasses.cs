@@ -245,19 +245,19 @@ internal sealed partial class UnitPasses : IDisposable
 
     private void Reduce(UnitVisit visit)
     {
-        bool isOwn = visit.IsReady;
+        bool isLocallyReady = visit.IsReady;
         visit.IsReady = false;
         Clearing.Unmark(visit.Unit);
         if (!Complete(visit.Unit)) return;
         LocalNorm?.Add(visit.Unit.Parameters);
         reducer.Start(visit.Unit);
-        visit.IsReduced |= isOwn;
+        visit.IsReduced |= isLocallyReady;
         visit.IsReducedForAny = true;
         if (!Clearing.IsSuspended) visit.Unit.Gradients.Mark();
     }
 
     private static bool ReadsInBackward(ShardedUnit unit, nn.Module module) => module.modules().Append(module)
         .Where(owner => owner.named_parameters(recurse: false)
-            .Any(own => unit.Parameters.Any(entry => ModelParameters.Identity.Equals(entry.Parameter, own.parameter))))
+            .Any(owned => unit.Parameters.Any(entry => ModelParameters.Identity.Equals(entry.Parameter, owned.parameter))))
         .Any(owner => owner is not Embedding || owner != module);
 }

@@ -33,7 +33,7 @@ internal sealed class UnitShard(UnitLayout layout, IReadOnlyList<NamedParameter>
 
     /// <summary>The shard or its pieces, as the optimizer updates them, with the places of the parameters' parts in them.</summary>
     public IReadOnlyList<ParameterHolder> Holders => pieces is null
-        ? [new ParameterHolder(Whole, IsTrained, [.. layout.OwnParts.Select(part => PieceOf(part, part.Start))])]
+        ? [new ParameterHolder(Whole, IsTrained, [.. layout.LocalParts.Select(part => PieceOf(part, part.Start))])]
         : [.. pieces.Select(piece => piece with { IsTrained = IsTrained })];
 
     /// <summary>Converts the shard to single precision, in which small updates add up.</summary>
@@ -43,7 +43,7 @@ internal sealed class UnitShard(UnitLayout layout, IReadOnlyList<NamedParameter>
         using var scope = NewDisposeScope();
         Tensor wide = Whole.detach().to(float32);
         ParameterData.Exchange([Whole], [wide]);
-        foreach ((ParameterHolder piece, UnitPart part) in (pieces ?? []).Zip(layout.OwnParts))
+        foreach ((ParameterHolder piece, UnitPart part) in (pieces ?? []).Zip(layout.LocalParts))
         {
             ParameterData.Exchange([piece.Parameter], [wide.narrow(0, part.Start, part.Count)]);
         }
@@ -52,7 +52,7 @@ internal sealed class UnitShard(UnitLayout layout, IReadOnlyList<NamedParameter>
     /// <summary>Lets the optimizer update a piece for each parameter, which are views of the shard, in the place of all of it.</summary>
     public void Split() => pieces ??=
     [
-        .. layout.OwnParts.Select(part =>
+        .. layout.LocalParts.Select(part =>
         {
             using Tensor whole = Whole.detach();
             var piece = (Parameter)new Parameter(whole.narrow(0, part.Start, part.Count)).DetachFromDisposeScope();
@@ -90,7 +90,7 @@ internal sealed class UnitShard(UnitLayout layout, IReadOnlyList<NamedParameter>
     {
         HasGradient &= cleared.Length < parameters.Count;
         if (!HasGradient) return;
-        foreach (UnitPart part in layout.OwnParts.Where(part => cleared.Contains(part.Parameter)))
+        foreach (UnitPart part in layout.LocalParts.Where(part => cleared.Contains(part.Parameter)))
         {
             using Tensor values = gradient!.narrow(0, part.Start, part.Count);
             values.zero_();
@@ -108,7 +108,7 @@ internal sealed class UnitShard(UnitLayout layout, IReadOnlyList<NamedParameter>
             return;
         }
 
-        foreach ((ParameterHolder piece, UnitPart part) in pieces.Zip(layout.OwnParts))
+        foreach ((ParameterHolder piece, UnitPart part) in pieces.Zip(layout.LocalParts))
         {
             if (names?.Contains(parameters[part.Parameter].Name) == false) continue;
             using Tensor values = gradient!.narrow(0, part.Start, part.Count);
@@ -120,7 +120,7 @@ internal sealed class UnitShard(UnitLayout layout, IReadOnlyList<NamedParameter>
     public IEnumerable<(Parameter Parameter, Tensor Gradient)> GradientParts()
     {
         if (!HasGradient) yield break;
-        foreach ((int index, UnitPart part) in layout.OwnParts.Index())
+        foreach ((int index, UnitPart part) in layout.LocalParts.Index())
         {
             using Tensor? handed = (pieces?[index].Parameter ?? Whole).grad;
             if (handed is null) continue;

@@ -15,11 +15,11 @@ internal sealed class UnusedParameters(ProcessGroup group, IReadOnlyList<Sharded
     private readonly HashSet<string> names = [];
 
     /// <summary>Finds out which those are, once a step's gradients are reduced, and agrees on its outcome. Collective.</summary>
-    public StepOutcome AllReduceOutcomeAndUsage(StepOutcome own)
+    public StepOutcome AllReduceOutcomeAndUsage(StepOutcome local)
     {
         names.Clear();
         bool[] used = [.. units.SelectMany(static unit => unit.Gradients.Used.Select(isUsed => isUsed || !unit.IsTrained))];
-        Span<float> scalars = [own.Loss, own.Weight, own.Stop ? 1 : 0, used.Contains(false) ? 1 : 0];
+        Span<float> scalars = [local.Loss, local.Weight, local.Stop ? 1 : 0, used.Contains(false) ? 1 : 0];
         group.AllReduce(scalars, ReduceOperation.Average);
 
         // Only where every rank has left out some can there be one that all have.

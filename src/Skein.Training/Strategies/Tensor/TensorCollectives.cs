@@ -52,9 +52,9 @@ internal sealed class TensorCollectives(ProcessGroup group) : IDisposable
         long[] rooms =
             [.. Enumerable.Range(0, WorldSize).Select(rank => others * EvenParts.Length(length, WorldSize, isPadded ? 0 : rank))];
         Tensor all = Stage(scope, rooms.Sum(), part);
-        Tensor own = isPadded ? all.narrow(0, Rank * rooms[0], rooms[0]) : part.detach().contiguous();
-        if (isPadded) own.narrow(0, 0, part.numel()).view(shape).copy_(part.detach());
-        Run(TensorCall.AllGather(own, all) with { Counts = isPadded ? null : [.. rooms.Select(room => room * part.ElementSize)] });
+        Tensor local = isPadded ? all.narrow(0, Rank * rooms[0], rooms[0]) : part.detach().contiguous();
+        if (isPadded) local.narrow(0, 0, part.numel()).view(shape).copy_(part.detach());
+        Run(TensorCall.AllGather(local, all) with { Counts = isPadded ? null : [.. rooms.Select(room => room * part.ElementSize)] });
         var parts = new Tensor[WorldSize];
         long start = 0;
         for (int rank = 0; rank < parts.Length; rank++)

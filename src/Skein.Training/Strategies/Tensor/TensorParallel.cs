@@ -275,9 +275,9 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
     {
         internal override StepOutcome Run(double scale, Action<Tensor, bool> backward, int passes)
         {
-            StepOutcome own = base.Run(scale, Checked, passes);
+            StepOutcome local = base.Run(scale, Checked, passes);
             owner.failure.ThrowIfAny();
-            return own;
+            return local;
 
             void Checked(Tensor loss, bool last)
             {
@@ -286,7 +286,7 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
             }
         }
 
-        internal override bool CanAll(bool own) => base.CanAll(Agreement.All(owner.Group, own));
+        internal override bool CanAll(bool local) => base.CanAll(Agreement.All(owner.Group, local));
 
         internal override StepOutcome Apply(StepOutcome outcome)
         {

@@ -24,15 +24,15 @@ public sealed partial class GossipPush
         public void ReportProgress() => push.meeting!.ReportProgress();
 
         // A rank that rejoins a fit has missed this round, and needs no checkpoint.
-        public long OfFirst(long own) =>
-            push.comesBack ? own : new FrameReader(push.meeting!.Round(
-                "a broadcast from rank 0", [], _ => BitConverter.GetBytes(own))).ReadInt64();
+        public long OfFirst(long local) =>
+            push.comesBack ? local : new FrameReader(push.meeting!.Round(
+                "a broadcast from rank 0", [], _ => BitConverter.GetBytes(local))).ReadInt64();
 
-        public ControlRequests OfAny(ControlRequests own)
+        public ControlRequests OfAny(ControlRequests local)
         {
             Meeting meeting = push.meeting!;
-            if (!meeting.SetupsDiffer) return (ControlRequests)meeting.CombineFlags("the agreement to save or stop", (int)own);
-            meeting.Request(own);
+            if (!meeting.SetupsDiffer) return (ControlRequests)meeting.CombineFlags("the agreement to save or stop", (int)local);
+            meeting.Request(local);
             return meeting.ConsumeRequests();
         }
     }
@@ -56,7 +56,7 @@ public sealed partial class GossipPush
         public bool IsSetupEqualOnAllRanks(string setup)
         {
             push.training = true;
-            push.isOwnLoop = false;
+            push.isCustomLoop = false;
             Meeting meeting = push.meeting!;
             // A rank that rejoins has been told on its admission.
             if (push.comesBack) return !meeting.SetupsDiffer;
@@ -112,8 +112,8 @@ public sealed partial class GossipPush
             if (!push.training) return null;
             ChunkGrant? progress = push.meeting is MeetingGuest guest ? guest.LatestProgress : push.host!.Chunks!.Describe(0);
             // An interrupted average has taken all weight, and has left the last estimate in place.
-            if (push.exchange!.Sum.Weight > 0) push.exchange.Sum.Fold(push.own);
-            push.parameters!.Write(push.own);
+            if (push.exchange!.Sum.Weight > 0) push.exchange.Sum.Fold(push.local);
+            push.parameters!.Write(push.local);
             push.GiveParameters();
             return progress;
         }

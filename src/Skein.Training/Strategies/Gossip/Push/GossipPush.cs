@@ -45,7 +45,7 @@ public sealed partial class GossipPush : Strategy
     private Meeting? meeting;
     private MeetingHost? host;
     private ModelBroadcast? broadcast;
-    private float[] own = [];
+    private float[] local = [];
     private float[] change = [];
 
     // The ranks at the latest meeting, and at the start of the latest fit.
@@ -56,7 +56,7 @@ public sealed partial class GossipPush : Strategy
     // The job's step at which this rank has begun the latest fit.
     private long firstStep;
     private bool comesBack;
-    private bool isOwnLoop;
+    private bool isCustomLoop;
     private bool hasUpdates;
     private volatile bool training;
 
@@ -132,7 +132,7 @@ public sealed partial class GossipPush : Strategy
 
         VectorLimit.CheckTrainable(model, "push gossip", VectorLimit.MaxLength / sizeof(float));
         parameters = new FlatParameters(model, OptimizedOf);
-        own = parameters.NewVector();
+        local = parameters.NewVector();
         change = parameters.NewVector();
         exchange = new PushExchange(network, options, parameters.Length);
         int longest = Math.Max(exchange.MaximumLength, ModelState.MaximumLength(model));
@@ -141,8 +141,8 @@ public sealed partial class GossipPush : Strategy
         meeting = host ?? (Meeting)MeetingGuest.JoinAsync(network, longest, CancellationToken.None).Block();
         broadcast = new ModelBroadcast(network, meeting);
         (firstStep, double weight) = ModelState.Unify(meeting, broadcast, model);
-        parameters.Read(own);
-        exchange.Sum.Begin(own, weight);
+        parameters.Read(local);
+        exchange.Sum.Begin(local, weight);
         // The others wait for who was let in at the end, even when no step is left.
         if (firstStep > 0) training = comesBack = true;
         this.model = model;
@@ -177,22 +177,22 @@ public sealed partial class GossipPush : Strategy
         ArgumentNullException.ThrowIfNull(step);
         training = true;
         comesBack = false;
-        isOwnLoop = step.Batch is null;
+        isCustomLoop = step.Batch is null;
         meeting!.ThrowIfLost();
-        bool usesQueue = !isOwnLoop && !meeting.SetupsDiffer;
+        bool usesQueue = !isCustomLoop && !meeting.SetupsDiffer;
         if (step.StopRequested && !usesQueue) meeting.Request(step.Batch?.Requests ?? ControlRequests.Cancel);
         if (step.HasSamples) last = step.BackwardMeasured(step.ScaleOfOwn);
         bool stop = step.StopRequested || meeting.Requests != ControlRequests.None;
         long start = Stopwatch.GetTimestamp();
-        parameters!.Read(own);
+        parameters!.Read(local);
         CommunicationTime += Stopwatch.GetElapsedTime(start);
         step.Update(last);
         start = Stopwatch.GetTimestamp();
         parameters.Read(change);
-        TensorPrimitives.Subtract(change, own, change);
-        exchange!.Mix(change, own);
+        TensorPrimitives.Subtract(change, local, change);
+        exchange!.Mix(change, local);
         hasUpdates = true;
-        parameters.Write(own);
+        parameters.Write(local);
         GiveParameters();
         meeting.ReportProgress();
         if (!usesQueue && host is { IsAsked: true }) AdmitAt(step.Position is { } at ? at.TotalSteps + 1 : StartedSteps);
@@ -226,19 +226,19 @@ public sealed partial class GossipPush : Strategy
         long start = Stopwatch.GetTimestamp();
         if (TryAverage())
         {
-            parameters!.Write(own);
+            parameters!.Write(local);
             GiveParameters();
         }
 
         CommunicationTime += Stopwatch.GetElapsedTime(start);
     }
 
-    /// <summary>Leaves the ranks' mean in <see cref="own"/>; returns false if no rank has stepped since the last one. Collective.</summary>
+    /// <summary>Leaves the ranks' mean in <see cref="local"/>; returns false if no rank has stepped since the last one. Collective.</summary>
     private bool TryAverage()
     {
         bool areEqual = meeting!.CombineFlags("a pause of training", hasUpdates ? 1 : 0) == 0;
         if (areEqual) return false;
-        FinalAverage average = exchange!.Average(meeting, broadcast!, own);
+        FinalAverage average = exchange!.Average(meeting, broadcast!, local);
         ConsensusDistance = average.Distance;
         Weight = average.Weight;
         living = average.Finished;
@@ -294,7 +294,7 @@ public sealed partial class GossipPush : Strategy
     protected override async ValueTask OnLeaveAsync()
     {
         // The others need rank 0 until they are done, also where its own loop has ended without a word.
-        if (training && isOwnLoop && host is not null) WaitForOthers();
+        if (training && isCustomLoop && host is not null) WaitForOthers();
         training = false;
         network.PeerLost -= Report;
         if (exchange is not null) await exchange.StopPushingAsync().ConfigureAwait(false);
@@ -334,8 +334,8 @@ public sealed partial class GossipPush : Strategy
         }
 
         if (training) return;
-        parameters.Read(own);
-        exchange!.Sum.Begin(own);
+        parameters.Read(local);
+        exchange!.Sum.Begin(local);
     }
 
     private (byte[] Answer, bool Admitted) Welcome(int peer, byte[] fingerprint, long step)
