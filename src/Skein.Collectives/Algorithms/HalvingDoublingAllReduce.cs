@@ -80,13 +80,13 @@ internal static unsafe class HalvingDoublingAllReduce
             (long low, long high) = ranges[level];
             long middle = low + ((high - low) / 2);
             bool keepsLow = (position & mask) == 0;
-            (long Low, long High) kept = keepsLow ? (low, middle) : (middle, high);
+            (long Low, long High) retained = keepsLow ? (low, middle) : (middle, high);
             (long Low, long High) given = keepsLow ? (middle, high) : (low, middle);
             links.ExchangeReduce(
                 partner, call.Output + (given.Low * size), (nint)((given.High - given.Low) * size),
-                partner, call.Output + (kept.Low * size), (nint)((kept.High - kept.Low) * size),
+                partner, call.Output + (retained.Low * size), (nint)((retained.High - retained.Low) * size),
                 call, Held(position), Held(position ^ mask));
-            ranges[level + 1] = kept;
+            ranges[level + 1] = retained;
 
             // So far the members have exchanged whose distance is a multiple of 2 × mask.
             int Held(int member)

@@ -383,10 +383,10 @@ public sealed partial class FederatedSimulation : IDisposable
             throw new NotSupportedException("secure aggregation masks every value, so it cannot be used with update compression");
         }
 
-        if (Strategy.Personalization is { } kept) personal = global.Personalize(kept);
+        if (Strategy.Personalization is { } personalization) personal = global.Personalize(personalization);
         timeline = new Timeline(Seed, clients.Count, ClientsPerRound, Dropout, Profiles, SecondsOf);
         if (Compression is not null) uplink = new VectorCompression(Compression, Seed, Compression.HasErrorFeedback, SharedStatistics);
-        if (ModelCompression is not null) downlink = new VectorCompression(ModelCompression, ~Seed, keepsRest: false, SharedStatistics);
+        if (ModelCompression is not null) downlink = new VectorCompression(ModelCompression, ~Seed, hasErrorFeedback: false, SharedStatistics);
     }
 
     private ClientModel CreateWorkerModel() =>

@@ -7,9 +7,9 @@ namespace Skein.Federated;
 /// <summary>Sends vectors in fewer bytes. Thread-safe for different senders.</summary>
 /// <param name="method">The method.</param>
 /// <param name="seed">Where its random choices come from.</param>
-/// <param name="keepsRest">Whether a sender adds what was lost to what it sends next. It then has a vector of its own.</param>
+/// <param name="hasErrorFeedback">Whether a sender adds what was lost to what it sends next. It then has a vector of its own.</param>
 /// <param name="statistics">The number of running statistics that end a vector, and are sent as they are.</param>
-internal sealed class VectorCompression(CompressionSpec method, long seed, bool keepsRest, int statistics = 0)
+internal sealed class VectorCompression(CompressionSpec method, long seed, bool hasErrorFeedback, int statistics = 0)
 {
     private readonly ConcurrentDictionary<int, float[]> rests = [];
 
@@ -22,7 +22,7 @@ internal sealed class VectorCompression(CompressionSpec method, long seed, bool 
         float[] values = [.. vector];
         if (rests.TryGetValue(sender, out float[]? rest)) TensorPrimitives.Add(values, rest, values);
         int bytes = CompressedVector.Encode(method, seed, sender, round, values, statistics, out float[] arrived).Length;
-        if (keepsRest)
+        if (hasErrorFeedback)
         {
             TensorPrimitives.Subtract(values, arrived, values);
             rests[sender] = values;

@@ -284,7 +284,7 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
     public void DeleteAll()
     {
         foreach (long step in Steps().Order()) Delete(step);
-        HostCopies.DeleteOthers(storage, kept: []);
+        HostCopies.DeleteOthers(storage, retainedSteps: []);
         new RollbackLog(storage).Clear();
     }
 

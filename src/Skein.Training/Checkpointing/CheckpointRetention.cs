@@ -13,7 +13,7 @@ namespace Skein.Training.Checkpointing;
 /// </remarks>
 internal sealed class CheckpointRetention(CheckpointFolder folder, CheckpointOptions options)
 {
-    private const int AlwaysKept = 2;
+    private const int MinRetained = 2;
     private const double LargestAgeRatio = 2;
 
     // Of the space that would be free without the checkpoints.
@@ -78,7 +78,7 @@ internal sealed class CheckpointRetention(CheckpointFolder folder, CheckpointOpt
         foreach (long step in steps)
         {
             CheckpointIndex? index = folder.TryRead(step);
-            if (index is null && history.Count >= AlwaysKept && !folder.IsCompleted(step)) spent.Add(step);
+            if (index is null && history.Count >= MinRetained && !folder.IsCompleted(step)) spent.Add(step);
             if (index is not { IsAutomatic: true }) continue;
             if (!index.IsNonFinite && !folder.IsSuperseded(step)) history.Add(index);
             else if (step != steps[0]) spent.Add(step);
@@ -91,12 +91,12 @@ internal sealed class CheckpointRetention(CheckpointFolder folder, CheckpointOpt
     private List<long> Thin(List<CheckpointIndex> history)
     {
         List<long> removed = [];
-        if (history.Count <= AlwaysKept) return removed;
+        if (history.Count <= MinRetained) return removed;
         long bytes = history.Sum(static index => index.Bytes);
         double allowedBytes = folder.Storage.MeasureFreeBytes() is { } free ? DiskShare * (free + bytes) : double.PositiveInfinity;
         while (true)
         {
-            int[] candidates = [.. Enumerable.Range(0, history.Count).Skip(AlwaysKept).Where(at => !history[at].PrecedesDecay)];
+            int[] candidates = [.. Enumerable.Range(0, history.Count).Skip(MinRetained).Where(at => !history[at].PrecedesDecay)];
             if (candidates.Length == 0) return removed;
             int position = candidates.MinBy(at => MeasureGap(history, at));
             bool isNeeded = MeasureGap(history, position) > LargestAgeRatio;

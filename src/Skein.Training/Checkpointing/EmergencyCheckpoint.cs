@@ -135,8 +135,8 @@ internal sealed record EmergencyCheckpoint(
 
     private static TrainingState DropLostExpendables(TrainingState state)
     {
-        StateTensor[] kept = [.. state.InMemory.Where(part => !part.IsExpendable || IsComplete(state[part.Name]))];
-        return new([kept]);
+        StateTensor[] retained = [.. state.InMemory.Where(part => !part.IsExpendable || IsComplete(state[part.Name]))];
+        return new([retained]);
     }
 
     private static bool IsComplete(IReadOnlyList<SavedPart> parts) =>

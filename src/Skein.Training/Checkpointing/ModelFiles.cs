@@ -150,8 +150,8 @@ public static class ModelFiles
 
         foreach (FileSystemInfo entry in new DirectoryInfo(old).GetFileSystemInfos())
         {
-            string kept = Path.Combine(folder, entry.Name);
-            if (!Path.Exists(kept) && !obsolete.Contains(entry.Name)) Directory.Move(entry.FullName, kept);
+            string destination = Path.Combine(folder, entry.Name);
+            if (!Path.Exists(destination) && !obsolete.Contains(entry.Name)) Directory.Move(entry.FullName, destination);
         }
 
         SystemFiles.Current.DiscardDirectory(old);

@@ -27,7 +27,7 @@ internal sealed class CompressedAverage
     private readonly int index;
     private CompressedAllReduce allReduce;
     private float[] residual;
-    private float[] kept;
+    private float[] nextResidual;
     private float[] velocity;
     private float[] nextVelocity;
     private long averages;
@@ -53,8 +53,8 @@ internal sealed class CompressedAverage
         this.index = index;
         Spec = spec;
         allReduce = CreateAllReduce();
-        residual = KeepsRest ? new float[length] : [];
-        kept = GC.AllocateArray<float>(length, pinned: true);
+        residual = HasErrorFeedback ? new float[length] : [];
+        nextResidual = GC.AllocateArray<float>(length, pinned: true);
         velocity = options.Momentum > 0 ? new float[length] : [];
         nextVelocity = options.Momentum > 0 ? new float[length] : [];
     }
@@ -71,14 +71,14 @@ internal sealed class CompressedAverage
     public long PlainBytes => 2L * (group.WorldSize - 1) * length * sizeof(float) / group.WorldSize;
 
     /// <summary>The part of the last average's values that was not sent, until it is settled.</summary>
-    public ReadOnlySpan<float> Kept => kept;
+    public ReadOnlySpan<float> NextResidual => nextResidual;
 
     public CompressionStatistics Statistics => new(
         earlierBytes + allReduce.BytesSent, averages * 2 * (group.WorldSize - 1) * length * sizeof(float) / group.WorldSize,
         options.Clock.GetElapsedTime(0, ticks) - earlierExchanges - allReduce.CommunicationTime,
         observations == 0 ? 0 : errors / observations);
 
-    private bool KeepsRest => options.FeedsBackError(Spec);
+    private bool HasErrorFeedback => options.FeedsBackError(Spec);
 
     /// <summary>Goes on with another method between two steps. What has not been sent yet comes with the next average.</summary>
     public void Use(CompressionSpec spec)
@@ -123,16 +123,16 @@ internal sealed class CompressedAverage
 
         if (residual.Length > 0) TensorPrimitives.Add(gradients, residual, gradients);
         // What is not needed later is looked at now and then only.
-        bool observed = KeepsRest || averages % ObservationInterval == 0;
+        bool observed = HasErrorFeedback || averages % ObservationInterval == 0;
         double wanted = observed ? TensorPrimitives.Norm<float>(gradients) : 0;
         long sentBefore = allReduce.BytesSent;
-        allReduce.Average(gradients, observed ? kept : default);
+        allReduce.Average(gradients, observed ? nextResidual : default);
         averages++;
         if (averages > options.WarmupSteps) SteadyBytes = allReduce.BytesSent - sentBefore;
         if (observed)
         {
             observations++;
-            if (wanted > 0) errors += TensorPrimitives.Norm<float>(kept) / wanted;
+            if (wanted > 0) errors += TensorPrimitives.Norm<float>(nextResidual) / wanted;
         }
 
         if (velocity.Length > 0 && Spec.IsSparse) MaskVelocity();
@@ -146,7 +146,7 @@ internal sealed class CompressedAverage
     {
         allReduce.Settle(apply);
         if (!apply) return;
-        if (KeepsRest) (residual, kept) = (kept, residual);
+        if (HasErrorFeedback) (residual, nextResidual) = (nextResidual, residual);
         else residual = [];
         (velocity, nextVelocity) = (nextVelocity, velocity);
     }
@@ -196,7 +196,7 @@ internal sealed class CompressedAverage
             "powersgd" => new PowerSgdAllReduce(group, places, (int)Spec.Parameter, seed),
             "auto" => throw new NotSupportedException(
                 $"compression {Spec} cannot run directly: it must first be resolved to a concrete method"),
-            _ => new TwoPassAllReduce(group, CreateLocalCodec(), length, KeepsRest),
+            _ => new TwoPassAllReduce(group, CreateLocalCodec(), length, HasErrorFeedback),
         };
         made.Clock = options.Clock;
         return made;
@@ -218,13 +218,13 @@ internal sealed class CompressedAverage
         for (; i <= length - Vector<float>.Count; i += Vector<float>.Count)
         {
             var next = new Vector<float>(nextVelocity, i);
-            Vector<int> unsent = Vector.Equals(next + new Vector<float>(residual, i), new Vector<float>(kept, i));
+            Vector<int> unsent = Vector.Equals(next + new Vector<float>(residual, i), new Vector<float>(nextResidual, i));
             Vector.ConditionalSelect(unsent, next, Vector<float>.Zero).CopyTo(nextVelocity, i);
         }
 
         for (; i < length; i++)
         {
-            if (nextVelocity[i] + residual[i] != kept[i]) nextVelocity[i] = 0;
+            if (nextVelocity[i] + residual[i] != nextResidual[i]) nextVelocity[i] = 0;
         }
     }
 }

@@ -50,18 +50,18 @@ internal sealed unsafe class Stripes
     public void Spread(ProcessGroup group, nint localBlocks, nint parity, long blockBytes)
     {
         int[] data = [.. Enumerable.Range(0, Blocks)];
-        for (int kept = 0; kept < Losses; kept++)
+        for (int parityIndex = 0; parityIndex < Losses; parityIndex++)
         {
-            byte[] factors = code.Factors(Blocks + kept, data);
+            byte[] factors = code.Factors(Blocks + parityIndex, data);
             for (int block = 0; block < Blocks; block++)
             {
-                int distance = Blocks - block + kept;
+                int distance = Blocks - block + parityIndex;
                 int to = (group.Rank + distance) % ranks, from = (group.Rank + ranks - distance) % ranks;
                 foreach ((long start, int length) in Pieces(blockBytes))
                 {
                     using var piece = new SharedBuffer<byte>(localBlocks + (nint)((block * blockBytes) + start), length, null);
                     CollectiveHandle sent = group.SendAsync<byte>(piece.Memory, to);
-                    Span<byte> sum = Bytes(parity + (nint)((kept * blockBytes) + start), length);
+                    Span<byte> sum = Bytes(parity + (nint)((parityIndex * blockBytes) + start), length);
                     // The factor of a stripe's first block is 1, so that the sum can begin in its place.
                     Span<byte> arrived = block == 0 ? sum : scratch.AsSpan(0, length);
                     group.Recv(arrived, from);

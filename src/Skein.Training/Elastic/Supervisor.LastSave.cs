@@ -26,7 +26,7 @@ internal sealed partial class Supervisor
     /// <summary>Whether the outcome of a last save is left unsaid, because an enclosing job continues from it.</summary>
     public bool IsQuiet { get; init; }
 
-    private EmergencyCheckpoint? Emergency => fit?.Emergency ?? kept.Emergency;
+    private EmergencyCheckpoint? Emergency => fit?.Emergency ?? retained.Emergency;
 
     /// <summary>Lets any thread save the finished fit, because scoring and storing its model may outlast a grace period.</summary>
     public void HoldFinishedFit() => Control.IsStateHeld = Hold(null);
@@ -70,7 +70,7 @@ internal sealed partial class Supervisor
     /// <summary>Returns what this rank could save of a running fit without the others; null for nothing. Thread-safe.</summary>
     private LoneSave? FindLoneSave()
     {
-        if (isDelivered || resting.IsHeld || kept.Mirror is not null || Group is not { } group) return null;
+        if (isDelivered || resting.IsHeld || retained.Mirror is not null || Group is not { } group) return null;
         FitSnapshot? snapshot = fit is { HasState: true, Emergency: not null } running ? running.Capture(null) : null;
         return snapshot is { IsWhole: true } or { ReadWeights: not null } ? new(group.Job, snapshot.IsWhole) : null;
     }
@@ -195,9 +195,9 @@ internal sealed partial class Supervisor
     private TrainingCanceledException SaveAndStop(CancellationToken cancellationToken)
     {
         Control.IsSavingToStop = true;
-        long? step = SurvivorsSave.Run(Group!, kept.Exchanged, kept.Emergency);
+        long? step = SurvivorsSave.Run(Group!, retained.Exchanged, retained.Emergency);
         resting.Release();
-        return DescribeStop(kept.Exchanged, step, cancellationToken);
+        return DescribeStop(retained.Exchanged, step, cancellationToken);
     }
 
     private static TrainingCanceledException DescribeStop(TrainingState? state, long? savedStep, CancellationToken cancellationToken)

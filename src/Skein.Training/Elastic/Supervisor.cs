@@ -11,7 +11,7 @@ internal sealed partial class Supervisor : IAsyncDisposable
 {
     private readonly ProcessGroupOptions? place;
     private readonly RestingState resting = new();
-    private readonly KeptState kept;
+    private readonly RetainedState retained;
     private readonly Stack<IAsyncDisposable> resources = [];
     private Task leaving = Task.CompletedTask;
     private IFit? fit;
@@ -26,7 +26,7 @@ internal sealed partial class Supervisor : IAsyncDisposable
         this.place = place;
         Control = control;
         Log = log;
-        kept = new(redundancy, resting);
+        retained = new(redundancy, resting);
         control.IsSupervised = true;
     }
 
@@ -42,7 +42,7 @@ internal sealed partial class Supervisor : IAsyncDisposable
     public CheckpointOptions? Saving { get; init; }
 
     /// <summary>The step of the state from which this generation continues; null if there is none.</summary>
-    public long? SurvivingStep => kept.ExchangedStep;
+    public long? SurvivingStep => retained.ExchangedStep;
 
     /// <inheritdoc cref="ProcessGroup.KeepRings"/>
     public void KeepRings() => Group?.KeepRings();
@@ -77,12 +77,12 @@ internal sealed partial class Supervisor : IAsyncDisposable
         fit = DisposeWithGeneration(created);
         isCaptured = false;
         isDelivered = false;
-        if (Log is not null && fit.DividesState) await kept.MirrorByDefaultAsync(Group!).ConfigureAwait(false);
+        if (Log is not null && fit.DividesState) await retained.MirrorByDefaultAsync(Group!).ConfigureAwait(false);
         var supervision = new Supervision(Control, resting)
         {
             Log = Log,
-            State = kept.Exchanged,
-            Mirror = kept.Mirror,
+            State = retained.Exchanged,
+            Mirror = retained.Mirror,
             ReportStaleStateAsync = () => Group!.ReportStateAsync(isHeld: false),
             HoldFinishedFit = HoldFinishedFit,
         };
@@ -98,14 +98,14 @@ internal sealed partial class Supervisor : IAsyncDisposable
     }
 
     /// <summary>Drops the surviving state, because this generation resumes from a later checkpoint.</summary>
-    public void DropSurvivingState() => kept.Keep(null, null);
+    public void DropSurvivingState() => retained.Keep(null, null);
 
     /// <summary>Leaves the job.</summary>
     public async ValueTask DisposeAsync()
     {
         resting.Release();
         await ReleaseGenerationAsync().ConfigureAwait(false);
-        await kept.DisposeAsync().ConfigureAwait(false);
+        await retained.DisposeAsync().ConfigureAwait(false);
         if (place is not null && Group is not null) await Group.DisposeAsync().ConfigureAwait(false);
         await leaving.ConfigureAwait(false);
     }
@@ -145,10 +145,10 @@ internal sealed partial class Supervisor : IAsyncDisposable
         if (isCaptured || fit is not { HasState: true }) return true;
         FitSnapshot? snapshot = fit.Capture(cause);
         // After a loss, the ranks go back to the mirror, so it does not matter whether the last update was complete.
-        bool usesMirror = cause is not null && kept.Mirror is not null;
+        bool usesMirror = cause is not null && retained.Mirror is not null;
         if (snapshot is null && (!usesMirror || cause is ReplicaMismatchException)) return false;
-        kept.Emergency = fit.Emergency ?? kept.Emergency;
-        kept.Keep(usesMirror ? null : snapshot, cause is null ? Group!.WorldSize : null);
+        retained.Emergency = fit.Emergency ?? retained.Emergency;
+        retained.Keep(usesMirror ? null : snapshot, cause is null ? Group!.WorldSize : null);
         if (isDelivered) resting.Release();
         isCaptured = true;
         return true;
@@ -177,12 +177,12 @@ internal sealed partial class Supervisor : IAsyncDisposable
         bool stops = await TrainingThread.Run($"skein-meet-{next.Rank}", Exchange).ConfigureAwait(false);
         if (stops) throw SaveAndStop(cancellationToken);
         await next.ReportStateAsync(isHeld: true).ConfigureAwait(false);
-        if (kept.Mirror is { } mirror) await mirror.MeetAsync(next).ConfigureAwait(false);
+        if (retained.Mirror is { } mirror) await mirror.MeetAsync(next).ConfigureAwait(false);
 
         bool Exchange()
         {
             Log.Meet(next, loss?.Message);
-            kept.Exchange(next, Saving);
+            retained.Exchange(next, Saving);
             return !Agreement.All(next, !Control.SavesOnStop(cancellationToken));
         }
     }
@@ -209,10 +209,10 @@ internal sealed partial class Supervisor : IAsyncDisposable
     private async Task ReleaseGenerationAsync()
     {
         RecordProgress();
-        kept.Emergency = fit?.Emergency ?? kept.Emergency;
+        retained.Emergency = fit?.Emergency ?? retained.Emergency;
         fit = null;
         Control.IsStateHeld = false;
         while (resources.TryPop(out IAsyncDisposable? resource)) await resource.DisposeAsync().ConfigureAwait(false);
-        if (kept.Mirror is { } mirror) await mirror.LeaveAsync().ConfigureAwait(false);
+        if (retained.Mirror is { } mirror) await mirror.LeaveAsync().ConfigureAwait(false);
     }
 }

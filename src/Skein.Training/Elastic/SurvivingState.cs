@@ -28,8 +28,8 @@ internal static class SurvivingState
         var copies = RankCopies.Gather(group, steps == latest ? localParts : []);
         // The reduction of an earlier recovery includes the ranks that were lost since.
         List<StateTensor> reduced = copies.Reduce(except: [.. common.Select(static part => part.Name)]);
-        List<StateTensor> kept = copies.Deal(backups);
-        return new TrainingState([common, reduced, kept]);
+        List<StateTensor> localCopies = copies.Deal(backups);
+        return new TrainingState([common, reduced, localCopies]);
     }
 
     private static List<StateTensor> ShareCommon(ProcessGroup group, StateTensor[] local, Func<int, bool> isLatest)

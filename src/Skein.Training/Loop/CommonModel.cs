@@ -16,7 +16,7 @@ internal sealed class CommonModel : IDisposable
 
     private readonly Strategy strategy;
     private readonly nn.Module model;
-    private StateTensor[]? kept;
+    private StateTensor[]? best;
 
     /// <summary>The attached model's.</summary>
     /// <exception cref="NotSupportedException">The ranks never meet while they train.</exception>
@@ -32,7 +32,7 @@ internal sealed class CommonModel : IDisposable
     }
 
     /// <summary>Whether a model has been kept, which <see cref="Restore"/> would put back.</summary>
-    public bool IsKept => kept is not null;
+    public bool HasBest => best is not null;
 
     // Looked up each time, because a strategy may change its method during a fit. Ranks with a queue validate only after they have met.
     private bool ReplicasDiffer => strategy.Queue is null && strategy.Layout.Holders(model)
@@ -57,32 +57,32 @@ internal sealed class CommonModel : IDisposable
     }
 
     /// <summary>Keeps parameters and buffers as they are, in place of what was kept before.</summary>
-    public void Keep()
+    public void CaptureBest()
     {
         Dispose();
         StateTensor[] parts = Parts();
-        kept = [.. parts.Select(static part => part.Copy())];
+        best = [.. parts.Select(static part => part.Copy())];
         Dispose(parts);
     }
 
     /// <summary>Keeps this rank's part of what other ranks had kept, if they had.</summary>
-    public void Keep(TrainingState saved)
+    public void LoadBest(TrainingState saved)
     {
         if (!saved.Names.Any(static name => name.StartsWith($"{StateTensor.NameOf(Kind)}.", StringComparison.Ordinal))) return;
-        Keep();
-        saved.Restore(kept!);
+        CaptureBest();
+        saved.Restore(best!);
     }
 
     /// <summary>Returns what is kept, should the fit go on elsewhere.</summary>
     public IEnumerable<StateTensor> State() =>
-        kept?.Select(static part => part with { Value = part.Value.alias().DetachFromDisposeScope() }) ?? [];
+        best?.Select(static part => part with { Value = part.Value.alias().DetachFromDisposeScope() }) ?? [];
 
     /// <summary>Gives the model what was kept, if anything was. Collective; not within a fit.</summary>
     public void Restore()
     {
-        if (kept is null) return;
+        if (best is null) return;
         StateTensor[] parts = Parts();
-        new TrainingState([kept]).Restore(parts);
+        new TrainingState([best]).Restore(parts);
         Dispose(parts);
         Dispose();
         using var noGradient = no_grad();
@@ -91,8 +91,8 @@ internal sealed class CommonModel : IDisposable
 
     public void Dispose()
     {
-        Dispose(kept ?? []);
-        kept = null;
+        Dispose(best ?? []);
+        best = null;
     }
 
     private static void Dispose(IEnumerable<StateTensor> parts)

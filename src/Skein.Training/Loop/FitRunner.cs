@@ -171,8 +171,8 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
     private bool HasBestModel(FitState fit)
     {
         if (fit.CommonModel is not { } model) return false;
-        if (state.Strategy.Queue?.Elastic is null) return model.IsKept;
-        return state.LargestOfRanks(model.IsKept ? 1 : 0) > 0;
+        if (state.Strategy.Queue?.Elastic is null) return model.HasBest;
+        return state.LargestOfRanks(model.HasBest ? 1 : 0) > 0;
     }
 
     private OptimizerStep<TBatch> CreateStep(StepBatch<TBatch> batch)

@@ -137,7 +137,7 @@ public class CompressedAverageTests
             CompressedAverage average = Make(group, method);
             float[] values = Gradients(group.Rank, 0);
             average.Average(values);
-            float[] kept = [.. average.Kept];
+            float[] kept = [.. average.NextResidual];
             average.Settle(true);
             return (values, kept, average.Statistics.RelativeError);
         });

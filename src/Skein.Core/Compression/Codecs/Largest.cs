@@ -124,17 +124,17 @@ internal readonly ref struct Largest : IDisposable
         uint border = NthLargest(scratch[..between], isAbove ? wanted : wanted - above);
         int atBorder = wanted;
         for (int i = 0; i < found; i++) atBorder -= (bits[i] & MagnitudeMask) > border ? 1 : 0;
-        int kept = 0;
+        int selected = 0;
         for (int i = 0; i < found; i++)
         {
             uint magnitude = bits[i] & MagnitudeMask;
-            bits[kept] = bits[i];
-            indices[kept] = indices[i];
-            if (magnitude == border) kept += atBorder-- > 0 ? 1 : 0;
-            else kept += magnitude > border ? 1 : 0;
+            bits[selected] = bits[i];
+            indices[selected] = indices[i];
+            if (magnitude == border) selected += atBorder-- > 0 ? 1 : 0;
+            else selected += magnitude > border ? 1 : 0;
         }
 
-        return kept;
+        return selected;
     }
 
     /// <summary>

@@ -14,7 +14,7 @@ internal sealed class RandomKCodec(double ratio, long seed) : Codec
     /// <summary>The number of bytes before the values, which say from where in the sequence of random numbers the places come.</summary>
     public const int Head = 2 * sizeof(long);
 
-    public override int MaxEncodedLength(int count) => checked(Head + (TopKCodec.Kept(count, ratio) * sizeof(float)));
+    public override int MaxEncodedLength(int count) => checked(Head + (TopKCodec.CountSelected(count, ratio) * sizeof(float)));
 
     public override string ToString() => $"randomk:{ratio}";
 
@@ -37,8 +37,8 @@ internal sealed class RandomKCodec(double ratio, long seed) : Codec
         BinaryPrimitives.WriteInt64LittleEndian(payload, seed);
         BinaryPrimitives.WriteInt64LittleEndian(payload[sizeof(long)..], Position);
         var random = new SplitMix64(seed, Position);
-        Span<float> kept = MemoryMarshal.Cast<byte, float>(payload[Head..]);
-        for (int i = 0; i < kept.Length; i++) kept[i] = values[Place(i, kept.Length, values.Length, ref random)];
+        Span<float> selected = MemoryMarshal.Cast<byte, float>(payload[Head..]);
+        for (int i = 0; i < selected.Length; i++) selected[i] = values[Place(i, selected.Length, values.Length, ref random)];
         return payload.Length;
     }
 

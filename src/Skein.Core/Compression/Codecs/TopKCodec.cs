@@ -23,8 +23,8 @@ internal sealed class TopKCodec(double ratio, int warmupSteps = 0) : Codec
 
     public override int MaxEncodedLength(int count)
     {
-        int kept = Kept(count, warmupSteps > 0 ? Math.Max(ratio, WarmupRatio) : ratio);
-        return checked((int)(Head + ((long)kept * sizeof(ushort)) + ((MaxGapBits(count, kept) + 7) / 8)));
+        int selected = CountSelected(count, warmupSteps > 0 ? Math.Max(ratio, WarmupRatio) : ratio);
+        return checked((int)(Head + ((long)selected * sizeof(ushort)) + ((MaxGapBits(count, selected) + 7) / 8)));
     }
 
     public override string ToString() => $"topk:{ratio}";
@@ -32,16 +32,16 @@ internal sealed class TopKCodec(double ratio, int warmupSteps = 0) : Codec
     public override void Add(ReadOnlySpan<byte> payload, Span<float> sum)
     {
         if (payload.Length < Head) throw Bad($"has {payload.Length} bytes; at least {Head} are needed");
-        int kept = BinaryPrimitives.ReadInt32LittleEndian(payload);
-        if (kept < 0 || kept > sum.Length || payload.Length - Head < (long)kept * sizeof(ushort))
+        int selected = BinaryPrimitives.ReadInt32LittleEndian(payload);
+        if (selected < 0 || selected > sum.Length || payload.Length - Head < (long)selected * sizeof(ushort))
         {
-            throw Bad($"has {payload.Length} bytes and claims to keep {kept} of {sum.Length} values, which is inconsistent");
+            throw Bad($"has {payload.Length} bytes and claims to keep {selected} of {sum.Length} values, which is inconsistent");
         }
 
         float scale = ReadScale(payload[sizeof(int)..], 0);
-        ReadOnlySpan<Half> values = MemoryMarshal.Cast<byte, Half>(payload.Slice(Head, kept * sizeof(ushort)));
-        var gaps = new BitReader(payload[(Head + (kept * sizeof(ushort)))..]);
-        int low = LowBits(sum.Length, kept);
+        ReadOnlySpan<Half> values = MemoryMarshal.Cast<byte, Half>(payload.Slice(Head, selected * sizeof(ushort)));
+        var gaps = new BitReader(payload[(Head + (selected * sizeof(ushort)))..]);
+        int low = LowBits(sum.Length, selected);
         long index = -1;
         foreach (Half value in values)
         {
@@ -57,26 +57,26 @@ internal sealed class TopKCodec(double ratio, int warmupSteps = 0) : Codec
         double present = Position < warmupSteps
             ? Math.Max(ratio, WarmupRatio * Math.Pow(ratio / WarmupRatio, (double)Position / warmupSteps))
             : ratio;
-        using var largest = new Largest(values, Kept(values.Length, present));
+        using var largest = new Largest(values, CountSelected(values.Length, present));
         ReadOnlySpan<int> indices = largest.Indices;
-        Span<float> kept = largest.Values;
-        float scale = kept.IsEmpty ? 0 : MathF.Abs(TensorPrimitives.MaxMagnitude<float>(kept));
+        Span<float> selected = largest.Values;
+        float scale = selected.IsEmpty ? 0 : MathF.Abs(TensorPrimitives.MaxMagnitude<float>(selected));
         if (scale < LevelCodec.Smallest)
         {
             // So small a scale has no reciprocal; what it would carry stays behind.
             indices = [];
-            kept = [];
+            selected = [];
             scale = 0;
         }
 
-        BinaryPrimitives.WriteInt32LittleEndian(payload, kept.Length);
+        BinaryPrimitives.WriteInt32LittleEndian(payload, selected.Length);
         BinaryPrimitives.WriteSingleLittleEndian(payload[sizeof(int)..], scale);
-        Span<byte> halves = payload.Slice(Head, kept.Length * sizeof(ushort));
-        TensorPrimitives.Multiply(kept, 1 / scale, kept);
-        ReducedPrecision.Narrow(kept, MemoryMarshal.Cast<byte, Half>(halves));
+        Span<byte> halves = payload.Slice(Head, selected.Length * sizeof(ushort));
+        TensorPrimitives.Multiply(selected, 1 / scale, selected);
+        ReducedPrecision.Narrow(selected, MemoryMarshal.Cast<byte, Half>(halves));
 
         var gaps = new BitWriter(payload[(Head + halves.Length)..]);
-        int low = LowBits(values.Length, kept.Length);
+        int low = LowBits(values.Length, selected.Length);
         int before = -1;
         foreach (int index in indices)
         {
@@ -88,19 +88,19 @@ internal sealed class TopKCodec(double ratio, int warmupSteps = 0) : Codec
         return Head + halves.Length + gaps.Length;
     }
 
-    public static int Kept(int count, double ratio) => count == 0 ? 0 : Math.Clamp((int)Math.Round(count * ratio), 1, count);
+    public static int CountSelected(int count, double ratio) => count == 0 ? 0 : Math.Clamp((int)Math.Round(count * ratio), 1, count);
 
     /// <summary>Returns Rice's parameter for gaps that are geometrically distributed.</summary>
-    private static int LowBits(int count, int kept) =>
-        kept == 0 ? 0 : Math.Max(0, (int)Math.Ceiling(Math.Log2(Math.Log(2) * count / kept)));
+    private static int LowBits(int count, int selected) =>
+        selected == 0 ? 0 : Math.Max(0, (int)Math.Ceiling(Math.Log2(Math.Log(2) * count / selected)));
 
     /// <summary>
     /// Returns the most bits of the gaps. They add up to at most the count, and so do their high parts to at most its high part.
     /// </summary>
-    private static long MaxGapBits(int count, int kept)
+    private static long MaxGapBits(int count, int selected)
     {
-        int low = LowBits(count, kept);
+        int low = LowBits(count, selected);
         // Fewer values than may be kept have more low bits each, but then not more in all.
-        return (kept * (low + 2L)) + (count >> low) + 32;
+        return (selected * (low + 2L)) + (count >> low) + 32;
     }
 }

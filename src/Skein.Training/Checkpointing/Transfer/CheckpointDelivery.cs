@@ -35,15 +35,15 @@ internal sealed class CheckpointDelivery(ProcessGroup[] groups, int holder, Stra
         foreach (SavedTensor tensor in checkpoint.Index.Tensors)
         {
             IReadOnlyList<SavedPart> parts = checkpoint.State[tensor.Name];
-            List<SavedPart> kept = [];
-            ShareCommon(checkpoint, tensor, parts, kept);
+            List<SavedPart> localParts = [];
+            ShareCommon(checkpoint, tensor, parts, localParts);
             bool mayContinue = tensor.StateRule == StateRule.PerRank || tensor.Copies == strategy.WorldSize;
             foreach (SavedPart part in parts.Where(part => mayContinue && part.Placement.IsRankCopy))
             {
-                foreach (int heir in heirs[part.Placement.Index]) SendCopy(part, heir, isDirect, kept);
+                foreach (int heir in heirs[part.Placement.Index]) SendCopy(part, heir, isDirect, localParts);
             }
 
-            received.Add((tensor.Name, kept));
+            received.Add((tensor.Name, localParts));
         }
 
         damage = Agreement.Gather(groups, damage).All[holder];
@@ -58,7 +58,7 @@ internal sealed class CheckpointDelivery(ProcessGroup[] groups, int holder, Stra
         return text;
     }
 
-    private void ShareCommon(Checkpoint checkpoint, SavedTensor tensor, IReadOnlyList<SavedPart> parts, List<SavedPart> kept)
+    private void ShareCommon(Checkpoint checkpoint, SavedTensor tensor, IReadOnlyList<SavedPart> parts, List<SavedPart> localParts)
     {
         if (!parts[0].Placement.IsRankCopy)
         {
@@ -73,19 +73,19 @@ internal sealed class CheckpointDelivery(ProcessGroup[] groups, int holder, Stra
         {
             Tensor value = ReadOrAllocate(placement, tensor.Type, read);
             foreach (StateMessages.Peer root in routes.ListRoots(holder)) StateMessages.Spread(root.Group, value, root.Rank);
-            kept.Add(new PartInMemory(value, placement));
+            localParts.Add(new PartInMemory(value, placement));
             pace.Add(placement.Slice.Count * tensor.Type.ElementSize());
         }
     }
 
-    private void SendCopy(SavedPart part, int heir, bool isDirect, List<SavedPart> kept)
+    private void SendCopy(SavedPart part, int heir, bool isDirect, List<SavedPart> localParts)
     {
         (StateMessages.Peer? source, StateMessages.Peer? target) = routes.FindNeighbours(holder, heir, isDirect);
         if (IsHolder || source is not null)
         {
             Tensor value = ReadOrAllocate(part.Placement, part.Type, part.Read);
             StateMessages.Pass(value, source, target);
-            if (routes.Rank == heir) kept.Add(new PartInMemory(value, part.Placement));
+            if (routes.Rank == heir) localParts.Add(new PartInMemory(value, part.Placement));
             else value.Dispose();
         }
 

@@ -32,9 +32,9 @@ internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, 
     }
 
     /// <summary>Deletes a host's copies of all steps but the given ones.</summary>
-    public static void DeleteOthers(CheckpointStorage storage, IEnumerable<long> kept)
+    public static void DeleteOthers(CheckpointStorage storage, IEnumerable<long> retainedSteps)
     {
-        string[] prefixes = [.. kept.Select(PrefixOf)];
+        string[] prefixes = [.. retainedSteps.Select(PrefixOf)];
         foreach (string folder in storage.Folders().Where(static folder => folder.StartsWith(Prefix, StringComparison.Ordinal)))
         {
             if (storage.IsLink(folder) || prefixes.Any(prefix => folder.StartsWith(prefix, StringComparison.Ordinal))) continue;
@@ -152,7 +152,7 @@ internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, 
         }
     }
 
-    private void Write(StateTensor[] parts, CheckpointIndex about, long[]? keptSteps)
+    private void Write(StateTensor[] parts, CheckpointIndex about, long[]? retainedSteps)
     {
         var plan = CheckpointPlan.Make([Array.ConvertAll(parts, static part => HeldPart.Of(part.Name, part.Type, part.Placement))]);
         using var image = new PartImage(plan.ListSlices(0));
@@ -163,7 +163,7 @@ internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, 
         string folder = FolderOf(about, group.Rank);
         try
         {
-            if (group.LocalRank == 0 && keptSteps is not null) DeleteOthers(storage, keptSteps);
+            if (group.LocalRank == 0 && retainedSteps is not null) DeleteOthers(storage, retainedSteps);
             storage.Write(folder, plan.FileOf(0), image.Open());
             storage.Write(folder, CheckpointIndex.FileName, new MemoryStream(index.Write()));
         }

@@ -83,7 +83,7 @@ internal sealed class RankCopies
     /// <summary>Sends bundles to the targets that lack them. Returns this rank's tensors, whether held or new. Collective.</summary>
     public List<StateTensor> Move(IEnumerable<(Bundle Bundle, int Target)> orders)
     {
-        List<StateTensor> kept = [];
+        List<StateTensor> localParts = [];
         List<StateShipment> shipments = [];
         foreach ((Bundle bundle, int target) in orders)
         {
@@ -91,14 +91,14 @@ internal sealed class RankCopies
             if (target == group.Rank)
             {
                 parts ??= Allocate(bundle);
-                kept.AddRange(parts);
+                localParts.AddRange(parts);
             }
 
             if (!bundle.Holders.Contains(target)) shipments.Add(new(bundle.Sender, target, bundle.Parts, parts));
         }
 
         StateShipment.DeliverAll(group, shipments);
-        return kept;
+        return localParts;
     }
 
     private static StateTensor[] Allocate(Bundle bundle) =>

@@ -30,14 +30,14 @@ internal abstract class CompressedAllReduce(ProcessGroup group)
 
     /// <summary>Replaces <paramref name="values"/> by the average over the ranks of what each of them sends.</summary>
     /// <param name="values">This rank's values.</param>
-    /// <param name="kept">As long: becomes what of them this rank did not send. Empty: not wanted.</param>
-    public abstract void Average(Span<float> values, Span<float> kept);
+    /// <param name="residual">As long: becomes what of them this rank did not send. Empty: not wanted.</param>
+    public abstract void Average(Span<float> values, Span<float> residual);
 
     /// <summary>Keeps the state that the last average has led to, or goes back to the one before.</summary>
     public virtual void Settle(bool apply) { }
 
     /// <summary>Adds what is kept of averages, and so has still to reach all ranks, to what this rank has not sent itself.</summary>
-    public virtual void AddRest(Span<float> kept) { }
+    public virtual void AddRest(Span<float> residual) { }
 
     /// <summary>Returns the state between two averages besides what ranks have not sent, by the parameters' names.</summary>
     public virtual IEnumerable<StateTensor> State(IReadOnlyList<ParameterPlace> places) => [];
@@ -66,12 +66,12 @@ internal abstract class CompressedAllReduce(ProcessGroup group)
     /// <summary>Returns the bytes that a rank sends in a ring all-reduce of a buffer.</summary>
     protected long RingBytes(long bytes) => 2 * (Group.WorldSize - 1) * bytes / Group.WorldSize;
 
-    /// <summary>Sets <paramref name="kept"/> to the values less what the payload stands for.</summary>
-    protected static void Keep(Codec codec, ReadOnlySpan<byte> payload, ReadOnlySpan<float> values, Span<float> kept)
+    /// <summary>Sets <paramref name="residual"/> to the values less what the payload stands for.</summary>
+    protected static void ComputeResidual(Codec codec, ReadOnlySpan<byte> payload, ReadOnlySpan<float> values, Span<float> residual)
     {
-        if (kept.IsEmpty) return;
-        codec.Decode(payload, kept);
-        TensorPrimitives.Subtract(values, kept, kept);
+        if (residual.IsEmpty) return;
+        codec.Decode(payload, residual);
+        TensorPrimitives.Subtract(values, residual, residual);
     }
 
     protected static byte[] Buffer(int length) => GC.AllocateArray<byte>(length, pinned: true);

@@ -7,7 +7,7 @@ internal sealed class Float16AllReduce(ProcessGroup group, Codec codec, int leng
 {
     private readonly byte[] payload = Buffer(codec.MaxEncodedLength(length));
 
-    public override void Average(Span<float> values, Span<float> kept)
+    public override void Average(Span<float> values, Span<float> residual)
     {
         Span<float> scales = PayloadLayout.Float16Scales(payload, values.Length);
         Span<Half> narrow = PayloadLayout.Float16Values(payload, values.Length);
@@ -17,7 +17,7 @@ internal sealed class Float16AllReduce(ProcessGroup group, Codec codec, int leng
         Communicated(start, RingBytes(scales.Length * sizeof(float)));
 
         PayloadLayout.NarrowFloat16(values, scales, narrow);
-        Keep(codec, payload, values, kept);
+        ComputeResidual(codec, payload, values, residual);
         start = Now();
         Group.AllReduce(narrow, ReduceOperation.Average);
         Communicated(start, RingBytes(payload.Length - (scales.Length * sizeof(float))));

@@ -10,10 +10,10 @@ internal sealed class GatheredAllReduce(ProcessGroup group, Codec codec, int len
     private readonly int[] lengths = new int[group.WorldSize];
     private byte[] received = [];
 
-    public override void Average(Span<float> values, Span<float> kept)
+    public override void Average(Span<float> values, Span<float> residual)
     {
         int length = codec.Encode(values, payload);
-        Keep(codec, payload.AsSpan(0, length), values, kept);
+        ComputeResidual(codec, payload.AsSpan(0, length), values, residual);
         long start = Now();
         Group.AllGather([length], lengths.AsSpan());
         int total = Lengths.Check(lengths, payload.Length);

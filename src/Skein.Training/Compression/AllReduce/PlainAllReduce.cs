@@ -5,9 +5,9 @@ namespace Skein.Training.Compression.AllReduce;
 /// <summary>Sends every value as it is.</summary>
 internal sealed class PlainAllReduce(ProcessGroup group) : CompressedAllReduce(group)
 {
-    public override void Average(Span<float> values, Span<float> kept)
+    public override void Average(Span<float> values, Span<float> residual)
     {
-        kept.Clear();
+        residual.Clear();
         long start = Now();
         Group.AllReduce(values, ReduceOperation.Average);
         Communicated(start, RingBytes(values.Length * sizeof(float)));

@@ -48,7 +48,7 @@ internal sealed class PowerSgdAllReduce : CompressedAllReduce
         foreach (ref float value in second.AsSpan()) value = Draw();
     }
 
-    public override void Average(Span<float> values, Span<float> kept)
+    public override void Average(Span<float> values, Span<float> residual)
     {
         foreach (Factors matrix in matrices) matrix.MultiplyByQ(values, second, first);
         int offset = plainStart;
@@ -65,13 +65,13 @@ internal sealed class PowerSgdAllReduce : CompressedAllReduce
             matrix.MultiplyByP(values, first, second);
         }
 
-        if (!kept.IsEmpty)
+        if (!residual.IsEmpty)
         {
-            kept.Clear();
+            residual.Clear();
             foreach (Factors matrix in matrices)
             {
-                matrix.Product(first, second, kept);
-                Span<float> those = kept.Slice(matrix.Place.Offset, matrix.Place.Rows * matrix.Place.Columns);
+                matrix.Product(first, second, residual);
+                Span<float> those = residual.Slice(matrix.Place.Offset, matrix.Place.Rows * matrix.Place.Columns);
                 TensorPrimitives.Subtract(values.Slice(matrix.Place.Offset, those.Length), those, those);
             }
         }

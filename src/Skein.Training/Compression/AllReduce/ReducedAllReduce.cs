@@ -17,10 +17,10 @@ internal sealed class ReducedAllReduce<T>(ProcessGroup group, Codec codec, int h
 {
     private readonly byte[] payload = Buffer(codec.MaxEncodedLength(length));
 
-    public override void Average(Span<float> values, Span<float> kept)
+    public override void Average(Span<float> values, Span<float> residual)
     {
         codec.Encode(values, payload);
-        Keep(codec, payload, values, kept);
+        ComputeResidual(codec, payload, values, residual);
         long start = Now();
         Group.AllReduce(MemoryMarshal.Cast<byte, T>(payload.AsSpan(head)), ReduceOperation.Average);
         Communicated(start, RingBytes(payload.Length - head));

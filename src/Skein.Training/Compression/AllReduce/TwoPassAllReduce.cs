@@ -12,7 +12,7 @@ namespace Skein.Training.Compression.AllReduce;
 internal sealed class TwoPassAllReduce : CompressedAllReduce
 {
     private readonly Codec codec;
-    private readonly bool keepsRest;
+    private readonly bool hasErrorFeedback;
     private readonly int[] starts;
     private readonly int[] max;
     private readonly int[] sendLengths;
@@ -26,11 +26,11 @@ internal sealed class TwoPassAllReduce : CompressedAllReduce
     /// <param name="group">The ranks.</param>
     /// <param name="codec">The codec; random choices should be other ones on each rank.</param>
     /// <param name="length">The number of values.</param>
-    /// <param name="keepsRest">Whether ranks keep what is not sent, of their values and of the average of their part.</param>
-    public TwoPassAllReduce(ProcessGroup group, Codec codec, int length, bool keepsRest) : base(group)
+    /// <param name="hasErrorFeedback">Whether ranks keep what is not sent, of their values and of the average of their part.</param>
+    public TwoPassAllReduce(ProcessGroup group, Codec codec, int length, bool hasErrorFeedback) : base(group)
     {
         this.codec = codec;
-        this.keepsRest = keepsRest;
+        this.hasErrorFeedback = hasErrorFeedback;
         int size = group.WorldSize;
         starts = [.. Enumerable.Range(0, size + 1).Select(rank => (int)((long)length * rank / size))];
         max = [.. Enumerable.Range(0, size).Select(rank => codec.MaxEncodedLength(starts[rank + 1] - starts[rank]))];
@@ -40,8 +40,8 @@ internal sealed class TwoPassAllReduce : CompressedAllReduce
         send = Buffer(max.Sum());
         receive = Buffer(Math.Max(send.Length, checked(max[group.Rank] * size)));
         part = new float[mine];
-        residual = keepsRest ? new float[mine] : [];
-        nextResidual = keepsRest ? new float[mine] : [];
+        residual = hasErrorFeedback ? new float[mine] : [];
+        nextResidual = hasErrorFeedback ? new float[mine] : [];
     }
 
     public override void Average(Span<float> values, Span<float> kept)
@@ -58,7 +58,7 @@ internal sealed class TwoPassAllReduce : CompressedAllReduce
 
     public override void AddRest(Span<float> kept)
     {
-        if (!keepsRest) return;
+        if (!hasErrorFeedback) return;
         // One rank's values count for one part of the average.
         Span<float> mine = kept.Slice(starts[Group.Rank], residual.Length);
         TensorPrimitives.MultiplyAdd(residual, Group.WorldSize, mine, mine);
@@ -71,7 +71,7 @@ internal sealed class TwoPassAllReduce : CompressedAllReduce
         foreach (ParameterPlace place in places)
         {
             int from = Math.Max(place.Offset, start), to = Math.Min(place.Offset + place.Length, end);
-            if (!keepsRest || from >= to) continue;
+            if (!hasErrorFeedback || from >= to) continue;
             var placement = new Placement(TensorSlice.Whole(place.Shape).Range(from - place.Offset, to - from));
             StateTensor rest = StateTensor.OfArray("compression.average-residual", place.Name, residual, from - start, placement);
             // It is the rounding error of one average, and no other rank has it.
@@ -88,7 +88,7 @@ internal sealed class TwoPassAllReduce : CompressedAllReduce
         {
             ReadOnlySpan<float> those = values[starts[rank]..starts[rank + 1]];
             int length = codec.Encode(those, send.AsSpan(offset, max[rank]));
-            Keep(codec, send.AsSpan(offset, length), those, kept.IsEmpty ? default : kept[starts[rank]..starts[rank + 1]]);
+            ComputeResidual(codec, send.AsSpan(offset, length), those, kept.IsEmpty ? default : kept[starts[rank]..starts[rank + 1]]);
             sendLengths[rank] = length;
             offset += length;
         }
@@ -113,9 +113,9 @@ internal sealed class TwoPassAllReduce : CompressedAllReduce
     private int AveragePart()
     {
         DecodeMean(codec, receive, receiveLengths, part);
-        if (keepsRest) TensorPrimitives.Add(part, residual, part);
+        if (hasErrorFeedback) TensorPrimitives.Add(part, residual, part);
         int mine = codec.Encode(part, send);
-        if (keepsRest) Keep(codec, send.AsSpan(0, mine), part, nextResidual);
+        if (hasErrorFeedback) ComputeResidual(codec, send.AsSpan(0, mine), part, nextResidual);
         return mine;
     }
 

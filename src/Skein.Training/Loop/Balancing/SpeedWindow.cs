@@ -12,13 +12,13 @@ internal sealed class SpeedWindow
     public const int FewestSteps = 5 * Parts;
 
     // A longer window keeps evenly spaced steps.
-    private const int MostKept = 101 * Parts;
+    private const int MaxStoredSteps = 101 * Parts;
 
     // One tick of the clock. A cost of zero would give a rank the whole batch.
     private const double ShortestSeconds = 1e-7;
 
-    private readonly double[] costs = new double[MostKept];
-    private readonly double[] stepSeconds = new double[MostKept];
+    private readonly double[] costs = new double[MaxStoredSteps];
+    private readonly double[] stepSeconds = new double[MaxStoredSteps];
     private long added;
 
     /// <summary>The number of steps that fill the window.</summary>
@@ -26,7 +26,7 @@ internal sealed class SpeedWindow
 
     public bool IsFull => added >= Length;
 
-    private int Kept => (int)Math.Min(Length, MostKept);
+    private int StoredSteps => (int)Math.Min(Length, MaxStoredSteps);
 
     public void Restart(long length)
     {
@@ -37,7 +37,7 @@ internal sealed class SpeedWindow
     public void Add(BusyTime times, int localSamples)
     {
         if (IsFull) return;
-        long slot = added++ * Kept / Length;
+        long slot = added++ * StoredSteps / Length;
         costs[slot] = Math.Max(ShortestSeconds, times.Busy) / Math.Max(1, localSamples);
         stepSeconds[slot] = times.Total;
     }
@@ -46,8 +46,8 @@ internal sealed class SpeedWindow
     public double[] Summarize()
     {
         var summary = new double[Parts + 1];
-        for (int part = 0; part < Parts; part++) summary[part] = FindMedian(costs[(Kept * part / Parts)..(Kept * (part + 1) / Parts)]);
-        summary[Parts] = FindMedian(stepSeconds[..Kept]);
+        for (int part = 0; part < Parts; part++) summary[part] = FindMedian(costs[(StoredSteps * part / Parts)..(StoredSteps * (part + 1) / Parts)]);
+        summary[Parts] = FindMedian(stepSeconds[..StoredSteps]);
         return summary;
     }
 

@@ -140,7 +140,7 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
         if (Current is null) return;
         // A cancellation during an evaluation has had no step to carry its request for a checkpoint.
         bool isCancelled = fit.End == FitEnd.Cancellation;
-        bool isMilestone = !isCancelled && KeepsLastStep(fit);
+        bool isMilestone = !isCancelled && ShouldSaveLastStep(fit);
         if (isMilestone) Current.RequestMilestone(beginsDecay: false);
         bool saves = isCancelled
             ? state.Control.AllReduceRequests(fit.Strategy.Others, fit.ReadLocalRequests() & ControlRequests.Save).HasFlag(ControlRequests.Save)
@@ -166,7 +166,7 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
     }
 
     /// <summary>Returns whether the run saves its last step unasked, so that it can be extended. Collective.</summary>
-    private bool KeepsLastStep(FitState fit)
+    private bool ShouldSaveLastStep(FitState fit)
     {
         if (Options!.SavesLastStep) return true;
         if (!Options.KeepsHistory) return false;

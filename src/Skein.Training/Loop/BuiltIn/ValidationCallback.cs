@@ -30,7 +30,7 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
         };
         if (state.Resumed is not { } resumed) return;
         Evaluations.Restore(resumed);
-        if (settings.KeepBest) CommonModel.Keep(resumed);
+        if (settings.KeepBest) CommonModel.LoadBest(resumed);
     }
 
     public required BatchNormCalibration<TBatch> Calibration { get; init; }
@@ -104,7 +104,7 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
         EvaluationInfo info = Evaluations.Add(fit.Steps, epoch, report, value);
         Evaluations.TotalSteps = state.Position.TotalSteps;
         if (info.IsBest) settings.Judge?.MarkBest();
-        if (info.IsBest && settings.KeepBest) CommonModel.Keep();
+        if (info.IsBest && settings.KeepBest) CommonModel.CaptureBest();
         state.Schedules.Measured(value);
         foreach (ITrainerCallback callback in fit.Callbacks) callback.OnEvaluation(fit, info);
         // A rank that has rejoined lacks the earlier evaluations.

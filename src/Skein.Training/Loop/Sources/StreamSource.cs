@@ -90,7 +90,7 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
         if (wouldLoseBatches && State.Checkpoints.Current is not null) State.Control.RequestCheckpoint();
     }
 
-    public override void Close() => KeepRecent(0);
+    public override void Close() => TrimRecent(0);
 
     public override void Advance(StepSamples<TBatch> samples)
     {
@@ -212,10 +212,10 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
     {
         recent.AddRange(batches);
         batches.Clear();
-        KeepRecent(latest);
+        TrimRecent(latest);
     }
 
-    private void KeepRecent(int count)
+    private void TrimRecent(int count)
     {
         while (recent.Count > count)
         {

@@ -17,7 +17,7 @@ namespace Skein.Training;
 /// </summary>
 internal sealed class FixedState : IDisposable
 {
-    private const string Kept = "fixed state";
+    private const string StorageKey = "fixed state";
     private const int PieceBytes = 1 << 20;
 
     private readonly DisposeScope scope = NewDisposeScope();
@@ -78,13 +78,13 @@ internal sealed class FixedState : IDisposable
     /// <exception cref="ParameterServerException">This worker's is of another form, or the job failed.</exception>
     public void Share(CoordinatorClient coordinator)
     {
-        if (worker == 0) Keep(coordinator);
+        if (worker == 0) Publish(coordinator);
         else Fetch(coordinator);
     }
 
     public void Dispose() => scope.Dispose();
 
-    private void Keep(CoordinatorClient coordinator)
+    private void Publish(CoordinatorClient coordinator)
     {
         foreach ((int index, byte[] piece) in TensorBytes.Read(Values).Chunk(PieceBytes).Index())
         {
@@ -92,12 +92,12 @@ internal sealed class FixedState : IDisposable
         }
 
         // Last, so that who sees it finds the rest.
-        coordinator.KeepAsync(Kept, (byte[])[.. digest, .. form]).Block();
+        coordinator.KeepAsync(StorageKey, (byte[])[.. digest, .. form]).Block();
     }
 
     private void Fetch(CoordinatorClient coordinator)
     {
-        byte[] told = coordinator.FetchAsync(Kept).Block().ToArray();
+        byte[] told = coordinator.FetchAsync(StorageKey).Block().ToArray();
         if (told.AsSpan(0, digest.Length).SequenceEqual(digest)) return;
         CheckForm(told.AsSpan(digest.Length), first: 0);
         byte[] values = new byte[TensorBytes.Length(Values)];
@@ -172,5 +172,5 @@ internal sealed class FixedState : IDisposable
         return [$"a LoRA base with the digest {digest} (every worker must load the same base weights)"];
     }
 
-    private static string Piece(int index) => $"{Kept} {index}";
+    private static string Piece(int index) => $"{StorageKey} {index}";
 }

@@ -124,7 +124,7 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
     }
 
     /// <inheritdoc/>
-    public override IEnumerable<StateTensor> State(nn.Module model) => [.. base.State(model), .. leader?.Kept() ?? []];
+    public override IEnumerable<StateTensor> State(nn.Module model) => [.. base.State(model), .. leader?.ListResiduals() ?? []];
 
     IEnumerable<StateTensor> IServedModel.PullState() => ((IServedModel?)leader)?.PullState() ?? [];
 

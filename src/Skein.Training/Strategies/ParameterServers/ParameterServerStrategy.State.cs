@@ -14,11 +14,11 @@ public sealed partial class ParameterServerStrategy
     [
         // All workers continue with the buffers of worker 0.
         .. base.State(model).Select(static part => part with { Placement = new(TensorSlice.Whole(part.Placement.Slice.Shape)) }),
-        .. Kept(),
+        .. ListResiduals(),
     ];
 
     /// <inheritdoc cref="ServedParameters.ListResiduals"/>
-    internal IEnumerable<StateTensor> Kept() => served.ListResiduals();
+    internal IEnumerable<StateTensor> ListResiduals() => served.ListResiduals();
 
     IEnumerable<StateTensor> IServedModel.PullState() => served.PullState();
 

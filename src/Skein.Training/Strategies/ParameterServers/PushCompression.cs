@@ -15,7 +15,7 @@ internal sealed class PushCompression(CompressionSpec spec, IReadOnlyList<NamedP
 {
     private readonly Dictionary<(int Parameter, long Start), Codec> codecs = [];
     private readonly List<(int Parameter, int Start, int Length)> encoded = [];
-    private readonly float[][] residual = MakeVectors(spec, parameters), kept = MakeVectors(spec, parameters);
+    private readonly float[][] residual = MakeVectors(spec, parameters), pendingResidual = MakeVectors(spec, parameters);
     private long plainBytes;
     private long encodedBytes;
 
@@ -38,7 +38,7 @@ internal sealed class PushCompression(CompressionSpec spec, IReadOnlyList<NamedP
     {
         foreach ((int parameter, int start, int length) in encoded)
         {
-            kept[parameter].AsSpan(start, length).CopyTo(residual[parameter].AsSpan(start));
+            pendingResidual[parameter].AsSpan(start, length).CopyTo(residual[parameter].AsSpan(start));
         }
 
         encoded.Clear();
@@ -57,7 +57,7 @@ internal sealed class PushCompression(CompressionSpec spec, IReadOnlyList<NamedP
 
         var payload = new byte[codec.MaxEncodedLength(gradient.Length)];
         if (!spec.HasErrorFeedback) return payload.AsMemory(0, codec.Encode(gradient, payload));
-        Span<float> wanted = kept[parameter].AsSpan((int)start, gradient.Length);
+        Span<float> wanted = pendingResidual[parameter].AsSpan((int)start, gradient.Length);
         TensorPrimitives.Add(gradient, residual[parameter].AsSpan((int)start, gradient.Length), wanted);
         int length = codec.Encode(wanted, payload);
         var sent = new float[gradient.Length];

@@ -189,7 +189,7 @@ public sealed partial class PipelineParallel : IModelLayout
     // The model's own order may be another one than that of its layers: what comes too early is kept.
     private static Tensor Find(IEnumerator<(string Name, Tensor Value)> localParameters, string name, Dictionary<string, Tensor> passed)
     {
-        if (passed.Remove(name, out Tensor? kept)) return kept;
+        if (passed.Remove(name, out Tensor? buffered)) return buffered;
         while (localParameters.MoveNext())
         {
             (string found, Tensor value) = localParameters.Current;

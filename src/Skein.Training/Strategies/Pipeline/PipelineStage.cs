@@ -138,12 +138,12 @@ internal sealed class PipelineStage
     private void Free(IEnumerable<nn.Module> others)
     {
         using var noGradient = no_grad();
-        var kept = new HashSet<Tensor>(Module.parameters().Concat(Module.buffers()), ModelParameters.Identity);
+        var retained = new HashSet<Tensor>(Module.parameters().Concat(Module.buffers()), ModelParameters.Identity);
         foreach (nn.Module layer in others)
         {
             foreach (Tensor tensor in layer.parameters().Cast<Tensor>().Concat(layer.buffers()))
             {
-                if (!kept.Add(tensor)) continue;
+                if (!retained.Add(tensor)) continue;
                 using DisposeScope scope = NewDisposeScope();
                 DeferredWeights.Forget(tensor);
                 tensor.set_(empty(0, tensor.dtype, tensor.device));

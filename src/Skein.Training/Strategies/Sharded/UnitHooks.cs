@@ -12,7 +12,7 @@ internal sealed class UnitHooks
     private readonly Stack<Tensor?> entries = [];
 
     /// <summary>Returns an output in a form that outlasts the end of the forward pass.</summary>
-    public Func<Tensor, Tensor> Keep { get; init; } = static output => output;
+    public Func<Tensor, Tensor> PreserveOutput { get; init; } = static output => output;
 
     /// <summary>May throw.</summary>
     public Action? ForwardBegins { get; init; }
@@ -59,7 +59,7 @@ internal sealed class UnitHooks
     {
         using Tensor? entry = PreservesInputs ? entries.Pop() : null;
         bool hasGraph = false, isTold = true, isKnown = true;
-        output = ModuleCalls.Replace(output, Keep, ref isKnown);
+        output = ModuleCalls.Replace(output, PreserveOutput, ref isKnown);
         if (is_grad_enabled()) output = ModuleCalls.Replace(output, Notice, ref isTold);
         ForwardEnds?.Invoke(hasGraph || !isTold, isTold);
         return output;

@@ -141,7 +141,7 @@ internal sealed partial class UnitPasses : IDisposable
         bool isLast = Array.FindIndex(uses, use => use.Visit == visit) == index;
         return new UnitHooks
         {
-            Keep = visit.Unit.CopyIfView,
+            PreserveOutput = visit.Unit.CopyIfView,
             PreservesInputs = visit.Unit.IsFoundBlock,
             ForwardBegins = () => RunInForward(() =>
             {
@@ -155,8 +155,8 @@ internal sealed partial class UnitPasses : IDisposable
             {
                 // A custom loop that follows a trainer may read a block's weights or gradients after the call.
                 bool mayBeRead = hasGraph && visit.Unit.IsFoundBlock && !Clearing.IsSuspended;
-                if (!isTold || mayBeRead) visit.IsKept = visit.HasBegunBackward = true;
-                if (--visit.Calls == 0 && !visit.IsKept && !(hasGraph && keeps)) visit.Unit.Release();
+                if (!isTold || mayBeRead) visit.StaysUnsharded = visit.HasBegunBackward = true;
+                if (--visit.Calls == 0 && !visit.StaysUnsharded && !(hasGraph && keeps)) visit.Unit.Release();
             }),
             BackwardBegins = () => failure.Run(() => BeforeBackward(index, reads)),
             BackwardEnds = () => failure.Run(() => AfterBackward(visit, module, isLast)),
@@ -209,7 +209,7 @@ internal sealed partial class UnitPasses : IDisposable
         visit.IsUsedOutside |= visit.Unit.FreesParameters && !visit.HasBegunBackward && visit.Unit.Gradients.HasAny;
         visit.HasBegunBackward = true;
         // With create_graph, this pass builds a graph that reads the parameters, and that has none of the hooks.
-        visit.IsKept |= visit.Unit.FreesParameters && is_grad_enabled();
+        visit.StaysUnsharded |= visit.Unit.FreesParameters && is_grad_enabled();
         if (reads) Gather(use, -1);
         visit.IsReduced = visit.IsReady = false;
         visit.Unit.Gradients.MoveMarkersToDevice();
@@ -218,7 +218,7 @@ internal sealed partial class UnitPasses : IDisposable
     private void AfterBackward(UnitVisit visit, nn.Module module, bool isLast)
     {
         // Another of its inputs may have told already.
-        if (!visit.InBackward.Remove(module) || visit.IsKept) return;
+        if (!visit.InBackward.Remove(module) || visit.StaysUnsharded) return;
         using var noGradient = no_grad();
         if (isLast && paused == 0) Finish(visit);
         if (visit.InBackward.Count == 0) visit.Unit.Release();

@@ -22,7 +22,7 @@ internal sealed class UnitVisit(ShardedUnit unit)
     /// True if values and gradients stay until the pass ends, since nothing tells when it needs them: a module's output hides its tensors,
     /// or a gradient is itself differentiated.
     /// </summary>
-    public bool IsKept { get; set; }
+    public bool StaysUnsharded { get; set; }
 
     /// <summary>True if this rank's gradients are complete, and wait for the ranks to agree on their reduction.</summary>
     public bool IsReady { get; set; }
@@ -39,7 +39,7 @@ internal sealed class UnitVisit(ShardedUnit unit)
     /// <summary>Ends the pass, and frees the unit.</summary>
     public void End()
     {
-        IsReduced = IsReducedForAny = HasBegunBackward = IsKept = false;
+        IsReduced = IsReducedForAny = HasBegunBackward = StaysUnsharded = false;
         Calls = 0;
         InBackward.Clear();
         Unit.Release();

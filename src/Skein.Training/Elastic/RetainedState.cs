@@ -6,7 +6,7 @@ namespace Skein.Training.Elastic;
 /// <summary>The training state that one rank carries from one generation of an elastic job to the next.</summary>
 /// <param name="redundancy">The backups in other ranks' memory; null for one backup if the state is divided, and otherwise none.</param>
 /// <param name="resting">Is given the state whenever this rank has all of it.</param>
-internal sealed class KeptState(Redundancy? redundancy, RestingState resting) : IAsyncDisposable
+internal sealed class RetainedState(Redundancy? redundancy, RestingState resting) : IAsyncDisposable
 {
     private LiveState? live;
 
