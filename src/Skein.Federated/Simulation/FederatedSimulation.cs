@@ -302,7 +302,7 @@ public sealed partial class FederatedSimulation : IDisposable
         void Train(ClientModel model, int index)
         {
             (int client, float[] begin, int staleness) = arrivals[index];
-            model.Advanced = share => Advanced?.Invoke(round, share / arrivals.Count / (personal?.Trainings ?? 1));
+            model.Advanced = fraction => Advanced?.Invoke(round, fraction / arrivals.Count / (personal?.Trainings ?? 1));
             ClientUpdate update = TrainClient(client, begin, Learn);
             double weight = Profiles?.Invoke(client).Weight ?? 1;
             double capped = Math.Min(CountOf(client), MaxClientWeight ?? int.MaxValue);

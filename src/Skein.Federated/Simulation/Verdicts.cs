@@ -5,7 +5,7 @@ namespace Skein.Federated;
 /// <param name="classes">For each its class.</param>
 internal sealed class Verdicts(bool[] isRight, long[] classes)
 {
-    private readonly Dictionary<long, double> shares = classes.Zip(isRight).Where(static sample => sample.First >= 0)
+    private readonly Dictionary<long, double> accuracyByClass = classes.Zip(isRight).Where(static sample => sample.First >= 0)
         .GroupBy(static sample => sample.First)
         .ToDictionary(static one => one.Key, static one => one.Average(static sample => sample.Second ? 1.0 : 0));
 
@@ -17,5 +17,5 @@ internal sealed class Verdicts(bool[] isRight, long[] classes)
     /// Returns the accuracy to be expected where classes are as frequent as among these; NaN where the test samples have none of them.
     /// </summary>
     public double AccuracyFor(IEnumerable<long> mix) =>
-        mix.Where(shares.ContainsKey).Select(one => shares[one]).DefaultIfEmpty(double.NaN).Average();
+        mix.Where(accuracyByClass.ContainsKey).Select(one => accuracyByClass[one]).DefaultIfEmpty(double.NaN).Average();
 }

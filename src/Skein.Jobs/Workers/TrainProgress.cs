@@ -37,7 +37,7 @@ internal sealed class TrainProgress(HostSettings host, string? directory, RunRec
         JobProgress progress = Report(info);
         if (view is not null) return;
         if (choice() is { } now && now != chosen) Messages.Inform($"{chosen = now} after step {info.Step}");
-        ShowShares(((FitState)fit).Trainer.Balancer.Shares, info.Step);
+        ShowShares(((FitState)fit).Trainer.Balancer.Partition, info.Step);
         TimeSpan elapsed = Stopwatch.GetElapsedTime(start);
         samples += info.Samples;
         if (!IsDue(elapsed)) return;

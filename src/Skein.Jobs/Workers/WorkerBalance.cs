@@ -45,7 +45,7 @@ internal static class WorkerBalance
     /// <summary>Returns each rank's fraction of the batch; null if the strategy has no such shares.</summary>
     public static double[]? ListShares(Worker worker, Trainer trainer)
     {
-        if (!trainer.Strategy.Traits.AcceptsUnequalShares) return null;
+        if (!trainer.Strategy.Traits.AcceptsUnequalBatches) return null;
         double[] fractions = trainer.Core.Balancer.ComputeFractions();
         // The ranks that do not fit have no share.
         Array.Resize(ref fractions, worker.Everyone?.WorldSize ?? 1);

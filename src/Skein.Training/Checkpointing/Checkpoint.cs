@@ -179,7 +179,7 @@ public sealed partial class Checkpoint
         (int member, int team) = Math.DivRem(rank, teams);
         int members = (ranks - team + teams - 1) / teams;
         HashSet<string> files = [.. Index.Files.Keys.Where((_, place) => place % teams == team)];
-        IEnumerable<(SavedTensor Tensor, SavedSlice Slice)> share = Index.Tensors
+        IEnumerable<(SavedTensor Tensor, SavedSlice Slice)> localSlices = Index.Tensors
             .SelectMany(static tensor => tensor.Slices, static (tensor, slice) => (Tensor: tensor, Slice: slice))
             .Where(part => files.Contains(part.Slice.File))
             .OrderByDescending(static part => SafeTensorsHeader.Bytes(part.Slice.Shape, part.Tensor.Type))
@@ -187,7 +187,7 @@ public sealed partial class Checkpoint
         try
         {
             var parallel = new ParallelOptions { MaxDegreeOfParallelism = storage.ReadsAtOnce };
-            Parallel.ForEach(share, parallel, part => reader.Verify(part.Tensor, part.Slice));
+            Parallel.ForEach(localSlices, parallel, part => reader.Verify(part.Tensor, part.Slice));
             return null;
         }
         catch (AggregateException errors)

@@ -17,7 +17,7 @@ internal sealed class CheckpointRetention(CheckpointFolder folder, CheckpointOpt
     private const double LargestAgeRatio = 2;
 
     // Of the space that would be free without the checkpoints.
-    private const double DiskShare = 0.25;
+    private const double MaxDiskFraction = 0.25;
 
     private bool hasWarnedOfDisk;
 
@@ -93,7 +93,7 @@ internal sealed class CheckpointRetention(CheckpointFolder folder, CheckpointOpt
         List<long> removed = [];
         if (history.Count <= MinRetained) return removed;
         long bytes = history.Sum(static index => index.Bytes);
-        double allowedBytes = folder.Storage.MeasureFreeBytes() is { } free ? DiskShare * (free + bytes) : double.PositiveInfinity;
+        double allowedBytes = folder.Storage.MeasureFreeBytes() is { } free ? MaxDiskFraction * (free + bytes) : double.PositiveInfinity;
         while (true)
         {
             int[] candidates = [.. Enumerable.Range(0, history.Count).Skip(MinRetained).Where(at => !history[at].PrecedesDecay)];

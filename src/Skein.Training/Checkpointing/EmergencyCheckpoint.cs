@@ -34,7 +34,7 @@ internal sealed record EmergencyCheckpoint(
     /// <param name="group">The ranks, which all call it.</param>
     /// <param name="local">This rank's instance, or null.</param>
     /// <param name="options">The checkpoint options of a rank without an instance; null if they are not known yet.</param>
-    public static EmergencyCheckpoint? Share(ProcessGroup group, EmergencyCheckpoint? local, CheckpointOptions? options)
+    public static EmergencyCheckpoint? Broadcast(ProcessGroup group, EmergencyCheckpoint? local, CheckpointOptions? options)
     {
         bool[] areKnown = group.GatherObjects(local is not null);
         int sender = Array.IndexOf(areKnown, true);

@@ -49,9 +49,9 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
         return sampler!.GlobalBatchSize(batch);
     }
 
-    protected override TBatch Read(int start, LoopShare share)
+    protected override TBatch Read(int start, BatchSizes sizes)
     {
-        long[] indices = sampler!.LocalIndices(batch).Slice(start, Math.Max(1, share.Local)).ToArray();
+        long[] indices = sampler!.LocalIndices(batch).Slice(start, Math.Max(1, sizes.Local)).ToArray();
         if (order.Indices is { } selected) indices = Array.ConvertAll(indices, place => selected[place]);
         reading = CreatePart(indices).GetEnumerator();
         using Tensor? before = batch == 0 && loader.num_workers > 1 && Job.Fit.KeepsState ? random.get_rng_state() : null;

@@ -54,7 +54,7 @@ internal sealed class LoopBatchNorm(LoopJob job, LoopMeetings meetings) : IBatch
         {
             if (IsJoint(norm))
             {
-                using PassCollectives.Scope scope = passes.Begin(isDummy: job.Position.Share is { Local: 0 });
+                using PassCollectives.Scope scope = passes.Begin(isDummy: job.Position.BatchSizes is { Local: 0 });
                 return global!.Normalize(norm, input);
             }
         }

@@ -13,14 +13,14 @@ internal abstract class LoopBatchSource<TBatch>(LoopBatches batches) : LoopSourc
 
     public sealed override bool TryRead(LoopLevel level, out TBatch item)
     {
-        (int start, LoopShare share) = batches.Split(BeginBatch(level));
-        batches.Begin(level, share);
-        localSamples += share.Local;
-        bool hasIdleRanks = share.Global < Job.Fit.Group.WorldSize;
+        (int start, BatchSizes sizes) = batches.Split(BeginBatch(level));
+        batches.Begin(level, sizes);
+        localSamples += sizes.Local;
+        bool hasIdleRanks = sizes.Global < Job.Fit.Group.WorldSize;
         bool skipsIdleRanks = hasIdleRanks && MaySkipIdleRanks(level);
         hadDummy |= hasIdleRanks && !skipsIdleRanks;
-        bool isSkipped = skipsIdleRanks && share.Local == 0;
-        item = isSkipped ? default! : Read(start, share);
+        bool isSkipped = skipsIdleRanks && sizes.Local == 0;
+        item = isSkipped ? default! : Read(start, sizes);
         return !isSkipped;
     }
 
@@ -35,7 +35,7 @@ internal abstract class LoopBatchSource<TBatch>(LoopBatches batches) : LoopSourc
     protected abstract int BeginBatch(LoopLevel level);
 
     /// <summary>Reads this rank's samples of that batch, or one dummy sample.</summary>
-    protected abstract TBatch Read(int start, LoopShare share);
+    protected abstract TBatch Read(int start, BatchSizes sizes);
 
     // In an evaluation, the program would add a dummy sample to its sums. Elsewhere a rank must not miss the code around its steps.
     private bool MaySkipIdleRanks(LoopLevel level)

@@ -44,9 +44,9 @@ internal sealed class LoopBatches(LoopJob job, LoopMeetings meetings, LoopRecove
         if (watchedDraws < 2 && level is { Kind: LoopKind.Steps, Depth: 1 }) WatchForRepetition(BatchParts.ComputeChecksum(batch));
         if (level.Index == 0 && dimension is null) NameAssumedDimension(batch);
 
-        (int start, LoopShare share) = Split(BatchParts.Count(batch, dimension ?? 0));
-        Begin(level, share);
-        return Slice(batch, dimension ?? 0, start, share);
+        (int start, BatchSizes sizes) = Split(BatchParts.Count(batch, dimension ?? 0));
+        Begin(level, sizes);
+        return Slice(batch, dimension ?? 0, start, sizes);
     }
 
     /// <summary>Says once how a batch is split, if its shapes do not rule out that dimension 0 is the time.</summary>
@@ -62,20 +62,20 @@ internal sealed class LoopBatches(LoopJob job, LoopMeetings meetings, LoopRecove
     public static bool IsCompared(long index) => index == 0 || BitOperations.IsPow2(index);
 
     /// <summary>Returns this rank's samples of a batch, or one dummy sample.</summary>
-    public static TBatch Slice<TBatch>(TBatch batch, int dimension, int start, LoopShare share) =>
-        share.Local == share.Global ? batch : (TBatch)BatchParts.Slice(batch, dimension, start, Math.Max(1, share.Local))!;
+    public static TBatch Slice<TBatch>(TBatch batch, int dimension, int start, BatchSizes sizes) =>
+        sizes.Local == sizes.Global ? batch : (TBatch)BatchParts.Slice(batch, dimension, start, Math.Max(1, sizes.Local))!;
 
     /// <summary>Returns this rank's share of a batch, and its first sample. A rank without samples gets the batch's last one.</summary>
-    public (int Start, LoopShare Share) Split(int samples)
+    public (int Start, BatchSizes Share) Split(int samples)
     {
         (int start, int count) = DistributedSampler.Split(samples, job.Fit.Group.WorldSize, job.Fit.Group.Rank);
-        return (Math.Min(start, samples - 1), new LoopShare(count, samples));
+        return (Math.Min(start, samples - 1), new BatchSizes(count, samples));
     }
 
     /// <summary>Makes a batch the one that the next losses and metrics belong to.</summary>
-    public void Begin(LoopLevel level, LoopShare share)
+    public void Begin(LoopLevel level, BatchSizes sizes)
     {
-        level.Share = share;
+        level.BatchSizes = sizes;
         results.BeginBatch();
     }
 

@@ -231,7 +231,7 @@ internal sealed class LoopIterations(LoopJob job, LoopMeetings meetings, LoopRec
     // Until they have their parts of a batch, the ranks must act like one process, and so draw the same numbers.
     private void SeedGenerator(bool isLocal, long key)
     {
-        if (isLocal || position.Share is not null) position.SeedLocal(job.Fit.Group.Rank, key);
+        if (isLocal || position.BatchSizes is not null) position.SeedLocal(job.Fit.Group.Rank, key);
         else position.SeedCommon(key);
     }
 }

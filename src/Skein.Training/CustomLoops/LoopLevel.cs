@@ -51,7 +51,7 @@ internal sealed class LoopLevel(LoopLevel? parent, LoopKind kind)
     public int Draws { get; set; }
 
     /// <summary>The running iteration's latest batch; null if it has none.</summary>
-    public LoopShare? Share { get; set; }
+    public BatchSizes? BatchSizes { get; set; }
 
     /// <summary>
     /// Whether a program that starts again can continue before <see cref="Index"/>. An evaluation has its sums in the program's variables,
@@ -62,7 +62,7 @@ internal sealed class LoopLevel(LoopLevel? parent, LoopKind kind)
     private bool IsOutsideSteps => parent is null || (parent.Kind is LoopKind.Program or LoopKind.Epochs && parent.IsOutsideSteps);
 
     /// <summary>Moves past the iteration that has run.</summary>
-    public void Advance() => MoveTo(Index + 1, Samples + (Share?.Global ?? 0));
+    public void Advance() => MoveTo(Index + 1, Samples + (BatchSizes?.Global ?? 0));
 
     public void MoveTo(long index, long samples)
     {
@@ -70,7 +70,7 @@ internal sealed class LoopLevel(LoopLevel? parent, LoopKind kind)
         Samples = samples;
         InnerLoops = 0;
         Draws = 0;
-        Share = null;
+        BatchSizes = null;
         TrainedLoops.Clear();
     }
 }
@@ -78,4 +78,4 @@ internal sealed class LoopLevel(LoopLevel? parent, LoopKind kind)
 /// <summary>A rank's part of a batch.</summary>
 /// <param name="Local">Its samples. With 0, it gets a dummy sample, so that it runs the same code as the others.</param>
 /// <param name="Global">The samples of all ranks.</param>
-internal readonly record struct LoopShare(int Local, int Global);
+internal readonly record struct BatchSizes(int Local, int Global);

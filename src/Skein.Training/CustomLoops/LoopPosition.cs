@@ -39,13 +39,13 @@ internal sealed class LoopPosition
     public long TargetFingerprint => target![^1].Fingerprint;
 
     /// <summary>The batch of the innermost iteration that has one.</summary>
-    public LoopShare? Share
+    public BatchSizes? BatchSizes
     {
         get
         {
             LoopLevel? level = Current;
-            while (level is { Share: null }) level = level.Parent;
-            return level?.Share;
+            while (level is { BatchSizes: null }) level = level.Parent;
+            return level?.BatchSizes;
         }
     }
 

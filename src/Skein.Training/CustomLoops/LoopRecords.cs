@@ -25,21 +25,21 @@ internal sealed class LoopRecords(FitState fit, LoopPosition position)
     /// <summary>Counts a step.</summary>
     /// <param name="loss">The mean loss of all ranks.</param>
     /// <param name="step">The first optimizer's step.</param>
-    /// <param name="share">The batch.</param>
-    public void EndStep(float loss, LossStep step, LoopShare share)
+    /// <param name="sizes">The batch.</param>
+    public void EndStep(float loss, LossStep step, BatchSizes sizes)
     {
-        state.Position = state.Position.Next(share.Global);
-        fit.Tally.Add(new StepOutcome(loss, Stop: false), Math.Max(1, share.Global));
+        state.Position = state.Position.Next(sizes.Global);
+        fit.Tally.Add(new StepOutcome(loss, Stop: false), Math.Max(1, sizes.Global));
         StepPhases phases = fit.Clock.ReadAndReset();
         double rate = step.Optimizer.ParamGroups.First().LearningRate;
         TimeSpan computing = phases.Forward + phases.Backward + phases.Optimizer;
         int epoch = state.Position.Epoch;
-        var info = new StepInfo(fit.Steps, epoch, loss, share.Global, rate, step.GradientNorm, computing, phases.Communication)
+        var info = new StepInfo(fit.Steps, epoch, loss, sizes.Global, rate, step.GradientNorm, computing, phases.Communication)
         {
             Phases = phases,
             OwnLoss = step.LocalLoss,
             OwnLossIsFinite = double.IsFinite(step.LocalLoss ?? 0),
-            OwnSamples = share.Local,
+            OwnSamples = sizes.Local,
             OwnGradient = step.ConsumeLocalGradient(),
             Metrics = fit.Metrics,
         };
@@ -77,7 +77,7 @@ internal sealed class LoopRecords(FitState fit, LoopPosition position)
 
         bool stepsInEveryIteration = position.Current.Index == 0 && position.Current.Kind is LoopKind.Steps or LoopKind.Batches;
         fit.Plan(epochs, stepsInEveryIteration && position.Current.Depth > 0 ? iterations : null);
-        fit.BatchSize = position.Share?.Global ?? 0;
+        fit.BatchSize = position.BatchSizes?.Global ?? 0;
         ITrainerCallback? recorder = ProgramRecorder.For(fit) ?? (ITrainerCallback?)ShardedModelGather.For(fit);
         ITrainerCallback?[] all = [new TelemetryCallback(null), recorder, new FiniteWeightsCallback(DivergenceRemedy)];
         ITrainerCallback[] started = [.. all.OfType<ITrainerCallback>()];

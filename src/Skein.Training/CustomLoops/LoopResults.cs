@@ -43,7 +43,7 @@ internal sealed class LoopResults
     /// <inheritdoc cref="DistributedLoop.Mean"/>
     public double Mean(double value)
     {
-        double weight = pass?.Samples ?? job.Position.Share?.Local ?? 1;
+        double weight = pass?.Samples ?? job.Position.BatchSizes?.Local ?? 1;
         if (!Combine(new Announcement(Intent.Reduce, Weight: weight, Value: value))) return double.NaN;
         double total = meetings.SumWeights(), mean = 0;
         foreach (Announcement rank in meetings.All)
@@ -119,7 +119,7 @@ internal sealed class LoopResults
         job.Complete();
     }
 
-    private bool IsDummy => pass is null && job.Position.Share is { Local: 0 };
+    private bool IsDummy => pass is null && job.Position.BatchSizes is { Local: 0 };
 
     private bool NeedsOtherRanks => job.Fit.Strategy.Layout.ForwardIsCollective;
 
@@ -173,7 +173,7 @@ internal sealed class LoopResults
                 + "Gather for each batch instead");
         }
 
-        bool mayBeAbsent = meetings.Served.MayLag || job.Position.Share?.Global < job.Fit.Group.WorldSize;
+        bool mayBeAbsent = meetings.Served.MayLag || job.Position.BatchSizes?.Global < job.Fit.Group.WorldSize;
         if (!meetings.AreAllPresent && !mayBeAbsent)
         {
             job.Warn($"{meetings.NameRanks(rank => !meetings.IsPresent(rank))} did not call Mean, Sum or Gather with the others, so the "

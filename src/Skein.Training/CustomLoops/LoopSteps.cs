@@ -56,7 +56,7 @@ internal sealed class LoopSteps
             if (!meetings.Attend(proposal)) return;
             PrepareModels(loss);
             hasAccumulated = true;
-            using Tensor scaled = loss * (job.Fit.Group.WorldSize * ShareOf(proposal));
+            using Tensor scaled = loss * (job.Fit.Group.WorldSize * ComputeFraction(proposal));
             StepPhase before = job.Fit.State!.Clock.Enter(StepPhase.Backward);
             RunBackward(() => scaled.backward(), synchronized: null);
             job.Fit.State.Clock.Enter(before);
@@ -78,7 +78,7 @@ internal sealed class LoopSteps
             {
                 InjectFaults();
                 var proposal = new Announcement(Intent.Step, optimizer, loss is null ? 0 : WeightOf(weight), maxNorm ?? 0);
-                if (meetings.Attend(proposal)) return Update(loss, ShareOf(proposal));
+                if (meetings.Attend(proposal)) return Update(loss, ComputeFraction(proposal));
             }
         }
         catch (SkeinException error)
@@ -132,14 +132,14 @@ internal sealed class LoopSteps
         hasAccumulated = served.Intent == Intent.Backward;
     }
 
-    private double WeightOf(double? given) => job.Position.Share switch
+    private double WeightOf(double? given) => job.Position.BatchSizes switch
     {
         { Local: 0 } => 0,
         { Local: var samples } => given ?? samples,
         null => given ?? 1,
     };
 
-    private double ShareOf(Announcement proposal) => proposal.Weight > 0 ? proposal.Weight / meetings.SumWeights() : 0;
+    private double ComputeFraction(Announcement proposal) => proposal.Weight > 0 ? proposal.Weight / meetings.SumWeights() : 0;
 
     private void InjectFaults()
     {
@@ -149,7 +149,7 @@ internal sealed class LoopSteps
     }
 
     /// <summary>Runs the step that the ranks have just agreed on, and returns its loss. Collective.</summary>
-    private float Update(Tensor? loss, double share)
+    private float Update(Tensor? loss, double fraction)
     {
         using DisposeScope scope = NewDisposeScope();
         LoopFit fit = job.Fit;
@@ -166,18 +166,18 @@ internal sealed class LoopSteps
         bool isNewStep = stepped.Count == 0;
         if (isNewStep) fit.Records!.BeginStep();
 
-        (LossStep first, float mean) = Run(optimizers[0], loss, share, served);
+        (LossStep first, float mean) = Run(optimizers[0], loss, fraction, served);
         for (int i = 1; i < optimizers.Count; i++) Run(optimizers[i], null, 0, served);
         ClearGradients(accumulating);
 
-        if (isNewStep) fit.Records!.EndStep(mean, first, job.Position.Share ?? default);
+        if (isNewStep) fit.Records!.EndStep(mean, first, job.Position.BatchSizes ?? default);
         else fit.State!.Log($"loss_{served.Subject + 1}", mean);
         fit.State!.Clock.Enter(StepPhase.Other);
         lastEnd = Stopwatch.GetTimestamp();
         return mean;
     }
 
-    private (LossStep Step, float Loss) Run(LoopOptimizer optimizer, Tensor? loss, double share, Announcement served)
+    private (LossStep Step, float Loss) Run(LoopOptimizer optimizer, Tensor? loss, double fraction, Announcement served)
     {
         LoopFit fit = job.Fit;
         Strategy strategy = optimizer.Owner.Strategy!;
@@ -189,7 +189,7 @@ internal sealed class LoopSteps
 
         // Without a pass on every rank, the reductions must wait for the end of the passes, where their order is fixed.
         LoopModel? synchronized = meetings.AreAllPresent ? optimizer.Owner : null;
-        var step = new LossStep(optimizer.Optimizer, optimizer.Updated, loss, share)
+        var step = new LossStep(optimizer.Optimizer, optimizer.Updated, loss, fraction)
         {
             Position = fit.State!.Position,
             MaxNorm = served.Value > 0 ? served.Value : null,
@@ -248,7 +248,7 @@ internal sealed class LoopSteps
         }
 
         if (job.Fit.Group.WorldSize == 1) return;
-        if (loss is not null && job.Position.Share is null)
+        if (loss is not null && job.Position.BatchSizes is null)
         {
             job.Warn("a step has no batch from Batches or Batch, so each rank trains on a whole batch, and more ranks save no time: use "
                 + "loop.Batches(loader), or loop.Batch(() => ...) around the code that draws the batch");

@@ -10,8 +10,8 @@ namespace Skein.Training;
 /// <param name="optimizer">The optimizer to step.</param>
 /// <param name="updated">Its parameters.</param>
 /// <param name="loss">The mean loss of this rank's samples; null if the gradients are already there.</param>
-/// <param name="share">The weight of that loss in the mean of all ranks.</param>
-internal sealed class LossStep(optim.Optimizer optimizer, IReadOnlyList<Parameter> updated, Tensor? loss, double share)
+/// <param name="fraction">The weight of that loss in the mean of all ranks.</param>
+internal sealed class LossStep(optim.Optimizer optimizer, IReadOnlyList<Parameter> updated, Tensor? loss, double fraction)
     : TrainingStep(optimizer, updated, weight: 1, stop: false)
 {
     private double factor;
@@ -33,12 +33,12 @@ internal sealed class LossStep(optim.Optimizer optimizer, IReadOnlyList<Paramete
 
     internal override StepOutcome Run(double scale, Action<Tensor, bool> backward, int passes)
     {
-        factor = scale * share;
+        factor = scale * fraction;
         if (loss is not null)
         {
             using Tensor? scaled = factor == 1 ? null : loss * factor;
             Surround(() => backward(scaled ?? loss, true));
-            if (share > 0) LocalLoss = loss.ReadNumber();
+            if (fraction > 0) LocalLoss = loss.ReadNumber();
         }
 
         if (!Owner.KeepsSparseGradients) DenseGradients.Make(Owner.Trained);

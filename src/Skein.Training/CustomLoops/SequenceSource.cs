@@ -63,11 +63,11 @@ internal sealed class SequenceSource<TBatch>(LoopBatches batches, IEnumerable<TB
         return BatchParts.Count(reading!.Current, dimension ?? 0);
     }
 
-    protected override TBatch Read(int start, LoopShare share)
+    protected override TBatch Read(int start, BatchSizes sizes)
     {
         TBatch batch = reading!.Current;
         using DisposeScope scope = NewDisposeScope();
-        TBatch part = LoopBatches.Slice(batch, dimension ?? 0, start, share);
+        TBatch part = LoopBatches.Slice(batch, dimension ?? 0, start, sizes);
         views = scope.DisposablesView;
         scope.Detach(views);
         return part;

@@ -41,7 +41,7 @@ internal sealed class RetainedState(Redundancy? redundancy, RestingState resting
     /// <param name="saving">The checkpoint options with which a rank that has not trained yet would save; or null.</param>
     public void Exchange(ProcessGroup group, CheckpointOptions? saving)
     {
-        Emergency = EmergencyCheckpoint.Share(group, Emergency, saving);
+        Emergency = EmergencyCheckpoint.Broadcast(group, Emergency, saving);
         // A new rank has no strategy yet that would tell it to mirror by default.
         bool othersMirror = redundancy is null && !Agreement.All(group, Mirror is null);
         if (othersMirror) Mirror ??= new StateMirror(new Redundancy(1));

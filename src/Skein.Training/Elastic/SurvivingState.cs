@@ -24,7 +24,7 @@ internal static class SurvivingState
         if (latest < 0) return null;
 
         StateTensor[] local = [.. localParts.Where(static part => !part.Placement.IsRankCopy)];
-        List<StateTensor> common = ShareCommon(group, local, rank => stepsOfRanks[rank] == latest);
+        List<StateTensor> common = ExchangeCommonParts(group, local, rank => stepsOfRanks[rank] == latest);
         var copies = RankCopies.Gather(group, steps == latest ? localParts : []);
         // The reduction of an earlier recovery includes the ranks that were lost since.
         List<StateTensor> reduced = copies.Reduce(except: [.. common.Select(static part => part.Name)]);
@@ -32,7 +32,7 @@ internal static class SurvivingState
         return new TrainingState([common, reduced, localCopies]);
     }
 
-    private static List<StateTensor> ShareCommon(ProcessGroup group, StateTensor[] local, Func<int, bool> isLatest)
+    private static List<StateTensor> ExchangeCommonParts(ProcessGroup group, StateTensor[] local, Func<int, bool> isLatest)
     {
         IEnumerable<Offer> offered = local.Select(static part => new Offer(PartDescription.Of(part), Replicas.Hash(part.Value)));
         Offer[][] offers = RankLists.Gather([group], offered);

@@ -121,7 +121,7 @@ internal sealed class BatchNormCalibration<TBatch>(TrainerState state, BatchSour
         bool isMainStale = trackedByRank[0][0] < minCurrent;
 
         var pooled = new BatchNormPool(layers);
-        if (tracked >= minCurrent) pooled.Add(Strategy.RelativeShare);
+        if (tracked >= minCurrent) pooled.Add(Strategy.RelativeBatchSize);
         pooled.SumOverRanks(Strategy);
         if (pooled.IsEmpty) return;
         bool ranksDiffer = pooled.MeasureDisagreement() > MaxDisagreement;

@@ -151,7 +151,7 @@ internal sealed class CommonModel : IDisposable
         using DisposeScope scope = NewDisposeScope();
         using var noGradient = no_grad();
         Tensor flat = HostStaging.ToHost(value.detach().to(float32)).view(-1);
-        if (strategy.RelativeShare != 1) flat = flat * strategy.RelativeShare;
+        if (strategy.RelativeBatchSize != 1) flat = flat * strategy.RelativeBatchSize;
         strategy.Others.Groups[0].AllReduce(flat, ReduceOperation.Average);
         HostStaging.Upload(flat.view(value.shape), value);
     }

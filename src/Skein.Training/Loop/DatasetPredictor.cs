@@ -44,27 +44,27 @@ internal sealed class DatasetPredictor(TrainerState state, InferenceBatches batc
         Dataset<TInput> data, Func<TInput, Tensor?> predict, CancellationToken cancellationToken)
     {
         Device device = state.Device;
-        SampleRange[] shares =
-            [.. batches.Share(Strategy, data.Count).Where(share => share.Count > 0 || Strategy.Layout.ForwardIsCollective)];
+        SampleRange[] ranges =
+            [.. batches.ListLocalRanges(Strategy, data.Count).Where(range => range.Count > 0 || Strategy.Layout.ForwardIsCollective)];
         IEnumerable<SharedSamples<TInput>> steps =
-            shares.Select(share => new SharedSamples<TInput>(data, device, EpochOrders.Sequential, share, 1));
+            ranges.Select(range => new SharedSamples<TInput>(data, device, EpochOrders.Sequential, range, 1));
         var local = new List<(int, Tensor)>();
-        foreach ((SampleRange share, SharedSamples<TInput> step) in shares.Zip(ReadAhead.Of(steps, data.IsInMemory ? 0 : prefetch)))
+        foreach ((SampleRange range, SharedSamples<TInput> step) in ranges.Zip(ReadAhead.Of(steps, data.IsInMemory ? 0 : prefetch)))
         {
             // Where a forward pass needs other ranks, they would wait for this one.
             if (cancellationToken.IsCancellationRequested && !Strategy.Layout.ForwardIsCollective) break;
             ScalarSweep.BeginPass();
             using DisposeScope scope = NewDisposeScope();
             Tensor? rows = predict(step.Read(0));
-            if (rows is not null && share.Count > 0)
+            if (rows is not null && range.Count > 0)
             {
-                if (rows.dim() == 0 || rows.shape[0] != share.Count)
+                if (rows.dim() == 0 || rows.shape[0] != range.Count)
                 {
                     throw new InvalidOperationException(
-                        $"the prediction for {share.Count} samples has the shape [{string.Join(", ", rows.shape)}]: return one row each");
+                        $"the prediction for {range.Count} samples has the shape [{string.Join(", ", rows.shape)}]: return one row each");
                 }
 
-                local.Add((share.Start, rows.detach().to(CPU, copy: true).MoveToOuterDisposeScope()));
+                local.Add((range.Start, rows.detach().to(CPU, copy: true).MoveToOuterDisposeScope()));
             }
         }
 

@@ -35,7 +35,7 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
         int[] counts = TrainingSetupCheck.CountsOfRanks(Strategy, data);
         bool isReplicated = data is { IsOfThisRank: false, Division: null };
         (int First, int Count)? bySpeed = isReplicated ? state.SharedWork?.DivideBySpeed(data.Count) : null;
-        IEnumerable<SampleRange> shares = bySpeed is { } range ? batches.Cut(Strategy, range, range.Count) : Shares(data, counts.Max());
+        IEnumerable<SampleRange> ranges = bySpeed is { } range ? batches.Cut(Strategy, range, range.Count) : Shares(data, counts.Max());
         int ranks = Strategy.WorldSize;
         var totals = new EvaluationTotals();
         bool canJoin = Strategy.JointRanks > 1 && data.Division is null;
@@ -72,9 +72,9 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
 
         bool NeedsAllRanks() => Strategy.Layout.ForwardIsCollective || collectives.AreCalled != false;
 
-        IEnumerable<SharedSamples<TBatch>> Steps() => shares
-            .Where(share => share.Count > 0 || mayNeedDummies)
-            .Select(share => new SharedSamples<TBatch>(data, device, EpochOrders.Sequential, share, 1));
+        IEnumerable<SharedSamples<TBatch>> Steps() => ranges
+            .Where(range => range.Count > 0 || mayNeedDummies)
+            .Select(range => new SharedSamples<TBatch>(data, device, EpochOrders.Sequential, range, 1));
 
         void Measure(SharedSamples<TBatch> step, EvaluationTotals sums)
         {
@@ -94,5 +94,5 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
     }
 
     private IEnumerable<SampleRange> Shares(Dataset<TBatch> data, int max) =>
-        data is { IsOfThisRank: false, Division: null } ? batches.Share(Strategy, data.Count) : batches.Cut(Strategy, data.Owned, max);
+        data is { IsOfThisRank: false, Division: null } ? batches.ListLocalRanges(Strategy, data.Count) : batches.Cut(Strategy, data.Owned, max);
 }

@@ -12,13 +12,13 @@ namespace Skein.Training;
 internal readonly record struct InferenceBatches(int BatchSize, int Accumulation)
 {
     /// <summary>Lists this rank's passes over a dataset that every rank has.</summary>
-    public IEnumerable<SampleRange> Share(Strategy strategy, int samples)
+    public IEnumerable<SampleRange> ListLocalRanges(Strategy strategy, int samples)
     {
         int ranks = strategy.WorldSize;
         int microBatch = CountLargestPart(CountLargestPart(BatchSize, strategy.Workers), Accumulation);
         var sampler = new DistributedSampler(samples, BatchSize, strategy.Rank, ranks, shuffle: false);
         return Enumerable.Range(0, sampler.BatchesPerEpoch).Select(sampler.Share)
-            .SelectMany(share => Split(share, CountLargestPart(share.GlobalBatchSize, ranks), microBatch));
+            .SelectMany(localBatch => Split(localBatch, CountLargestPart(localBatch.GlobalBatchSize, ranks), microBatch));
     }
 
     /// <summary>Lists the passes over this rank's range of samples, given the longest range of any rank.</summary>

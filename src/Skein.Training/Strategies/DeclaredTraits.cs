@@ -11,7 +11,7 @@ internal static class DeclaredTraits
         HasGroup = false,
         PreparesDataOnWorkers = false,
         ScoresAlone = true,
-        AcceptsUnequalShares = true,
+        AcceptsUnequalBatches = true,
         AcceptsSparseGradients = true,
         AcceptsUnfreezing = true,
         AcceptsAnyDefaultDevice = true,
@@ -35,14 +35,14 @@ internal static class DeclaredTraits
         ChoosesMethod = true,
         IsElastic = true,
         ExchangesOnlyGradients = true,
-        AcceptsUnequalShares = true,
+        AcceptsUnequalBatches = true,
         NeedsOneDevice = true,
     };
 
     public static StrategyTraits LocalSgd => LocalSteps with
     {
         IsElastic = true,
-        AcceptsUnequalShares = true,
+        AcceptsUnequalBatches = true,
         NeedsOneDevice = true,
         ScoresTogether = true,
     };
@@ -89,7 +89,7 @@ internal static class DeclaredTraits
         CompressesGradients = compresses,
         LeavesOutNonFinite = compresses,
         ExchangesOnlyGradients = true,
-        AcceptsUnequalShares = true,
+        AcceptsUnequalBatches = true,
         AcceptsSparseGradients = !compresses,
         AcceptsNccl = !compresses,
         AllowsSmallerTeam = true,
@@ -102,7 +102,7 @@ internal static class DeclaredTraits
         DividesModel = shardsParameters,
         KeepsParametersGathered = !shardsParameters,
         ExchangesOnlyGradients = true,
-        AcceptsUnequalShares = true,
+        AcceptsUnequalBatches = true,
         AcceptsNccl = true,
         OptimizerInput = OptimizerInput.FlatShards,
         MismatchRemedy = "Under ZeRO stage 3, all ranks must call the model equally often: decode for a fixed number of steps, "

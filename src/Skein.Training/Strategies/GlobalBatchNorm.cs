@@ -71,10 +71,10 @@ internal sealed class GlobalBatchNorm(ProcessGroup group) : IBatchNormalizer, ID
     {
         using var noGradient = no_grad();
         layer.Batches!.add_(count.gt(1).to(layer.Batches.dtype));
-        double share = layer.Momentum ?? 1.0 / Math.Max(1, layer.Batches.to(int64).item<long>());
+        double momentum = layer.Momentum ?? 1.0 / Math.Max(1, layer.Batches.to(int64).item<long>());
         Tensor unbiased = variance * (count / (count - 1).clamp_min(1));
-        layer.RunningMean!.mul_(1 - share).add_(mean.to(layer.RunningMean.dtype), alpha: share);
-        layer.RunningVariance!.mul_(1 - share).add_(unbiased.to(layer.RunningVariance.dtype), alpha: share);
+        layer.RunningMean!.mul_(1 - momentum).add_(mean.to(layer.RunningMean.dtype), alpha: momentum);
+        layer.RunningVariance!.mul_(1 - momentum).add_(unbiased.to(layer.RunningVariance.dtype), alpha: momentum);
     }
 
     private Tensor Sum(Tensor part) => SumOverRanks.apply(part, this);

@@ -43,7 +43,7 @@ public abstract partial class Strategy
     internal Strategy? NestedStrategy { get; private protected init; }
 
     /// <summary>This rank's share of the batch divided by an equal share: the weight of its parameters in a mean over the ranks.</summary>
-    internal double RelativeShare { get; set; } = 1;
+    internal double RelativeBatchSize { get; set; } = 1;
 
     /// <summary>The settings that this strategy, or the loop around it, has chosen by timing.</summary>
     internal TimedChoices Choices { get; private protected init; } = new();
@@ -137,7 +137,7 @@ public abstract partial class Strategy
 
     /// <summary>Gives a strategy inside of this one the same copies.</summary>
     /// <returns>False if there are none.</returns>
-    private protected bool ShareCopies(Strategy? inner)
+    private protected bool ShareMasterWeights(Strategy? inner)
     {
         if (inner is not null) inner.masters = masters;
         return masters is not null;

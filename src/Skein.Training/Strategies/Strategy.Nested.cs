@@ -14,15 +14,15 @@ public abstract partial class Strategy
     private protected void AttachNested(Strategy nested, nn.Module attached, bool isChanged)
     {
         nested.IsNested = true;
-        ShareCopies(nested);
+        ShareMasterWeights(nested);
         nested.Prepare(attached, isChanged);
     }
 
     private protected StepOutcome StepNested(Strategy nested, TrainingStep step)
     {
         // The master weights are made after the model is attached.
-        ShareCopies(nested);
-        nested.RelativeShare = RelativeShare;
+        ShareMasterWeights(nested);
+        nested.RelativeBatchSize = RelativeBatchSize;
         return nested.Step(step);
     }
 

@@ -69,7 +69,7 @@ internal readonly record struct StrategyTraits
     public bool CompressesGradients { get; init; }
 
     /// <summary>Whether the ranks may take unequal shares of a batch, because the step weights each rank by its share.</summary>
-    public bool AcceptsUnequalShares { get; init; }
+    public bool AcceptsUnequalBatches { get; init; }
 
     /// <summary>Whether sparse gradients can stay sparse until the update.</summary>
     public bool AcceptsSparseGradients { get; init; }

@@ -107,10 +107,10 @@ public class TrainingStep
     internal double Weight => batch?.Weight ?? weight;
 
     /// <summary>The part of the global batch that this rank has, where that is known.</summary>
-    internal double Part => batch is null ? Math.Min(1, weight) : (double)batch.LocalSize / batch.GlobalSize;
+    internal double LocalFraction => batch is null ? Math.Min(1, weight) : (double)batch.LocalSize / batch.GlobalSize;
 
     // A custom training loop does not say how many samples it has, so its shares count as equal.
-    private BatchShare Share => batch is null ? new(1, Owner.WorldSize) : new(batch.LocalSize, batch.GlobalSize);
+    private BatchShare BatchSizes => batch is null ? new(1, Owner.WorldSize) : new(batch.LocalSize, batch.GlobalSize);
 
     /// <summary>True if gradients are those of a sum, and <see cref="StepOutcome.Weight"/> is what to divide them by.</summary>
     internal bool IsSum => batch?.IsSum ?? true;
@@ -208,7 +208,7 @@ public class TrainingStep
         LossScaler? scaler = batch?.Scaler;
         if (Owner.KeepsSparseGradients) PrepareSparseGradients();
         double batchWeight = IsSum ? outcome.Weight : 1;
-        if (IsSum && Owner.UpdatesLocally) batchWeight = Owner.GlobalBatch.EstimateWeight(batchWeight, Share);
+        if (IsSum && Owner.UpdatesLocally) batchWeight = Owner.GlobalBatch.EstimateWeight(batchWeight, BatchSizes);
         double divisor = batchWeight * (batch?.LossFactor ?? 1);
         if (!(divisor > 0))
         {
@@ -252,7 +252,7 @@ public class TrainingStep
             GradientNorm = scale * Math.Sqrt(squaredNorm.Value);
             if (MaxNorm is not null && Owner.UpdatesLocally)
             {
-                GradientNorm = normalization * Owner.GlobalBatch.EstimateNorm(updated, GradientNorm.Value / normalization, Share);
+                GradientNorm = normalization * Owner.GlobalBatch.EstimateNorm(updated, GradientNorm.Value / normalization, BatchSizes);
             }
 
             // As in clip_grad_norm_, a NaN norm makes every gradient NaN.

@@ -181,7 +181,7 @@ public sealed class BatchNormCalibrationTests : IDisposable
             balancer.Mode = BalanceMode.Requested;
             balancer.MeasureStep = step => new BusyTime(cost * step.OwnSamples, cost * step.OwnSamples);
             await trainer.FitAsync(data, epochs: 10);
-            return balancer.Shares!.Counts[group.Rank];
+            return balancer.Partition!.Counts[group.Rank];
         });
 
         Assert.Equal([16, 48], shares);

@@ -24,7 +24,7 @@ internal sealed class CheckpointDelivery(ProcessGroup[] groups, int holder, Stra
     /// <param name="storage">Names the checkpoint on the others.</param>
     public (Checkpoint Checkpoint, string? Damage) Run(Checkpoint? local, CheckpointStorage storage)
     {
-        byte[] text = ShareIndex(local?.Index.Write() ?? []);
+        byte[] text = BroadcastIndex(local?.Index.Write() ?? []);
         Checkpoint checkpoint = local ?? new(storage, CheckpointIndex.Read(text, $"the checkpoint of rank {holder}"));
         IReadOnlyList<int> copies = Agreement.Gather(groups, strategy.Rank).All;
         ILookup<int, int> heirs = Enumerable.Range(0, copies.Count).ToLookup(rank => copies[rank]);
@@ -36,7 +36,7 @@ internal sealed class CheckpointDelivery(ProcessGroup[] groups, int holder, Stra
         {
             IReadOnlyList<SavedPart> parts = checkpoint.State[tensor.Name];
             List<SavedPart> localParts = [];
-            ShareCommon(checkpoint, tensor, parts, localParts);
+            BroadcastCommonParts(checkpoint, tensor, parts, localParts);
             bool mayContinue = tensor.StateRule == StateRule.PerRank || tensor.Copies == strategy.WorldSize;
             foreach (SavedPart part in parts.Where(part => mayContinue && part.Placement.IsRankCopy))
             {
@@ -50,7 +50,7 @@ internal sealed class CheckpointDelivery(ProcessGroup[] groups, int holder, Stra
         return (checkpoint.Replace(received), damage);
     }
 
-    private byte[] ShareIndex(byte[] text)
+    private byte[] BroadcastIndex(byte[] text)
     {
         int length = Agreement.Gather(groups, text.Length).All[holder];
         Array.Resize(ref text, length);
@@ -58,7 +58,7 @@ internal sealed class CheckpointDelivery(ProcessGroup[] groups, int holder, Stra
         return text;
     }
 
-    private void ShareCommon(Checkpoint checkpoint, SavedTensor tensor, IReadOnlyList<SavedPart> parts, List<SavedPart> localParts)
+    private void BroadcastCommonParts(Checkpoint checkpoint, SavedTensor tensor, IReadOnlyList<SavedPart> parts, List<SavedPart> localParts)
     {
         if (!parts[0].Placement.IsRankCopy)
         {

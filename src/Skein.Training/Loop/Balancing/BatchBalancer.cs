@@ -53,7 +53,7 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
     public BalanceMode Mode { get; set; }
 
     /// <summary>The shares of the running fit, or of the last one; null if they are equal.</summary>
-    public BatchShares? Shares { get; private set; }
+    public BatchShares? Partition { get; private set; }
 
     /// <summary>Replaces the measurement of a step.</summary>
     public Func<StepInfo, BusyTime>? MeasureStep { get; set; }
@@ -66,7 +66,7 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
     /// <exception cref="NotSupportedException">Balancing was requested, and the strategy or the batch size rules it out.</exception>
     public void Open(int batchSize, int accumulation)
     {
-        if (!Strategy.Traits.AcceptsUnequalShares)
+        if (!Strategy.Traits.AcceptsUnequalBatches)
         {
             RuleOut($"{Strategy.GetType().Name} needs equal shares: use DataParallel, AutoStrategy, ShardedDataParallel or LocalSgd");
             return;
@@ -80,7 +80,7 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
 
         isActive = Strategy.WorldSize > 1 && (Mode != BalanceMode.Off || Strategy.Choices.IsFollowing);
         if (!isActive || equal?.Total == batchSize) return;
-        int min = FindLeastShare(accumulation);
+        int min = FindMinLocalBatch(accumulation);
         if (Mode == BalanceMode.Requested && min > 1 && batchSize <= min * Strategy.WorldSize && Strategy.IsMain)
         {
             NoticeLog.Raise(NoticeCode.UnusedOption,
@@ -89,7 +89,7 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
         }
 
         equal = BatchShares.CreateEqual(batchSize, Strategy.WorldSize, min);
-        Shares = null;
+        Partition = null;
         window.Restart(SpeedWindow.FewestSteps);
     }
 
@@ -104,7 +104,7 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
         }
 
         Freeze();
-        Shares = null;
+        Partition = null;
     }
 
     /// <summary>Keeps the current shares for the rest of the fit.</summary>
@@ -121,14 +121,14 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
     /// <summary>Makes the result of <see cref="Review"/> the current shares.</summary>
     public void Apply(BatchShares next)
     {
-        Shares = next.Matches(equal!) ? null : next;
+        Partition = next.Matches(equal!) ? null : next;
         Strategy.Choices.Record(state.Position.TotalSteps, ChoiceName, next.ToString());
         WeighRank();
     }
 
     /// <summary>Returns each data-parallel rank's fraction of the batch.</summary>
-    public double[] ComputeFractions() => Shares is { } shares
-        ? [.. shares.Counts.Select(count => (double)count / shares.Total)]
+    public double[] ComputeFractions() => Partition is { } partition
+        ? [.. partition.Counts.Select(count => (double)count / partition.Total)]
         : [.. Enumerable.Repeat(1.0 / Strategy.WorldSize, Strategy.WorldSize)];
 
     public void OnFitStart(FitContext fit) => WeighRank();
@@ -141,11 +141,11 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
     }
 
     // The strategy may go on to serve a custom training loop.
-    public void OnFitEnd(FitContext fit, TrainingReport report) => Strategy.RelativeShare = 1;
+    public void OnFitEnd(FitContext fit, TrainingReport report) => Strategy.RelativeBatchSize = 1;
 
-    public void OnFitInterrupted(FitContext fit, Exception? exception) => Strategy.RelativeShare = 1;
+    public void OnFitInterrupted(FitContext fit, Exception? exception) => Strategy.RelativeBatchSize = 1;
 
-    private int FindLeastShare(int accumulation)
+    private int FindMinLocalBatch(int accumulation)
     {
         if (SyncBatchNorm.IsIn(state.Model)) return 2 * accumulation;
         bool normalizesBatches = ModuleTree.Named(state.Model).Any(static entry => entry.Module is BatchNorm);
@@ -153,7 +153,7 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
     }
 
     private void WeighRank() =>
-        Strategy.RelativeShare = Shares is null ? 1 : (double)Shares.Counts[Strategy.Rank] * Strategy.WorldSize / Shares.Total;
+        Strategy.RelativeBatchSize = Partition is null ? 1 : (double)Partition.Counts[Strategy.Rank] * Strategy.WorldSize / Partition.Total;
 
     private BatchShares? Follow()
     {
@@ -168,7 +168,7 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
         double[][] summaries = Strategy.Gather(window.Summarize());
         var review = new SpeedReview(summaries);
         BatchShares proposed = review.Propose(equal!);
-        double gain = review.PredictGain(Shares ?? equal!, proposed);
+        double gain = review.PredictGain(Partition ?? equal!, proposed);
         double seconds = window.Length * review.StepSeconds;
         obviousSeconds = gain >= ObviousGain ? obviousSeconds + seconds : 0;
         bool changes = gain >= FindMinGain(isBrief: Math.Max(seconds, obviousSeconds) < FullWindowSeconds);

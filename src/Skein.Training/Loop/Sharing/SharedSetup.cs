@@ -31,7 +31,7 @@ internal static class SharedSetup
     }
 
     /// <summary>Returns rank 0's step limit. Workers that are started separately may have another one, or none. Collective.</summary>
-    public static long ShareStepLimit(Strategy strategy, long? local)
+    public static long BroadcastStepLimit(Strategy strategy, long? local)
     {
         long limit = strategy.Others.OfFirst(local ?? long.MaxValue);
         if (local is null || local == limit) return limit;

@@ -92,7 +92,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         State.Position = start.Rank;
         jobSteps = (long)start.Rank.Epoch * sampler.BatchesPerEpoch;
         long? limit = FindStepLimit(epochs);
-        long maxSteps = IsElastic ? SharedSetup.ShareStepLimit(strategy, limit) : limit ?? long.MaxValue;
+        long maxSteps = IsElastic ? SharedSetup.BroadcastStepLimit(strategy, limit) : limit ?? long.MaxValue;
         if (strategy.Queue is { } queue && data.Division is null) BeginSharing(queue, epochs);
 
         long planned = (long)epochs * sampler.BatchesPerEpoch, done = start.Rank.TotalSteps - start.Fit.TotalSteps;
@@ -115,7 +115,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         if (IsDynamic) sampler.SetEpoch(State.Position.Epoch);
         else sampler.GoTo(State.Position);
         EpochOrder order = OrderOfEpoch(sampler);
-        BatchShares? next = ReviewShares(fit);
+        BatchShares? next = ReviewPartition(fit);
         do
         {
             // The steps that were prefetched for the old shares have been dropped, so nothing reads the rows while they move.
@@ -126,7 +126,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
                 fit.DeferredError = data.DeferredError;
                 yield return step;
                 if (fit.Steps == stepLimit) yield break;
-                next = ReviewShares(fit);
+                next = ReviewPartition(fit);
                 if (next is not null || placement.IsOutdated) break;
             }
         }
@@ -195,8 +195,8 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
 
         setupsDiffer = !SharedSetup.CompareSetups(queue, trainer, data, epochs);
         if (setupsDiffer) return;
-        bool keepsShares = !queue.AllowsSharing || fixedPartition is not null || trainer.BatchSize < queue.Workers;
-        bool isPinned = keepsShares && !IsElastic;
+        bool hasFixedSamples = !queue.AllowsSharing || fixedPartition is not null || trainer.BatchSize < queue.Workers;
+        bool isPinned = hasFixedSamples && !IsElastic;
         queue.Begin(isPinned);
         State.SharedWork = new SharedWork(State, queue, sampler.Length, trainer.BatchSize, isPinned);
         State.SharedWork.Join();
@@ -218,7 +218,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         var device = State.Device;
         Dataset<TBatch> epochData = placement.Held.ForEpoch(trainer.Seed, sampler.Epoch);
         // Of divided data, a rank takes the samples that it holds.
-        BatchShares? shares = data.Division is null ? balancer.Shares : null;
+        BatchShares? batchPartition = data.Division is null ? balancer.Partition : null;
         bool needsNext = strategy.UsesNextBatch || (device.type == TorchSharp.DeviceType.CUDA && !data.MayBeRandom);
         // With dynamic assignment, prefetching would take samples from ranks that are idle.
         int prefetch = IsDynamic ? 0 : !data.IsInMemory ? trainer.StepsAhead : needsNext ? 1 : 0;
@@ -234,13 +234,13 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         {
             // A failed worker's samples are handed out again, and must not turn the schedules back.
             jobSteps = Math.Max(jobSteps, ((long)sampler.Epoch * sampler.BatchesPerEpoch) + (equal.Start / trainer.BatchSize));
-            BatchShares? ofStep = shares?.ScaleTo(equal.GlobalBatchSize);
+            BatchShares? ofStep = batchPartition?.ScaleTo(equal.GlobalBatchSize);
             SampleRange range = ofStep?.Replace(equal, strategy.Rank) ?? equal;
             return new(epochData, device, order, range, trainer.GradientAccumulation) { LargestShare = ofStep?.Largest };
         }
     }
 
-    private BatchShares? ReviewShares(FitState fit)
+    private BatchShares? ReviewPartition(FitState fit)
     {
         // Most of the rows that moved this late would not be read again.
         bool isTooLate = placement.MovesRows && fit.PlannedSteps - fit.Steps < sampler.BatchesPerEpoch / 2;

@@ -35,7 +35,7 @@ internal sealed class SamplePlacement<TBatch>(Trainer<TBatch> trainer, Dataset<T
     public bool IsOutdated => isMixed != NeedsMixing && !lacksRoom;
 
     /// <summary>Whether the steps come from <see cref="FetchSteps"/> instead of <see cref="Held"/>.</summary>
-    public bool FetchesSteps => mixing?.Exchange is not null && (isMixed || balancer.Shares is not null);
+    public bool FetchesSteps => mixing?.Exchange is not null && (isMixed || balancer.Partition is not null);
 
     private bool NeedsMixing => mixing is not null && (mixing.IsAlwaysNeeded || strategy.HasLocalParameters);
 
@@ -46,7 +46,7 @@ internal sealed class SamplePlacement<TBatch>(Trainer<TBatch> trainer, Dataset<T
         if (next is null && !IsOutdated) return;
         if (MovesRows)
         {
-            Dataset<TBatch>? placed = MoveRows(next ?? balancer.Shares);
+            Dataset<TBatch>? placed = MoveRows(next ?? balancer.Partition);
             if (placed is null)
             {
                 lacksRoom = IsOutdated;
@@ -73,18 +73,18 @@ internal sealed class SamplePlacement<TBatch>(Trainer<TBatch> trainer, Dataset<T
         return batches.Select(FindLocalRange).Chunk(steps).Select(ranges => Fetch(order, ranges));
     }
 
-    private Dataset<TBatch>? MoveRows(BatchShares? shares)
+    private Dataset<TBatch>? MoveRows(BatchShares? partition)
     {
-        if (!NeedsMixing) return shares is null ? data : trainer.MoveRows!(shares);
+        if (!NeedsMixing) return partition is null ? data : trainer.MoveRows!(partition);
         int total = Math.Max(trainer.BatchSize, strategy.WorldSize);
-        return mixing!.DealRows!(shares ?? BatchShares.CreateEqual(total, strategy.WorldSize, min: 1));
+        return mixing!.DealRows!(partition ?? BatchShares.CreateEqual(total, strategy.WorldSize, min: 1));
     }
 
     private SampleRange FindLocalRange(SampleRange batch)
     {
         (int offset, int count) = DistributedSampler.Split(batch.Count, strategy.WorldSize, strategy.Rank);
         var equal = new SampleRange(batch.Start + offset, count, batch.Count);
-        return balancer.Shares?.ScaleTo(batch.Count).Replace(equal, strategy.Rank) ?? equal;
+        return balancer.Partition?.ScaleTo(batch.Count).Replace(equal, strategy.Rank) ?? equal;
     }
 
     private IEnumerable<SharedSamples<TBatch>> Fetch(EpochOrder order, SampleRange[] ranges)
@@ -94,7 +94,7 @@ internal sealed class SamplePlacement<TBatch>(Trainer<TBatch> trainer, Dataset<T
         var device = trainer.Core.Device;
         return ranges.Select(range => new SharedSamples<TBatch>(fetched, device, order, range, trainer.GradientAccumulation)
         {
-            LargestShare = balancer.Shares?.ScaleTo(range.GlobalBatchSize).Largest,
+            LargestShare = balancer.Partition?.ScaleTo(range.GlobalBatchSize).Largest,
         });
     }
 }

@@ -35,7 +35,7 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
     private const double SecondsPerReview = 0.5;
 
     // Reviews, and measurements of the link, may each take this share of the time. A method that is slower than expected may take more.
-    private const double ReviewShare = 0.01, UrgentReviewShare = 0.1;
+    private const double ReviewTimeFraction = 0.01, UrgentReviewTimeFraction = 0.1;
 
     // Smaller changes of a measurement are noise, and must not change the choice.
     private const double RealChange = 1.5;
@@ -138,9 +138,9 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
         double earlier = observed.GetValueOrDefault(DescribeTrial(current), wait);
         observed[DescribeTrial(current)] = double.Lerp(earlier, wait, LatestWeight);
         secondsSinceMeasurement += steps * (compute + wait);
-        if (secondsSinceMeasurement * (isSurprising ? UrgentReviewShare : ReviewShare) >= costs.Link.MeasurementSeconds) MeasureAgain();
+        if (secondsSinceMeasurement * (isSurprising ? UrgentReviewTimeFraction : ReviewTimeFraction) >= costs.Link.MeasurementSeconds) MeasureAgain();
 
-        double seconds = Math.Max(SecondsPerReview, 2 * costs.Link.Latency / ReviewShare);
+        double seconds = Math.Max(SecondsPerReview, 2 * costs.Link.Latency / ReviewTimeFraction);
         stepsPerReview = (int)Math.Clamp(seconds / (compute + wait), FewestStepsPerReview, MaxStepsPerReview);
     }
 

@@ -25,7 +25,7 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
     private const double LongestRoundSeconds = 10;
 
     // The backward pass, which can hide transfers, is about this share of a step.
-    private const double BackwardShare = 0.6;
+    private const double BackwardFraction = 0.6;
 
     // Uncompressed buckets of at most this size are not reduced around a ring.
     private const int SmallBucketBytes = 64 << 10;
@@ -100,7 +100,7 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
         if (method.IsLocal) return 1 + (PredictWork(method) / ComputeSeconds);
         int buckets = CountBuckets(method);
         // The first bucket starts the transfer, and the last one cannot start before the pass has ended.
-        double hidden = BackwardShare * ComputeSeconds * (buckets - 1) / buckets;
+        double hidden = BackwardFraction * ComputeSeconds * (buckets - 1) / buckets;
         double last = PredictTransfer(method, LastGradientBytes, buckets: 1);
         double exposed = Math.Max(last, PredictTransfer(method, GradientBytes, buckets) - hidden);
         return 1 + ((exposed + PredictUsedRows(method) + PredictResults(method) + PredictOverhead(method)) / ComputeSeconds);

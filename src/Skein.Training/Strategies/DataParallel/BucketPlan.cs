@@ -10,7 +10,7 @@ internal static class BucketPlan
     private const int FewestBytesPerRank = 32 << 10;
 
     // The link is idle until the first bucket is complete, so no bucket should hold much more than this share of the model.
-    private const int LargestShare = 8;
+    private const int TargetBucketCount = 8;
 
     /// <summary>
     /// The model's trainable parameters in reverse order, roughly that in which the backward pass completes them,
@@ -63,7 +63,7 @@ internal static class BucketPlan
             long bytes = 0;
             foreach (NamedParameter entry in bucket)
             {
-                bool isFull = bytes >= fewest && (bytes >= total / LargestShare || bytes >= 2 * remaining);
+                bool isFull = bytes >= fewest && (bytes >= total / TargetBucketCount || bytes >= 2 * remaining);
                 if (isFull && Layer(members[^1]) != Layer(entry))
                 {
                     refined.Add(members);
@@ -83,7 +83,7 @@ internal static class BucketPlan
     }
 
     /// <summary>Returns about how many buckets <see cref="Refine"/> makes of a model with many layers.</summary>
-    public static int EstimateRefinedCount(long bytes, int ranks) => (int)Math.Clamp(bytes / CountFewestBytes(ranks), 1, LargestShare);
+    public static int EstimateRefinedCount(long bytes, int ranks) => (int)Math.Clamp(bytes / CountFewestBytes(ranks), 1, TargetBucketCount);
 
     /// <summary>Returns the number of a model's default buckets across hosts.</summary>
     public static int CountRefined(nn.Module model, int ranks) =>

@@ -21,35 +21,35 @@ internal sealed class GlobalBatchEstimate
     // Successive gradients also cancel when training oscillates, which must not turn the clipping off.
     private const double MinUncancelledPart = 0.5;
 
-    private readonly SortedDictionary<string, ShareHistory> histories = new(StringComparer.Ordinal);
+    private readonly SortedDictionary<string, LocalBatchHistory> histories = new(StringComparer.Ordinal);
     private readonly GradientSketch sketch = new();
 
     /// <summary>Returns the global batch's weight per sample, given that of this step's share. Call it once per step.</summary>
-    public double EstimateWeight(double weight, BatchShare share) => weight * AddWeight(LossName, weight, share);
+    public double EstimateWeight(double weight, BatchShare sizes) => weight * AddWeight(LossName, weight, sizes);
 
     /// <summary>Replaces each term's total weight in this step's share by that share's part of the global batch's weight.</summary>
-    public void EstimateTermWeights(Dictionary<string, double> weights, BatchShare share)
+    public void EstimateTermWeights(Dictionary<string, double> weights, BatchShare sizes)
     {
         foreach (string name in FindNames(histories.Keys, TermPrefix)) weights.TryAdd(name, 0);
-        foreach (string name in weights.Keys) weights[name] *= AddWeight(TermPrefix + name, weights[name] / share.Local, share);
+        foreach (string name in weights.Keys) weights[name] *= AddWeight(TermPrefix + name, weights[name] / sizes.Local, sizes);
     }
 
     /// <summary>Returns the norm of the global batch's mean gradient. Call it once per step.</summary>
     /// <param name="parameters">The parameters, whose gradients give the direction.</param>
     /// <param name="norm">The norm of the mean gradient over this step's share, before any division by a weight.</param>
-    /// <param name="share">The share's size.</param>
-    public double EstimateNorm(IReadOnlyList<Parameter> parameters, double norm, BatchShare share)
+    /// <param name="sizes">The share's size.</param>
+    public double EstimateNorm(IReadOnlyList<Parameter> parameters, double norm, BatchShare sizes)
     {
-        if (share.Local == 0 || !float.IsFinite((float)(norm * norm))) return norm;
+        if (sizes.Local == 0 || !float.IsFinite((float)(norm * norm))) return norm;
         Span<float> local = stackalloc float[GradientSketch.Width];
         Span<float> pooled = stackalloc float[GradientSketch.Width];
         if (norm > 0) sketch.Compute(parameters, local);
         else local.Clear();
         double length = ComputeNorm(local);
         if (length > 0) TensorPrimitives.Multiply(local, (float)(norm / length), local);
-        OpenHistory(GradientName).Add(local, share, pooled);
+        OpenHistory(GradientName).Add(local, sizes, pooled);
         TensorPrimitives.Add(pooled, local, pooled);
-        return Math.Max(ComputeNorm(pooled), MinUncancelledPart * norm * share.Local / share.Global);
+        return Math.Max(ComputeNorm(pooled), MinUncancelledPart * norm * sizes.Local / sizes.Global);
     }
 
     /// <summary>Forgets all shares.</summary>
@@ -66,18 +66,18 @@ internal sealed class GlobalBatchEstimate
         histories.Select(entry => entry.Value.State(StateKinds.RecentShares, entry.Key, strategy));
 
     /// <summary>Records a share's weight per sample, and returns the global batch's divided by it.</summary>
-    private double AddWeight(string name, double weight, BatchShare share)
+    private double AddWeight(string name, double weight, BatchShare sizes)
     {
-        if (share.Local == 0) return 1;
+        if (sizes.Local == 0) return 1;
         Span<float> shift = stackalloc float[1];
-        OpenHistory(name).Add([(float)weight], share, shift);
+        OpenHistory(name).Add([(float)weight], sizes, shift);
         return weight > 0 ? 1 + (shift[0] / weight) : 1;
     }
 
-    private ShareHistory OpenHistory(string name)
+    private LocalBatchHistory OpenHistory(string name)
     {
-        if (histories.TryGetValue(name, out ShareHistory? history)) return history;
-        return histories[name] = new ShareHistory(name == GradientName ? GradientSketch.Width : 1);
+        if (histories.TryGetValue(name, out LocalBatchHistory? history)) return history;
+        return histories[name] = new LocalBatchHistory(name == GradientName ? GradientSketch.Width : 1);
     }
 
     // A vectorized sum would round differently from one CPU to the next.

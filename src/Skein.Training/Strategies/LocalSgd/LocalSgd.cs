@@ -58,7 +58,7 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
         CompressedAverage.Sum([.. outer.Fragments.Select(static fragment => fragment.Compressed).OfType<CompressedAverage>()]);
 
     StrategyTraits IDeclaresTraits.Traits =>
-        AddGroupState(DeclaredTraits.LocalSgd) with { AveragesEveryStep = averagesEveryStep, UnsharedSteps = outer.UnsharedSteps };
+        AddGroupState(DeclaredTraits.LocalSgd) with { AveragesEveryStep = averagesEveryStep, UnsharedSteps = outer.UnsynchronizedSteps };
 
     /// <summary>
     /// Records the current parameters as the baseline for the next synchronization. If the set of trainable parameters has changed, the
@@ -132,7 +132,7 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
         long start = Stopwatch.GetTimestamp();
         foreach (ParameterFragment fragment in due)
         {
-            isStopScheduled |= fragment.Synchronize(outer.LearningRate, outer.Momentum, RelativeShare, stopRequested);
+            isStopScheduled |= fragment.Synchronize(outer.LearningRate, outer.Momentum, RelativeBatchSize, stopRequested);
         }
 
         if (due.Count > 0) GiveParameters();

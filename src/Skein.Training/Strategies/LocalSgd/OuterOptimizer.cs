@@ -37,12 +37,12 @@ internal sealed class OuterOptimizer : IDisposable
     public bool HasPending => fragments.Exists(static fragment => fragment.HasStepped);
 
     /// <summary>The most steps that any fragment has not synchronized.</summary>
-    public long UnsharedSteps
+    public long UnsynchronizedSteps
     {
         get
         {
             long max = 0;
-            foreach (ParameterFragment fragment in fragments) max = Math.Max(max, fragment.UnsharedSteps);
+            foreach (ParameterFragment fragment in fragments) max = Math.Max(max, fragment.UnsynchronizedSteps);
             return max;
         }
     }
@@ -82,7 +82,7 @@ internal sealed class OuterOptimizer : IDisposable
         foreach (ParameterFragment fragment in fragments)
         {
             fragment.HasStepped = true;
-            fragment.UnsharedSteps++;
+            fragment.UnsynchronizedSteps++;
         }
 
         return [.. fragments.Where((_, index) => Steps <= options.SynchronousSteps || Steps % options.LocalSteps == Phase(index))];

@@ -73,7 +73,7 @@ internal sealed class ParameterFragment : IDisposable
     public bool HasStepped { get; set; }
 
     /// <summary>The number of those steps, without any from before a restore.</summary>
-    public long UnsharedSteps { get; set; }
+    public long UnsynchronizedSteps { get; set; }
 
     /// <summary>
     /// The anchor and the outer optimizer's state, the same on all ranks, and what compression has kept, by the parameters' names.
@@ -146,7 +146,7 @@ internal sealed class ParameterFragment : IDisposable
         anchor.add_(difference.Tensor, -learningRate);
         for (int i = 0; i < views.Count; i++) optimized(parameters[i]).copy_(views[i].Anchor);
         HasStepped = false;
-        UnsharedSteps = 0;
+        UnsynchronizedSteps = 0;
     }
 
     public void Dispose()

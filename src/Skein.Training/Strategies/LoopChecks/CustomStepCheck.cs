@@ -26,10 +26,10 @@ internal sealed class CustomStepCheck(Strategy strategy)
 
     public BatchOrderCheck Batches { get; } = new(strategy);
 
-    private bool SharesEveryStep => strategy.WorldSize > 1 && strategy.Traits.StepsInLockstep;
+    private bool SynchronizesEveryStep => strategy.WorldSize > 1 && strategy.Traits.StepsInLockstep;
 
     // A custom strategy may still be using its process group after a step.
-    private bool ComparesAfterSteps => SharesEveryStep && strategy.Traits.SharesLosses;
+    private bool ComparesAfterSteps => SynchronizesEveryStep && strategy.Traits.SharesLosses;
 
     public RateHistory RatesOf(optim.Optimizer optimizer) => rates.GetOrCreateValue(optimizer);
 
@@ -43,7 +43,7 @@ internal sealed class CustomStepCheck(Strategy strategy)
         isNewlyAttached = false;
         long step = CompletedSteps + 1;
         bool isDue = step <= FirstSteps || long.IsPow2(step);
-        if (isDue && !hasFoundClipping && SharesEveryStep && strategy.IsMain) CheckClipping();
+        if (isDue && !hasFoundClipping && SynchronizesEveryStep && strategy.IsMain) CheckClipping();
     }
 
     /// <summary>Compares the ranks after a step. Collective.</summary>

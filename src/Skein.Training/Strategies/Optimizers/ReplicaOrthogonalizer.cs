@@ -116,10 +116,10 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
         Span<double> repeating = [fastest.TotalSeconds];
         group.AllReduce(repeating, ReduceOperation.Max);
         addWait(Stopwatch.GetElapsedTime(start));
-        double othersShare = (group.WorldSize - 1.0) / group.WorldSize;
-        double sentBytes = othersShare * sizeof(float) * shapes.Sum(static shape => shape.Length);
+        double remoteFraction = (group.WorldSize - 1.0) / group.WorldSize;
+        double sentBytes = remoteFraction * sizeof(float) * shapes.Sum(static shape => shape.Length);
         double gathering = link.Latency + (sentBytes / link.BytesPerSecond);
-        return PrefersRepeating ?? othersShare * repeating[0] < gathering;
+        return PrefersRepeating ?? remoteFraction * repeating[0] < gathering;
     }
 
     private static PlacedStack Allocate(MatrixUpdate[] stack)

@@ -33,20 +33,20 @@ internal sealed class CoordinatorQueue(
     public IElasticWork? Elastic { get; init; }
 
     /// <summary>Whether the latest fit gives each chunk to the first worker that asks.</summary>
-    public bool IsSharing => fit > 0 && !isFitPinned;
+    public bool BalancesCurrentFit => fit > 0 && !isFitPinned;
 
     public int Worker => coordinator.Id;
 
     public int Workers => settings.Workers;
 
-    public bool AllowsSharing => IsShared(settings);
+    public bool AllowsSharing => AllowsBalancing(settings);
 
     /// <summary>Returns whether a job's trainers take chunks from the queue.</summary>
     public static bool IsUsed(JobSettings job) =>
         job.Elastic || (job.Workers > 1 && !Consistency.Parse(job.Consistency).Synchronous);
 
     /// <summary>Returns whether faster workers train more chunks. A bound on staleness keeps their numbers of pushes equal.</summary>
-    public static bool IsShared(JobSettings job) => !job.EqualShares && Consistency.Parse(job.Consistency).Bound is null;
+    public static bool AllowsBalancing(JobSettings job) => !job.EqualShares && Consistency.Parse(job.Consistency).Bound is null;
 
     public void Begin(bool isPinned)
     {
@@ -83,7 +83,7 @@ internal sealed class CoordinatorQueue(
 
     public void UpdateRejoinedRanks()
     {
-        if (Elastic is not null) served.ShareChanges();
+        if (Elastic is not null) served.BroadcastChanges();
     }
 
     private void Reserve(ChunkRequest request)

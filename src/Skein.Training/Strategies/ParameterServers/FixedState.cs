@@ -39,7 +39,7 @@ internal sealed class FixedState : IDisposable
         digest = hash.GetHashAndReset();
     }
 
-    /// <summary>Whether it is cheap to <see cref="Share"/>, which always sends the values.</summary>
+    /// <summary>Whether it is cheap to <see cref="BroadcastThroughCoordinator"/>, which always sends the values.</summary>
     public bool IsSmall => TensorBytes.Length(Values) <= PieceBytes;
 
     private Tensor[] Values => [.. state.Select(static entry => entry.Value)];
@@ -76,7 +76,7 @@ internal sealed class FixedState : IDisposable
 
     /// <summary>In a job whose workers come one by one: worker 0 leaves its own at the coordinator, and the others fetch it.</summary>
     /// <exception cref="ParameterServerException">This worker's is of another form, or the job failed.</exception>
-    public void Share(CoordinatorClient coordinator)
+    public void BroadcastThroughCoordinator(CoordinatorClient coordinator)
     {
         if (worker == 0) Publish(coordinator);
         else Fetch(coordinator);

@@ -42,7 +42,7 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
         Others = new RanksOfGroups([world], leader?.Others);
         if (CoordinatorQueue.IsUsed(settings))
         {
-            Queue = new HostQueue(world, host, leader?.Queue, ShareParameters) { AllowsSharing = CoordinatorQueue.IsShared(settings) };
+            Queue = new HostQueue(world, host, leader?.Queue, BroadcastParametersOnHost) { AllowsSharing = CoordinatorQueue.AllowsBalancing(settings) };
         }
     }
 
@@ -81,7 +81,7 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
         ParameterServerStrategy? leader = place == 0
             ? await ParameterServerStrategy.JoinAsync(options with { Rank = index }, cancellationToken).ConfigureAwait(false)
             : null;
-        JobSettings settings = Share(host, leader?.Settings);
+        JobSettings settings = BroadcastSettings(host, leader?.Settings);
         return settings.Elastic
             ? throw new ParameterServerException(
                 "per-host gradient aggregation cannot be used in an elastic job, whose workers join and leave independently")
@@ -103,7 +103,7 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
         if (held is not null) ModelParameters.CheckSame(held.All, now.All);
         Parameter[] trainable = [.. now.Trained.Select(static entry => entry.Parameter)];
         if (isChanged) Replicas.Check(world, model);
-        bool hasCopies = ShareCopies(leader);
+        bool hasCopies = ShareMasterWeights(leader);
         leader?.Attach(model);
         if (isChanged)
         {
@@ -153,7 +153,7 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
         Gradients.Flatten(trained, values, present);
         scalars[0] = loss;
         scalars[1] = (float)step.Weight;
-        scalars[2] = (float)step.Part;
+        scalars[2] = (float)step.LocalFraction;
         scalars[3] = step.StopRequested ? 1 : 0;
         host.AllReduce(all);
         (float weight, float part, bool stop) = (scalars[1], scalars[2], scalars[3] > 0);
@@ -174,7 +174,7 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
 
         Span<float> hostOutcome = [outcome.Loss, outcome.Weight, outcome.Stop ? 1 : 0];
         host.Broadcast(hostOutcome);
-        ShareParameters();
+        BroadcastParametersOnHost();
         CommunicationTime += Stopwatch.GetElapsedTime(start);
         return new StepOutcome(hostOutcome[0], hostOutcome[2] > 0, hostOutcome[1]);
     }
@@ -205,7 +205,7 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
     // After the gradients and how many ranks have one of each: the loss, its weight, the part of the global batch, and the wish to stop.
     private const int Extra = 4;
 
-    private void ShareParameters()
+    private void BroadcastParametersOnHost()
     {
         Replicas.Broadcast(host, trained);
         GiveParameters();
@@ -230,7 +230,7 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
         return memory;
     }
 
-    private static JobSettings Share(ProcessGroup host, JobSettings? settings)
+    private static JobSettings BroadcastSettings(ProcessGroup host, JobSettings? settings)
     {
         byte[] json = settings is null ? [] : Encoding.UTF8.GetBytes(settings.ToJson());
         int[] length = [json.Length];

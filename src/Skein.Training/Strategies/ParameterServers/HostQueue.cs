@@ -7,8 +7,8 @@ namespace Skein.Training;
 /// <param name="world">All ranks.</param>
 /// <param name="host">The ranks of this host.</param>
 /// <param name="leader">The queue of the host's first rank; null on the others.</param>
-/// <param name="shareParameters">Copies the first rank's parameters to the others.</param>
-internal sealed class HostQueue(ProcessGroup world, ProcessGroup host, IStepQueue? leader, Action shareParameters) : IStepQueue
+/// <param name="broadcastParameters">Copies the first rank's parameters to the others.</param>
+internal sealed class HostQueue(ProcessGroup world, ProcessGroup host, IStepQueue? leader, Action broadcastParameters) : IStepQueue
 {
     public int Worker => world.Rank / host.WorldSize;
 
@@ -35,6 +35,6 @@ internal sealed class HostQueue(ProcessGroup world, ProcessGroup host, IStepQueu
     public void Meet()
     {
         leader?.Meet();
-        shareParameters();
+        broadcastParameters();
     }
 }

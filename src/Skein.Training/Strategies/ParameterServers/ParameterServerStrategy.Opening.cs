@@ -51,7 +51,7 @@ public sealed partial class ParameterServerStrategy
                 + "load weights before attaching the model, or between two fits");
         }
 
-        served.ShareChanges();
+        served.BroadcastChanges();
     }
 
     private void Open(nn.Module model)
@@ -63,7 +63,7 @@ public sealed partial class ParameterServerStrategy
         pushes = new GradientPushes(model, served, Synchronous, AddWait) { Overlaps = overlaps, Elastic = elastic };
         using var fixedState = FixedState.Of(model, served.Held!, coordinator.Id);
         mayStartAlone = Settings.Elastic || BroadcastWhetherToStartAlone(fixedState);
-        if (mayStartAlone) fixedState.Share(coordinator);
+        if (mayStartAlone) fixedState.BroadcastThroughCoordinator(coordinator);
         else fixedState.Unify(member.AddUp);
     }
 

@@ -235,7 +235,7 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
         if (fits > 0) pushes!.Resume();
 
         // With fixed shares, whoever started first would train its share alone.
-        bool startsAlone = fits == 0 && mayStartAlone && (Settings.Elastic || queue!.IsSharing);
+        bool startsAlone = fits == 0 && mayStartAlone && (Settings.Elastic || queue!.BalancesCurrentFit);
         if (!startsAlone) served.Held!.CheckSameTrainable(member);
         fits++;
     }
@@ -257,7 +257,7 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
     }
 
     /// <inheritdoc/>
-    protected override void BroadcastBuffers() => served.ShareBuffers();
+    protected override void BroadcastBuffers() => served.BroadcastBuffers();
 
     /// <inheritdoc/>
     protected internal override void Sum(Span<double> values) => member.AddUp(values.ToArray()).Sums.ToArray().CopyTo(values);

@@ -90,7 +90,7 @@ internal sealed class ServedParameters(CoordinatorClient coordinator, JobMember 
     }
 
     /// <summary>Between fits, gives worker 0's parameters to the servers and all workers, and its buffers too. Collective.</summary>
-    public void ShareChanges()
+    public void BroadcastChanges()
     {
         bool isChanged = HasChanged();
         if (isChanged && coordinator.Id == 0) Client!.Replace(values!.Memory);
@@ -102,11 +102,11 @@ internal sealed class ServedParameters(CoordinatorClient coordinator, JobMember 
             LoadPulledValues();
         }
 
-        ShareBuffers();
+        BroadcastBuffers();
     }
 
     /// <summary>Gives all workers the buffers of the first. Collective.</summary>
-    public void ShareBuffers()
+    public void BroadcastBuffers()
     {
         using var buffers = FixedState.OfBuffers(model!, coordinator.Id);
         buffers.Unify(member.AddUp);

@@ -145,7 +145,7 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
         long computed = Stopwatch.GetTimestamp();
         if (!tied.AreOptimized) tied.SumGradients(backend!);
         isTiedComplete = true;
-        Span<double> shared = stackalloc double[4 + StepTimes.SharedLength(chunks)];
+        Span<double> shared = stackalloc double[4 + StepTimes.StatisticsLength(chunks)];
         (shared[0], shared[1], shared[2]) = (loss, batch.Weight, batch.StopRequested ? 1 : 0);
         bool computesLoss = Group.Rank == Group.WorldSize - 1;
         shared[3] = computesLoss ? Stage.ClearForeignGradients() : 0;

@@ -19,7 +19,7 @@ internal sealed class StepTimes(int chunks)
     private long averaged;
 
     /// <summary>The numbers that the stages add up in every step.</summary>
-    public static int SharedLength(int chunks) => 1 + (Kinds * chunks);
+    public static int StatisticsLength(int chunks) => 1 + (Kinds * chunks);
 
     /// <summary>The average over steps and stages of the part of a step that a stage waited; NaN before there are any.</summary>
     public double BubbleFraction => averaged == 0 ? double.NaN : bubbles / averaged;
@@ -50,18 +50,18 @@ internal sealed class StepTimes(int chunks)
     }
 
     /// <summary>Writes what the other stages want to know: of the steps before this one.</summary>
-    public void Write(Span<double> shared)
+    public void Write(Span<double> statistics)
     {
-        shared[0] = lastBubble;
-        for (int i = 0; i < seconds.Length; i++) shared[i + 1] = counts[i] == 0 ? 0 : seconds[i] / counts[i];
+        statistics[0] = lastBubble;
+        for (int i = 0; i < seconds.Length; i++) statistics[i + 1] = counts[i] == 0 ? 0 : seconds[i] / counts[i];
     }
 
     /// <summary>Reads the sum over <paramref name="stages"/> stages of what they wrote.</summary>
-    public void Read(ReadOnlySpan<double> shared, int stages)
+    public void Read(ReadOnlySpan<double> statistics, int stages)
     {
         if (steps <= Skipped) return;
-        bubbles += shared[0] / stages;
+        bubbles += statistics[0] / stages;
         averaged++;
-        shared[1..].CopyTo(means);
+        statistics[1..].CopyTo(means);
     }
 }

@@ -117,15 +117,15 @@ internal sealed class DividedModel
                         + $"{outputs / rule.Heads} + {outputs % rule.Heads}): set the model's number of heads in the tensor-parallel plan");
                 }
 
-                CheckShare(
+                CheckShardable(
                     name, rule.Heads > 1 ? rule.Heads : outputs, rule.Heads > 1 ? "heads" : "outputs",
                     mayDiffer: rule.Kind != TensorParallelKind.Column);
                 break;
             case TensorParallelKind.Row:
-                CheckShare(name, As<Linear>(name, module, rule).weight.shape[1], "inputs", mayDiffer: false);
+                CheckShardable(name, As<Linear>(name, module, rule).weight.shape[1], "inputs", mayDiffer: false);
                 break;
             case TensorParallelKind.Embedding:
-                CheckShare(name, As<Embedding>(name, module, rule).parameters().Single().shape[0], "rows", mayDiffer: true);
+                CheckShardable(name, As<Embedding>(name, module, rule).parameters().Single().shape[0], "rows", mayDiffer: true);
                 break;
             case TensorParallelKind.Sequence:
                 if (module.buffers().Any())
@@ -147,7 +147,7 @@ internal sealed class DividedModel
             $"module '{name}' is a {module.GetType().Name}, but the tensor-parallel rule '{rule}' needs "
             + $"{(typeof(T).IsGenericType ? "a module with one input and one output tensor" : $"a {typeof(T).Name}")}");
 
-    private void CheckShare(string name, long length, string what, bool mayDiffer)
+    private void CheckShardable(string name, long length, string what, bool mayDiffer)
     {
         if (mayDiffer ? length >= ranks : length % ranks == 0) return;
         throw new ArgumentException(

@@ -20,7 +20,7 @@ internal abstract class Meeting : IAsyncDisposable
     private protected const byte Chunk = 7;
     private protected const byte Dropped = 8;
     private protected const byte Ping = 9;
-    private protected const byte Unshared = 10;
+    private protected const byte NoQueue = 10;
     private protected const byte QueueState = 11;
 
     private const int ReportsPerTimeout = 20;

@@ -169,7 +169,7 @@ internal sealed class MeetingGuest : Meeting
 
         // A save without a stop concerns only rank 0, which writes it.
         if (kind == Requested && number != (long)ControlRequests.Save) TryAddRequests((ControlRequests)number);
-        else if (kind == Unshared) SetupsDiffer = true;
+        else if (kind == NoQueue) SetupsDiffer = true;
         else if (kind == Bring) answers.Enqueue((number, content));
         else if (kind == Chunk) grants.Enqueue(LatestProgress!);
         else if (kind == Lost) Network.MarkLost((int)number, incarnation);

@@ -236,7 +236,7 @@ internal sealed class MeetingHost : Meeting
     {
         Restarts++;
         if (Requests != ControlRequests.None) _ = guest.Connection.SendAsync(Frame(Requested, (long)Requests));
-        if (SetupsDiffer) _ = guest.Connection.SendAsync(Frame(Unshared, 0));
+        if (SetupsDiffer) _ = guest.Connection.SendAsync(Frame(NoQueue, 0));
         foreach (Guest other in guests.OfType<Guest>().Where(other => other != guest))
         {
             _ = guest.Connection.SendAsync(Frame(other.IsSeated ? Alive : Lost, other.Peer, other.Incarnation));

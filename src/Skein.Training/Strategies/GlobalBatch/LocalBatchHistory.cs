@@ -5,7 +5,7 @@ namespace Skein.Training;
 
 /// <summary>One quantity of a rank's latest shares of the global batch, as a mean over each share's samples. Not thread-safe.</summary>
 /// <param name="width">The quantity's number of elements.</param>
-internal sealed class ShareHistory(int width)
+internal sealed class LocalBatchHistory(int width)
 {
     // Fixed, so that a checkpoint fits any world size. With more ranks, an estimate is that of a smaller global batch.
     private const int Capacity = 64;
@@ -15,16 +15,16 @@ internal sealed class ShareHistory(int width)
 
     /// <summary>Records a share, and fills it up to a global batch with the shares before it.</summary>
     /// <param name="mean">The mean over the new share.</param>
-    /// <param name="share">Its size.</param>
+    /// <param name="sizes">Its size.</param>
     /// <param name="shift">Receives the mean over that batch minus <paramref name="mean"/>: exactly 0 if all shares are equal.</param>
-    public void Add(ReadOnlySpan<float> mean, BatchShare share, Span<float> shift)
+    public void Add(ReadOnlySpan<float> mean, BatchShare sizes, Span<float> shift)
     {
         Span<float> difference = stackalloc float[width];
         shift.Clear();
-        float pooled = share.Local;
-        for (int start = 0; start < rows.Length && pooled < share.Global; start += 1 + width)
+        float pooled = sizes.Local;
+        for (int start = 0; start < rows.Length && pooled < sizes.Global; start += 1 + width)
         {
-            float taken = Math.Min(rows[start], share.Global - pooled);
+            float taken = Math.Min(rows[start], sizes.Global - pooled);
             TensorPrimitives.Subtract(rows.AsSpan(start + 1, width), mean, difference);
             TensorPrimitives.MultiplyAdd(difference, taken, shift, shift);
             pooled += taken;
@@ -32,7 +32,7 @@ internal sealed class ShareHistory(int width)
 
         TensorPrimitives.Divide(shift, pooled, shift);
         rows.AsSpan(..^(1 + width)).CopyTo(rows.AsSpan(1 + width));
-        rows[0] = share.Local;
+        rows[0] = sizes.Local;
         mean.CopyTo(rows.AsSpan(1));
     }
 
