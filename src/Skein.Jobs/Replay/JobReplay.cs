@@ -187,7 +187,7 @@ public sealed class JobReplay
         }
 
         if (options.Compression is { Rules: var rules } && CompressionSettings.HasResiduals(options)
-            && options.Redundancy is null && !strategy.Traits.DividesState && generations.Any(static generation => generation.Lost > 0))
+            && options.Redundancy is null && !strategy.Traits.ShardsState && generations.Any(static generation => generation.Lost > 0))
         {
             throw new UsageException(
                 $"the run used --compression {rules} without --redundancy: a failed worker's residuals were lost, "

@@ -27,7 +27,7 @@ internal static class ElasticSettings
     /// <summary>Returns the job's redundancy. By default, divided state survives one worker, or all those of a preemptible host.</summary>
     public static Redundancy? ChooseRedundancy(ValidatedJob job, ProcessGroupOptions place)
     {
-        if (job.Redundancy is not null || !job.Strategy.Traits.DividesState) return job.Redundancy;
+        if (job.Redundancy is not null || !job.Strategy.Traits.ShardsState) return job.Redundancy;
         bool losesHosts = StopPermit.IsNeeded && place.LocalWorldSize < place.WorldSize;
         return new(losesHosts ? place.LocalWorldSize : 1);
     }

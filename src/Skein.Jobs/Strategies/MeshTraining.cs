@@ -168,7 +168,7 @@ internal sealed class MeshTraining : TrainStrategy
             throw Refuse(asked, ModelStructure.NoTensorPlan, $"use {NameDataParallel()}");
         }
 
-        if (Traits.DividesModel && asked.Workload.Evaluate is not null)
+        if (Traits.ShardsModel && asked.Workload.Evaluate is not null)
         {
             throw new UsageException(
                 $"evaluating {asked.Workload.Name} needs the whole model on one worker, which this strategy does not provide: use "

@@ -64,7 +64,7 @@ internal static class CoreAdvice
         double seconds = report.ComputeTime.TotalSeconds;
         double steps = (double)report.Samples / job.Plan.BatchSize;
         // Other networks, 16-bit products and the parts of a divided model may stay far below the peak on busy cores.
-        bool nearsPeak = job is { Workload.Language: not null, Precision: "fp32", Strategy.Traits.DividesModel: false };
+        bool nearsPeak = job is { Workload.Language: not null, Precision: "fp32", Strategy.Traits.ShardsModel: false };
         long largerBatch = (long)BatchFactor * job.Plan.BatchSize;
         return new(CoreShare.Of(workers), ProcessTuning.CountThreads(workers), seconds, seconds / steps)
         {

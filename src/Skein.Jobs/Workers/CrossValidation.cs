@@ -110,7 +110,7 @@ internal sealed class CrossValidation(FitControl control, CancellationToken canc
             throw new UsageException($"{option} needs workers that synchronize: remove it, or --gossip push");
         }
 
-        if (FoldFit.NeedsAllWorkers(job) && job.Strategy.Traits.DividesModel)
+        if (FoldFit.NeedsAllWorkers(job) && job.Strategy.Traits.ShardsModel)
         {
             string other = job.Compression is null ? "--elastic-batch" : "--compression";
             throw new UsageException($"{option} cannot score a divided model that trains with {other}: remove one of the two options");

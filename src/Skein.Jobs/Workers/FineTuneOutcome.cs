@@ -104,7 +104,7 @@ internal sealed record FineTuneOutcome(long Samples, TestLosses Before, TestLoss
             ["validation"] = new JsonArray([.. points]),
             ["answers"] = new JsonArray([.. answers]),
             ["answer_tokens"] = BaseComparison.MaxTokens,
-            ["is_divided"] = job.Strategy.Traits.DividesModel,
+            ["is_divided"] = job.Strategy.Traits.ShardsModel,
             ["is_from_scratch"] = StartsUntrained(job),
             ["bits_per_byte_per_loss"] = Text?.Validation.ToBitsPerByte(loss: 1),
         };

@@ -65,7 +65,7 @@ internal static class GpuAgreement
     private static bool TryEnableNccl(PreparedJob job, ProcessGroup group)
     {
         // Messages connect pairs of ranks, which replicas never need.
-        bool dividesState = job.Strategy.Traits.DividesState;
+        bool dividesState = job.Strategy.Traits.ShardsState;
         TensorCallKind[] kinds = [TensorCallKind.AllReduce, TensorCallKind.AllGather];
         if (dividesState) kinds = [.. kinds, TensorCallKind.ReduceScatter, TensorCallKind.AllToAll, TensorCallKind.Send];
         string? problem = new NcclTrial(group, DeviceChoice.Find(job.Device), kinds).EnableIfPassing();

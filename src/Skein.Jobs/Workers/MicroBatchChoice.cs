@@ -106,7 +106,7 @@ internal static class MicroBatchChoice
     private static int? CountEfficientSamples(PreparedJob job, int threads)
     {
         // A sharded model communicates for each micro-batch.
-        if (job.Device != "cpu" || job.Strategy.Traits.DividesModel || job.Size.TokensPerSample is not { } length) return null;
+        if (job.Device != "cpu" || job.Strategy.Traits.ShardsModel || job.Size.TokensPerSample is not { } length) return null;
         return (int)Math.Ceiling(Math.Max(EfficientTokens, (double)EfficientTokensPerThread * threads) / length);
     }
 

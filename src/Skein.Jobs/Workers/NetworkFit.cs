@@ -136,7 +136,7 @@ internal sealed class NetworkFit : WorkerFit
 
     // A divided model would take a collective pass over all of its layers for each token.
     private nn.Module<Tensor, Tensor>? AnsweringModel =>
-        Recording.OwnedDirectory is null || Options.Strategy.Traits.DividesModel ? null : Worker.Model;
+        Recording.OwnedDirectory is null || Options.Strategy.Traits.ShardsModel ? null : Worker.Model;
 
     /// <exception cref="UsageException">An option does not suit the model.</exception>
     public static Task<NetworkFit> JoinAsync(Worker worker, CancellationToken cancellationToken)
@@ -187,7 +187,7 @@ internal sealed class NetworkFit : WorkerFit
     public override Task<bool> RunAsync(Supervision supervision, CancellationToken cancellationToken)
     {
         // The ranks of a divided model can only save together, so they wait for each other to the end.
-        if (!Options.Strategy.Traits.DividesModel) supervision.Control.AbandonData = share.Abandon;
+        if (!Options.Strategy.Traits.ShardsModel) supervision.Control.AbandonData = share.Abandon;
         return fit.RunAsync(supervision, cancellationToken);
     }
 

@@ -32,7 +32,7 @@ internal sealed class NetworkSaving(Worker worker, Trainer trainer, string? fold
     public SavedModel ScoreAndSave(ModelDescription description)
     {
         // Ranks that divide the rows of a table or of images each need a copy, and other scores need more of a model than its outputs.
-        bool scoresInParts = Options.Strategy.Traits.DividesModel && peers is not { Size: > 1 } && worker.Splits.Target is not null;
+        bool scoresInParts = Options.Strategy.Traits.ShardsModel && peers is not { Size: > 1 } && worker.Splits.Target is not null;
         if (scoresInParts) return ScoreAndSaveInParts(description);
         if (peers is null)
         {
@@ -59,7 +59,7 @@ internal sealed class NetworkSaving(Worker worker, Trainer trainer, string? fold
 
     private async Task<EvaluationReport?> EvaluateInitialAsync(InitialModel initial, Dataset<(Tensor Features, Tensor Labels)> rows)
     {
-        bool isDivided = Options.Strategy.Traits.DividesModel;
+        bool isDivided = Options.Strategy.Traits.ShardsModel;
         if (peers is null && !isDivided) return null;
         using nn.Module<Tensor, Tensor> model = isDivided ? LoadDeferred(initial) : TrainedModel.Load(initial.Folder).Module;
         if (isDivided && !HasRoomFor(model)) return null;
@@ -122,7 +122,7 @@ internal sealed class NetworkSaving(Worker worker, Trainer trainer, string? fold
     {
         if (!Data.Task.Traits.HasCostlySamples) return null;
         // The ranks of a divided model split each batch, and communicate for it.
-        return Options.Strategy.Traits.DividesModel ? BatchScorer.NetworkBatch : BatchScorer.CostlyBatch;
+        return Options.Strategy.Traits.ShardsModel ? BatchScorer.NetworkBatch : BatchScorer.CostlyBatch;
     }
 
     private nn.Module<Tensor, Tensor> LoadDeferred(InitialModel initial)

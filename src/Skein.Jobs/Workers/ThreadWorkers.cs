@@ -13,7 +13,7 @@ internal static class ThreadWorkers
     /// <summary>Returns whether a job needs threads and can use them: its forward pass, in which they take turns, is local.</summary>
     public static bool AreNeededBy(ValidatedJob job) =>
         IsOnlyHere(job.Context.Host, job.Spec)
-        && job is { Device: "cpu", Strategy.Traits: { HasGroup: true, DividesState: false, HasServers: false } };
+        && job is { Device: "cpu", Strategy.Traits: { HasGroup: true, ShardsState: false, HasServers: false } };
 
     /// <summary>Returns the failure of a started process, with the real cause if it did not know the workload.</summary>
     public static string Explain(string failure, WorkerEvents events, HostSettings host, JobSpec spec) =>

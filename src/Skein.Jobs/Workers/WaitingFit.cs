@@ -13,7 +13,7 @@ internal sealed class WaitingFit(Worker worker) : IWorkerFit
 
     public bool HasState => false;
 
-    public bool DividesState => false;
+    public bool ShardsState => false;
 
     public TrainingCheckpoints? Checkpoints => null;
 

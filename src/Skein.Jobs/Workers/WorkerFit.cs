@@ -49,7 +49,7 @@ internal abstract class WorkerFit : IWorkerFit
 
     public abstract bool HasState { get; }
 
-    public bool DividesState => Job.Strategy.DividesParameters;
+    public bool ShardsState => Job.Strategy.ShardsParameters;
 
     public abstract TrainingCheckpoints? Checkpoints { get; }
 
@@ -159,10 +159,10 @@ internal abstract class WorkerFit : IWorkerFit
         try
         {
             // The device gets a base only once that is rounded.
-            if (strategy.Traits.DividesModel || options.RoundedBaseType is not null) DeferredWeights.Move(model, worker.Device);
+            if (strategy.Traits.ShardsModel || options.RoundedBaseType is not null) DeferredWeights.Move(model, worker.Device);
             else model.MoveTo(worker.Device);
             adapt?.Invoke(model);
-            if (!strategy.Traits.DividesModel) DeferredWeights.Load(model);
+            if (!strategy.Traits.ShardsModel) DeferredWeights.Load(model);
             worker = worker with { Model = model };
             job = await strategy.JoinAsync(worker, cancellationToken);
             if (worker.Fold is not null) return create(worker, job, null);

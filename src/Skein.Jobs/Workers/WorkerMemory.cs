@@ -174,7 +174,7 @@ internal static class WorkerMemory
         LauncherEnvironment.HasRank() ? LauncherEnvironment.Read().LocalWorldSize : job.WorldSize;
 
     private static bool IsShortOfMemory(ValidatedJob job) =>
-        job.Task.Traits.HasLargeModels && (job.Spec.ActivationCheckpointing || job.Strategy.Traits.DividesModel
+        job.Task.Traits.HasLargeModels && (job.Spec.ActivationCheckpointing || job.Strategy.Traits.ShardsModel
         || job.Workload.EstimateMemory?.Invoke(UseOf(job)) > MeasureBudget(job) / Fragmentation);
 
     private static (double Limit, double Free) Available()

@@ -154,7 +154,7 @@ public sealed class ExponentialMovingAverage : ITrainerCallback, IDisposable
     private void Publish()
     {
         using var noGradient = no_grad();
-        if (strategy!.DividesParameters) strategy.OnRestored(model!, new HashSet<string>());
+        if (strategy!.ShardsParameters) strategy.OnRestored(model!, new HashSet<string>());
         else strategy.GiveParameters();
     }
 }

@@ -27,7 +27,7 @@ public sealed partial class Checkpoint
             int copies = isSame ? tensor.Copies : 1;
             for (int copy = 0; copy < copies; copy++)
             {
-                if (tensor.Rule == "sharded" && tensor.Shape.Count > 0) Divide(tensor);
+                if (tensor.Rule == "sharded" && tensor.Shape.Count > 0) ShardAcrossRanks(tensor);
                 else if (copies > 1) held[copy % ranks].Add(Part(tensor, TensorSlice.Whole(tensor.Shape), copy, copies));
                 else foreach (List<HeldPart> rank in held) rank.Add(Part(tensor, TensorSlice.Whole(tensor.Shape), 0, 1));
             }
@@ -36,7 +36,7 @@ public sealed partial class Checkpoint
         return Write(storage, Index with { RankState = null }, held, part => Read(
             Index.Tensors.First(tensor => tensor.Name == part.Name), part.Box, isSame ? part.Copy : null)!);
 
-        void Divide(SavedTensor tensor)
+        void ShardAcrossRanks(SavedTensor tensor)
         {
             long length = tensor.Shape[0];
             for (int rank = 0; rank < ranks; rank++)

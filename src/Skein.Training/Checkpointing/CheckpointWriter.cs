@@ -60,7 +60,7 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
         Wait();
         pendingHasRivals = hasRivals;
         long start = Stopwatch.GetTimestamp();
-        HostCopies.Division? division = HostCopies?.Divide(parts, index);
+        HostCopies.SplitState? division = HostCopies?.SplitOffRankState(parts, index);
         parts = division?.Parts ?? parts;
         index = division?.Index ?? index;
         HeldPart[] held = [.. parts.Select(static part => HeldPart.Of(part.Name, part.Type, part.Placement))];

@@ -93,7 +93,7 @@ internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy,
     {
         // Without an earlier checkpoint there is nothing to fall back to, and loading reports any damage.
         if (hasEarlier && !Verify(checkpoint)) return null;
-        return groups is [var group] && !strategy.DividesParameters ? AverageCopies(checkpoint, group) : checkpoint;
+        return groups is [var group] && !strategy.ShardsParameters ? AverageCopies(checkpoint, group) : checkpoint;
     }
 
     /// <summary>Sends one rank's checkpoint to the others. Returns null to fall back to an earlier one.</summary>

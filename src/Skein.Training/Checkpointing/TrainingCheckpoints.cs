@@ -355,7 +355,7 @@ public sealed class TrainingCheckpoints : IDisposable
         if (StorageProbe.IsShared(options.Storage, groups)) return null;
         // A host that joins later must not end a job that has trained.
         if (isSuccessor) return new(groups);
-        if (strategy.DividesParameters && (options.Resumes || options.IsPeriodic)) throw new UnsharedStorageException(options.Storage.Name);
+        if (strategy.ShardsParameters && (options.Resumes || options.IsPeriodic)) throw new UnsharedStorageException(options.Storage.Name);
         if (strategy.IsMain)
         {
             options.Warn(

@@ -70,7 +70,7 @@ internal sealed class ShardedFiles
             using var writer = new BinaryWriter(file, Encoding.UTF8, leaveOpen: true);
             using var scope = NewDisposeScope();
             writer.Write(Magic);
-            foreach (ShardedUnit unit in units) writer.Write(unit.Shard.Whole.detach().cpu().bytes);
+            foreach (ShardedUnit unit in units) writer.Write(unit.Shard.Flat.detach().cpu().bytes);
             helper.save_state_dict(writer);
         });
         group.Barrier();
@@ -86,7 +86,7 @@ internal sealed class ShardedFiles
         ReadPart(group.Rank, (shards, reader) =>
         {
             WithState(optimizer).load_state_dict(reader);
-            foreach ((ShardedUnit unit, Parameter shard) in units.Zip(shards)) unit.Shard.Whole.copy_(shard);
+            foreach ((ShardedUnit unit, Parameter shard) in units.Zip(shards)) unit.Shard.Flat.copy_(shard);
         });
         return true;
     }

@@ -84,7 +84,7 @@ internal sealed class LoopFit : IFit
 
     public bool HasState => core is { HasState: true } && mark is not null;
 
-    public bool DividesState => Strategy.DividesParameters;
+    public bool ShardsState => Strategy.ShardsParameters;
 
     public TrainingCheckpoints? Checkpoints => storage;
 

@@ -71,7 +71,7 @@ internal sealed class LoopModel(nn.Module module)
     {
         int unfrozen = Array.FindIndex(frozen, static entry => entry.Parameter.requires_grad);
         if (unfrozen < 0) return;
-        if (Strategy!.DividesParameters)
+        if (Strategy!.ShardsParameters)
         {
             throw new NotSupportedException(
                 $"the parameter '{frozen[unfrozen].Name}' was frozen when the model was sharded, and cannot be unfrozen: use "

@@ -91,7 +91,7 @@ internal sealed class LoopResults
             try
             {
                 if (NeedsOtherRanks) SaveSharded(path, model);
-                else SaveWhole(path, model);
+                else SaveUnsharded(path, model);
                 return;
             }
             catch (SkeinException error)
@@ -124,7 +124,7 @@ internal sealed class LoopResults
     private bool NeedsOtherRanks => job.Fit.Strategy.Layout.ForwardIsCollective;
 
     // The main rank writes first, so that the file exists when any rank returns, and even if the others have left.
-    private void SaveWhole(string path, int model)
+    private void SaveUnsharded(string path, int model)
     {
         int rank = job.Fit.Group.Rank;
         if (rank == 0) LoopModelFile.Write(job.Models.All[model], path);

@@ -182,7 +182,7 @@ public sealed class ElasticGroup : IAsyncDisposable
     {
         TrainingState? state = SurvivingState.Exchange(group, learned, Steps);
         Strategy strategy = create(group);
-        if (strategy.DividesParameters)
+        if (strategy.ShardsParameters)
         {
             throw new NotSupportedException(
                 $"{strategy.GetType().Name} shards the model, so a failed rank's shard would be lost: use {nameof(ElasticTrainer<>)}");

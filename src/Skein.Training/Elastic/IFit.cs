@@ -12,7 +12,7 @@ internal interface IFit : IAsyncDisposable
     bool HasState { get; }
 
     /// <summary>Whether ranks hold parts of the state that no other rank has.</summary>
-    bool DividesState { get; }
+    bool ShardsState { get; }
 
     /// <summary>The fit's checkpoints; null before it has opened them.</summary>
     TrainingCheckpoints? Checkpoints { get; }

@@ -77,7 +77,7 @@ internal sealed partial class Supervisor : IAsyncDisposable
         fit = DisposeWithGeneration(created);
         isCaptured = false;
         isDelivered = false;
-        if (Log is not null && fit.DividesState) await retained.MirrorByDefaultAsync(Group!).ConfigureAwait(false);
+        if (Log is not null && fit.ShardsState) await retained.MirrorByDefaultAsync(Group!).ConfigureAwait(false);
         var supervision = new Supervision(Control, resting)
         {
             Log = Log,

@@ -20,7 +20,7 @@ internal sealed class TrainerFit<TBatch>(Trainer<TBatch> trainer, Dataset<TBatch
 
     public bool HasState => core.HasState;
 
-    public bool DividesState => trainer.Strategy.DividesParameters;
+    public bool ShardsState => trainer.Strategy.ShardsParameters;
 
     public TrainingCheckpoints? Checkpoints => core.Checkpoints.Current;
 

@@ -34,7 +34,7 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
         Device device = state.Device;
         int[] counts = TrainingSetupCheck.CountsOfRanks(Strategy, data);
         bool isReplicated = data is { IsOfThisRank: false, Division: null };
-        (int First, int Count)? bySpeed = isReplicated ? state.SharedWork?.DivideBySpeed(data.Count) : null;
+        (int First, int Count)? bySpeed = isReplicated ? state.SharedWork?.PartitionBySpeed(data.Count) : null;
         IEnumerable<SampleRange> ranges = bySpeed is { } range ? batches.Cut(Strategy, range, range.Count) : Shares(data, counts.Max());
         int ranks = Strategy.WorldSize;
         var totals = new EvaluationTotals();

@@ -30,7 +30,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
             ("the steps to skip", state.SkippedSteps.Format()));
         using var modes = TrainingModes.Train(state.Model);
         // Other ranks' shards lay between this rank's, so later allocations do not fit into the gaps.
-        if (state.Strategy.DividesParameters) NativePages.TrimHeap();
+        if (state.Strategy.ShardsParameters) NativePages.TrimHeap();
         state.PrepareOptimizer();
         trainer.Objective.Begin(state.Strategy);
         state.Replicas.VerifyAgain();

@@ -24,7 +24,7 @@ internal sealed class OptimizerBinding(optim.Optimizer? optimizer, Func<Optimize
     /// <summary>Records a given optimizer's parameter groups, before a strategy replaces the parameters by shards.</summary>
     public void PrepareToShard(Strategy strategy, nn.Module model)
     {
-        if (factory is not null || !strategy.DividesParameters) return;
+        if (factory is not null || !strategy.ShardsParameters) return;
         optim.Optimizer given = Current!;
         strategy.RepeatedParameters.Run(given, model);
         redirect ??= ReferenceEquals(given, strategy.AttachedOptimizer) ? _ => given : OptimizerParameters.Move(given, model);

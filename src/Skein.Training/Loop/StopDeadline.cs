@@ -59,7 +59,7 @@ internal sealed class StopDeadline : IDisposable
             if (findSave() is not { } save || save.Job != job) continue;
 
             dropSilentRanks?.Invoke();
-            if (quarter < Quarters / 2 || control.IsSavingToStop || !save.IsWhole) continue;
+            if (quarter < Quarters / 2 || control.IsSavingToStop || !save.HasFullState) continue;
             job.Abandon($"rank {job.Rank} saves alone: the ranks had not all stopped after half of --grace {grace.TotalSeconds:0.###}");
         }
     }
@@ -67,5 +67,5 @@ internal sealed class StopDeadline : IDisposable
 
 /// <summary>A save that one rank could make without the others.</summary>
 /// <param name="Job">The ranks that it would stop waiting for.</param>
-/// <param name="IsWhole">Whether it has the whole state. Otherwise the rank waits for every process that still answers.</param>
-internal sealed record LoneSave(Job Job, bool IsWhole);
+/// <param name="HasFullState">Whether it has the whole state. Otherwise the rank waits for every process that still answers.</param>
+internal sealed record LoneSave(Job Job, bool HasFullState);

@@ -110,7 +110,7 @@ internal sealed class TrainerState
     /// <summary>Whether <see cref="Snapshot"/> is the whole state after a whole step, so that this rank can save it alone.</summary>
     public bool HasReplica => Strategy is IServedModel served
         ? served.IsSalvaged
-        : HasState && Replicas.IsTrusted && Strategy is { IsConsistent: true, DividesParameters: false };
+        : HasState && Replicas.IsTrusted && Strategy is { IsConsistent: true, ShardsParameters: false };
 
     /// <summary>After a failure, fetches the state that servers hold, if it is worth saving. See <see cref="HasReplica"/>.</summary>
     public void Salvage(Exception cause)
@@ -220,7 +220,7 @@ internal sealed class TrainerState
 
         if (Checkpoints.Current is not null) Checkpoints.ResumeFromLatest();
         if (pending != state) return Parts(pending);
-        if (Strategy.DividesParameters) LearnedState.RequireWholeModel(state.WithTiedNames(Model), parts, Strategy);
+        if (Strategy.ShardsParameters) LearnedState.RequireWholeModel(state.WithTiedNames(Model), parts, Strategy);
         return parts;
     }
 }

@@ -63,7 +63,7 @@ internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> sou
         {
             foreach (ITrainerCallback callback in fit.Callbacks) callback.OnStepEnd(fit, info with { Metrics = fit.Metrics });
         }
-        catch (ExternalException error) when (state.Strategy.DividesParameters && MissingWeights.MayHaveCaused(error))
+        catch (ExternalException error) when (state.Strategy.ShardsParameters && MissingWeights.MayHaveCaused(error))
         {
             throw MissingWeights.ErrorOfCallback(error);
         }

@@ -19,7 +19,7 @@ internal sealed class TensorProbe : IDisposable
     public TensorProbe(nn.Module model, IReadOnlyList<(string Name, nn.Module<Tensor, Tensor> Layer)> layers, TensorParallelPlan? plan)
     {
         this.plan = plan;
-        matches = plan is null ? [] : DividedModel.Match(model, plan);
+        matches = plan is null ? [] : TensorShardedModel.Match(model, plan);
         foreach ((string name, nn.Module module, TensorParallelRule rule) in matches)
         {
             if (HasParts(rule)) divided.Add(module);

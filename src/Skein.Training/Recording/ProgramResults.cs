@@ -86,7 +86,7 @@ internal sealed class ProgramResults(RunWriter run, int worldSize)
     /// <summary>Writes the model and summary of a fit that has ended normally.</summary>
     public void Finish(FitContext fit, TrainingReport report, long stepOffset)
     {
-        bool isSharded = fit.Strategy.DividesParameters;
+        bool isSharded = fit.Strategy.ShardsParameters;
         total = (total.Samples + report.Samples, total.Wall + report.WallTime, total.Communication + report.CommunicationTime);
         losses.AddRange(report.LossHistory);
         losses.RemoveRange(0, Math.Max(0, losses.Count - TrainingReport.LossHistoryLimit));

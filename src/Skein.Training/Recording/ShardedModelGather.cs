@@ -10,7 +10,7 @@ namespace Skein.Training.Recording;
 internal sealed class ShardedModelGather : ITrainerCallback
 {
     /// <summary>Returns the callback of a rank without a run directory; null if the fit needs none.</summary>
-    public static ShardedModelGather? For(FitContext fit) => fit.Strategy.DividesParameters && LauncherEnvironment.HasRank() ? new() : null;
+    public static ShardedModelGather? For(FitContext fit) => fit.Strategy.ShardsParameters && LauncherEnvironment.HasRank() ? new() : null;
 
     /// <summary>Gathers the model if it is sharded and any rank saves it. Collective.</summary>
     /// <param name="fit">The fit that has ended.</param>
@@ -18,7 +18,7 @@ internal sealed class ShardedModelGather : ITrainerCallback
     /// <param name="save">Receives the tensors, and may stop early; null on the other ranks.</param>
     public static void Run(FitContext fit, TrainingReport report, Action<IEnumerable<(string Name, Tensor Value)>>? save)
     {
-        if (!fit.Strategy.DividesParameters || report.End == FitEnd.Cancellation) return;
+        if (!fit.Strategy.ShardsParameters || report.End == FitEnd.Cancellation) return;
         if (!Agreement.Gather(fit.Strategy.Others.Groups, save is not null).All.Contains(true)) return;
         using IEnumerator<(string Name, Tensor Value)> state = fit.Strategy.FullState(fit.Model).GetEnumerator();
         save?.Invoke(Remaining());

@@ -71,7 +71,7 @@ internal sealed class CustomLoopCheck(Strategy strategy)
     /// <summary>Warns about a loop that seems to have trained without the strategy. It needs no other rank.</summary>
     public void WarnIfNeverStepped()
     {
-        if (hasStepped || isChecked || (strategy.WorldSize == 1 && !strategy.DividesParameters)) return;
+        if (hasStepped || isChecked || (strategy.WorldSize == 1 && !strategy.ShardsParameters)) return;
         isChecked = true;
         if ((batches > 1 && strategy.AttachedOptimizer is not null) || strategy.Trained.Any(HasGradient))
         {

@@ -98,8 +98,8 @@ internal static class DeclaredTraits
 
     public static StrategyTraits ForSharded(bool shardsParameters) => Collective with
     {
-        DividesState = true,
-        DividesModel = shardsParameters,
+        ShardsState = true,
+        ShardsModel = shardsParameters,
         KeepsParametersGathered = !shardsParameters,
         ExchangesOnlyGradients = true,
         AcceptsUnequalBatches = true,
@@ -114,8 +114,8 @@ internal static class DeclaredTraits
     {
         IsExact = inner.IsExact,
         LeavesOutNonFinite = inner.LeavesOutNonFinite,
-        DividesState = inner.DividesState || ranks > 1,
-        DividesModel = inner.DividesModel || ranks > 1,
+        ShardsState = inner.ShardsState || ranks > 1,
+        ShardsModel = inner.ShardsModel || ranks > 1,
         AcceptsNccl = true,
         NeedsOneDevice = true,
         OptimizerInput = inner.OptimizerInput,
@@ -133,7 +133,7 @@ internal static class DeclaredTraits
     public static StrategyTraits ForMesh(StrategyTraits outermost, bool partitionsModel) => outermost with
     {
         AllowsSmallerTeam = false,
-        ScoresTogether = !outermost.DividesModel,
+        ScoresTogether = !outermost.ShardsModel,
         // The ranks of one replica compute the same samples.
         FetchesSamples = partitionsModel,
     };

@@ -42,7 +42,7 @@ internal sealed class FiniteModelCheck(Strategy strategy, nn.Module model)
     private void ThrowIfAny(string? fault)
     {
         // Equal replicas come to the same result.
-        if (strategy.DividesParameters) fault = Agreement.Gather(strategy.Others.Groups, fault).All.OfType<string>().FirstOrDefault();
+        if (strategy.ShardsParameters) fault = Agreement.Gather(strategy.Others.Groups, fault).All.OfType<string>().FirstOrDefault();
         if (fault is not null) throw new Core.DivergenceException(fault);
     }
 

@@ -36,7 +36,7 @@ public abstract partial class GroupStrategy : IDeclaresTraits
 
     private protected StrategyTraits AddGroupState(StrategyTraits declared) => AddState(declared) with
     {
-        HasReplicas = !DividesParameters,
+        HasReplicas = !ShardsParameters,
         CanBeNested = !AveragesParameters,
     };
 

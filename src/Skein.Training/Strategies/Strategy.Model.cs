@@ -13,15 +13,15 @@ namespace Skein.Training;
 /// </content>
 public abstract partial class Strategy
 {
-    private WholeModel? whole;
+    private ReplicatedLayout? replicatedLayout;
 
     /// <summary>The way in which the attached model lies on the ranks, and is run there.</summary>
-    internal IModelLayout Layout => this as IModelLayout ?? (whole ??= new WholeModel(this));
+    internal IModelLayout Layout => this as IModelLayout ?? (replicatedLayout ??= new ReplicatedLayout(this));
 
     /// <summary>
     /// True if this rank's optimizer is over other parameters than the model's own: those of <see cref="OptimizedParameters"/>.
     /// </summary>
-    internal bool DividesParameters => this is IModelLayout;
+    internal bool ShardsParameters => this is IModelLayout;
 
     /// <summary>Whether the strategy reads <see cref="DeferredWeights"/> itself, so that attaching must not load them whole.</summary>
     protected virtual bool ReadsDeferredWeights => false;

@@ -14,5 +14,5 @@ public abstract partial class Strategy
 
     /// <summary>Returns the names of Muon's matrices. For a model that is to be divided, the first call must come before that.</summary>
     internal IReadOnlySet<string> FindHiddenMatrices(nn.Module attached) =>
-        DividesParameters ? hiddenMatrices ??= HiddenMatrices.FindNames(attached) : HiddenMatrices.FindNames(attached);
+        ShardsParameters ? hiddenMatrices ??= HiddenMatrices.FindNames(attached) : HiddenMatrices.FindNames(attached);
 }

@@ -8,7 +8,7 @@ namespace Skein.Training;
 /// <content>The layout of a model that each rank has as a whole.</content>
 public abstract partial class Strategy
 {
-    private sealed class WholeModel(Strategy strategy) : IModelLayout
+    private sealed class ReplicatedLayout(Strategy strategy) : IModelLayout
     {
         public bool OptimizesPieces => false;
 

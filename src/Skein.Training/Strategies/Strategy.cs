@@ -131,7 +131,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         Parameter[] trained = ModelParameters.Trainable(model);
         masters?.Of(trained);
         if (CompleteGradients is null) Inspect(model, trained);
-        if (DividesParameters && CompleteGradients is null) FindHiddenMatrices(model);
+        if (ShardsParameters && CompleteGradients is null) FindHiddenMatrices(model);
         Prepare(model, this.model is null || !trained.SequenceEqual(Trained, ModelParameters.Identity));
         Trained = ModelParameters.Trainable(model);
         this.model = model;
@@ -163,7 +163,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         ArgumentNullException.ThrowIfNull(model);
         RepeatedParameters.Run(optimizer, model);
         // Before others are in the place of the parameters that the optimizer is over.
-        Func<OptimizedParameters, optim.Optimizer>? move = DividesParameters ? OptimizerParameters.Move(optimizer, model) : null;
+        Func<OptimizedParameters, optim.Optimizer>? move = ShardsParameters ? OptimizerParameters.Move(optimizer, model) : null;
         Attach(model);
         move?.Invoke(OptimizedParameters(model));
         OptimizerCheck.Run(optimizer, model, isRedirected: true);
@@ -254,7 +254,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
                 + "ShardedOptions.Units, or give it a strategy of its own");
         }
 
-        if (Trained.Count > 0 && !(offered ?? (DividesParameters ? Enumerable.Empty<Parameter>() : Trained)).Any(updated.Contains))
+        if (Trained.Count > 0 && !(offered ?? (ShardsParameters ? Enumerable.Empty<Parameter>() : Trained)).Any(updated.Contains))
         {
             throw new InvalidOperationException(
                 "the optimizer has none of the parameters that this rank updates: create it from "

@@ -30,10 +30,10 @@ internal readonly record struct StrategyTraits
     public string? WhyNotRepeatable { get; init; }
 
     /// <summary>Whether a worker has parts of the model or of the optimizer's state that no other has.</summary>
-    public bool DividesState { get; init; }
+    public bool ShardsState { get; init; }
 
     /// <summary>Whether no worker has the whole model.</summary>
-    public bool DividesModel { get; init; }
+    public bool ShardsModel { get; init; }
 
     /// <summary>Whether the parameters are on servers, which workers of other commands can join.</summary>
     public bool HasServers { get; init; }

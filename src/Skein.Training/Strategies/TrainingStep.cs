@@ -117,7 +117,7 @@ public class TrainingStep
 
     /// <summary>Returns whether the next step measures its norm unasked. That of a sharded model would take a collective.</summary>
     internal static bool IsNormDue(TrainingPosition position, Strategy strategy) =>
-        (position.TotalSteps + 1) % StepsBetweenNorms == 0 && !strategy.DividesParameters;
+        (position.TotalSteps + 1) % StepsBetweenNorms == 0 && !strategy.ShardsParameters;
 
     /// <summary>
     /// Runs the forward and backward passes over this rank's samples. The gradients and the returned loss are <paramref name="scale"/>
@@ -248,7 +248,7 @@ public class TrainingStep
         if (MaxNorm is not null || MeasuresNorm)
         {
             if (squaredNorm is null && TryStepMuonWithOneWait(scale)) return;
-            squaredNorm ??= Owner.DividesParameters ? Owner.Layout.SquaredGradientNorm(static _ => 1) : Gradients.SquaredNorm(updated);
+            squaredNorm ??= Owner.ShardsParameters ? Owner.Layout.SquaredGradientNorm(static _ => 1) : Gradients.SquaredNorm(updated);
             GradientNorm = scale * Math.Sqrt(squaredNorm.Value);
             if (MaxNorm is not null && Owner.UpdatesLocally)
             {

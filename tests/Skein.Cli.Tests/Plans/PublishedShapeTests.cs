@@ -64,7 +64,7 @@ public sealed class PublishedShapeTests : IDisposable
             using var scope = NewDisposeScope();
             using var unit = new ShardedUnit(new HostBackend(group), units.MaxBy(CountParameters)!, new());
             int ends = Enumerable.Range(0, unit.Parameters.Count).Count(index => unit.CountInShard(index, group.Rank) > 0);
-            Assert.Equal(ends, unit.Shard.Whole.sum().item<float>());
+            Assert.Equal(ends, unit.Shard.Flat.sum().item<float>());
         });
     }
 

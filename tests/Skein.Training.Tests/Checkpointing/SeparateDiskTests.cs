@@ -103,7 +103,7 @@ public sealed class SeparateDiskTests : IDisposable
 
         for (int step = 1; step <= 2; step++)
         {
-            copies.Divide([local], CheckpointIndex.Empty(new() { TotalSteps = step }, "local-sgd"))!.WriteLocal();
+            copies.SplitOffRankState([local], CheckpointIndex.Empty(new() { TotalSteps = step }, "local-sgd"))!.WriteLocal();
         }
 
         if (group.Rank == 0) Assert.Equal(kept, disk.Folders().Count);

@@ -28,7 +28,7 @@ internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, 
     public static HostCopies? Create(Strategy strategy, CheckpointStorage storage, Action<string> warn)
     {
         ProcessGroup[] groups = [.. strategy.Others.Groups.Where(static group => group.WorldSize > 1)];
-        return groups is [{ WorldSize: > MaxRelayedRanks } all] && !strategy.DividesParameters ? new(all, storage, warn) : null;
+        return groups is [{ WorldSize: > MaxRelayedRanks } all] && !strategy.ShardsParameters ? new(all, storage, warn) : null;
     }
 
     /// <summary>Deletes a host's copies of all steps but the given ones.</summary>
@@ -54,7 +54,7 @@ internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, 
     /// <summary>Replaces the ranks' own state by its reduction. Returns null if that state is small. Collective.</summary>
     /// <param name="parts">All of this rank's parts.</param>
     /// <param name="about">The index without files and tensors.</param>
-    public Division? Divide(IReadOnlyList<StateTensor> parts, CheckpointIndex about)
+    public SplitState? SplitOffRankState(IReadOnlyList<StateTensor> parts, CheckpointIndex about)
     {
         bool hasLargeCopies = parts.Any(static part => part.Placement.IsRankCopy && part.FollowsParameter);
         if (!Agreement.All(group, hasLargeCopies)) return null;
@@ -177,7 +177,7 @@ internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, 
     /// <param name="Index">Its index, which names the copies.</param>
     /// <param name="Reduced">The tensors to dispose once the parts are copied.</param>
     /// <param name="WriteLocal">Writes this rank's own state, on any thread.</param>
-    internal sealed record Division(StateTensor[] Parts, CheckpointIndex Index, List<StateTensor> Reduced, Action WriteLocal);
+    internal sealed record SplitState(StateTensor[] Parts, CheckpointIndex Index, List<StateTensor> Reduced, Action WriteLocal);
 
     /// <summary>A rank's proposal for the tag of the copies, and the steps of the checkpoints on its host; null if unknown.</summary>
     private sealed record Standing(string Tag, long[]? Steps);

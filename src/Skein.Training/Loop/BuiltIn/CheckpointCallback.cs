@@ -92,7 +92,7 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
         state.Control.Abandon = fit.Strategy.Others.Abandon;
         state.Control.IsAsynchronous = fit.Strategy.Queue is not null;
         HashSet<string> sharded = [];
-        if (state.Membership is not null && fit.Strategy.DividesParameters)
+        if (state.Membership is not null && fit.Strategy.ShardsParameters)
         {
             string[] localNames =
                 [.. fit.Strategy.LearnedHolders(fit.Model).SelectMany(static holder => holder.Pieces).Select(static piece => piece.Name)];

@@ -120,7 +120,7 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
 
     /// <summary>Returns this rank's range of so many samples to evaluate, in proportion to the chunks it has trained. Collective.</summary>
     /// <returns>Null if nothing is known about the ranks' speeds.</returns>
-    public (int First, int Count)? DivideBySpeed(int samples)
+    public (int First, int Count)? PartitionBySpeed(int samples)
     {
         if (isPinned) return null;
         // A loss during the gather renumbers the ranks.

@@ -40,7 +40,7 @@ internal sealed class SparseTables
             if (ofTable.All(static count => count == NoGradient)) continue;
             // A table that is also used as a matrix, such as a tied output layer, has a dense gradient.
             table.grad = ofTable.Contains(DenseGradient)
-                ? AverageWhole(group, table, gradients[index])
+                ? AverageDense(group, table, gradients[index])
                 : AverageRows(group, table, gradients[index], Array.ConvertAll(ofTable, static count => Math.Max(count, 0)));
         }
     }
@@ -63,7 +63,7 @@ internal sealed class SparseTables
         return sparse_coo_tensor(ids.unsqueeze(0), rows, gradient.shape, gradient.dtype);
     }
 
-    private static Tensor AverageWhole(ProcessGroup group, Parameter table, Tensor? gradient)
+    private static Tensor AverageDense(ProcessGroup group, Parameter table, Tensor? gradient)
     {
         Tensor dense = gradient is { is_sparse: true } ? gradient.to_dense() : gradient ?? zeros(table.shape, table.dtype);
         group.AllReduce(dense, ReduceOperation.Average);

@@ -34,7 +34,7 @@ internal sealed class OptimizerCheck(Strategy strategy)
 
     private OptimizerInput Input => strategy.Traits.OptimizerInput;
 
-    private string Division => Input == OptimizerInput.FlatShards
+    private string ShardingDescription => Input == OptimizerInput.FlatShards
         ? "ZeRO gives the optimizer flat shards of the parameters"
         : "tensor parallelism gives the optimizer slices of the weights";
 
@@ -59,7 +59,7 @@ internal sealed class OptimizerCheck(Strategy strategy)
         if (Input != OptimizerInput.FlatShards) return;
         if (new OptimizerCode(ReachableCode.Find(factory)).FindDimensionCount() is not { } use) return;
         strategy.LoopCheck.Warn(
-            $"{use} to create the optimizer, but {Division}, which have one dimension: choose parameter groups by the Name or "
+            $"{use} to create the optimizer, but {ShardingDescription}, which have one dimension: choose parameter groups by the Name or "
             + "Placement.Slice.Shape of parameters.ByName()");
     }
 
@@ -103,20 +103,20 @@ internal sealed class OptimizerCheck(Strategy strategy)
         if (use is not null)
         {
             throw new NotSupportedException(
-                $"the optimizer {type.Name} needs whole parameters ({use}), but {Division}: use {nameof(DataParallel)} or an "
+                $"the optimizer {type.Name} needs whole parameters ({use}), but {ShardingDescription}: use {nameof(DataParallel)} or an "
                 + $"elementwise optimizer; {Declaration}");
         }
 
         if (!code.ReadsParameterGroups && HoldsReplacedParameters(step, model))
         {
             throw new NotSupportedException(
-                $"the optimizer {type.Name} keeps its own list of the model's parameters, but {Division}: loop over parameters() in "
+                $"the optimizer {type.Name} keeps its own list of the model's parameters, but {ShardingDescription}: loop over parameters() in "
                 + "its step, pass the Trainer an optimizer factory, or create it over strategy.OptimizedParameters(model)");
         }
 
         if (code.OnlyObserves || code.FindUnclearUse() is not { } unclear) return;
         strategy.LoopCheck.Warn(
-            $"the optimizer {type.Name} may need whole parameters ({unclear}), but {Division}: compare it with one process through "
+            $"the optimizer {type.Name} may need whole parameters ({unclear}), but {ShardingDescription}: compare it with one process through "
             + $"StrategyCheck; {Declaration}");
     }
 

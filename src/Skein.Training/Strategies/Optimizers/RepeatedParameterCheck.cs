@@ -42,7 +42,7 @@ internal sealed class RepeatedParameterCheck(Strategy strategy)
         string message = $"the optimizer has {string.Join(", ", names.Take(MaxNames))}{more} in several parameter groups, but only the "
             + "first group will update such a parameter, so the result differs from plain TorchSharp's: put each parameter in one group";
         // The main rank may hold no shard of these parameters.
-        bool areShards = strategy.DividesParameters && strategy.Trained.Count > 0;
+        bool areShards = strategy.ShardsParameters && strategy.Trained.Count > 0;
         if (areShards) strategy.LoopCheck.WarnOnThisRank(message);
         else strategy.LoopCheck.Warn(message);
     }

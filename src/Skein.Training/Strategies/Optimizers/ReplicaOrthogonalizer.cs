@@ -66,7 +66,7 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
         long start = Stopwatch.GetTimestamp();
         // Other shapes may get another plan, for which the trial has proven nothing.
         bool mayRepeat = shapes.AsSpan().SequenceEqual(shapesOfTrial);
-        List<MatrixUpdate[]> divided = [];
+        List<MatrixUpdate[]> partitioned = [];
         foreach (MatrixUpdate[] alike in updates.GroupBy(static one => Foreach.KindOf(one.Parameter), static (_, all) => all.ToArray()))
         {
             ILookup<bool, MatrixStack> isRepeated = kernels.Stack(alike, group.WorldSize)
@@ -78,7 +78,7 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
                 RunRounds(rounds, alike, kernels, threads);
             }
 
-            divided.AddRange(isRepeated[false].Select(stack => stack.Pick(alike)));
+            partitioned.AddRange(isRepeated[false].Select(stack => stack.Pick(alike)));
             Compute([.. isRepeated[true].Select(stack => Allocate(stack.Pick(alike)))], kernels, threads);
         }
 
@@ -93,7 +93,7 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
         }
 
         shapesOfTrial = shapes;
-        TryRepeating(divided, kernels, threads);
+        TryRepeating(partitioned, kernels, threads);
     }
 
     private void ChooseStart(MatrixUpdate[] updates, MuonKernels kernels, MatrixThreads threads)
@@ -201,8 +201,8 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
         Span<double> seconds = [Stopwatch.GetElapsedTime(start).TotalSeconds, fastest.TotalSeconds];
         group.AllReduce(seconds, ReduceOperation.Max);
         if (!(PrefersRepeating ?? seconds[0] < seconds[1])) return;
-        bool[] staysDivided = Agreement.Any(group, isUnproven);
-        foreach (MatrixUpdate[] stack in stacks.Where((_, index) => !staysDivided[index])) repeated[stack[0].Parameter] = stack.Length;
+        bool[] staysPartitioned = Agreement.Any(group, isUnproven);
+        foreach (MatrixUpdate[] stack in stacks.Where((_, index) => !staysPartitioned[index])) repeated[stack[0].Parameter] = stack.Length;
     }
 
     /// <summary>A stack, and the flat tensor for its results.</summary>

@@ -48,9 +48,9 @@ internal sealed class ServerState(ParameterServerClient client, HeldParameters h
             {
                 // What was never updated has no state.
                 if (count == 0) continue;
-                var whole = Placement.Whole(value.shape);
-                yield return new StateTensor($"optimizer.{name}", parameter, value, whole) { FollowsParameter = true };
-                if (vector == 0 && CountsSteps) yield return StateTensor.OfNumber(Step, parameter, count, whole, static _ => { });
+                var placement = Placement.Whole(value.shape);
+                yield return new StateTensor($"optimizer.{name}", parameter, value, placement) { FollowsParameter = true };
+                if (vector == 0 && CountsSteps) yield return StateTensor.OfNumber(Step, parameter, count, placement, static _ => { });
             }
         }
 

@@ -100,7 +100,7 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
 
         if (Group.WorldSize > 1) Replicas.Unify(Group, model);
 
-        LayersPerChunk = Divide(model, layers);
+        LayersPerChunk = PartitionLayers(model, layers);
         Device device = model.parameters().First().device;
         backend = TensorBackend.Of(Group, device, TensorCallKind.Send);
         stage = new PipelineStage(model, LayersPerChunk, Group.WorldSize, Group.Rank);
@@ -184,7 +184,7 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
 
     private PipelineStage Stage => stage ?? throw new InvalidOperationException("no model is attached; call Attach first");
 
-    private int[] Divide(nn.Module model, nn.Module<Tensor, Tensor>[] layers)
+    private int[] PartitionLayers(nn.Module model, nn.Module<Tensor, Tensor>[] layers)
     {
         if (options.LayersPerChunk is { } given)
         {

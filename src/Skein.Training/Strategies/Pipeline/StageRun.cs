@@ -53,8 +53,8 @@ internal sealed class StageRun(
             long start = Stopwatch.GetTimestamp();
             batch.Clock?.Enter(operation.Kind == PipelineOperationKind.Forward ? StepPhase.Forward : StepPhase.Backward);
             // The last pass leaves whole gradients, which may be sent during it, unless that could hold up a stage that waits for the pass.
-            bool isWhole = i == operations.Count - 1 && chunk == 0 && !Accumulation.Sums.HasAny;
-            using (isWhole ? null : Accumulation.Pause())
+            bool completesGradients = i == operations.Count - 1 && chunk == 0 && !Accumulation.Sums.HasAny;
+            using (completesGradients ? null : Accumulation.Pause())
             using (NewDisposeScope())
             {
                 switch (operation.Kind)

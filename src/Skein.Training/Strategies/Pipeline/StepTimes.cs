@@ -43,10 +43,10 @@ internal sealed class StepTimes(int chunks)
     }
 
     /// <summary>Ends a step.</summary>
-    public void EndStep(TimeSpan waited, TimeSpan whole)
+    public void EndStep(TimeSpan waited, TimeSpan duration)
     {
         steps++;
-        lastBubble = waited / whole;
+        lastBubble = waited / duration;
     }
 
     /// <summary>Writes what the other stages want to know: of the steps before this one.</summary>

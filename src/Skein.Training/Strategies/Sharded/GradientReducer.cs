@@ -35,7 +35,7 @@ internal sealed class GradientReducer : IDisposable
         long longest = units.Max(static unit => unit.IsTrained ? unit.ShardLength : Math.Min(unit.ShardLength, FrozenPieceElements));
         piece = Math.Min(longest, (HostStaging.IsAddressable(device) ? PieceElements : DevicePieceElements) / ranks);
         // Host staging need not return the gradient of an offloaded shard to the device.
-        Device target = backend is HostBackend ? units[0].Shard.Whole.device : device;
+        Device target = backend is HostBackend ? units[0].Shard.Flat.device : device;
         slots =
         [
             .. Enumerable.Range(0, overlap ? 2 : 1)

@@ -18,7 +18,7 @@ namespace Skein.Training;
 internal sealed class ShardOrthogonalizer(ProcessGroup group, IReadOnlyList<ShardedUnit> units, Action<TimeSpan> addWait) : IOrthogonalizer
 {
     // Offloaded shards are on the CPU, and go through host memory with either backend.
-    public Device? NcclDevice => units is [{ Shard.Whole.device_type: DeviceType.CPU }, ..] ? null : NcclBackend.FindDevice(group);
+    public Device? NcclDevice => units is [{ Shard.Flat.device_type: DeviceType.CPU }, ..] ? null : NcclBackend.FindDevice(group);
 
     public void Run(MatrixUpdate[] updates, MuonKernels kernels)
     {
@@ -32,7 +32,7 @@ internal sealed class ShardOrthogonalizer(ProcessGroup group, IReadOnlyList<Shar
         ShardedMatrix[] matrices = ListMatricesOfAllRanks(updates);
         if (matrices.Length == 0) return;
         foreach (ShardedMatrix matrix in matrices) matrix.Local?.Shape = matrix.Shape;
-        bool isBatched = kernels.IsBatched(matrices[0].Unit.Shard.Whole);
+        bool isBatched = kernels.IsBatched(matrices[0].Unit.Shard.Flat);
         MatrixStack[] stacks = MatrixStack.Group(matrices.Select(static matrix => matrix.Shape), group.WorldSize, isBatched);
         foreach (OwnedStack[] round in OwnedStack.Schedule(stacks, group.WorldSize)) RunRound(round, matrices, kernels);
     }
@@ -87,7 +87,7 @@ internal sealed class ShardOrthogonalizer(ProcessGroup group, IReadOnlyList<Shar
 
         MatrixUpdate[] local =
             [.. exchange.SelectMany(static owned => owned.Stack.Indices).Select(index => matrices[index].Local).OfType<MatrixUpdate>()];
-        Device device = matrices[0].Unit.Shard.Whole.device;
+        Device device = matrices[0].Unit.Shard.Flat.device;
         Tensor pieces = empty(sent.Sum(), float32, device);
         kernels.WriteDirections(local, pieces);
         MatrixUpdate.SetResults(local, pieces);
@@ -150,7 +150,7 @@ internal sealed class ShardOrthogonalizer(ProcessGroup group, IReadOnlyList<Shar
         public MatrixShape Shape => MatrixShape.Of(Unit.Parameters[Index].Parameter.shape);
 
         /// <summary>An upper bound of <see cref="CountOn"/>, which is the same on all ranks.</summary>
-        public long LargestPiece => Math.Min(Shape.Length, Unit.Shard.Whole.numel());
+        public long LargestPiece => Math.Min(Shape.Length, Unit.Shard.Flat.numel());
 
         public long CountOn(int rank) => Unit.CountInShard(Index, rank);
     }

@@ -146,7 +146,7 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
         }
 
         using var noGradient = no_grad();
-        foreach (ShardedUnit unit in units) unit.Gather();
+        foreach (ShardedUnit unit in units) unit.Unshard();
         ConfirmCollectives();
         foreach (ShardedUnit unit in units) unit.IsHeld = true;
         return new Gathering(Group, units);
@@ -209,16 +209,16 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
         {
             foreach ((string name, ShardedUnit unit, Parameter parameter) in names)
             {
-                if (unit != gathered) gathered?.Release();
+                if (unit != gathered) gathered?.Reshard();
                 gathered = unit;
-                using (var noGradient = no_grad()) unit.Gather();
+                using (var noGradient = no_grad()) unit.Unshard();
                 ConfirmCollectives();
                 yield return (name, parameter);
             }
         }
         finally
         {
-            gathered?.Release();
+            gathered?.Reshard();
         }
     }
 
@@ -270,7 +270,7 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
             {
                 unit.CopyParametersToShard();
                 unit.IsHeld = false;
-                unit.Release();
+                unit.Reshard();
             }
         }
     }

@@ -26,7 +26,7 @@ internal sealed class ShardedUnit : IDisposable
     private readonly Tensor localSlice;
     private readonly Tensor[] values;
     private IReadOnlyList<nn.Module>? outer;
-    private ITransfer? gathering;
+    private ITransfer? pendingAllGather;
     private long checkedVersion;
     private bool isAbandoned;
 
@@ -64,7 +64,7 @@ internal sealed class ShardedUnit : IDisposable
             ? localSlice.alias()
             : localSlice.to(first.dtype, options.OffloadOptimizer ? CPU : first.device, copy: true));
         LookAtTrained();
-        Release();
+        Reshard();
     }
 
     /// <summary>For messages.</summary>
@@ -100,10 +100,10 @@ internal sealed class ShardedUnit : IDisposable
     public bool IsHeld { get; set; }
 
     /// <summary>True if the parameters have their values.</summary>
-    public bool IsGathered { get; private set; } = true;
+    public bool IsUnsharded { get; private set; } = true;
 
-    /// <summary>True if <see cref="Gather"/> would start no collective.</summary>
-    public bool IsGatheredOrGathering => IsGathered || gathering is not null;
+    /// <summary>True if <see cref="Unshard"/> would start no collective.</summary>
+    public bool IsUnshardedOrPending => IsUnsharded || pendingAllGather is not null;
 
     /// <inheritdoc cref="UnitLayout.CountInShard"/>
     public long CountInShard(int parameter, int shard) => layout.CountInShard(parameter, shard);
@@ -116,25 +116,25 @@ internal sealed class ShardedUnit : IDisposable
     }
 
     /// <summary>
-    /// Begins to collect all shards, if they are not there; in the background for <see cref="Gather"/> to wait for, or at once.
+    /// Begins to collect all shards, if they are not there; in the background for <see cref="Unshard"/> to wait for, or at once.
     /// </summary>
-    public void StartGather(bool inBackground)
+    public void StartUnshard(bool inBackground)
     {
-        if (IsGatheredOrGathering) return;
+        if (IsUnshardedOrPending) return;
         memory.Populate();
         CopyShardToSlice();
-        if (inBackground) gathering = backend.Start(TensorCall.AllGather(localSlice, memory.Flat));
+        if (inBackground) pendingAllGather = backend.Start(TensorCall.AllGather(localSlice, memory.Flat));
         else Exchange();
     }
 
     /// <summary>Gives the parameters their values.</summary>
-    public void Gather()
+    public void Unshard()
     {
-        if (IsGathered) return;
-        StartGather(inBackground: false);
-        if (gathering is null) return;
-        gathering.Wait();
-        gathering = null;
+        if (IsUnsharded) return;
+        StartUnshard(inBackground: false);
+        if (pendingAllGather is null) return;
+        pendingAllGather.Wait();
+        pendingAllGather = null;
         Publish();
     }
 
@@ -144,24 +144,24 @@ internal sealed class ShardedUnit : IDisposable
             ? output.clone()
             : output;
 
-    /// <summary>Frees the parameters' memory until the next <see cref="Gather"/>.</summary>
-    public void Release()
+    /// <summary>Frees the parameters' memory until the next <see cref="Unshard"/>.</summary>
+    public void Reshard()
     {
         // Whoever was to use what is under way did not come.
-        if (gathering is not null) Gather();
-        if (!FreesParameters || !IsGathered || IsHeld) return;
+        if (pendingAllGather is not null) Unshard();
+        if (!FreesParameters || !IsUnsharded || IsHeld) return;
         placeholders!.Install();
         memory.Release();
-        IsGathered = false;
+        IsUnsharded = false;
     }
 
     /// <summary>Gives parameters that need other ranks zeros for good. The shard keeps its values.</summary>
     public void Abandon()
     {
         if (!FreesParameters || isAbandoned) return;
-        gathering?.Abandon();
-        gathering = null;
-        if (!IsGathered) memory.Populate();
+        pendingAllGather?.Abandon();
+        pendingAllGather = null;
+        if (!IsUnsharded) memory.Populate();
         using (no_grad()) memory.Flat.zero_();
         Publish();
         IsHeld = true;
@@ -173,13 +173,13 @@ internal sealed class ShardedUnit : IDisposable
     {
         if (placeholders is not { CanLock: true }) return;
         placeholders.ReadAsNaN = isAllowed;
-        if (!IsGathered) placeholders.Install();
+        if (!IsUnsharded) placeholders.Install();
     }
 
     /// <inheritdoc cref="UnitPlaceholders.CheckNothingWritten"/>
     public void CheckNothingWritten()
     {
-        if (!IsGathered) placeholders!.CheckNothingWritten();
+        if (!IsUnsharded) placeholders!.CheckNothingWritten();
     }
 
     /// <inheritdoc cref="UnitPlaceholders.Fill"/>
@@ -207,7 +207,7 @@ internal sealed class ShardedUnit : IDisposable
     /// </summary>
     public void CopyParametersToShard()
     {
-        if (IsGathered && !shardAliasesSlice) MasterWeights.TakeChanges(Shard.Whole, localSlice);
+        if (IsUnsharded && !shardAliasesSlice) MasterWeights.TakeChanges(Shard.Flat, localSlice);
     }
 
     /// <summary>Before the shard is updated or saved: if it is a copy, it takes the program's writes, such as clamping.</summary>
@@ -222,15 +222,15 @@ internal sealed class ShardedUnit : IDisposable
     /// <summary>After the optimizer's step: the parameters take what the shards have become.</summary>
     public void AllGatherAfterStep()
     {
-        Release();
+        Reshard();
         if (IsTrained) AllGatherShards();
     }
 
     /// <summary>After the shards have got other values on all ranks: the parameters take them.</summary>
     public void AllGatherShards()
     {
-        Release();
-        if (!IsGathered) return;
+        Reshard();
+        if (!IsUnsharded) return;
         CopyShardToSlice();
         Exchange();
     }
@@ -245,7 +245,7 @@ internal sealed class ShardedUnit : IDisposable
     /// <summary>The parameters get memory of their own: with their values, or none where those were divided.</summary>
     public void Dispose()
     {
-        gathering?.Abandon();
+        pendingAllGather?.Abandon();
         if (placeholders is null || isAbandoned) CopyParameters();
         else placeholders.InstallLast();
         Shard.Dispose();
@@ -286,12 +286,12 @@ internal sealed class ShardedUnit : IDisposable
     private void Publish()
     {
         CheckNothingWritten();
-        if (!IsGathered) ParameterData.Exchange(parameters, values);
-        IsGathered = true;
+        if (!IsUnsharded) ParameterData.Exchange(parameters, values);
+        IsUnsharded = true;
     }
 
     private void CopyShardToSlice()
     {
-        if (!shardAliasesSlice) localSlice.copy_(Shard.Whole);
+        if (!shardAliasesSlice) localSlice.copy_(Shard.Flat);
     }
 }

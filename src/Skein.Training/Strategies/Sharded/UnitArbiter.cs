@@ -45,7 +45,7 @@ internal sealed class UnitArbiter(ProcessGroup group, UnitVisit[] visits, int[] 
     /// <summary>Returns once the unit of a use is gathered. Collective.</summary>
     /// <param name="use">The index of the use.</param>
     /// <param name="direction">1 in a forward pass, -1 in a backward pass.</param>
-    public void Gather(int use, int direction) => Request(FirstUse + uses.Length + (direction > 0 ? -1 - use : use));
+    public void Unshard(int use, int direction) => Request(FirstUse + uses.Length + (direction > 0 ? -1 - use : use));
 
     /// <summary>Serves other ranks until none is behind this point. Collective.</summary>
     public void Meet(MeetingPoint point) => Request((int)point);
@@ -72,7 +72,7 @@ internal sealed class UnitArbiter(ProcessGroup group, UnitVisit[] visits, int[] 
     {
         for (int index = 0; index < visits.Length; index++)
         {
-            bool isPresent = visits[index].Unit.IsGatheredOrGathering;
+            bool isPresent = visits[index].Unit.IsUnshardedOrPending;
             votes[PlaceOf(index, Finished)] = visits[index].IsReady ? 1 : 0;
             votes[PlaceOf(index, Lacked)] = isPresent ? 0 : 1;
             votes[PlaceOf(index, Present)] = isPresent ? 1 : 0;
@@ -94,18 +94,18 @@ internal sealed class UnitArbiter(ProcessGroup group, UnitVisit[] visits, int[] 
     {
         int use = position < 0 ? -1 - position : position;
         ShardedUnit unit = visits[uses[use]].Unit;
-        if (prefetched is { IsGathered: false } && prefetched != unit) prefetched.Release();
+        if (prefetched is { IsUnsharded: false } && prefetched != unit) prefetched.Reshard();
         prefetched = null;
 
-        bool wasGathered = unit.IsGathered;
-        bool isLackedElsewhere = unit.IsGatheredOrGathering && IsVoted(uses[use], Lacked);
-        unit.Gather();
+        bool wasUnsharded = unit.IsUnsharded;
+        bool isLackedElsewhere = unit.IsUnshardedOrPending && IsVoted(uses[use], Lacked);
+        unit.Unshard();
         if (isLackedElsewhere) unit.Exchange();
-        if (!isLocalRequest && !wasGathered) unit.Release();
+        if (!isLocalRequest && !wasUnsharded) unit.Reshard();
 
         int next = position < 0 ? use + 1 : use - 1;
         if (!prefetches || next < 0 || next >= uses.Length || uses[next] == uses[use] || IsVoted(uses[next], Present)) return;
         prefetched = visits[uses[next]].Unit;
-        prefetched.StartGather(inBackground: true);
+        prefetched.StartUnshard(inBackground: true);
     }
 }

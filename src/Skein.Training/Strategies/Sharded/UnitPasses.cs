@@ -148,7 +148,7 @@ internal sealed partial class UnitPasses : IDisposable
                 CheckCaller(visit.Unit);
                 CountPass(isForward: true);
                 Clearing.FollowModel(visit.Unit);
-                Gather(index, 1);
+                UnshardAndPrefetch(index, 1);
                 visit.Calls++;
             }),
             ForwardEnds = (hasGraph, isTold) => RunInForward(() =>
@@ -156,7 +156,7 @@ internal sealed partial class UnitPasses : IDisposable
                 // A custom loop that follows a trainer may read a block's weights or gradients after the call.
                 bool mayBeRead = hasGraph && visit.Unit.IsFoundBlock && !Clearing.IsSuspended;
                 if (!isTold || mayBeRead) visit.StaysUnsharded = visit.HasBegunBackward = true;
-                if (--visit.Calls == 0 && !visit.StaysUnsharded && !(hasGraph && keeps)) visit.Unit.Release();
+                if (--visit.Calls == 0 && !visit.StaysUnsharded && !(hasGraph && keeps)) visit.Unit.Reshard();
             }),
             BackwardBegins = () => failure.Run(() => BeforeBackward(index, reads)),
             BackwardEnds = () => failure.Run(() => AfterBackward(visit, module, isLast)),
@@ -187,15 +187,15 @@ internal sealed partial class UnitPasses : IDisposable
             result.requires_grad ? BackwardNotice.At(result, () => failure.Run(Clearing.BeginBackward)) : result;
     }
 
-    private void Gather(int use, int direction)
+    private void UnshardAndPrefetch(int use, int direction)
     {
         using var noGradient = no_grad();
         long start = Stopwatch.GetTimestamp();
-        if (NeedsArbiter(uses[use].Visit.Unit, direction)) arbiter.Gather(use, direction);
-        else uses[use].Visit.Unit.Gather();
+        if (NeedsArbiter(uses[use].Visit.Unit, direction)) arbiter.Unshard(use, direction);
+        else uses[use].Visit.Unit.Unshard();
         waited(Stopwatch.GetElapsedTime(start));
         int next = use + direction;
-        if (overlaps && !arbitrates && next >= 0 && next < uses.Length) uses[next].Visit.Unit.StartGather(inBackground: true);
+        if (overlaps && !arbitrates && next >= 0 && next < uses.Length) uses[next].Visit.Unit.StartUnshard(inBackground: true);
     }
 
     private void BeforeBackward(int use, bool reads)
@@ -210,7 +210,7 @@ internal sealed partial class UnitPasses : IDisposable
         visit.HasBegunBackward = true;
         // With create_graph, this pass builds a graph that reads the parameters, and that has none of the hooks.
         visit.StaysUnsharded |= visit.Unit.FreesParameters && is_grad_enabled();
-        if (reads) Gather(use, -1);
+        if (reads) UnshardAndPrefetch(use, -1);
         visit.IsReduced = visit.IsReady = false;
         visit.Unit.Gradients.MoveMarkersToDevice();
     }
@@ -221,7 +221,7 @@ internal sealed partial class UnitPasses : IDisposable
         if (!visit.InBackward.Remove(module) || visit.StaysUnsharded) return;
         using var noGradient = no_grad();
         if (isLast && paused == 0) Finish(visit);
-        if (visit.InBackward.Count == 0) visit.Unit.Release();
+        if (visit.InBackward.Count == 0) visit.Unit.Reshard();
     }
 
     // In the order of Reduce, so that a rank whose pass completes nothing, or that has no samples, makes the same calls.

@@ -20,7 +20,7 @@ internal sealed class UnitShard(UnitLayout layout, IReadOnlyList<NamedParameter>
     private bool isFirstReduction;
 
     /// <summary>All of it.</summary>
-    public Parameter Whole { get; } = (Parameter)new Parameter(values).DetachFromDisposeScope();
+    public Parameter Flat { get; } = (Parameter)new Parameter(values).DetachFromDisposeScope();
 
     /// <summary>True if the optimizer updates it: else it has no gradient.</summary>
     public bool IsTrained { get; set; }
@@ -33,16 +33,16 @@ internal sealed class UnitShard(UnitLayout layout, IReadOnlyList<NamedParameter>
 
     /// <summary>The shard or its pieces, as the optimizer updates them, with the places of the parameters' parts in them.</summary>
     public IReadOnlyList<ParameterHolder> Holders => pieces is null
-        ? [new ParameterHolder(Whole, IsTrained, [.. layout.LocalParts.Select(part => PieceOf(part, part.Start))])]
+        ? [new ParameterHolder(Flat, IsTrained, [.. layout.LocalParts.Select(part => PieceOf(part, part.Start))])]
         : [.. pieces.Select(piece => piece with { IsTrained = IsTrained })];
 
     /// <summary>Converts the shard to single precision, in which small updates add up.</summary>
     public void Widen()
     {
-        if (Whole.dtype == float32) return;
+        if (Flat.dtype == float32) return;
         using var scope = NewDisposeScope();
-        Tensor wide = Whole.detach().to(float32);
-        ParameterData.Exchange([Whole], [wide]);
+        Tensor wide = Flat.detach().to(float32);
+        ParameterData.Exchange([Flat], [wide]);
         foreach ((ParameterHolder piece, UnitPart part) in (pieces ?? []).Zip(layout.LocalParts))
         {
             ParameterData.Exchange([piece.Parameter], [wide.narrow(0, part.Start, part.Count)]);
@@ -54,8 +54,8 @@ internal sealed class UnitShard(UnitLayout layout, IReadOnlyList<NamedParameter>
     [
         .. layout.LocalParts.Select(part =>
         {
-            using Tensor whole = Whole.detach();
-            var piece = (Parameter)new Parameter(whole.narrow(0, part.Start, part.Count)).DetachFromDisposeScope();
+            using Tensor flat = Flat.detach();
+            var piece = (Parameter)new Parameter(flat.narrow(0, part.Start, part.Count)).DetachFromDisposeScope();
             return new ParameterHolder(piece, IsTrained, [PieceOf(part, 0)]);
         }),
     ];
@@ -69,7 +69,7 @@ internal sealed class UnitShard(UnitLayout layout, IReadOnlyList<NamedParameter>
         if (start == 0)
         {
             isFirstReduction = !HasGradient;
-            gradient ??= zeros_like(Whole, requires_grad: false).DetachFromDisposeScope();
+            gradient ??= zeros_like(Flat, requires_grad: false).DetachFromDisposeScope();
             HasGradient = true;
         }
 
@@ -104,7 +104,7 @@ internal sealed class UnitShard(UnitLayout layout, IReadOnlyList<NamedParameter>
         if (!HasGradient || !IsTrained) return;
         if (pieces is null)
         {
-            if (names is null || parameters.Any(entry => names.Contains(entry.Name))) Whole.grad = gradient;
+            if (names is null || parameters.Any(entry => names.Contains(entry.Name))) Flat.grad = gradient;
             return;
         }
 
@@ -122,7 +122,7 @@ internal sealed class UnitShard(UnitLayout layout, IReadOnlyList<NamedParameter>
         if (!HasGradient) yield break;
         foreach ((int index, UnitPart part) in layout.LocalParts.Index())
         {
-            using Tensor? handed = (pieces?[index].Parameter ?? Whole).grad;
+            using Tensor? handed = (pieces?[index].Parameter ?? Flat).grad;
             if (handed is null) continue;
             using Tensor values = gradient!.narrow(0, part.Start, part.Count);
             yield return (parameters[part.Parameter].Parameter, values);
@@ -132,7 +132,7 @@ internal sealed class UnitShard(UnitLayout layout, IReadOnlyList<NamedParameter>
     public void Dispose()
     {
         foreach (ParameterHolder piece in pieces ?? []) piece.Parameter.Dispose();
-        Whole.Dispose();
+        Flat.Dispose();
         gradient?.Dispose();
     }
 

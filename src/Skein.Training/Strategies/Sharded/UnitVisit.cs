@@ -42,6 +42,6 @@ internal sealed class UnitVisit(ShardedUnit unit)
         IsReduced = IsReducedForAny = HasBegunBackward = StaysUnsharded = false;
         Calls = 0;
         InBackward.Clear();
-        Unit.Release();
+        Unit.Reshard();
     }
 }

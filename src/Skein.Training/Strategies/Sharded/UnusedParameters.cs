@@ -41,7 +41,7 @@ internal sealed class UnusedParameters(ProcessGroup group, IReadOnlyList<Sharded
         foreach (ShardedUnit unit in units.Where(static unit => !unit.Shard.HasGradient))
         {
             if (!unit.Parameters.Any(entry => zeroed.Contains(entry.Name))) continue;
-            using Tensor zeros = zeros_like(unit.Shard.Whole, requires_grad: false);
+            using Tensor zeros = zeros_like(unit.Shard.Flat, requires_grad: false);
             unit.Shard.AddGradient(zeros, 0);
         }
     }

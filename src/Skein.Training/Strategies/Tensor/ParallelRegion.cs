@@ -63,12 +63,12 @@ internal sealed class ParallelRegion(TensorCollectives collectives, BackwardFail
             region.Collectives.Slice(gradient, -1).contiguous());
 
     /// <summary>This rank's slice, a view, of what is the same on all ranks, without a gradient.</summary>
-    /// <param name="whole">Something for each position.</param>
+    /// <param name="full">Something for each position.</param>
     /// <param name="dimension">That of the positions.</param>
-    public Tensor SliceSequence(Tensor whole, long dimension)
+    public Tensor SliceSequence(Tensor full, long dimension)
     {
-        CheckLength(whole.shape[dimension]);
-        return collectives.Slice(whole, dimension);
+        CheckLength(full.shape[dimension]);
+        return collectives.Slice(full, dimension);
     }
 
     /// <summary>
@@ -95,7 +95,7 @@ internal sealed class ParallelRegion(TensorCollectives collectives, BackwardFail
     private static Tensor GatherSequence(ParallelRegion region, Tensor slice) =>
         region.Collectives.AllGather(slice, Sequence, slice.shape[Sequence] * region.Collectives.WorldSize);
 
-    private static Tensor ScatterSequence(ParallelRegion region, Tensor whole) => region.Collectives.ReduceScatter(whole, Sequence);
+    private static Tensor ScatterSequence(ParallelRegion region, Tensor full) => region.Collectives.ReduceScatter(full, Sequence);
 
     private static void CheckActivation(Tensor tensor)
     {

@@ -13,8 +13,8 @@ internal sealed class SequenceDropout(ParallelRegion region, double probability)
     {
         if (!training || probability == 0) return input.alias();
         using var scope = NewDisposeScope();
-        Tensor whole = ones(input.shape[0], input.shape[1] * region.Collectives.WorldSize, input.shape[2], input.dtype, input.device);
-        Tensor mask = nn.functional.dropout(whole, probability, training: true);
+        Tensor fullOnes = ones(input.shape[0], input.shape[1] * region.Collectives.WorldSize, input.shape[2], input.dtype, input.device);
+        Tensor mask = nn.functional.dropout(fullOnes, probability, training: true);
         return (input * region.SliceSequence(mask, 1)).MoveToOuterDisposeScope();
     }
 }

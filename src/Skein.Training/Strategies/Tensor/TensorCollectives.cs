@@ -83,10 +83,10 @@ internal sealed class TensorCollectives(ProcessGroup group) : IDisposable
     }
 
     /// <summary>This rank's part of a tensor along a dimension, a view.</summary>
-    public Tensor Slice(Tensor whole, long dimension)
+    public Tensor Slice(Tensor full, long dimension)
     {
-        long length = whole.shape[dimension < 0 ? dimension + whole.dim() : dimension];
-        return whole.narrow(dimension, EvenParts.Start(length, WorldSize, Rank), EvenParts.Length(length, WorldSize, Rank));
+        long length = full.shape[dimension < 0 ? dimension + full.dim() : dimension];
+        return full.narrow(dimension, EvenParts.Start(length, WorldSize, Rank), EvenParts.Length(length, WorldSize, Rank));
     }
 
     public void Dispose()

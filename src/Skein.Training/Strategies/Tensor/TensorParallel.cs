@@ -28,7 +28,7 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
     private readonly BackwardFailure failure = new();
     private readonly ParallelRegion region;
     private nn.Module? model;
-    private DividedModel? divided;
+    private TensorShardedModel? sharded;
     private IReadOnlyList<Parameter> optimized = [];
     private ReplicatedGradients? replicated;
 
@@ -74,10 +74,10 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
     protected override void Prepare(nn.Module model, bool isChanged)
     {
         ArgumentNullException.ThrowIfNull(model);
-        DividedModel parts = divided ?? Partition(model, isStage: false);
+        TensorShardedModel parts = sharded ?? Partition(model, isStage: false);
         if (this.model is not null && Group.WorldSize > 1 && !Layout.ForwardIsCollective)
         {
-            Replicas.Unify(Group, [.. model.parameters().Where(parameter => !parts.IsDivided(parameter)), .. model.buffers()]);
+            Replicas.Unify(Group, [.. model.parameters().Where(parameter => !parts.IsSharded(parameter)), .. model.buffers()]);
         }
 
         Inner.Attach(model);
@@ -85,7 +85,7 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
         this.model = model;
         if (!isChanged) return;
         replicated = new ReplicatedGradients(collectives, Inner.Trained.Zip(optimized)
-            .Where(pair => !parts.IsDivided(pair.First))
+            .Where(pair => !parts.IsSharded(pair.First))
             .Select(pair => (pair.Second, parts.IsSliced(pair.First))));
     }
 
@@ -106,7 +106,7 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
         return true;
     }
 
-    private DividedModel Partition(nn.Module model, bool isStage)
+    private TensorShardedModel Partition(nn.Module model, bool isStage)
     {
         if (Group.WorldSize > 1)
         {
@@ -114,7 +114,7 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
             if (ModuleTree.OfType<Dropout>(model).Any(static dropout => dropout.p > 0)) CheckGenerators();
         }
 
-        return divided = new DividedModel(model, plan, region, isStage);
+        return sharded = new TensorShardedModel(model, plan, region, isStage);
     }
 
     /// <inheritdoc/>
@@ -131,7 +131,7 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
     IReadOnlyList<ParameterHolder> IModelLayout.Holders(nn.Module model) =>
     [
         .. Inner.Layout.Holders(model)
-            .Select(holder => holder.Map(piece => piece with { Placement = InWhole(piece.Name, piece.Placement) })),
+            .Select(holder => holder.Map(piece => piece with { Placement = PlaceInFullParameter(piece.Name, piece.Placement) })),
     ];
 
     /// <inheritdoc/>
@@ -142,26 +142,26 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
 
     private StateTensor Placed(StateTensor part)
     {
-        if (part.FollowsParameter) return part with { Placement = InWhole(part.Parameter, part.Placement) };
-        if (DivisionOf(part.Parameter) is null || part.Placement.Slice.Shape.Count == 0) return part;
+        if (part.FollowsParameter) return part with { Placement = PlaceInFullParameter(part.Parameter, part.Placement) };
+        if (ShardingOf(part.Parameter) is null || part.Placement.Slice.Shape.Count == 0) return part;
         // What was made from a part of a parameter is of no use to another part.
         return part with { Kind = $"{part.Kind}@{Group.Rank}/{Group.WorldSize}" };
     }
 
     // To the inner strategy a part is the whole parameter.
-    private Placement InWhole(string name, Placement inPart) =>
-        DivisionOf(name) is { } division
-            ? inPart with { Slice = inPart.Slice.Within(division.SliceOf(inPart.Slice.Shape, Group)) }
+    private Placement PlaceInFullParameter(string name, Placement inPart) =>
+        ShardingOf(name) is { } sharding
+            ? inPart with { Slice = inPart.Slice.Within(sharding.SliceOf(inPart.Slice.Shape, Group)) }
             : inPart;
 
-    private ParameterDivision? DivisionOf(string name) => Group.WorldSize > 1 ? divided!.DivisionOf(name) : null;
+    private ParameterSharding? ShardingOf(string name) => Group.WorldSize > 1 ? sharded!.ShardingOf(name) : null;
 
     Objective IModelLayout.LossOf(Objective loss)
     {
-        Objective whole = Inner.Layout.LossOf(loss);
-        if (divided?.Vocabulary is not { } vocabulary) return whole;
+        Objective innerLoss = Inner.Layout.LossOf(loss);
+        if (sharded?.Vocabulary is not { } vocabulary) return innerLoss;
         // Gathered outputs come from Predict.
-        if (whole.Mean is { } mean)
+        if (innerLoss.Mean is { } mean)
         {
             return new Objective((output, labels) =>
                 output.shape[^1] == vocabulary
@@ -171,26 +171,26 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
 
         return new Objective((output, labels) =>
         {
-            if (output.shape[^1] == vocabulary) return whole.Sum!(output, labels);
+            if (output.shape[^1] == vocabulary) return innerLoss.Sum!(output, labels);
             (Tensor sum, long count) = ParallelCrossEntropy.Compute(region, output, labels, vocabulary, average: false);
             return new LossSum(sum, count);
         });
     }
 
-    bool IModelLayout.RunsModel => divided?.Vocabulary is not null;
+    bool IModelLayout.RunsModel => sharded?.Vocabulary is not null;
 
     /// <summary>
     /// Runs the attached model: this rank's part of the logits where they are divided, all of them if they are [n, classes].
     /// </summary>
     Tensor? IModelLayout.Predict(nn.Module<Tensor, Tensor> model, Tensor features) =>
         Inner.Layout.Predict(model, features) is { } output
-            ? divided?.Vocabulary is { } vocabulary && output.dim() == 2 ? region.GatherFeatures(output, vocabulary) : output
+            ? sharded?.Vocabulary is { } vocabulary && output.dim() == 2 ? region.GatherFeatures(output, vocabulary) : output
             : null;
 
     double IModelLayout.SquaredGradientNorm(Func<Parameter, double> weight)
     {
         Span<double> sum =
-            [Inner.Layout.SquaredGradientNorm(parameter => weight(parameter) / (divided!.IsDivided(parameter) ? 1 : Group.WorldSize))];
+            [Inner.Layout.SquaredGradientNorm(parameter => weight(parameter) / (sharded!.IsSharded(parameter) ? 1 : Group.WorldSize))];
         Group.AllReduce(sum);
         return sum[0];
     }
@@ -214,16 +214,16 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
     {
         foreach ((string name, Tensor value) in Inner.FullParameters(model))
         {
-            if (DivisionOf(name) is not { } division)
+            if (ShardingOf(name) is not { } sharding)
             {
                 yield return (name, value);
                 continue;
             }
 
             using Tensor part = value.detach();
-            using Tensor whole = collectives.AllGather(part, division.Dimension, division.Length);
+            using Tensor full = collectives.AllGather(part, sharding.Dimension, sharding.Length);
             ConfirmCollectives();
-            yield return (name, whole);
+            yield return (name, full);
         }
     }
 

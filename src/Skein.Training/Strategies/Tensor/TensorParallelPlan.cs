@@ -79,10 +79,10 @@ public sealed record TensorParallelPlan
         var rules = new List<TensorParallelRule>();
         foreach ((string name, nn.Module module) in children)
         {
-            bool divided = rules.Count % 2 == 1;
+            bool isInputSharded = rules.Count % 2 == 1;
             if (module is not Linear)
             {
-                if (module.parameters().Any() || (divided && !IsElementwise(module)))
+                if (module.parameters().Any() || (isInputSharded && !IsElementwise(module)))
                 {
                     throw new ArgumentException(
                         $"cannot infer a tensor-parallel plan: module '{name}' is a {module.GetType().Name}, which is neither linear nor "
@@ -92,8 +92,8 @@ public sealed record TensorParallelPlan
                 continue;
             }
 
-            bool alone = !divided && rules.Count == linears - 1;
-            rules.Add(Rule(name, divided ? TensorParallelKind.Row : alone ? TensorParallelKind.GatheredColumn : TensorParallelKind.Column));
+            bool alone = !isInputSharded && rules.Count == linears - 1;
+            rules.Add(Rule(name, isInputSharded ? TensorParallelKind.Row : alone ? TensorParallelKind.GatheredColumn : TensorParallelKind.Column));
         }
 
         return new TensorParallelPlan(rules.ToArray());

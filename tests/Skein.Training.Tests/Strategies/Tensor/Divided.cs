@@ -54,7 +54,7 @@ internal static class Divided
             using var scope = NewDisposeScope();
             using nn.Module<Tensor, Tensor> divided = Models.Seeded(1, make).to(type);
             ParallelRegion region = Region(group, plan.SequenceParallel);
-            var partitioned = new DividedModel(divided, plan, region);
+            var partitioned = new TensorShardedModel(divided, plan, region);
             Tensor Mine(Tensor tensor) => sequence ? Part(tensor, ranks, group.Rank, 1) : tensor;
             Pass actual = Run(divided, features.is_floating_point() ? Mine(features) : features, Mine(weights));
             AssertClose(Mine(expected.Output), actual.Output, tolerance, "output");
@@ -67,8 +67,8 @@ internal static class Divided
             foreach ((string name, Tensor gradient) in expected.Gradients)
             {
                 Parameter parameter = divided.named_parameters().Single(entry => entry.name == name).parameter;
-                ParameterDivision? partition = partitioned.DivisionOf(name);
-                Assert.Equal(partition is not null, partitioned.IsDivided(parameter));
+                ParameterSharding? partition = partitioned.ShardingOf(name);
+                Assert.Equal(partition is not null, partitioned.IsSharded(parameter));
                 Tensor mine = actual.Gradients[name];
                 if (partitioned.IsSliced(parameter)) mine = region.Collectives.AllReduce(mine);
                 AssertClose(partition is { } parts ? Part(gradient, ranks, group.Rank, parts.Dimension) : gradient, mine, tolerance, name);

@@ -64,7 +64,7 @@ public class ParallelModuleTests
         AggregateException error = await Assert.ThrowsAsync<AggregateException>(() => RankThreads.Run(3, group =>
         {
             using var whole = nn.Sequential(("tokens", nn.Embedding(26, 8)));
-            _ = new DividedModel(
+            _ = new TensorShardedModel(
                 whole, new TensorParallelPlan(new TensorParallelRule("tokens", TensorParallelKind.Embedding)), Divided.Region(group));
             using Tensor ids = tensor(new long[] { 3, 26 }, 1, 2);
             whole.call(ids).Dispose();

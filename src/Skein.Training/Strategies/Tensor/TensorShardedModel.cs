@@ -9,21 +9,21 @@ namespace Skein.Training;
 /// A model whose modules have become what a plan says. Each parameter stays the object that it was, and holds this rank's part;
 /// parameters that were one stay one.
 /// </summary>
-internal sealed class DividedModel
+internal sealed class TensorShardedModel
 {
     private readonly nn.Module model;
     private readonly TensorParallelPlan plan;
     private readonly ParallelRegion region;
     private readonly int ranks;
-    private readonly Dictionary<string, ParameterDivision> partitions = [];
-    private readonly HashSet<Parameter> divided = new(ModelParameters.Identity);
+    private readonly Dictionary<string, ParameterSharding> partitions = [];
+    private readonly HashSet<Parameter> sharded = new(ModelParameters.Identity);
     private readonly HashSet<Parameter> sliced = new(ModelParameters.Identity);
     // Parts by the address of the whole, which tied parameters have in common. A deferred parameter has no part yet.
-    private readonly Dictionary<nint, (ParameterDivision Partition, Tensor? Part)> parts = [];
+    private readonly Dictionary<nint, (ParameterSharding Partition, Tensor? Part)> parts = [];
 
     /// <summary>Divides a model, or one stage of its pipeline.</summary>
     /// <exception cref="ArgumentException">The plan does not fit the model; the same on every rank.</exception>
-    public DividedModel(nn.Module model, TensorParallelPlan plan, ParallelRegion region, bool isStage = false)
+    public TensorShardedModel(nn.Module model, TensorParallelPlan plan, ParallelRegion region, bool isStage = false)
     {
         this.model = model;
         this.plan = plan;
@@ -34,17 +34,17 @@ internal sealed class DividedModel
         foreach ((string name, nn.Module module, TensorParallelRule rule) in matches) Check(name, module, rule);
         if (region.SequenceParallel) CheckCoverage(matches);
         // Before any of them changes: the address is gone afterwards.
-        var wholes = new Dictionary<Parameter, nint>(ModelParameters.Identity);
+        var fullAddresses = new Dictionary<Parameter, nint>(ModelParameters.Identity);
         foreach ((_, nn.Module module, _) in matches)
         {
-            foreach (Parameter parameter in module.parameters()) wholes[parameter] = BorrowedTensor.Address(parameter);
+            foreach (Parameter parameter in module.parameters()) fullAddresses[parameter] = BorrowedTensor.Address(parameter);
         }
 
         string[] entered =
             [.. matches.Where(static match => match.Rule.Kind == TensorParallelKind.Region).Select(static match => match.Name + ".")];
         foreach ((string name, nn.Module module, TensorParallelRule rule) in matches)
         {
-            Apply(name, module, rule, wholes, entersRegion: !entered.Any(prefix => name.StartsWith(prefix, StringComparison.Ordinal)));
+            Apply(name, module, rule, fullAddresses, entersRegion: !entered.Any(prefix => name.StartsWith(prefix, StringComparison.Ordinal)));
         }
 
         foreach ((_, Tensor? part) in parts.Values) part?.Dispose();
@@ -56,11 +56,11 @@ internal sealed class DividedModel
     public long? Vocabulary { get; private set; }
 
     /// <summary>Returns how the parameter of that name is divided; null if it is whole.</summary>
-    public ParameterDivision? DivisionOf(string name) =>
-        partitions.TryGetValue(name, out ParameterDivision partition) ? partition : null;
+    public ParameterSharding? ShardingOf(string name) =>
+        partitions.TryGetValue(name, out ParameterSharding partition) ? partition : null;
 
     /// <summary>Tells whether each rank has a part of it.</summary>
-    public bool IsDivided(Parameter parameter) => divided.Contains(parameter);
+    public bool IsSharded(Parameter parameter) => sharded.Contains(parameter);
 
     /// <summary>Tells whether a rank's gradient is that of its slice of the sequence, or of its heads, only.</summary>
     public bool IsSliced(Parameter parameter) => sliced.Contains(parameter);
@@ -167,28 +167,28 @@ internal sealed class DividedModel
             + "parallelism off");
     }
 
-    private void Apply(string name, nn.Module module, TensorParallelRule rule, Dictionary<Parameter, nint> wholes, bool entersRegion)
+    private void Apply(string name, nn.Module module, TensorParallelRule rule, Dictionary<Parameter, nint> fullAddresses, bool entersRegion)
     {
         switch (rule.Kind)
         {
             case TensorParallelKind.Column or TensorParallelKind.GatheredColumn or TensorParallelKind.Head:
                 var column = (Linear)module;
-                long outputs = Divide($"{name}.weight", column.weight, 0, wholes).Length;
-                if (column.bias is not null) Divide($"{name}.bias", column.bias, 0, wholes);
+                long outputs = ShardParameter($"{name}.weight", column.weight, 0, fullAddresses).Length;
+                if (column.bias is not null) ShardParameter($"{name}.bias", column.bias, 0, fullAddresses);
                 if (rule.Kind == TensorParallelKind.Head) Vocabulary = outputs;
                 Replace(name, module, new ColumnParallelLinear(
                     region, column.weight, column.bias, entersRegion, rule.Kind == TensorParallelKind.GatheredColumn ? outputs : null));
                 break;
             case TensorParallelKind.Row:
                 var row = (Linear)module;
-                Divide($"{name}.weight", row.weight, 1, wholes);
+                ShardParameter($"{name}.weight", row.weight, 1, fullAddresses);
                 if (row.bias is not null && region.SequenceParallel) sliced.Add(row.bias);
                 Replace(name, module, new RowParallelLinear(region, row.weight, row.bias));
                 break;
             case TensorParallelKind.Embedding:
                 // Not its property: TorchSharp makes a new object for each call of it.
                 Parameter table = module.parameters().Single();
-                ParameterDivision rows = Divide($"{name}.weight", table, 0, wholes);
+                ParameterSharding rows = ShardParameter($"{name}.weight", table, 0, fullAddresses);
                 Replace(name, module, new ParallelEmbedding(region, table, rows.Length));
                 break;
             case TensorParallelKind.Region:
@@ -216,14 +216,14 @@ internal sealed class DividedModel
         ModuleTree.Replace(model, name, replacement);
     }
 
-    private ParameterDivision Divide(string name, Parameter parameter, int dimension, Dictionary<Parameter, nint> wholes)
+    private ParameterSharding ShardParameter(string name, Parameter parameter, int dimension, Dictionary<Parameter, nint> fullAddresses)
     {
-        nint whole = wholes[parameter];
-        if (!parts.TryGetValue(whole, out (ParameterDivision Partition, Tensor? Part) known))
+        nint fullAddress = fullAddresses[parameter];
+        if (!parts.TryGetValue(fullAddress, out (ParameterSharding Partition, Tensor? Part) known))
         {
-            known.Partition = new ParameterDivision(dimension, parameter.shape[dimension]);
+            known.Partition = new ParameterSharding(dimension, parameter.shape[dimension]);
             known.Part = CutPart(parameter, dimension);
-            parts.Add(whole, known);
+            parts.Add(fullAddress, known);
         }
 
         if (known.Partition.Dimension != dimension)
@@ -238,7 +238,7 @@ internal sealed class DividedModel
             if (known.Part is not null) parameter.set_(known.Part);
         }
 
-        divided.Add(parameter);
+        sharded.Add(parameter);
         return partitions[name] = known.Partition;
     }
 
@@ -256,13 +256,13 @@ internal sealed class DividedModel
 /// <summary>The division of a parameter among the ranks: along one of its dimensions, near-equally, the first ranks one longer.</summary>
 /// <param name="Dimension">0 or 1.</param>
 /// <param name="Length">That of the whole.</param>
-internal readonly record struct ParameterDivision(int Dimension, long Length)
+internal readonly record struct ParameterSharding(int Dimension, long Length)
 {
     /// <summary>Returns this rank's slice of the whole, of which its part has that shape.</summary>
     public TensorSlice SliceOf(IReadOnlyList<long> part, ProcessGroup group)
     {
-        long[] whole = [.. part];
-        whole[Dimension] = Length;
-        return TensorSlice.Whole(whole).Along(Dimension, EvenParts.Start(Length, group.WorldSize, group.Rank), part[Dimension]);
+        long[] fullShape = [.. part];
+        fullShape[Dimension] = Length;
+        return TensorSlice.Whole(fullShape).Along(Dimension, EvenParts.Start(Length, group.WorldSize, group.Rank), part[Dimension]);
     }
 }
