@@ -39,7 +39,7 @@ internal static class MirrorWorker
         long count = ((long)work.Mebibytes << 20) / sizeof(float) / Tensors;
         Tensor[] values = [.. Enumerable.Range(0, Tensors).Select(index => full([count], (group.Rank * Tensors) + index, float32))];
         var mirror = new StateMirror(redundancy);
-        await mirror.MeetAsync(group);
+        await mirror.StartGenerationAsync(group);
         var pauses = new List<double>();
         var wholes = new List<double>();
         for (int step = 0; step < WarmUp + Rounds; step++)

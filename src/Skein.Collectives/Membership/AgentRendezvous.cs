@@ -21,7 +21,7 @@ internal static class AgentRendezvous
 
     /// <summary>Starts the store on rank 0, and waits for it on the others.</summary>
     /// <returns>The options with the rendezvous filled in, and on rank 0 the store that was started.</returns>
-    public static async Task<(ProcessGroupOptions Options, TcpStoreServer? Server)> MeetAsync(
+    public static async Task<(ProcessGroupOptions Options, TcpStoreServer? Server)> RendezvousAsync(
         ProcessGroupOptions options, CancellationToken cancellationToken)
     {
         string path = PathOf(options.Agent!);

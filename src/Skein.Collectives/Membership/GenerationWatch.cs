@@ -1,7 +1,7 @@
 namespace Skein.Collectives.Rendezvous;
 
 /// <summary>Watches a running elastic generation: every rank reads the heartbeat of rank 0, and rank 0 reads all the others.</summary>
-internal sealed class GenerationWatch(ElasticRendezvous meeting, Heartbeat heartbeat, TimeProvider clock)
+internal sealed class GenerationWatch(ElasticRendezvous rendezvous, Heartbeat heartbeat, TimeProvider clock)
 {
     /// <summary>Whether others wait for the next generation. Only rank 0 finds out.</summary>
     public bool HasNewcomers { get; private set; }
@@ -21,14 +21,14 @@ internal sealed class GenerationWatch(ElasticRendezvous meeting, Heartbeat heart
                 await Task.Delay(heartbeat.Interval, clock, cancellationToken).ConfigureAwait(false);
                 using var timer = new CancellationTokenSource(heartbeat.Silence, clock);
                 using var limit = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken, timer.Token);
-                foreach (int other in await meeting.MissingAsync(others, limit.Token).ConfigureAwait(false))
+                foreach (int other in await rendezvous.MissingAsync(others, limit.Token).ConfigureAwait(false))
                 {
                     if (!hasLeft(other)) return $"rank {other} was lost: its process has exited or stopped sending heartbeats";
                 }
 
                 if (rank != 0) continue;
                 timer.CancelAfter(heartbeat.Silence);
-                HasNewcomers = await meeting.HasNewcomersAsync(limit.Token).ConfigureAwait(false);
+                HasNewcomers = await rendezvous.HasNewcomersAsync(limit.Token).ConfigureAwait(false);
             }
         }
         catch (Exception error) when (error is OperationCanceledException or SkeinException or ObjectDisposedException)

@@ -30,12 +30,12 @@ internal sealed partial class Job
 
     private static async Task<Job> JoinAsync(RankMembership member, CancellationToken cancellationToken)
     {
-        (Generation generation, ElasticRendezvous meeting) = await member.MeetAsync(cancellationToken).ConfigureAwait(false);
+        (Generation generation, ElasticRendezvous rendezvous) = await member.JoinGenerationAsync(cancellationToken).ConfigureAwait(false);
         FailureDetector? detector = generation.Processes.Length == 1 ? null
             : member.Options.Rank == 0 ? FailureDetector.Host(member.Listener!, generation.Processes.Length, member.Options.Clock)
             : await ConnectAsync().ConfigureAwait(false);
         var job = new Job(member, generation, detector);
-        _ = job.WatchAsync(meeting);
+        _ = job.WatchAsync(rendezvous);
         return job;
 
         // Rank 0 may have been lost since.
@@ -45,7 +45,7 @@ internal sealed partial class Job
             Task<FailureDetector> connecting = ConnectDetectorAsync(member, generation, limit.Token);
             while (await Task.WhenAny(connecting, Task.Delay(member.Heartbeat!.Interval, limit.Token)).ConfigureAwait(false) != connecting)
             {
-                if (await meeting.MissingAsync([0], limit.Token).ConfigureAwait(false) is []) continue;
+                if (await rendezvous.MissingAsync([0], limit.Token).ConfigureAwait(false) is []) continue;
                 await limit.CancelAsync().ConfigureAwait(false);
                 throw new PeerLostException($"rank 0 was lost while rank {member.Options.Rank} joined the job");
             }
@@ -54,9 +54,9 @@ internal sealed partial class Job
         }
     }
 
-    private async Task WatchAsync(ElasticRendezvous meeting)
+    private async Task WatchAsync(ElasticRendezvous rendezvous)
     {
-        watch = new GenerationWatch(meeting, member.Heartbeat!, Options.Clock);
+        watch = new GenerationWatch(rendezvous, member.Heartbeat!, Options.Clock);
         string? loss = await watch.AwaitLossAsync(Rank, WorldSize, HasLeft, watchEnd.Token).ConfigureAwait(false);
         if (loss is not null) Abandon(loss);
 

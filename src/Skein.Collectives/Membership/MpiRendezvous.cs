@@ -23,7 +23,7 @@ internal static class MpiRendezvous
 
     /// <summary>Blocks until all ranks are here. Where rank 0 cannot host the store, all learn why.</summary>
     /// <returns>The options with the rendezvous filled in, and on rank 0 the store that was started.</returns>
-    public static async Task<(ProcessGroupOptions Options, TcpStoreServer? Server)> MeetAsync(
+    public static async Task<(ProcessGroupOptions Options, TcpStoreServer? Server)> RendezvousAsync(
         ProcessGroupOptions options, NodeAddress node, CancellationToken cancellationToken)
     {
         OpenMpi mpi = Join(options);

@@ -184,16 +184,16 @@ public sealed partial class RankMembership : IAsyncDisposable
     }
 
     /// <summary>Enters an elastic job's next generation, and becomes one of its ranks.</summary>
-    internal async Task<(Generation Generation, ElasticRendezvous Meeting)> MeetAsync(CancellationToken cancellationToken)
+    internal async Task<(Generation Generation, ElasticRendezvous Meeting)> JoinGenerationAsync(CancellationToken cancellationToken)
     {
-        var meeting = new ElasticRendezvous(this, Heartbeat!);
-        Generation generation = await meeting.JoinAsync(cancellationToken).ConfigureAwait(false);
+        var rendezvous = new ElasticRendezvous(this, Heartbeat!);
+        Generation generation = await rendezvous.JoinAsync(cancellationToken).ConfigureAwait(false);
         Options = Options with
         {
             Rank = Array.IndexOf(generation.Processes, Options.Rank),
             WorldSize = generation.Processes.Length,
         };
-        return (generation, meeting);
+        return (generation, rendezvous);
     }
 
     /// <summary>Ends what was needed for joining.</summary>
@@ -240,12 +240,12 @@ public sealed partial class RankMembership : IAsyncDisposable
 
         if (Options.Store is null && MpiRendezvous.Applies(Options))
         {
-            (Options, server) = await MpiRendezvous.MeetAsync(Options, Node, cancellationToken).ConfigureAwait(false);
+            (Options, server) = await MpiRendezvous.RendezvousAsync(Options, Node, cancellationToken).ConfigureAwait(false);
         }
 
         if (Options.Store is null && AgentRendezvous.Applies(Options))
         {
-            (Options, server) = await AgentRendezvous.MeetAsync(Options, cancellationToken).ConfigureAwait(false);
+            (Options, server) = await AgentRendezvous.RendezvousAsync(Options, cancellationToken).ConfigureAwait(false);
         }
 
         if (server is null && Options is { Store: null, RedisStore: null, MasterPort: 0 })

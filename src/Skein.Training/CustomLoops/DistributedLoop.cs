@@ -52,13 +52,13 @@ public sealed class DistributedLoop : IDisposable
         ArgumentNullException.ThrowIfNull(model);
         ArgumentNullException.ThrowIfNull(optimizer);
         job = new LoopJob(options ?? new DistributedLoopOptions());
-        var meetings = new LoopMeetings(job);
-        var recovery = new LoopRecovery(job, meetings);
-        steps = new LoopSteps(job, meetings, recovery);
-        results = new LoopResults(job, meetings, recovery);
-        iterations = new LoopIterations(job, meetings, recovery, steps);
-        batches = new LoopBatches(job, meetings, recovery, iterations, results);
-        job.Models.BatchNorm = new LoopBatchNorm(job, meetings);
+        var negotiator = new LoopNegotiator(job);
+        var recovery = new LoopRecovery(job, negotiator);
+        steps = new LoopSteps(job, negotiator, recovery);
+        results = new LoopResults(job, negotiator, recovery);
+        iterations = new LoopIterations(job, negotiator, recovery, steps);
+        batches = new LoopBatches(job, negotiator, recovery, iterations, results);
+        job.Models.BatchNorm = new LoopBatchNorm(job, negotiator);
         Add(model, optimizer, scheduler);
         job.Join();
     }

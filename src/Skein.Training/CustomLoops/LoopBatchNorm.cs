@@ -9,7 +9,7 @@ namespace Skein.Training;
 /// in the model, and are synchronized through their hooks. A pass that only some ranks run, such as a generator's samples on the main rank,
 /// uses its own statistics.
 /// </summary>
-internal sealed class LoopBatchNorm(LoopJob job, LoopMeetings meetings) : IBatchNormalizer
+internal sealed class LoopBatchNorm(LoopJob job, LoopNegotiator negotiator) : IBatchNormalizer
 {
     private readonly PassCollectives passes = new();
     private GlobalBatchNorm? global;
@@ -70,13 +70,13 @@ internal sealed class LoopBatchNorm(LoopJob job, LoopMeetings meetings) : IBatch
 
     private bool IsJoint(BatchNorm norm)
     {
-        if (!meetings.AreOpen) return false;
+        if (!negotiator.CanNegotiate) return false;
         bool hasGradients = is_grad_enabled();
         bool isSamePass = pass.Layer is not null && pass.Layer != norm && pass.HasGradients == hasGradients
-            && pass.Round == meetings.Round && pass.Tick == job.Position.Tick;
+            && pass.Round == negotiator.Round && pass.Tick == job.Position.Tick;
         if (isSamePass) return isJoint;
-        isJoint = meetings.Attend(hasGradients ? Intent.Forward : Intent.Inference) && meetings.AreAllPresent;
-        pass = (norm, hasGradients, meetings.Round, job.Position.Tick);
+        isJoint = negotiator.Negotiate(hasGradients ? LoopOperation.Forward : LoopOperation.Inference) && negotiator.IsUnanimous;
+        pass = (norm, hasGradients, negotiator.Round, job.Position.Tick);
         return isJoint;
     }
 

@@ -9,7 +9,7 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>Splits the batches of a <see cref="DistributedLoop"/> among the ranks, and checks that they split the same ones.</summary>
-internal sealed class LoopBatches(LoopJob job, LoopMeetings meetings, LoopRecovery recovery, LoopIterations iterations, LoopResults results)
+internal sealed class LoopBatches(LoopJob job, LoopNegotiator negotiator, LoopRecovery recovery, LoopIterations iterations, LoopResults results)
 {
     private readonly ConditionalWeakTable<object, StrongBox<uint>> firstSamples = [];
     private int watchedDraws;
@@ -132,9 +132,9 @@ internal sealed class LoopBatches(LoopJob job, LoopMeetings meetings, LoopRecove
     {
         try
         {
-            if (job.Position.IsSeeking || !meetings.AreOpen) return (true, true);
-            if (!meetings.Attend(new Announcement(Intent.Compare, Weight: sample, Value: batches))) return (true, true);
-            Announcement[] present = [.. meetings.All.ToArray().Where(rank => meetings.IsPresent(rank))];
+            if (job.Position.IsSeeking || !negotiator.CanNegotiate) return (true, true);
+            if (!negotiator.Negotiate(new LoopProposal(LoopOperation.Compare, Weight: sample, Value: batches))) return (true, true);
+            LoopProposal[] present = [.. negotiator.Proposals.ToArray().Where(rank => negotiator.IsParticipant(rank))];
             return (Array.TrueForAll(present, rank => rank.Value == batches), Array.TrueForAll(present, rank => rank.Weight == sample));
         }
         catch (SkeinException error)

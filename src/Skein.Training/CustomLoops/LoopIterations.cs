@@ -7,10 +7,10 @@ namespace Skein.Training;
 /// Runs the program's loops. Everything that a trainer does between its steps happens at the boundaries between their iterations:
 /// checkpoints, requests to stop, and recovery.
 /// </summary>
-internal sealed class LoopIterations(LoopJob job, LoopMeetings meetings, LoopRecovery recovery, LoopSteps steps)
+internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, LoopRecovery recovery, LoopSteps steps)
 {
     private readonly LoopPosition position = job.Position;
-    private readonly ReplicaWatch replicas = new(job, meetings);
+    private readonly ReplicaWatch replicas = new(job, negotiator);
 
     public IEnumerable<T> Run<T>(LoopKind kind, Func<LoopSource<T>> createSource)
     {
@@ -65,12 +65,12 @@ internal sealed class LoopIterations(LoopJob job, LoopMeetings meetings, LoopRec
             {
                 // One iteration, even of code that is going to be repeated, keeps the program's sums from being empty.
                 if (job.IsRecovering && !recovery.TryRewind(level)) return !level.HasIterated && source.MoveTo(level);
-                if (meetings.Leaving is not null) return Follow(level);
+                if (negotiator.PendingBreak is not null) return Follow(level);
                 job.Fit.State!.Clock.Enter(StepPhase.Data);
                 bool hasNext = level.Index != LoopPosition.Left && source.MoveTo(level);
                 job.Fit.State.Clock.Enter(StepPhase.Other);
-                if (!position.IsSeeking || recovery.TryArrive(level, hasNext)) Meet(level, hasNext);
-                if (meetings.Leaving is not null) return Follow(level);
+                if (!position.IsSeeking || recovery.TryArrive(level, hasNext)) NegotiateBoundary(level, hasNext);
+                if (negotiator.PendingBreak is not null) return Follow(level);
                 if (job.MustRegroup) continue;
 
                 position.Tick++;
@@ -99,14 +99,14 @@ internal sealed class LoopIterations(LoopJob job, LoopMeetings meetings, LoopRec
     }
 
     /// <summary>Meets the other ranks if they may disagree or have work to do here, and does that work. Collective.</summary>
-    private void Meet(LoopLevel level, bool hasNext)
+    private void NegotiateBoundary(LoopLevel level, bool hasNext)
     {
         LoopFit fit = job.Fit;
         bool isEdge = level.Index == 0 || !hasNext || level.Kind == LoopKind.Epochs;
         bool mayRest = fit.KeepsState && level.IsResumable && !position.IsSeeking;
         bool compares = isEdge || replicas.IsDue(level);
         if (level.Kind == LoopKind.Epochs && level.Index != LoopPosition.Left) fit.Records?.BeginEpoch((int)level.Index);
-        Announcement proposal;
+        LoopProposal proposal;
         do
         {
             bool hasWork = fit.KeepsState && (isEdge || HasWork(fit));
@@ -115,27 +115,27 @@ internal sealed class LoopIterations(LoopJob job, LoopMeetings meetings, LoopRec
             // A rank that has skipped a step always comes here, and the others meet it in that step.
             if (steps.HasSteppedAll && !compares && !hasWork) return;
             uint checksum = compares ? replicas.ComputeChecksum() : 0;
-            proposal = new Announcement(hasNext ? Intent.Next : Intent.End, level.Depth, Value: checksum) { HasGradients = hasGradients };
+            proposal = new LoopProposal(hasNext ? LoopOperation.NextIteration : LoopOperation.EndLoop, level.Depth, Value: checksum) { HasGradients = hasGradients };
         }
-        while (!meetings.TryOnce(proposal) && meetings.Leaving is null);
+        while (!negotiator.NegotiateOnce(proposal) && negotiator.PendingBreak is null);
 
-        if (meetings.Leaving is not null || !meetings.AreAllPresent || position.IsSeeking) return;
+        if (negotiator.PendingBreak is not null || !negotiator.IsUnanimous || position.IsSeeking) return;
         replicas.Align(level, isEdge);
         if (!hasNext) EndTraining(level);
         if (!fit.KeepsState || AnyRankHasGradients()) return;
         if (mayRest) Rest(level, hasNext, isEdge);
         // An evaluation may outlast the grace period, and the mark before it is still valid.
-        else if (meetings.Requests.HasFlag(ControlRequests.Cancel) && fit.HasWeightsOfMark) fit.Rest(hasRequests: true);
+        else if (negotiator.Requests.HasFlag(ControlRequests.Cancel) && fit.HasWeightsOfMark) fit.Rest(hasRequests: true);
     }
 
-    private bool HasWork(LoopFit fit) => meetings.Requests != ControlRequests.None || fit.IsSaveDue || IsRecoveryPointDue(fit);
+    private bool HasWork(LoopFit fit) => negotiator.Requests != ControlRequests.None || fit.IsSaveDue || IsRecoveryPointDue(fit);
 
     private bool IsRecoveryPointDue(LoopFit fit) =>
-        fit.Points is { } points && (points.IsEmpty || meetings.IsRecoveryPointWanted || points.IsMirrorDue(position.Tick));
+        fit.Points is { } points && (points.IsEmpty || negotiator.IsSnapshotRequested || points.IsMirrorDue(position.Tick));
 
     private bool AnyRankHasGradients()
     {
-        foreach (Announcement rank in meetings.All)
+        foreach (LoopProposal rank in negotiator.Proposals)
         {
             if (rank.HasGradients) return true;
         }
@@ -150,15 +150,15 @@ internal sealed class LoopIterations(LoopJob job, LoopMeetings meetings, LoopRec
         fit.SetMark();
         // With a point at every edge, a recovery seldom has to leave a loop.
         if (isEdge || IsRecoveryPointDue(fit)) fit.Points?.Capture(position.Tick, waits: isEdge);
-        meetings.IsRecoveryPointWanted = false;
+        negotiator.IsSnapshotRequested = false;
 
         // A resume from the end of an inner loop would run that loop empty, and one from the start of an evaluation would skip it.
         bool isLast = !hasNext && level.Depth == 1;
         bool suitsCheckpoint = (level.HasTrained || level.Kind == LoopKind.Epochs) && (hasNext || isLast);
-        bool isUrgent = (meetings.Requests & ~ControlRequests.Save) != ControlRequests.None;
+        bool isUrgent = (negotiator.Requests & ~ControlRequests.Save) != ControlRequests.None;
         if (!suitsCheckpoint && !isUrgent) return;
-        fit.Rest(hasRequests: meetings.Requests != ControlRequests.None);
-        meetings.Requests = ControlRequests.None;
+        fit.Rest(hasRequests: negotiator.Requests != ControlRequests.None);
+        negotiator.Requests = ControlRequests.None;
         if (isLast && suitsCheckpoint && !job.MustRegroup) fit.SaveFinal();
     }
 
@@ -182,7 +182,7 @@ internal sealed class LoopIterations(LoopJob job, LoopMeetings meetings, LoopRec
             try
             {
                 if (job.IsRecovering) recovery.RecoverToLeave();
-                if (meetings.Attend(new Announcement(Intent.Leave, level.Depth))) meetings.Leaving = meetings.Served;
+                if (negotiator.Negotiate(new LoopProposal(LoopOperation.Break, level.Depth))) negotiator.PendingBreak = negotiator.Selected;
                 Follow(level);
                 return;
             }
@@ -196,22 +196,22 @@ internal sealed class LoopIterations(LoopJob job, LoopMeetings meetings, LoopRec
     /// <summary>Ends a loop because a rank has left it, or one around it. Returns false, for the lack of another iteration.</summary>
     private bool Follow(LoopLevel level)
     {
-        Announcement leaving = meetings.Leaving!.Value;
+        LoopProposal leaving = negotiator.PendingBreak!.Value;
         if (level.Depth > leaving.Subject) return false;
-        if (meetings.All[0].Intent != Intent.Leave && level.HasTrained)
+        if (negotiator.Proposals[0].Operation != LoopOperation.Break && level.HasTrained)
         {
-            job.Warn($"only {meetings.NameRanks(static rank => rank.Intent == Intent.Leave)} left a loop, and the others follow: to stop "
+            job.Warn($"only {negotiator.FormatRanks(static rank => rank.Operation == LoopOperation.Break)} left a loop, and the others follow: to stop "
                 + "where one process would, decide by a value from Step, Mean or Sum");
         }
 
-        meetings.Leaving = null;
-        position.Tick = leaving.Tick + 1;
+        negotiator.PendingBreak = null;
+        position.Tick = leaving.LogicalTime + 1;
         level.MoveTo(LoopPosition.Left, 0);
         if (position.IsSeeking && position.LeadsToTarget(level)) recovery.TryArrive(level, hasNext: false);
-        meetings.Attend(new Announcement(Intent.End, level.Depth));
-        if (meetings.AreAllPresent && !position.IsSeeking) EndTraining(level);
+        negotiator.Negotiate(new LoopProposal(LoopOperation.EndLoop, level.Depth));
+        if (negotiator.IsUnanimous && !position.IsSeeking) EndTraining(level);
         // No checkpoint is written here: a resume repeats the last iterations, and then decides again whether to stop.
-        bool mayRest = job.Fit.KeepsState && level.HasTrained && level.Depth == 1 && meetings.AreAllPresent;
+        bool mayRest = job.Fit.KeepsState && level.HasTrained && level.Depth == 1 && negotiator.IsUnanimous;
         if (mayRest) job.Fit.SetMark();
         if (mayRest) job.Fit.Points?.Capture(position.Tick, waits: true);
         position.Tick++;

@@ -10,7 +10,7 @@ namespace Skein.Training;
 /// Some of the program's code runs on the way to that place, and may change the state. The state is therefore restored a second time when
 /// the program arrives.
 /// </remarks>
-internal sealed class LoopRecovery(LoopJob job, LoopMeetings meetings)
+internal sealed class LoopRecovery(LoopJob job, LoopNegotiator negotiator)
 {
     private readonly LoopPosition position = job.Position;
 
@@ -105,8 +105,8 @@ internal sealed class LoopRecovery(LoopJob job, LoopMeetings meetings)
     private void Regroup()
     {
         job.Regroup();
-        meetings.Leaving = null;
-        meetings.Requests = ControlRequests.None;
+        negotiator.PendingBreak = null;
+        negotiator.Requests = ControlRequests.None;
         position.Seek(job.Fit.SurvivingPosition);
     }
 
@@ -114,7 +114,7 @@ internal sealed class LoopRecovery(LoopJob job, LoopMeetings meetings)
     {
         if (job.Fit.State is not null) return;
         job.Fit.Attach();
-        meetings.MayLag = job.IsElastic;
+        negotiator.MayLag = job.IsElastic;
     }
 
     // No loop surrounds this one, so the program cannot go back before it.
@@ -140,7 +140,7 @@ internal sealed class LoopRecovery(LoopJob job, LoopMeetings meetings)
 
     private void Arrive(bool takesTick)
     {
-        meetings.Attend(Intent.Arrive);
+        negotiator.Negotiate(LoopOperation.AwaitFastForward);
         if (!position.IsTargetFirst) job.Fit.RestoreAgain();
         position.Arrive(takesTick);
         job.Fit.Start();

@@ -8,19 +8,19 @@ namespace Skein.Training;
 internal sealed class LoopResults
 {
     private readonly LoopJob job;
-    private readonly LoopMeetings meetings;
+    private readonly LoopNegotiator negotiator;
     private readonly LoopRecovery recovery;
 
     // The latest pass over batches, until the program has another batch.
     private (long Samples, bool HadDummy)? pass;
     private bool isEvaluationUncombined;
 
-    public LoopResults(LoopJob job, LoopMeetings meetings, LoopRecovery recovery)
+    public LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRecovery recovery)
     {
         this.job = job;
-        this.meetings = meetings;
+        this.negotiator = negotiator;
         this.recovery = recovery;
-        meetings.Assist += Assist;
+        negotiator.ShadowOperation += ShadowOperation;
     }
 
     /// <summary>The number of the program's calls that have combined values.</summary>
@@ -37,18 +37,18 @@ internal sealed class LoopResults
     {
         CheckCombined();
         pass = (samples, hadDummy);
-        isEvaluationUncombined = isUncombined && meetings.AreOpen && job.Fit.Group.WorldSize > 1;
+        isEvaluationUncombined = isUncombined && negotiator.CanNegotiate && job.Fit.Group.WorldSize > 1;
     }
 
     /// <inheritdoc cref="DistributedLoop.Mean"/>
     public double Mean(double value)
     {
         double weight = pass?.Samples ?? job.Position.BatchSizes?.Local ?? 1;
-        if (!Combine(new Announcement(Intent.Reduce, Weight: weight, Value: value))) return double.NaN;
-        double total = meetings.SumWeights(), mean = 0;
-        foreach (Announcement rank in meetings.All)
+        if (!Combine(new LoopProposal(LoopOperation.Reduce, Weight: weight, Value: value))) return double.NaN;
+        double total = negotiator.SumWeights(), mean = 0;
+        foreach (LoopProposal rank in negotiator.Proposals)
         {
-            if (meetings.IsPresent(rank) && rank.Weight > 0) mean += rank.Value * (rank.Weight / total);
+            if (negotiator.IsParticipant(rank) && rank.Weight > 0) mean += rank.Value * (rank.Weight / total);
         }
 
         return total > 0 ? mean : double.NaN;
@@ -57,9 +57,9 @@ internal sealed class LoopResults
     /// <inheritdoc cref="DistributedLoop.Sum"/>
     public double Sum(double value)
     {
-        if (!Combine(new Announcement(Intent.Reduce, Value: IsDummy ? 0 : value))) return double.NaN;
+        if (!Combine(new LoopProposal(LoopOperation.Reduce, Value: IsDummy ? 0 : value))) return double.NaN;
         double sum = 0;
-        foreach (Announcement rank in meetings.All) sum += meetings.IsPresent(rank) ? rank.Value : 0;
+        foreach (LoopProposal rank in negotiator.Proposals) sum += negotiator.IsParticipant(rank) ? rank.Value : 0;
         return sum;
     }
 
@@ -70,7 +70,7 @@ internal sealed class LoopResults
         Tensor local = rows.detach().narrow(0, 0, IsDummy ? 0 : rows.shape[0]);
         try
         {
-            var proposal = new Announcement(Intent.Gather, Weight: local.shape[0], Value: UnevenRows.CountRowBytes(rows));
+            var proposal = new LoopProposal(LoopOperation.Gather, Weight: local.shape[0], Value: UnevenRows.CountRowBytes(rows));
             if (Combine(proposal)) return GatherRows(local).MoveToOuterDisposeScope();
         }
         catch (SkeinException error)
@@ -87,7 +87,7 @@ internal sealed class LoopResults
         do
         {
             recovery.Prepare();
-            if (!meetings.AreOpen) return;
+            if (!negotiator.CanNegotiate) return;
             try
             {
                 if (NeedsOtherRanks) SaveSharded(path, model);
@@ -108,7 +108,7 @@ internal sealed class LoopResults
         CheckCombined();
         try
         {
-            if (job.Fit.State is not null && !job.IsRecovering && meetings.Attend(Intent.Finish)) CompleteRecords();
+            if (job.Fit.State is not null && !job.IsRecovering && negotiator.Negotiate(LoopOperation.Finish)) CompleteRecords();
         }
         catch (SkeinException error) when (error is PeerLostException or CollectiveTimeoutException)
         {
@@ -128,13 +128,13 @@ internal sealed class LoopResults
     {
         int rank = job.Fit.Group.Rank;
         if (rank == 0) LoopModelFile.Write(job.Models.All[model], path);
-        if (!meetings.Attend(new Announcement(Intent.Save, model))) return;
+        if (!negotiator.Negotiate(new LoopProposal(LoopOperation.Save, model))) return;
         if (rank > 0 && rank == FindFirstPresentRank()) LoopModelFile.Write(job.Models.All[model], path);
     }
 
     private void SaveSharded(string path, int model)
     {
-        if (!meetings.Attend(new Announcement(Intent.Save, model))) return;
+        if (!negotiator.Negotiate(new LoopProposal(LoopOperation.Save, model))) return;
         GatherModel(model, job.Fit.Group.Rank == FindFirstPresentRank() ? path : null);
     }
 
@@ -145,7 +145,7 @@ internal sealed class LoopResults
     }
 
     /// <summary>Meets the other ranks with a value. Returns false if the result is going to be dropped.</summary>
-    private bool Combine(Announcement proposal)
+    private bool Combine(LoopProposal proposal)
     {
         Calls++;
         isEvaluationUncombined = false;
@@ -155,7 +155,7 @@ internal sealed class LoopResults
             recovery.Prepare();
             try
             {
-                if (!meetings.AreOpen || !meetings.Attend(proposal)) return false;
+                if (!negotiator.CanNegotiate || !negotiator.Negotiate(proposal)) return false;
                 break;
             }
             catch (SkeinException error)
@@ -173,48 +173,48 @@ internal sealed class LoopResults
                 + "Gather for each batch instead");
         }
 
-        bool mayBeAbsent = meetings.Served.MayLag || job.Position.BatchSizes?.Global < job.Fit.Group.WorldSize;
-        if (!meetings.AreAllPresent && !mayBeAbsent)
+        bool mayBeAbsent = negotiator.Selected.MayLag || job.Position.BatchSizes?.Global < job.Fit.Group.WorldSize;
+        if (!negotiator.IsUnanimous && !mayBeAbsent)
         {
-            job.Warn($"{meetings.NameRanks(rank => !meetings.IsPresent(rank))} did not call Mean, Sum or Gather with the others, so the "
+            job.Warn($"{negotiator.FormatRanks(rank => !negotiator.IsParticipant(rank))} did not call Mean, Sum or Gather with the others, so the "
                 + "result lacks those samples: call it on every rank, not only if IsMain");
         }
 
         return true;
     }
 
-    private void Assist(Announcement served)
+    private void ShadowOperation(LoopProposal selected)
     {
-        if (served.Intent == Intent.Save && NeedsOtherRanks) GatherModel(served.Subject, null);
-        if (served.Intent == Intent.Gather)
+        if (selected.Operation == LoopOperation.Save && NeedsOtherRanks) GatherModel(selected.Subject, null);
+        if (selected.Operation == LoopOperation.Gather)
         {
-            using Tensor none = empty([0, (long)served.Value], uint8);
+            using Tensor none = empty([0, (long)selected.Value], uint8);
             GatherRows(none).Dispose();
         }
 
-        bool isCombined = served.Intent is Intent.Reduce or Intent.Gather;
-        if (isCombined && job.Position.Current.Depth == 0 && served.Tick == job.Position.Tick) job.Position.Tick++;
+        bool isCombined = selected.Operation is LoopOperation.Reduce or LoopOperation.Gather;
+        if (isCombined && job.Position.Current.Depth == 0 && selected.LogicalTime == job.Position.Tick) job.Position.Tick++;
     }
 
     private Tensor GatherRows(Tensor local)
     {
-        Announcement[] all = meetings.All.ToArray();
-        if (Array.Exists(all, rank => meetings.IsPresent(rank) && rank.Value != meetings.Served.Value))
+        LoopProposal[] all = negotiator.Proposals.ToArray();
+        if (Array.Exists(all, rank => negotiator.IsParticipant(rank) && rank.Value != negotiator.Selected.Value))
         {
             job.Fail(new InvalidOperationException("the ranks gather rows of different sizes: pad them to the same shape"));
         }
 
-        long[] counts = Array.ConvertAll(all, rank => meetings.IsPresent(rank) ? (long)rank.Weight : 0);
+        long[] counts = Array.ConvertAll(all, rank => negotiator.IsParticipant(rank) ? (long)rank.Weight : 0);
         return UnevenRows.Gather(job.Fit.Group, local, counts);
     }
 
-    private int FindFirstPresentRank() => Array.FindIndex(meetings.All.ToArray(), rank => meetings.IsPresent(rank));
+    private int FindFirstPresentRank() => Array.FindIndex(negotiator.Proposals.ToArray(), rank => negotiator.IsParticipant(rank));
 
     private void CompleteRecords()
     {
         job.Fit.Checkpoints?.Complete();
         bool isModelDisposed = Array.Exists(job.Models.All[0].Parameters, static parameter => parameter.IsInvalid);
-        if (meetings.AreAllPresent && !isModelDisposed) job.Fit.Records?.End(FitEnd.Epochs);
+        if (negotiator.IsUnanimous && !isModelDisposed) job.Fit.Records?.End(FitEnd.Epochs);
     }
 
     private void CheckCombined()

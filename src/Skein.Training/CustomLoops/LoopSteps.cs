@@ -20,7 +20,7 @@ internal sealed class LoopSteps
     private const int WatchedSteps = 8;
 
     private readonly LoopJob job;
-    private readonly LoopMeetings meetings;
+    private readonly LoopNegotiator negotiator;
     private readonly LoopRecovery recovery;
 
     // The optimizers of the running iteration. Their steps count as one, until any of them takes a second.
@@ -33,12 +33,12 @@ internal sealed class LoopSteps
     private double? accumulatedNorm;
     private long lastEnd = Stopwatch.GetTimestamp();
 
-    public LoopSteps(LoopJob job, LoopMeetings meetings, LoopRecovery recovery)
+    public LoopSteps(LoopJob job, LoopNegotiator negotiator, LoopRecovery recovery)
     {
         this.job = job;
-        this.meetings = meetings;
+        this.negotiator = negotiator;
         this.recovery = recovery;
-        meetings.Assist += Assist;
+        negotiator.ShadowOperation += ShadowOperation;
     }
 
     /// <summary>Whether every optimizer has stepped in the running iteration of this generation.</summary>
@@ -52,8 +52,8 @@ internal sealed class LoopSteps
         if (!Begin(loss, weight)) return;
         try
         {
-            var proposal = new Announcement(Intent.Backward, Weight: WeightOf(weight));
-            if (!meetings.Attend(proposal)) return;
+            var proposal = new LoopProposal(LoopOperation.Backward, Weight: WeightOf(weight));
+            if (!negotiator.Negotiate(proposal)) return;
             PrepareModels(loss);
             hasAccumulated = true;
             using Tensor scaled = loss * (job.Fit.Group.WorldSize * ComputeFraction(proposal));
@@ -77,8 +77,8 @@ internal sealed class LoopSteps
             if (Begin(loss, weight))
             {
                 InjectFaults();
-                var proposal = new Announcement(Intent.Step, optimizer, loss is null ? 0 : WeightOf(weight), maxNorm ?? 0);
-                if (meetings.Attend(proposal)) return Update(loss, ComputeFraction(proposal));
+                var proposal = new LoopProposal(LoopOperation.Step, optimizer, loss is null ? 0 : WeightOf(weight), maxNorm ?? 0);
+                if (negotiator.Negotiate(proposal)) return Update(loss, ComputeFraction(proposal));
             }
         }
         catch (SkeinException error)
@@ -112,7 +112,7 @@ internal sealed class LoopSteps
                 + "loop.Steps(n)");
         }
 
-        return meetings.AreOpen;
+        return negotiator.CanNegotiate;
     }
 
     private void Handle(SkeinException error)
@@ -122,14 +122,14 @@ internal sealed class LoopSteps
         job.Handle(error);
     }
 
-    private void Assist(Announcement served)
+    private void ShadowOperation(LoopProposal selected)
     {
-        if (served.Intent is not (Intent.Backward or Intent.Step)) return;
+        if (selected.Operation is not (LoopOperation.Backward or LoopOperation.Step)) return;
         job.Fit.IsAtMark = false;
         job.Position.MarkTrained();
-        if (served.Intent == Intent.Step) Update(null, 0);
+        if (selected.Operation == LoopOperation.Step) Update(null, 0);
         else PrepareModels(null);
-        hasAccumulated = served.Intent == Intent.Backward;
+        hasAccumulated = selected.Operation == LoopOperation.Backward;
     }
 
     private double WeightOf(double? given) => job.Position.BatchSizes switch
@@ -139,7 +139,7 @@ internal sealed class LoopSteps
         null => given ?? 1,
     };
 
-    private double ComputeFraction(Announcement proposal) => proposal.Weight > 0 ? proposal.Weight / meetings.SumWeights() : 0;
+    private double ComputeFraction(LoopProposal proposal) => proposal.Weight > 0 ? proposal.Weight / negotiator.SumWeights() : 0;
 
     private void InjectFaults()
     {
@@ -153,9 +153,9 @@ internal sealed class LoopSteps
     {
         using DisposeScope scope = NewDisposeScope();
         LoopFit fit = job.Fit;
-        Announcement served = meetings.Served;
+        LoopProposal selected = negotiator.Selected;
         IReadOnlyList<LoopOptimizer> all = job.Models.Optimizers;
-        IReadOnlyList<LoopOptimizer> optimizers = served.Subject == LoopModels.AllOptimizers ? all : [all[served.Subject]];
+        IReadOnlyList<LoopOptimizer> optimizers = selected.Subject == LoopModels.AllOptimizers ? all : [all[selected.Subject]];
         PrepareModels(loss);
         // The gradients of the other optimizers are kept only if the program has accumulated them, and not if this loss leaves them.
         LoopOptimizer[] accumulating = optimizers.Count == all.Count
@@ -166,18 +166,18 @@ internal sealed class LoopSteps
         bool isNewStep = stepped.Count == 0;
         if (isNewStep) fit.Records!.BeginStep();
 
-        (LossStep first, float mean) = Run(optimizers[0], loss, fraction, served);
-        for (int i = 1; i < optimizers.Count; i++) Run(optimizers[i], null, 0, served);
+        (LossStep first, float mean) = Run(optimizers[0], loss, fraction, selected);
+        for (int i = 1; i < optimizers.Count; i++) Run(optimizers[i], null, 0, selected);
         ClearGradients(accumulating);
 
         if (isNewStep) fit.Records!.EndStep(mean, first, job.Position.BatchSizes ?? default);
-        else fit.State!.Log($"loss_{served.Subject + 1}", mean);
+        else fit.State!.Log($"loss_{selected.Subject + 1}", mean);
         fit.State!.Clock.Enter(StepPhase.Other);
         lastEnd = Stopwatch.GetTimestamp();
         return mean;
     }
 
-    private (LossStep Step, float Loss) Run(LoopOptimizer optimizer, Tensor? loss, double fraction, Announcement served)
+    private (LossStep Step, float Loss) Run(LoopOptimizer optimizer, Tensor? loss, double fraction, LoopProposal selected)
     {
         LoopFit fit = job.Fit;
         Strategy strategy = optimizer.Owner.Strategy!;
@@ -188,11 +188,11 @@ internal sealed class LoopSteps
         }
 
         // Without a pass on every rank, the reductions must wait for the end of the passes, where their order is fixed.
-        LoopModel? synchronized = meetings.AreAllPresent ? optimizer.Owner : null;
+        LoopModel? synchronized = negotiator.IsUnanimous ? optimizer.Owner : null;
         var step = new LossStep(optimizer.Optimizer, optimizer.Updated, loss, fraction)
         {
             Position = fit.State!.Position,
-            MaxNorm = served.Value > 0 ? served.Value : null,
+            MaxNorm = selected.Value > 0 ? selected.Value : null,
             MeasuresNorm = TrainingStep.IsNormDue(fit.State.Position, strategy),
             Norm = stepped.Count == 0 && !hasAccumulated && job.Models.Optimizers.Count == 1 ? localNorm : null,
             Surround = backward => RunBackward(backward, synchronized),
@@ -213,7 +213,7 @@ internal sealed class LoopSteps
     /// <summary>Runs a backward pass in which only one model's gradients, if any, may be sent.</summary>
     private void RunBackward(Action backward, LoopModel? synchronized)
     {
-        job.Models.BatchNorm.BeginBackward(meetings.AreAllPresent);
+        job.Models.BatchNorm.BeginBackward(negotiator.IsUnanimous);
         IDisposable?[] pauses = [.. job.Models.All.Select(model => model == synchronized ? null : model.Strategy!.NoSync())];
         try
         {
@@ -234,10 +234,10 @@ internal sealed class LoopSteps
     /// <summary>Follows the program's changes to the models, and names the habits that one process would hide. Collective.</summary>
     private void PrepareModels(Tensor? loss)
     {
-        if (!meetings.AreAllPresent && job.Fit.Strategy.Layout.ForwardIsCollective)
+        if (!negotiator.IsUnanimous && job.Fit.Strategy.Layout.ForwardIsCollective)
         {
             job.Fail(new InvalidOperationException(
-                $"{meetings.NameRanks(rank => !meetings.IsPresent(rank))} skipped step {job.Fit.Steps + 1}, but under ZeRO stage 3 "
+                $"{negotiator.FormatRanks(rank => !negotiator.IsParticipant(rank))} skipped step {job.Fit.Steps + 1}, but under ZeRO stage 3 "
                 + "every rank must run the backward pass: call Step with weight: 0 instead, or use --zero 2"));
         }
 
@@ -261,7 +261,7 @@ internal sealed class LoopSteps
         }
 
         // With equal shares, the average of such gradients is right unless the program has clipped them.
-        bool mayBeWrong = meetings.SumWeights() == 0 || meetings.SumWeights() != meetings.Served.Weight * job.Fit.Group.WorldSize;
+        bool mayBeWrong = negotiator.SumWeights() == 0 || negotiator.SumWeights() != negotiator.Selected.Weight * job.Fit.Group.WorldSize;
         if (mayBeWrong && !hasAccumulated && job.Models.Optimizers.Count == 1 && job.Models.HaveGradients)
         {
             job.Warn("the program calls loss.backward() itself, so its gradients are not weighted by the ranks' samples, and "

@@ -7,7 +7,7 @@ namespace Skein.Training;
 /// Keeps the replicas of a <see cref="DistributedLoop"/> equal when the program changes weights on some ranks, as in
 /// <c>if (loop.IsMain) model.load(best)</c>. The main rank stands for the single process, so its weights win.
 /// </summary>
-internal sealed class ReplicaWatch(LoopJob job, LoopMeetings meetings)
+internal sealed class ReplicaWatch(LoopJob job, LoopNegotiator negotiator)
 {
     private const int Interval = 100;
 
@@ -25,7 +25,7 @@ internal sealed class ReplicaWatch(LoopJob job, LoopMeetings meetings)
     public void Align(LoopLevel level, bool isEdge)
     {
         bool differ = false;
-        foreach (Announcement rank in meetings.All) differ |= rank.Value != meetings.Served.Value;
+        foreach (LoopProposal rank in negotiator.Proposals) differ |= rank.Value != negotiator.Selected.Value;
         if (!differ) return;
 
         bool isAfterIteration = level.Index > 0 && level.Kind != LoopKind.Epochs;

@@ -39,7 +39,7 @@ public sealed class ElasticGroup : IAsyncDisposable
     {
         (this.create, this.model, this.optimizer, this.options, this.group) = (create, model, optimizer, options, group);
         initialRates = [.. optimizer.ParamGroups.Select(static paramGroup => paramGroup.LearningRate)];
-        Strategy = Meet([], before: long.MaxValue);
+        Strategy = StartGeneration([], before: long.MaxValue);
     }
 
     /// <summary>
@@ -127,7 +127,7 @@ public sealed class ElasticGroup : IAsyncDisposable
                 // The old group may still wait for failed ranks; the survivors need not.
                 _ = LeaveAsync(settings, group);
                 (settings, group) = (null, next);
-                Strategy = Meet(learned, before);
+                Strategy = StartGeneration(learned, before);
                 schedules?.Invalidate();
                 hasNewcomers = false;
             }
@@ -178,7 +178,7 @@ public sealed class ElasticGroup : IAsyncDisposable
     /// <summary>Makes the strategy of a new generation, and brings all its ranks to where the furthest are.</summary>
     /// <param name="learned">This rank's state; empty if it is new.</param>
     /// <param name="before">The steps at the start of the running <see cref="Step"/>, of which the loop will see one more.</param>
-    private Strategy Meet(IReadOnlyList<StateTensor> learned, long before)
+    private Strategy StartGeneration(IReadOnlyList<StateTensor> learned, long before)
     {
         TrainingState? state = SurvivingState.Exchange(group, learned, Steps);
         Strategy strategy = create(group);

@@ -41,7 +41,7 @@ internal sealed class GenerationLog(Action<TrainingGeneration>? began)
     /// <summary>Gives all ranks of a new generation the same history. Collective.</summary>
     /// <param name="next">The ranks.</param>
     /// <param name="loss">The error that ended this rank's last generation; null if the rank is new, or has paused for new ranks.</param>
-    public void Meet(ProcessGroup next, string? loss)
+    public void Synchronize(ProcessGroup next, string? loss)
     {
         Standing[] all = next.GatherObjects(
             new Standing(IsFirst ? -1 : generations[^1].Generation, trained, reached, loss, Saved, hasFinished));

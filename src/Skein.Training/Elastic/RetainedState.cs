@@ -56,7 +56,7 @@ internal sealed class RetainedState(Redundancy? redundancy, RestingState resting
     {
         if (redundancy is not null || Mirror is not null) return Task.CompletedTask;
         Mirror = new StateMirror(new Redundancy(1));
-        return Mirror.MeetAsync(group);
+        return Mirror.StartGenerationAsync(group);
     }
 
     public async ValueTask DisposeAsync()

@@ -41,7 +41,7 @@ internal sealed class StateMirror(Redundancy redundancy) : IAsyncDisposable
     public long LastStep { get; private set; }
 
     /// <summary>Begins to mirror the state of a generation's ranks. Collective.</summary>
-    public async Task MeetAsync(ProcessGroup next)
+    public async Task StartGenerationAsync(ProcessGroup next)
     {
         group = await next.SplitAsync(0, next.Rank).ConfigureAwait(false);
         stripes = new Stripes(next.WorldSize, redundancy);

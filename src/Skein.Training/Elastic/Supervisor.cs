@@ -177,11 +177,11 @@ internal sealed partial class Supervisor : IAsyncDisposable
         bool stops = await TrainingThread.Run($"skein-meet-{next.Rank}", Exchange).ConfigureAwait(false);
         if (stops) throw SaveAndStop(cancellationToken);
         await next.ReportStateAsync(isHeld: true).ConfigureAwait(false);
-        if (retained.Mirror is { } mirror) await mirror.MeetAsync(next).ConfigureAwait(false);
+        if (retained.Mirror is { } mirror) await mirror.StartGenerationAsync(next).ConfigureAwait(false);
 
         bool Exchange()
         {
-            Log.Meet(next, loss?.Message);
+            Log.Synchronize(next, loss?.Message);
             retained.Exchange(next, Saving);
             return !Agreement.All(next, !Control.SavesOnStop(cancellationToken));
         }

@@ -43,11 +43,11 @@ public abstract partial class GroupStrategy : IDeclaresTraits
     /// <summary>
     /// Lets the ranks meet after they have updated their parameters. A loss is told by the next step, since this one is done and counts.
     /// </summary>
-    private protected void MeetAfterUpdate(Action meet)
+    private protected void SynchronizeAfterUpdate(Action synchronize)
     {
         try
         {
-            meet();
+            synchronize();
         }
         catch (SkeinException error) when (error is PeerLostException or CollectiveTimeoutException)
         {

@@ -35,7 +35,7 @@ internal interface IStepQueue
     ChunkGrant Take(ChunkRequest request);
 
     /// <summary>Waits until all workers are here. Afterwards this rank's state includes the chunks that they have trained.</summary>
-    void Meet();
+    void WaitForAllWorkers();
 
     /// <summary>After a failure, brings the model up to date with the other workers' updates, as far as they can be had.</summary>
     /// <returns>The job's progress as of that model; null if the latest grant is all that is known.</returns>

@@ -144,7 +144,7 @@ public sealed class ElasticMeetingTests : IAsyncDisposable
         };
         RankMembership member = await RankMembership.OpenAsync(options with { Store = store }, CancellationToken.None);
         opened.Enqueue((one, member));
-        (Generation generation, _) = await member.MeetAsync(CancellationToken.None);
+        (Generation generation, _) = await member.JoinGenerationAsync(CancellationToken.None);
         string outcome = string.Join(' ', generation.Addresses.Select(static address => address.Port));
         Assert.Equal(outcome, outcomes.GetOrAdd(generation.Number, outcome));
         return generation;

@@ -14,12 +14,12 @@ public sealed class GenerationLogTests
             ProcessGroup alone = (await world.SplitAsync(world.Rank, 0))!;
             if (world.Rank == 0)
             {
-                log.Meet(alone, loss: null);
+                log.Synchronize(alone, loss: null);
                 log.Begin(new TrainingPosition());
             }
 
-            log.Meet(world, loss: null);
-            log.Meet(world, "a rank was lost");
+            log.Synchronize(world, loss: null);
+            log.Synchronize(world, "a rank was lost");
             log.Begin(new TrainingPosition());
             return log.Report;
         });

@@ -202,10 +202,10 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
             StepPhase before = fit.Clock.Enter(StepPhase.Checkpoint);
             CheckLastCheckpoint();
             Current.IsStopping = state.Control.IsSavingToStop;
-            state.SharedWork?.Meet();
+            state.SharedWork?.Barrier();
             Current.Save(state.Snapshot, state.Position);
             // No worker may train until the state has been copied.
-            state.SharedWork?.Meet();
+            state.SharedWork?.Barrier();
             fit.Clock.Enter(before);
         }
 

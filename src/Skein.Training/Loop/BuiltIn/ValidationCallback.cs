@@ -91,7 +91,7 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
     private void Validate(int epoch)
     {
         FitState fit = state.Fit!;
-        if (fit.End is null) state.SharedWork?.Meet();
+        if (fit.End is null) state.SharedWork?.Barrier();
         fit.End ??= CommonModel.Run(() => Evaluate(fit, epoch));
     }
 

@@ -47,7 +47,7 @@ internal sealed class ChunkedSteps<TBatch>(SharedWork work, Func<int, SampleRang
         }
 
         if (weight > 0) last = new StepOutcome((float)(loss / weight), Stop: false, (float)(weight / samples));
-        return (last with { Stop = work.IsMeetingStep }, samples);
+        return (last with { Stop = work.IsNegotiationStep }, samples);
     }
 
     private static StepOutcome Run(FitState fit, OptimizerStep<TBatch> step, SharedSamples<TBatch> chunk)

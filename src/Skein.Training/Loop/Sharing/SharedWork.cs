@@ -31,7 +31,7 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
     // A chunk that is taken, but whose epoch has not begun here.
     private long? waiting = queue.Worker < queue.Workers ? queue.Worker : null;
     private ChunkGrant? grant;
-    private long metAt;
+    private long lastBarrierStep;
     private long trainedChunks;
     private long averagedChunks;
 
@@ -39,7 +39,7 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
     public bool HasChunkOfStep => unfinished.TryPeek(out long chunk) && chunk / queue.Workers == Step;
 
     /// <summary>Whether the workers agree on their requests after the current step. Valid once its chunks are trained.</summary>
-    public bool IsMeetingStep => grant?.MeetingStep == Step;
+    public bool IsNegotiationStep => grant?.MeetingStep == Step;
 
     /// <summary>Whether this rank has joined after the fit's first step.</summary>
     public bool HasJoinedLate { get; private set; }
@@ -52,9 +52,9 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
     /// <summary>Enters the fit. If the others have gone on without this rank, it moves the position to their step.</summary>
     public void Join()
     {
-        metAt = queue.Elastic?.Join() ?? 0;
-        HasJoinedLate = metAt > 0;
-        if (HasJoinedLate) state.Position = positions.Find(metAt);
+        lastBarrierStep = queue.Elastic?.Join() ?? 0;
+        HasJoinedLate = lastBarrierStep > 0;
+        if (HasJoinedLate) state.Position = positions.Find(lastBarrierStep);
     }
 
     /// <summary>Takes chunks of the next <paramref name="steps"/> steps on demand, and yields this rank's samples of each.</summary>
@@ -98,12 +98,12 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
     }
 
     /// <summary>Waits between two steps until all chunks before the position are trained. Collective.</summary>
-    public void Meet()
+    public void Barrier()
     {
         long[] adopted = queue.Elastic?.AdoptAll(Step) ?? [];
         Train(adopted);
-        queue.Meet();
-        metAt = Step;
+        queue.WaitForAllWorkers();
+        lastBarrierStep = Step;
     }
 
     /// <summary>Returns the mean of the ranks' losses, weighted by their chunks since the last call. Collective.</summary>
@@ -111,7 +111,7 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
     {
         long chunks = trainedChunks - averagedChunks;
         averagedChunks = trainedChunks;
-        Meet();
+        Barrier();
         // A rank that has had no samples has no loss.
         Span<double> sums = double.IsNaN(local) ? [0, 0] : [local * chunks, chunks];
         state.Strategy.Sum(sums);
@@ -143,10 +143,10 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
         if (cause is SkeinException && state.Checkpoints.Current is not null) grant = queue.Salvage() ?? grant;
         if (grant is null) return;
         // A chunk that is still held after a meeting belongs to a worker that the job has continued without.
-        long[] held = [.. grant.Held.Except(unreported).Where(chunk => chunk / queue.Workers >= metAt)];
+        long[] held = [.. grant.Held.Except(unreported).Where(chunk => chunk / queue.Workers >= lastBarrierStep)];
         ChunkGrant known = grant with { Held = held };
         long firstUnfinished = known.Held.Concat(known.Next).Min();
-        long step = Math.Clamp(firstUnfinished / queue.Workers, metAt, Step);
+        long step = Math.Clamp(firstUnfinished / queue.Workers, lastBarrierStep, Step);
         long reached = Step;
         long end = known.Next.Max();
         for (long chunk = step * queue.Workers; chunk < end; chunk++)
@@ -169,7 +169,7 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
             int epoch = positions.Find(step).Epoch;
             SampleRange range = Locate(chunk);
             // A worker that came to a meeting had trained its earlier chunks, even if it has not reported them.
-            if (step < metAt || IsSkipped(chunk) || state.Strategy.TrainedAhead.Covers(epoch, range)) continue;
+            if (step < lastBarrierStep || IsSkipped(chunk) || state.Strategy.TrainedAhead.Covers(epoch, range)) continue;
             queue.Elastic!.BeginChunk(chunk);
             TrainAdopted!(epoch, range);
         }
@@ -180,8 +180,8 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
     private long AcquireChunk()
     {
         long firstUnfinished = unfinished.Count > 0 ? unfinished.Peek() : long.MaxValue;
-        bool wantsMeeting = state.Fit!.ReadLocalRequests() != ControlRequests.None;
-        grant = queue.Take(new ChunkRequest(Step, firstUnfinished, wantsMeeting));
+        bool wantsNegotiation = state.Fit!.ReadLocalRequests() != ControlRequests.None;
+        grant = queue.Take(new ChunkRequest(Step, firstUnfinished, wantsNegotiation));
         return grant.Chunk;
     }
 

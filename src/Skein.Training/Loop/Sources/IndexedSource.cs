@@ -146,7 +146,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     public override void Finish(FitState fit)
     {
         if (State.SharedWork is not { } work) return;
-        work.Meet();
+        work.Barrier();
         // The error was found too late for a meeting within the fit.
         if (fit.End is null && data.DeferredError is { } late) throw late;
     }

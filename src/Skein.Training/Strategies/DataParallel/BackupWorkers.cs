@@ -27,10 +27,10 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
     private const long Nothing = -1;
     private const long End = -2;
 
-    private readonly ProcessGroup meetings;
+    private readonly ProcessGroup exchangeGroup;
     private readonly int needed;
     private readonly BlockingCollection<(float[] Values, bool HasOwn)> sums = new(MaxMissed);
-    private readonly Thread meeting;
+    private readonly Thread exchangeThread;
     private readonly HashSet<int> present = [];
     private Parameter[] parameters = [];
     private volatile float[] localValues = [];
@@ -38,16 +38,16 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
     private volatile Exception? failure;
     private bool isDisposed;
     private long steps;
-    private long met;
+    private long decidedSteps;
     private int ended;
 
-    private BackupWorkers(ProcessGroup group, ProcessGroup meetings, int backups)
+    private BackupWorkers(ProcessGroup group, ProcessGroup exchangeGroup, int backups)
         : base(group)
     {
-        this.meetings = meetings;
+        this.exchangeGroup = exchangeGroup;
         needed = group.WorldSize - backups;
-        meeting = new Thread(Meet) { IsBackground = true, Name = $"skein-meetings-{group.Rank}" };
-        meeting.Start();
+        exchangeThread = new Thread(RunExchanges) { IsBackground = true, Name = $"skein-meetings-{group.Rank}" };
+        exchangeThread.Start();
     }
 
     /// <summary>The number of this rank's gradients that were dropped because they arrived too late.</summary>
@@ -64,8 +64,8 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
         ArgumentOutOfRangeException.ThrowIfLessThan(backups, 1);
         ArgumentOutOfRangeException.ThrowIfGreaterThanOrEqual(backups, group.WorldSize);
         // Their order is another than that of what the training thread calls.
-        ProcessGroup? meetings = await group.SplitAsync(0, group.Rank).ConfigureAwait(false);
-        return new BackupWorkers(group, meetings!, backups);
+        ProcessGroup? exchangeGroup = await group.SplitAsync(0, group.Rank).ConfigureAwait(false);
+        return new BackupWorkers(group, exchangeGroup!, backups);
     }
 
     /// <inheritdoc/>
@@ -113,8 +113,8 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
 
             // What is left holds the other thread up.
             foreach (var _ in sums.GetConsumingEnumerable()) { }
-            meeting.Join();
-            meetings.DisposeAsync().AsTask().Wait();
+            exchangeThread.Join();
+            exchangeGroup.DisposeAsync().AsTask().Wait();
             sums.Dispose();
         }
 
@@ -135,7 +135,7 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
         }
     }
 
-    private void Tell(long what) => meetings.Send<long>([Group.Rank, what], destination: 0);
+    private void Tell(long what) => exchangeGroup.Send<long>([Group.Rank, what], destination: 0);
 
     // All gradients, whether each is there, and what else the ranks agree on.
     private void Write(StepOutcome local)
@@ -176,7 +176,7 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
     }
 
     // On a thread of its own, since the training thread of a late rank has no time for it.
-    private void Meet()
+    private void RunExchanges()
     {
         var arrived = new int[WorldSize];
         try
@@ -184,7 +184,7 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
             while (true)
             {
                 if (Group.Rank == 0) Decide(arrived);
-                meetings.Broadcast(arrived.AsSpan());
+                exchangeGroup.Broadcast(arrived.AsSpan());
                 if (arrived[0] < 0)
                 {
                     failure = new PeerLostException($"rank {-1 - arrived[0]} has stopped training: its strategy was disposed");
@@ -196,7 +196,7 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
                 bool hasOwn = arrived[Group.Rank] != 0;
                 if (hasOwn) localValues.CopyTo(sum, 0);
                 else if (stop) sum[^1] = 1;
-                meetings.AllReduce(sum.AsSpan());
+                exchangeGroup.AllReduce(sum.AsSpan());
                 sums.Add((sum, hasOwn));
             }
 
@@ -230,18 +230,18 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
                 return;
             }
 
-            if (what == met) present.Add(rank);
+            if (what == decidedSteps) present.Add(rank);
         }
 
         foreach (int rank in present) arrived[rank] = 1;
         present.Clear();
-        met++;
+        decidedSteps++;
     }
 
     private (int Rank, long What) Hear()
     {
         long[] message = new long[2];
-        CollectiveHandle next = meetings.RecvAsync<long>(message);
+        CollectiveHandle next = exchangeGroup.RecvAsync<long>(message);
         if (Task.WaitAny([next.AsTask()], Group.Timeout / 4) < 0) Tell(Nothing);
         next.Wait();
         if (message[1] == End) ended++;

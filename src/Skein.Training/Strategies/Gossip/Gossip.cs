@@ -153,7 +153,7 @@ public sealed class Gossip : GroupStrategy, IDeclaresTraits
         else step.JoinOtherPasses();
         step.Update(last);
         apart = true;
-        MeetAfterUpdate(Mix);
+        SynchronizeAfterUpdate(Mix);
         return last with { Stop = stop };
     }
 

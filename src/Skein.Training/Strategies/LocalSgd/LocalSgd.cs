@@ -87,7 +87,7 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
         step.Update(last);
         List<ParameterFragment> due = outer.Advance();
         pacer?.CountStep();
-        MeetAfterUpdate(() =>
+        SynchronizeAfterUpdate(() =>
         {
             Synchronize(due);
             stops |= Pace(step);

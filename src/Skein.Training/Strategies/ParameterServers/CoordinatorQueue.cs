@@ -55,7 +55,7 @@ internal sealed class CoordinatorQueue(
         passedOn = 0;
         reservedInFit = 0;
         isFitPinned = isPinned;
-        member.MeetsForRequests = true;
+        member.SynchronizesRequests = true;
     }
 
     public ChunkGrant Take(ChunkRequest request)
@@ -73,7 +73,7 @@ internal sealed class CoordinatorQueue(
         return progress is not null && served.TryPullAfterFailure() ? progress : null;
     }
 
-    public void Meet()
+    public void WaitForAllWorkers()
     {
         long start = Stopwatch.GetTimestamp();
         member.AddUp([1]);

@@ -32,9 +32,9 @@ internal sealed class HostQueue(ProcessGroup world, ProcessGroup host, IStepQueu
 
     public ChunkGrant? Salvage() => leader?.Salvage();
 
-    public void Meet()
+    public void WaitForAllWorkers()
     {
-        leader?.Meet();
+        leader?.WaitForAllWorkers();
         broadcastParameters();
     }
 }

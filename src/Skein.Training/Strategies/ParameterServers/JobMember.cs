@@ -38,7 +38,7 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
     public bool SavesLast => isAbandoned || !IsDispensable;
 
     /// <summary>Whether a queue brings all workers to the same step for <see cref="OfAny"/>.</summary>
-    public bool MeetsForRequests { get; set; }
+    public bool SynchronizesRequests { get; set; }
 
     /// <summary>
     /// True if a worker that the job cannot do without has asked all to save and end; for workers that do not meet in their steps.
@@ -86,7 +86,7 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
 
     public ControlRequests OfAny(ControlRequests local)
     {
-        if (!MeetsForRequests && !Consistency.Parse(settings.Consistency).Synchronous)
+        if (!SynchronizesRequests && !Consistency.Parse(settings.Consistency).Synchronous)
         {
             // Workers that do not wait for one another share no other request than this.
             if (local == SaveAndStop) coordinator.KeepAsync(CoordinatorClient.Preemption, default).Block();
@@ -125,7 +125,7 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
         coordinator.KeepsJobOpen = false;
         SumResult all = coordinator.SumAsync($"meeting-{sums++}", new double[] { 1 }).Block();
         Place(all.Workers);
-        MeetsForRequests = false;
+        SynchronizesRequests = false;
     }
 
     /// <summary>Ends the job, telling all why.</summary>

@@ -3,7 +3,7 @@ using Skein.Collectives;
 namespace Skein.Training;
 
 /// <summary>A point at which a rank needs no unit, but must not go on while other ranks need its shards. Later members go first.</summary>
-internal enum MeetingPoint
+internal enum SyncPoint
 {
     StepEnd,
     PassEnd,
@@ -25,7 +25,7 @@ internal enum MeetingPoint
 /// <param name="reduce">Starts a unit's reduction.</param>
 internal sealed class UnitArbiter(ProcessGroup group, UnitVisit[] visits, int[] uses, bool prefetches, Action<UnitVisit> reduce)
 {
-    private const int FirstUse = (int)MeetingPoint.Collective + 1;
+    private const int FirstUse = (int)SyncPoint.Collective + 1;
 
     // For each unit, whether any rank has finished it, lacks it and has it.
     private const int Finished = 0, Lacked = 1, Present = 2, Flags = 3;
@@ -48,7 +48,7 @@ internal sealed class UnitArbiter(ProcessGroup group, UnitVisit[] visits, int[] 
     public void Unshard(int use, int direction) => Request(FirstUse + uses.Length + (direction > 0 ? -1 - use : use));
 
     /// <summary>Serves other ranks until none is behind this point. Collective.</summary>
-    public void Meet(MeetingPoint point) => Request((int)point);
+    public void Negotiate(SyncPoint point) => Request((int)point);
 
     private void Request(int request)
     {
@@ -57,7 +57,7 @@ internal sealed class UnitArbiter(ProcessGroup group, UnitVisit[] visits, int[] 
         {
             granted = Vote(request);
             bool areInSamePass = -votes[NegatedEarliestPass] == votes[LatestPass];
-            bool mayReduce = granted == (int)MeetingPoint.StepEnd || areInSamePass;
+            bool mayReduce = granted == (int)SyncPoint.StepEnd || areInSamePass;
             for (int index = visits.Length - 1; mayReduce && index >= 0; index--)
             {
                 if (IsVoted(index, Finished)) reduce(visits[index]);

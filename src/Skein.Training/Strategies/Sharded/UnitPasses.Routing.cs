@@ -36,9 +36,9 @@ internal sealed partial class UnitPasses
             unhook += new UnitHooks
             {
                 ForwardBegins = () => CountPass(isForward: true),
-                ForwardEnds = (_, _) => MeetInForward(MeetingPoint.PassEnd),
+                ForwardEnds = (_, _) => NegotiateInForward(SyncPoint.PassEnd),
                 BackwardBegins = () => CountPass(isForward: false),
-                BackwardEnds = () => MeetInBackward(MeetingPoint.PassEnd),
+                BackwardEnds = () => NegotiateInBackward(SyncPoint.PassEnd),
             }.Register(router);
         }
 
@@ -47,8 +47,8 @@ internal sealed partial class UnitPasses
         {
             unhook += new UnitHooks
             {
-                ForwardBegins = () => MeetInForward(MeetingPoint.Collective),
-                BackwardBegins = () => MeetInBackward(MeetingPoint.Collective),
+                ForwardBegins = () => NegotiateInForward(SyncPoint.Collective),
+                BackwardBegins = () => NegotiateInBackward(SyncPoint.Collective),
             }.Register(norm);
         }
     }
@@ -70,21 +70,21 @@ internal sealed partial class UnitPasses
     private bool NeedsArbiter(ShardedUnit unit, int direction) => arbitrates
         && (unit is { FreesParameters: true, IsHeld: false } || (direction < 0 && Array.Exists(visits, static visit => visit.IsReady)));
 
-    private void MeetInForward(MeetingPoint point)
+    private void NegotiateInForward(SyncPoint point)
     {
-        if (ForwardIsCollective) RunInForward(() => Meet(point));
+        if (ForwardIsCollective) RunInForward(() => Negotiate(point));
     }
 
-    private void MeetInBackward(MeetingPoint point)
+    private void NegotiateInBackward(SyncPoint point)
     {
-        if (ForwardIsCollective || paused == 0) failure.Run(() => Meet(point));
+        if (ForwardIsCollective || paused == 0) failure.Run(() => Negotiate(point));
     }
 
-    private void Meet(MeetingPoint point)
+    private void Negotiate(SyncPoint point)
     {
         using var noGradient = no_grad();
         long start = Stopwatch.GetTimestamp();
-        arbiter.Meet(point);
+        arbiter.Negotiate(point);
         waited(Stopwatch.GetElapsedTime(start));
     }
 }

@@ -101,7 +101,7 @@ internal sealed partial class UnitPasses : IDisposable
             if (hasGradients || !(arbitrates ? visit.IsReducedForAny : visit.IsReduced)) Finish(visit);
         }
 
-        if (arbitrates) Meet(MeetingPoint.StepEnd);
+        if (arbitrates) Negotiate(SyncPoint.StepEnd);
     }
 
     /// <summary>Ends a backward pass: everything is reduced, and what is gathered still is freed.</summary>

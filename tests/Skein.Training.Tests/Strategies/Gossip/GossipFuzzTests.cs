@@ -13,10 +13,10 @@ public sealed class GossipFuzzTests
     private static readonly byte[] Share = FinalAverage.Encode([1, 2, 3], 0.5);
 
     [Fact]
-    public void Meeting_frames() => Fuzz.Run([Meeting.Frame(1, 2, 3, [4, 5, 6])[FrameWriter.PrefixLength..]], Mutants, static bytes =>
+    public void Meeting_frames() => Fuzz.Run([PeerExchange.Frame(1, 2, 3, [4, 5, 6])[FrameWriter.PrefixLength..]], Mutants, static bytes =>
     {
-        (byte kind, long number, long incarnation, byte[] content) = Meeting.Read(bytes);
-        Assert.Equal(bytes, Meeting.Frame(kind, number, incarnation, content)[FrameWriter.PrefixLength..]);
+        (byte kind, long number, long incarnation, byte[] content) = PeerExchange.Read(bytes);
+        Assert.Equal(bytes, PeerExchange.Frame(kind, number, incarnation, content)[FrameWriter.PrefixLength..]);
     });
 
     [Fact]

@@ -87,13 +87,13 @@ public sealed class PushAverageTests
         });
     }
 
-    private static Task<T[]> MeetAsync<T>(TimeSpan timeout, Func<PushNetwork, Meeting, Task<T>> body) => Peers.Run(World, async place =>
+    private static Task<T[]> MeetAsync<T>(TimeSpan timeout, Func<PushNetwork, PeerExchange, Task<T>> body) => Peers.Run(World, async place =>
     {
         await using var network = new PushNetwork(await RankMembership.JoinAsync(place with { Timeout = timeout }));
         int longest = FinalAverage.MaximumLength(Parameters, World);
-        await using Meeting meeting = place.Rank == 0
-            ? new MeetingHost(network, longest)
-            : await MeetingGuest.JoinAsync(network, longest, CancellationToken.None);
+        await using PeerExchange meeting = place.Rank == 0
+            ? new PeerExchangeServer(network, longest)
+            : await PeerExchangeClient.JoinAsync(network, longest, CancellationToken.None);
         // Rounds block, which would starve the thread pool.
         return await Task.Factory.StartNew(
             () => body(network, meeting), CancellationToken.None, TaskCreationOptions.LongRunning, TaskScheduler.Default).Unwrap();

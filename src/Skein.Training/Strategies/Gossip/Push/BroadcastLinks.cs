@@ -9,17 +9,17 @@ namespace Skein.Training;
 internal sealed class BroadcastLinks : IAsyncDisposable
 {
     private readonly PushNetwork network;
-    private readonly Meeting meeting;
+    private readonly PeerExchange peerExchange;
     private readonly CancellationTokenSource closing = new();
     private volatile Offered? offered;
 
     // Stays open, because a rank has the same source until the membership changes.
     private Source? source;
 
-    public BroadcastLinks(PushNetwork network, Meeting meeting)
+    public BroadcastLinks(PushNetwork network, PeerExchange peerExchange)
     {
         this.network = network;
-        this.meeting = meeting;
+        this.peerExchange = peerExchange;
         network.Accept(ConnectionPurpose.Data, (_, _, stream) => ServeAsync(stream));
     }
 
@@ -38,9 +38,9 @@ internal sealed class BroadcastLinks : IAsyncDisposable
         {
             while (!fetching.IsCompleted && !network.IsLost(peer))
             {
-                meeting.ThrowIfLost();
+                peerExchange.ThrowIfLost();
                 // Rank 0 must drop a frozen source, and not the rank that waits for it.
-                meeting.ReportProgress();
+                peerExchange.ReportProgress();
                 network.WaitBriefly(fetching);
             }
         }
@@ -86,7 +86,7 @@ internal sealed class BroadcastLinks : IAsyncDisposable
         await DisconnectAsync().ConfigureAwait(false);
         (PeerStream stream, long incarnation) =
             await network.ConnectAsync(peer, ConnectionPurpose.Data, cancellationToken).ConfigureAwait(false);
-        var connection = new FrameConnection(stream, meeting.MaximumLength);
+        var connection = new FrameConnection(stream, peerExchange.MaximumLength);
         source = new Source(peer, incarnation, connection);
         return connection;
     }

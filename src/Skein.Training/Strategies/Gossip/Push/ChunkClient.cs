@@ -6,7 +6,7 @@ namespace Skein.Training;
 /// Takes one fit's chunks from rank 0. It asks ahead, just far enough to hide the round trip, because the others wait at their next
 /// meeting for every chunk that this rank holds. Not thread-safe.
 /// </summary>
-internal sealed class ChunkClient(MeetingGuest meeting)
+internal sealed class ChunkClient(PeerExchangeClient peerExchange)
 {
     private const int MaxAhead = 16;
 
@@ -15,14 +15,14 @@ internal sealed class ChunkClient(MeetingGuest meeting)
     /// <inheritdoc cref="ChunkQueue.Take"/>
     public ChunkGrant AcquireChunk(ChunkRequest request)
     {
-        int wanted = meeting.ArrivedGrants switch
+        int wanted = peerExchange.ArrivedGrants switch
         {
             0 => Math.Min(ahead + 1, MaxAhead),
             1 => ahead,
             _ => ahead - 1,
         };
         if (ahead == 0) Ask(request);
-        ChunkGrant grant = meeting.ReceiveGrant();
+        ChunkGrant grant = peerExchange.ReceiveGrant();
         ahead--;
 
         request = request with { FirstUnfinished = Math.Min(request.FirstUnfinished, grant.Chunk) };
@@ -32,7 +32,7 @@ internal sealed class ChunkClient(MeetingGuest meeting)
 
     private void Ask(ChunkRequest request)
     {
-        meeting.RequestChunk(request);
+        peerExchange.RequestChunk(request);
         ahead++;
     }
 }

@@ -19,21 +19,21 @@ public sealed partial class GossipPush
 
         public string? Difference(string[] facts) => null;
 
-        public void ExplainLeaving(Exception? error) => push.meeting?.ExplainLeaving(error);
+        public void ExplainLeaving(Exception? error) => push.peerExchange?.ExplainLeaving(error);
 
-        public void ReportProgress() => push.meeting!.ReportProgress();
+        public void ReportProgress() => push.peerExchange!.ReportProgress();
 
         // A rank that rejoins a fit has missed this round, and needs no checkpoint.
         public long OfFirst(long local) =>
-            push.comesBack ? local : new FrameReader(push.meeting!.Round(
+            push.comesBack ? local : new FrameReader(push.peerExchange!.Round(
                 "a broadcast from rank 0", [], _ => BitConverter.GetBytes(local))).ReadInt64();
 
         public ControlRequests OfAny(ControlRequests local)
         {
-            Meeting meeting = push.meeting!;
-            if (!meeting.SetupsDiffer) return (ControlRequests)meeting.CombineFlags("the agreement to save or stop", (int)local);
-            meeting.Request(local);
-            return meeting.ConsumeRequests();
+            PeerExchange peerExchange = push.peerExchange!;
+            if (!peerExchange.SetupsDiffer) return (ControlRequests)peerExchange.CombineFlags("the agreement to save or stop", (int)local);
+            peerExchange.Request(local);
+            return peerExchange.ConsumeRequests();
         }
     }
 
@@ -51,18 +51,18 @@ public sealed partial class GossipPush
 
         public bool AllowsSharing => !push.options.EqualShares;
 
-        public bool LeavesLastSaveToOthers => !push.network.IsAbandoned && push.meeting is MeetingGuest { MustSave: false };
+        public bool LeavesLastSaveToOthers => !push.network.IsAbandoned && push.peerExchange is PeerExchangeClient { MustSave: false };
 
         public bool IsSetupEqualOnAllRanks(string setup)
         {
             push.training = true;
             push.isCustomLoop = false;
-            Meeting meeting = push.meeting!;
+            PeerExchange peerExchange = push.peerExchange!;
             // A rank that rejoins has been told on its admission.
-            if (push.comesBack) return !meeting.SetupsDiffer;
-            byte[] answer = meeting.Round("the comparison of the setups", Encoding.UTF8.GetBytes(setup), CompareAll);
-            meeting.SetupsDiffer = answer is not [1];
-            return !meeting.SetupsDiffer;
+            if (push.comesBack) return !peerExchange.SetupsDiffer;
+            byte[] answer = peerExchange.Round("the comparison of the setups", Encoding.UTF8.GetBytes(setup), CompareAll);
+            peerExchange.SetupsDiffer = answer is not [1];
+            return !peerExchange.SetupsDiffer;
 
             static byte[] CompareAll(byte[]?[] all) => all.OfType<byte[]>().All(one => one.AsSpan().SequenceEqual(all[0])) ? [1] : [0];
         }
@@ -70,12 +70,12 @@ public sealed partial class GossipPush
         public void Begin(bool isPinned)
         {
             reportedStep = 0;
-            if (!push.comesBack) push.meeting!.Round("the start of a fit", [], StartServer);
+            if (!push.comesBack) push.peerExchange!.Round("the start of a fit", [], StartServer);
             push.exchange!.AllowRelays();
-            if (push.meeting is not MeetingGuest guest) return;
+            if (push.peerExchange is not PeerExchangeClient client) return;
             // Rank 0 has answered the last fit's requests before that round.
-            guest.DiscardGrants();
-            chunkClient = new ChunkClient(guest);
+            client.DiscardGrants();
+            chunkClient = new ChunkClient(client);
 
             byte[] StartServer(byte[]?[] all)
             {
@@ -101,7 +101,7 @@ public sealed partial class GossipPush
             return grant;
         }
 
-        public void Meet()
+        public void WaitForAllWorkers()
         {
             push.AverageModels();
             push.exchange!.AllowRelays();
@@ -110,7 +110,7 @@ public sealed partial class GossipPush
         public ChunkGrant? Salvage()
         {
             if (!push.training) return null;
-            ChunkGrant? progress = push.meeting is MeetingGuest guest ? guest.LatestProgress : push.host!.Chunks!.Describe(0);
+            ChunkGrant? progress = push.peerExchange is PeerExchangeClient client ? client.LatestProgress : push.host!.Chunks!.Describe(0);
             // An interrupted average has taken all weight, and has left the last estimate in place.
             if (push.exchange!.Sum.Weight > 0) push.exchange.Sum.Fold(push.local);
             push.parameters!.Write(push.local);

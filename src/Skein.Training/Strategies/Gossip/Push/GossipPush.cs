@@ -42,8 +42,8 @@ public sealed partial class GossipPush : Strategy
     private nn.Module? model;
     private FlatParameters? parameters;
     private PushExchange? exchange;
-    private Meeting? meeting;
-    private MeetingHost? host;
+    private PeerExchange? peerExchange;
+    private PeerExchangeServer? host;
     private ModelBroadcast? broadcast;
     private float[] local = [];
     private float[] change = [];
@@ -137,10 +137,10 @@ public sealed partial class GossipPush : Strategy
         exchange = new PushExchange(network, options, parameters.Length);
         int longest = Math.Max(exchange.MaximumLength, ModelState.MaximumLength(model));
         longest = Math.Max(longest, (MaxValuesPerRound + network.WorldSize) * sizeof(double));
-        host = network.Rank == 0 ? new MeetingHost(network, longest) : null;
-        meeting = host ?? (Meeting)MeetingGuest.JoinAsync(network, longest, CancellationToken.None).Block();
-        broadcast = new ModelBroadcast(network, meeting);
-        (firstStep, double weight) = ModelState.Unify(meeting, broadcast, model);
+        host = network.Rank == 0 ? new PeerExchangeServer(network, longest) : null;
+        peerExchange = host ?? (PeerExchange)PeerExchangeClient.JoinAsync(network, longest, CancellationToken.None).Block();
+        broadcast = new ModelBroadcast(network, peerExchange);
+        (firstStep, double weight) = ModelState.Unify(peerExchange, broadcast, model);
         parameters.Read(local);
         exchange.Sum.Begin(local, weight);
         // The others wait for who was let in at the end, even when no step is left.
@@ -178,11 +178,11 @@ public sealed partial class GossipPush : Strategy
         training = true;
         comesBack = false;
         isCustomLoop = step.Batch is null;
-        meeting!.ThrowIfLost();
-        bool usesQueue = !isCustomLoop && !meeting.SetupsDiffer;
-        if (step.StopRequested && !usesQueue) meeting.Request(step.Batch?.Requests ?? ControlRequests.Cancel);
+        peerExchange!.ThrowIfLost();
+        bool usesQueue = !isCustomLoop && !peerExchange.SetupsDiffer;
+        if (step.StopRequested && !usesQueue) peerExchange.Request(step.Batch?.Requests ?? ControlRequests.Cancel);
         if (step.HasSamples) last = step.BackwardMeasured(step.ScaleOfOwn);
-        bool stop = step.StopRequested || meeting.Requests != ControlRequests.None;
+        bool stop = step.StopRequested || peerExchange.Requests != ControlRequests.None;
         long start = Stopwatch.GetTimestamp();
         parameters!.Read(local);
         CommunicationTime += Stopwatch.GetElapsedTime(start);
@@ -194,7 +194,7 @@ public sealed partial class GossipPush : Strategy
         hasUpdates = true;
         parameters.Write(local);
         GiveParameters();
-        meeting.ReportProgress();
+        peerExchange.ReportProgress();
         if (!usesQueue && host is { IsAsked: true }) AdmitAt(step.Position is { } at ? at.TotalSteps + 1 : StartedSteps);
         CommunicationTime += Stopwatch.GetElapsedTime(start);
         return last with { Stop = stop };
@@ -206,8 +206,8 @@ public sealed partial class GossipPush : Strategy
         if (!training) return;
         EndAdmission();
         AverageModels();
-        exchange!.Pause(meeting!);
-        meeting!.SetupsDiffer = false;
+        exchange!.Pause(peerExchange!);
+        peerExchange!.SetupsDiffer = false;
         training = false;
     }
 
@@ -236,9 +236,9 @@ public sealed partial class GossipPush : Strategy
     /// <summary>Leaves the ranks' mean in <see cref="local"/>; returns false if no rank has stepped since the last one. Collective.</summary>
     private bool TryAverage()
     {
-        bool areEqual = meeting!.CombineFlags("a pause of training", hasUpdates ? 1 : 0) == 0;
+        bool areEqual = peerExchange!.CombineFlags("a pause of training", hasUpdates ? 1 : 0) == 0;
         if (areEqual) return false;
-        FinalAverage average = exchange!.Average(meeting, broadcast!, local);
+        FinalAverage average = exchange!.Average(peerExchange, broadcast!, local);
         ConsensusDistance = average.Distance;
         Weight = average.Weight;
         living = average.Finished;
@@ -279,7 +279,7 @@ public sealed partial class GossipPush : Strategy
     private void SumInOneRound(Span<double> values)
     {
         int length = values.Length;
-        byte[] answer = meeting!.Round("a sum", MemoryMarshal.AsBytes(values).ToArray(), all =>
+        byte[] answer = peerExchange!.Round("a sum", MemoryMarshal.AsBytes(values).ToArray(), all =>
         {
             var total = new double[length];
             foreach (byte[] bytes in all.OfType<byte[]>()) TensorPrimitives.Add(total, MemoryMarshal.Cast<byte, double>(bytes), total);
@@ -298,7 +298,7 @@ public sealed partial class GossipPush : Strategy
         training = false;
         network.PeerLost -= Report;
         if (exchange is not null) await exchange.StopPushingAsync().ConfigureAwait(false);
-        if (meeting is not null) await meeting.DisposeAsync().ConfigureAwait(false);
+        if (peerExchange is not null) await peerExchange.DisposeAsync().ConfigureAwait(false);
         if (broadcast is not null) await broadcast.DisposeAsync().ConfigureAwait(false);
         await network.DisposeAsync().ConfigureAwait(false);
     }

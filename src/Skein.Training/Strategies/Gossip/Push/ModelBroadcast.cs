@@ -8,7 +8,7 @@ namespace Skein.Training;
 /// Rank 0 sends the initial model and each mean to three ranks. It also serves a restarted rank, and a rank whose source is unreachable or
 /// takes half of the timeout.
 /// </remarks>
-internal sealed class ModelBroadcast(PushNetwork network, Meeting meeting) : IAsyncDisposable
+internal sealed class ModelBroadcast(PushNetwork network, PeerExchange peerExchange) : IAsyncDisposable
 {
     // A rank's state, which it brings to each round.
     internal const byte Lacking = 0, Holding = 1, Failed = 2;
@@ -21,13 +21,13 @@ internal sealed class ModelBroadcast(PushNetwork network, Meeting meeting) : IAs
     // Content of up to so many bytes is cheaper to send to all than further rounds are.
     private const int LongestDirect = 256;
 
-    private readonly BroadcastLinks links = new(network, meeting);
+    private readonly BroadcastLinks links = new(network, peerExchange);
 
     /// <summary>Returns on every rank the result of <paramref name="read"/>, which only rank 0 calls. Collective.</summary>
     /// <exception cref="InvalidDataException">Rank 0's answer is malformed.</exception>
     public byte[] Run(string what, Func<byte[]> read)
     {
-        long number = meeting.Rounds;
+        long number = peerExchange.Rounds;
         byte[]? content = network.Rank == 0 ? read() : null;
         byte state = Lacking;
         while (true)
@@ -38,7 +38,7 @@ internal sealed class ModelBroadcast(PushNetwork network, Meeting meeting) : IAs
                 state = Holding;
             }
 
-            byte[] answer = meeting.Scatter(what, [state], states => PlanRound(states, content!));
+            byte[] answer = peerExchange.Scatter(what, [state], states => PlanRound(states, content!));
             if (answer is [Deliver or DeliverAndEnd, ..]) content = answer[1..];
             if (answer is [End or DeliverAndEnd, ..] && content is not null)
             {

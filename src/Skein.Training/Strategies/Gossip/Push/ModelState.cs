@@ -29,9 +29,9 @@ internal static class ModelState
     /// <summary>Makes the tensors equal to those of rank 0.</summary>
     /// <exception cref="InvalidOperationException">The peers' models differ in names, types or shapes.</exception>
     /// <exception cref="RendezvousException">Training has ended.</exception>
-    public static Admission Unify(Meeting meeting, ModelBroadcast broadcast, nn.Module model)
+    public static Admission Unify(PeerExchange peerExchange, ModelBroadcast broadcast, nn.Module model)
     {
-        byte[] answer = meeting.Round("the model consistency check", Fingerprint(model), all =>
+        byte[] answer = peerExchange.Round("the model consistency check", Fingerprint(model), all =>
         {
             int[] others =
                 [.. Enumerable.Range(0, all.Length).Where(peer => all[peer] is { } print && !print.AsSpan().SequenceEqual(all[0]))];

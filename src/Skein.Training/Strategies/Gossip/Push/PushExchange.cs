@@ -50,15 +50,15 @@ internal sealed class PushExchange : IDisposable
     }
 
     /// <summary>Writes the exact mean of the living ranks, from which all continue with a weight of 1. Collective.</summary>
-    public FinalAverage Average(Meeting meeting, ModelBroadcast broadcast, Span<float> parameters)
+    public FinalAverage Average(PeerExchange peerExchange, ModelBroadcast broadcast, Span<float> parameters)
     {
-        Pause(meeting);
-        WaitForMessages(meeting);
+        Pause(peerExchange);
+        WaitForMessages(peerExchange);
         RescaleAfterLoss();
-        meeting.ForgetStop();
+        peerExchange.ForgetStop();
         // If rank 0 is lost in the next rounds, this estimate is the model to save.
         Sum.Fold(parameters);
-        List<FinalAverage> slices = AverageSlices(meeting);
+        List<FinalAverage> slices = AverageSlices(peerExchange);
         byte[] answer = broadcast.Run(Averaging, () => FinalAverage.Answer(slices));
         FinalAverage average = FinalAverage.Decode(answer, Sum.Length, network.WorldSize);
         average.Mean.CopyTo(parameters);
@@ -75,12 +75,12 @@ internal sealed class PushExchange : IDisposable
     }
 
     /// <summary>Waits for the message that is under way, and sends no other until the next step.</summary>
-    public void Pause(Meeting meeting)
+    public void Pause(PeerExchange peerExchange)
     {
         Task sending = sender.Pause();
         while (!sending.IsCompleted)
         {
-            meeting.ReportProgress();
+            peerExchange.ReportProgress();
             network.WaitBriefly(sending);
         }
 
@@ -99,7 +99,7 @@ internal sealed class PushExchange : IDisposable
 
     /// <summary>Gives up this rank's x and w. Returns the slices of the mean on rank 0, and none elsewhere. Collective.</summary>
     /// <remarks>Each slice is divided by its own Σw, so it is a weighted mean even if a rank is lost between two slices.</remarks>
-    private List<FinalAverage> AverageSlices(Meeting meeting)
+    private List<FinalAverage> AverageSlices(PeerExchange peerExchange)
     {
         var mass = new float[Sum.Length];
         double weight = Sum.ReadAndClear(mass);
@@ -108,7 +108,7 @@ internal sealed class PushExchange : IDisposable
         do
         {
             int length = Math.Min(FinalAverage.SliceLength(mass.Length, network.WorldSize), mass.Length - start);
-            meeting.Round(Averaging, FinalAverage.Encode(mass.AsSpan(start, length), weight), all =>
+            peerExchange.Round(Averaging, FinalAverage.Encode(mass.AsSpan(start, length), weight), all =>
             {
                 slices.Add(FinalAverage.OfSlice(all, length));
                 return [];
@@ -120,10 +120,10 @@ internal sealed class PushExchange : IDisposable
     }
 
     /// <summary>Waits for every message that another rank has sent here. Collective.</summary>
-    private void WaitForMessages(Meeting meeting)
+    private void WaitForMessages(PeerExchange peerExchange)
     {
         int peers = network.WorldSize;
-        byte[] answer = meeting.Scatter("the count of pushed messages", MemoryMarshal.AsBytes(sender.Delivered).ToArray(), all =>
+        byte[] answer = peerExchange.Scatter("the count of pushed messages", MemoryMarshal.AsBytes(sender.Delivered).ToArray(), all =>
         {
             byte[][] byReceiver = [.. all.Select(_ => new byte[peers * Unsafe.SizeOf<Delivery>()])];
             for (int from = 0; from < peers; from++)

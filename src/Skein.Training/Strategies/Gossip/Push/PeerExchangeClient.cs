@@ -8,7 +8,7 @@ using Skein.Core;
 namespace Skein.Training;
 
 /// <summary>The side of a meeting of all ranks but 0.</summary>
-internal sealed class MeetingGuest : Meeting
+internal sealed class PeerExchangeClient : PeerExchange
 {
     private readonly FrameConnection host;
     private readonly ConcurrentQueue<(long Round, byte[] Content)> answers = new();
@@ -24,7 +24,7 @@ internal sealed class MeetingGuest : Meeting
     private volatile bool isDropped;
     private volatile bool hasHostDiverged;
 
-    private MeetingGuest(PushNetwork network, int maximumLength, PeerStream stream)
+    private PeerExchangeClient(PushNetwork network, int maximumLength, PeerStream stream)
         : base(network, maximumLength)
     {
         host = new FrameConnection(stream, MaximumLength);
@@ -41,10 +41,10 @@ internal sealed class MeetingGuest : Meeting
     public ChunkGrant? LatestProgress { get; private set; }
 
     /// <summary>Waits until rank 0 is there.</summary>
-    public static async Task<MeetingGuest> JoinAsync(PushNetwork network, int maximumLength, CancellationToken cancellationToken)
+    public static async Task<PeerExchangeClient> JoinAsync(PushNetwork network, int maximumLength, CancellationToken cancellationToken)
     {
         (PeerStream stream, _) = await network.ConnectAsync(0, ConnectionPurpose.Lifeline, cancellationToken).ConfigureAwait(false);
-        return new MeetingGuest(network, maximumLength, stream);
+        return new PeerExchangeClient(network, maximumLength, stream);
     }
 
     /// <inheritdoc/>

@@ -9,7 +9,7 @@ namespace Skein.Training;
 /// The collectives of peers that push: all come to rank 0, which answers each of them. A peer is waited for as long as it reports
 /// progress, and a lost one not at all; rank 0 has to stay. Called by one thread.
 /// </summary>
-internal abstract class Meeting : IAsyncDisposable
+internal abstract class PeerExchange : IAsyncDisposable
 {
     private protected const byte Bring = 1;
     private protected const byte Requested = 2;
@@ -31,7 +31,7 @@ internal abstract class Meeting : IAsyncDisposable
     private int requests;
     private long reportedAt = Stopwatch.GetTimestamp();
 
-    private protected Meeting(PushNetwork network, int maximumLength)
+    private protected PeerExchange(PushNetwork network, int maximumLength)
     {
         Network = network;
         MaximumLength = checked(maximumLength + 64);

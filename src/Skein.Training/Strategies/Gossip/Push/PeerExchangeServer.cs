@@ -11,10 +11,10 @@ namespace Skein.Training;
 /// Rank 0's side of a meeting: waits for all who are alive, and knows who is not by their connections. Who comes after the
 /// first round waits until it is admitted, and no round waits for it before.
 /// </summary>
-internal sealed class MeetingHost : Meeting
+internal sealed class PeerExchangeServer : PeerExchange
 {
     private readonly Lock gate = new();
-    private readonly Guest?[] guests;
+    private readonly Client?[] clients;
     private readonly SemaphoreSlim changed = new(0);
     private volatile bool asked;
     private byte[]? farewell;
@@ -24,10 +24,10 @@ internal sealed class MeetingHost : Meeting
     private bool disposed;
 
     /// <summary>Lets the others come from now on.</summary>
-    public MeetingHost(PushNetwork network, int maximumLength)
+    public PeerExchangeServer(PushNetwork network, int maximumLength)
         : base(network, maximumLength)
     {
-        guests = new Guest?[network.WorldSize];
+        clients = new Client?[network.WorldSize];
         network.Accept(ConnectionPurpose.Lifeline, ServeAsync);
     }
 
@@ -43,18 +43,18 @@ internal sealed class MeetingHost : Meeting
     /// <inheritdoc/>
     public override byte[] Scatter(string what, byte[] mine, Func<byte[]?[], byte[][]> answer)
     {
-        var all = new byte[]?[guests.Length];
+        var all = new byte[]?[clients.Length];
         all[0] = mine;
-        Guest[] present = WaitForAll(what, all);
+        Client[] present = WaitForAll(what, all);
         byte[][] answers = answer(all);
         lock (gate)
         {
             long round = Rounds++;
             // Guests with the same answer share one frame, since it may hold a model.
-            foreach (IGrouping<byte[], Guest> alike in present.GroupBy(guest => answers[guest.Peer]))
+            foreach (IGrouping<byte[], Client> alike in present.GroupBy(client => answers[client.Peer]))
             {
                 byte[] frame = Frame(Bring, round, content: alike.Key);
-                foreach (Guest guest in alike) Answer(guest, frame);
+                foreach (Client client in alike) Answer(client, frame);
             }
         }
 
@@ -70,11 +70,11 @@ internal sealed class MeetingHost : Meeting
         lock (gate)
         {
             asked = false;
-            foreach (Guest guest in Waiting())
+            foreach (Client client in Waiting())
             {
-                (byte[] answer, bool admitted) = welcome(guest.Peer, guest.Brought!);
-                if (admitted) Seat(guest);
-                Answer(guest, Frame(Bring, Rounds - 1, content: answer));
+                (byte[] answer, bool admitted) = welcome(client.Peer, client.Brought!);
+                if (admitted) Seat(client);
+                Answer(client, Frame(Bring, Rounds - 1, content: answer));
             }
         }
     }
@@ -84,11 +84,11 @@ internal sealed class MeetingHost : Meeting
     {
         lock (gate)
         {
-            foreach (Guest? guest in guests)
+            foreach (Client? client in clients)
             {
-                if (guest is not { IsSeated: true }) continue;
-                byte[] progress = ChunkMessages.Encode(Chunks!.Describe(guest.Peer));
-                _ = guest.Connection.SendAsync(Frame(QueueState, 0, content: progress));
+                if (client is not { IsSeated: true }) continue;
+                byte[] progress = ChunkMessages.Encode(Chunks!.Describe(client.Peer));
+                _ = client.Connection.SendAsync(Frame(QueueState, 0, content: progress));
             }
         }
     }
@@ -101,10 +101,10 @@ internal sealed class MeetingHost : Meeting
         // After a long pause of its own, as in a callback that all ranks run, rank 0 gives the others the whole timeout again.
         if (Stopwatch.GetElapsedTime(checkedAt, now) > limit / 2) watchingSince = now;
         checkedAt = now;
-        foreach (Guest? guest in guests)
+        foreach (Client? client in clients)
         {
-            if (guest is not { IsSeated: true, Brought: null }) continue;
-            if (Stopwatch.GetElapsedTime(Math.Max(guest.HeardAt, watchingSince), now) >= limit) Drop(guest);
+            if (client is not { IsSeated: true, Brought: null }) continue;
+            if (Stopwatch.GetElapsedTime(Math.Max(client.HeardAt, watchingSince), now) >= limit) Drop(client);
         }
     }
 
@@ -114,53 +114,53 @@ internal sealed class MeetingHost : Meeting
         lock (gate)
         {
             farewell = answer;
-            foreach (Guest guest in Waiting()) Answer(guest, Frame(Bring, Rounds, content: answer));
+            foreach (Client client in Waiting()) Answer(client, Frame(Bring, Rounds, content: answer));
         }
     }
 
     /// <inheritdoc/>
     public override async ValueTask DisposeAsync()
     {
-        Guest[] all;
+        Client[] all;
         lock (gate)
         {
             disposed = true;
-            all = [.. guests.OfType<Guest>()];
+            all = [.. clients.OfType<Client>()];
         }
 
-        await Task.WhenAll(all.Select(static guest => guest.Connection.DisposeAsync().AsTask())).ConfigureAwait(false);
+        await Task.WhenAll(all.Select(static client => client.Connection.DisposeAsync().AsTask())).ConfigureAwait(false);
     }
 
     /// <summary>Serves a process of a peer until its connection ends, or a later process of that rank comes.</summary>
     private async Task ServeAsync(int peer, long incarnation, PeerStream stream)
     {
         await using var connection = new FrameConnection(stream, MaximumLength);
-        var guest = new Guest(peer, incarnation, connection);
-        if (!Enter(guest)) return;
+        var client = new Client(peer, incarnation, connection);
+        if (!Enter(client)) return;
         try
         {
-            while (await connection.ReceiveAsync().ConfigureAwait(false) is { } frame) HandleFrame(guest, frame);
+            while (await connection.ReceiveAsync().ConfigureAwait(false) is { } frame) HandleFrame(client, frame);
         }
         finally
         {
-            Leave(guest);
+            Leave(client);
         }
     }
 
     /// <summary>Those who came after the first round, and have asked to be let in.</summary>
-    private Guest[] Waiting() => [.. guests.OfType<Guest>().Where(static guest => guest is { IsSeated: false, Brought: not null })];
+    private Client[] Waiting() => [.. clients.OfType<Client>().Where(static client => client is { IsSeated: false, Brought: not null })];
 
-    private static void Answer(Guest guest, byte[] frame)
+    private static void Answer(Client client, byte[] frame)
     {
-        guest.HeardAt = Stopwatch.GetTimestamp();
-        guest.Brought = null;
-        _ = guest.Connection.SendAsync(frame);
+        client.HeardAt = Stopwatch.GetTimestamp();
+        client.Brought = null;
+        _ = client.Connection.SendAsync(frame);
     }
 
     /// <param name="what">What the round is for.</param>
     /// <param name="brought">Gets what each has brought; stays null for those that are lost.</param>
     /// <returns>Those who brought something.</returns>
-    private Guest[] WaitForAll(string what, byte[]?[] brought)
+    private Client[] WaitForAll(string what, byte[]?[] brought)
     {
         TimeSpan limit = Network.Options.Timeout;
         for (long start = Stopwatch.GetTimestamp(); ;)
@@ -168,13 +168,13 @@ internal sealed class MeetingHost : Meeting
             int[] missing;
             lock (gate)
             {
-                missing = [.. Enumerable.Range(1, guests.Length - 1)
-                    .Where(peer => guests[peer] is { } guest ? guest is { IsSeated: true, Brought: null } : !begun)];
+                missing = [.. Enumerable.Range(1, clients.Length - 1)
+                    .Where(peer => clients[peer] is { } client ? client is { IsSeated: true, Brought: null } : !begun)];
                 if (missing.Length == 0)
                 {
                     begun = true;
-                    Guest[] present = [.. guests.OfType<Guest>().Where(static guest => guest.IsSeated)];
-                    foreach (Guest guest in present) brought[guest.Peer] = guest.Brought;
+                    Client[] present = [.. clients.OfType<Client>().Where(static client => client.IsSeated)];
+                    foreach (Client client in present) brought[client.Peer] = client.Brought;
                     return present;
                 }
             }
@@ -190,99 +190,99 @@ internal sealed class MeetingHost : Meeting
         }
     }
 
-    private void Drop(Guest guest)
+    private void Drop(Client client)
     {
         Network.Options.Logger.LogWarning(
             "rank {Peer} has made no progress for {Seconds:0.###} s, and is dropped; if a step takes so long, raise SKEIN_TIMEOUT_SECONDS",
-            guest.Peer, Network.Options.Timeout.TotalSeconds);
-        Network.MarkDropped(guest.Peer);
-        Dismiss(guest);
-        Leave(guest);
-        Tell(Frame(Dropped, guest.Peer, guest.Incarnation));
+            client.Peer, Network.Options.Timeout.TotalSeconds);
+        Network.MarkDropped(client.Peer);
+        Dismiss(client);
+        Leave(client);
+        Tell(Frame(Dropped, client.Peer, client.Incarnation));
     }
 
     // A process that still runs must not conclude from its closed connection that rank 0 is lost, and save.
-    private static void Dismiss(Guest guest)
+    private static void Dismiss(Client client)
     {
-        guest.IsDismissed = true;
-        _ = guest.Connection.SendAsync(Frame(Dropped, guest.Peer, guest.Incarnation));
-        _ = guest.Connection.DisposeAsync().AsTask();
+        client.IsDismissed = true;
+        _ = client.Connection.SendAsync(Frame(Dropped, client.Peer, client.Incarnation));
+        _ = client.Connection.DisposeAsync().AsTask();
     }
 
     /// <returns>False when there is no place for it: a later process of that rank is here.</returns>
-    private bool Enter(Guest guest)
+    private bool Enter(Client client)
     {
-        Guest? former;
+        Client? former;
         lock (gate)
         {
-            former = guests[guest.Peer];
-            if (disposed || guest.Incarnation < former?.Incarnation) return false;
-            guests[guest.Peer] = guest;
+            former = clients[client.Peer];
+            if (disposed || client.Incarnation < former?.Incarnation) return false;
+            clients[client.Peer] = client;
             if (!begun)
             {
-                guest.IsSeated = true;
-                Network.MarkAlive(guest.Peer, guest.Incarnation);
+                client.IsSeated = true;
+                Network.MarkAlive(client.Peer, client.Incarnation);
                 if (former is not null) Restarts++;
             }
         }
 
         if (former is not null) Dismiss(former);
-        if (former is { IsSeated: true } && !guest.IsSeated) SayLost(former);
+        if (former is { IsSeated: true } && !client.IsSeated) SayLost(former);
         return true;
     }
 
     /// <summary>Lets a newcomer take part. It hears who the others are before it gets its answer.</summary>
-    private void Seat(Guest guest)
+    private void Seat(Client client)
     {
         Restarts++;
-        if (Requests != ControlRequests.None) _ = guest.Connection.SendAsync(Frame(Requested, (long)Requests));
-        if (SetupsDiffer) _ = guest.Connection.SendAsync(Frame(NoQueue, 0));
-        foreach (Guest other in guests.OfType<Guest>().Where(other => other != guest))
+        if (Requests != ControlRequests.None) _ = client.Connection.SendAsync(Frame(Requested, (long)Requests));
+        if (SetupsDiffer) _ = client.Connection.SendAsync(Frame(NoQueue, 0));
+        foreach (Client other in clients.OfType<Client>().Where(other => other != client))
         {
-            _ = guest.Connection.SendAsync(Frame(other.IsSeated ? Alive : Lost, other.Peer, other.Incarnation));
+            _ = client.Connection.SendAsync(Frame(other.IsSeated ? Alive : Lost, other.Peer, other.Incarnation));
         }
 
-        Network.MarkAlive(guest.Peer, guest.Incarnation);
-        Tell(Frame(Alive, guest.Peer, guest.Incarnation));
-        guest.IsSeated = true;
+        Network.MarkAlive(client.Peer, client.Incarnation);
+        Tell(Frame(Alive, client.Peer, client.Incarnation));
+        client.IsSeated = true;
     }
 
-    private void HandleFrame(Guest guest, byte[] frame)
+    private void HandleFrame(Client client, byte[] frame)
     {
-        if (guest.IsDismissed) return;
-        guest.HeardAt = Stopwatch.GetTimestamp();
+        if (client.IsDismissed) return;
+        client.HeardAt = Stopwatch.GetTimestamp();
         (byte kind, long number, _, byte[] content) = Read(frame);
         if (kind == Requested) Request((ControlRequests)number);
-        else if (kind == Leaving) Network.Explain(guest.Peer, Encoding.UTF8.GetString(content));
-        else if (kind == Chunk) Grant(guest, ChunkMessages.ReadRequest(content));
-        else if (kind == Ping) _ = guest.Connection.SendAsync(Frame(Ping, 0));
-        else if (kind == Bring) Collect(guest, number, content);
-        else if (kind != Progress) throw new InvalidDataException($"rank {guest.Peer} sent a message of unknown kind {kind}");
+        else if (kind == Leaving) Network.Explain(client.Peer, Encoding.UTF8.GetString(content));
+        else if (kind == Chunk) Grant(client, ChunkMessages.ReadRequest(content));
+        else if (kind == Ping) _ = client.Connection.SendAsync(Frame(Ping, 0));
+        else if (kind == Bring) Collect(client, number, content);
+        else if (kind != Progress) throw new InvalidDataException($"rank {client.Peer} sent a message of unknown kind {kind}");
     }
 
-    private void Grant(Guest guest, ChunkRequest request)
+    private void Grant(Client client, ChunkRequest request)
     {
-        if (Chunks is null || !guest.IsSeated) throw new InvalidDataException($"rank {guest.Peer} asked for work outside a fit");
-        ChunkGrant grant = Chunks.GrantChunk(guest.Peer, request);
-        _ = guest.Connection.SendAsync(Frame(Chunk, 0, content: ChunkMessages.Encode(grant)));
+        if (Chunks is null || !client.IsSeated) throw new InvalidDataException($"rank {client.Peer} asked for work outside a fit");
+        ChunkGrant grant = Chunks.GrantChunk(client.Peer, request);
+        _ = client.Connection.SendAsync(Frame(Chunk, 0, content: ChunkMessages.Encode(grant)));
     }
 
-    private void Collect(Guest guest, long number, byte[] content)
+    private void Collect(Client client, long number, byte[] content)
     {
         lock (gate)
         {
-            if (guests[guest.Peer] != guest) return;
-            if (guest.Brought is not null)
+            if (clients[client.Peer] != client) return;
+            if (client.Brought is not null)
             {
-                throw new InvalidDataException($"rank {guest.Peer} sent its contribution to synchronization round {number} out of order");
+                throw new InvalidDataException($"rank {client.Peer} sent its contribution to synchronization round {number} out of order");
             }
 
-            guest.Brought = content;
-            if (!guest.IsSeated)
+            client.Brought = content;
+            if (!client.IsSeated)
             {
                 asked = true;
-                Network.Options.Logger.LogInformation("rank {Peer} has restarted and is asking rank 0 to rejoin", guest.Peer);
-                if (farewell is not null) Answer(guest, Frame(Bring, Rounds, content: farewell));
+                Network.Options.Logger.LogInformation("rank {Peer} has restarted and is asking rank 0 to rejoin", client.Peer);
+                if (farewell is not null) Answer(client, Frame(Bring, Rounds, content: farewell));
                 return;
             }
         }
@@ -290,26 +290,26 @@ internal sealed class MeetingHost : Meeting
         changed.Release();
     }
 
-    private void Leave(Guest guest)
+    private void Leave(Client client)
     {
         bool wasSeated, wasWaiting;
         lock (gate)
         {
-            (wasSeated, wasWaiting) = (guest.IsSeated, guest.Brought is not null);
-            guest.Brought = null;
-            if (disposed || guests[guest.Peer] != guest) return;
-            guest.IsSeated = false;
+            (wasSeated, wasWaiting) = (client.IsSeated, client.Brought is not null);
+            client.Brought = null;
+            if (disposed || clients[client.Peer] != client) return;
+            client.IsSeated = false;
         }
 
-        if (wasSeated) SayLost(guest);
-        else if (wasWaiting) Network.Options.Logger.LogInformation("rank {Peer} disconnected before it could rejoin", guest.Peer);
+        if (wasSeated) SayLost(client);
+        else if (wasWaiting) Network.Options.Logger.LogInformation("rank {Peer} disconnected before it could rejoin", client.Peer);
     }
 
-    private void SayLost(Guest guest)
+    private void SayLost(Client client)
     {
-        Network.MarkLost(guest.Peer, guest.Incarnation);
-        Network.Options.Logger.LogInformation("rank {Peer} disconnected from rank 0", guest.Peer);
-        Tell(Frame(Lost, guest.Peer, guest.Incarnation));
+        Network.MarkLost(client.Peer, client.Incarnation);
+        Network.Options.Logger.LogInformation("rank {Peer} disconnected from rank 0", client.Peer);
+        Tell(Frame(Lost, client.Peer, client.Incarnation));
         changed.Release();
     }
 
@@ -320,14 +320,14 @@ internal sealed class MeetingHost : Meeting
         Task[] sent;
         lock (gate)
         {
-            sent = [.. guests.OfType<Guest>().Where(static guest => guest.IsSeated).Select(guest => guest.Connection.SendAsync(frame))];
+            sent = [.. clients.OfType<Client>().Where(static client => client.IsSeated).Select(client => client.Connection.SendAsync(frame))];
         }
 
         return Task.WhenAny(Task.WhenAll(sent));
     }
 
     /// <summary>The latest process of a rank that has come, also when it is gone.</summary>
-    private sealed class Guest(int peer, long incarnation, FrameConnection connection)
+    private sealed class Client(int peer, long incarnation, FrameConnection connection)
     {
         public int Peer => peer;
 
