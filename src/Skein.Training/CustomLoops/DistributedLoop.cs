@@ -67,10 +67,10 @@ public sealed class DistributedLoop : IDisposable
     public bool IsMain => Rank == 0 && !job.IsRecovering;
 
     /// <summary>This process's rank, from 0. It may change in an elastic job.</summary>
-    public int Rank => job.Fit.Group.Rank;
+    public int Rank => job.Generation.Group.Rank;
 
     /// <summary>The number of ranks. It may change in an elastic job.</summary>
-    public int WorldSize => job.Fit.Group.WorldSize;
+    public int WorldSize => job.Generation.Group.WorldSize;
 
     /// <summary>
     /// The program's own state, such as a best loss, a counter or an EMA model. Register it before the first loop, and it is saved and

@@ -54,7 +54,7 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
         long[] indices = sampler!.LocalIndices(batch).Slice(start, Math.Max(1, sizes.Local)).ToArray();
         if (order.Indices is { } selected) indices = Array.ConvertAll(indices, place => selected[place]);
         reading = CreatePart(indices).GetEnumerator();
-        using Tensor? before = batch == 0 && loader.num_workers > 1 && Job.Fit.KeepsState ? random.get_rng_state() : null;
+        using Tensor? before = batch == 0 && loader.num_workers > 1 && Job.Generation.KeepsState ? random.get_rng_state() : null;
         reading.MoveNext();
         using Tensor? after = before is null ? null : random.get_rng_state();
         if (after is not null && !after.bytes.SequenceEqual(before!.bytes))

@@ -24,8 +24,8 @@ internal sealed class LoopBatchNorm(LoopJob job, LoopNegotiator negotiator) : IB
     /// <summary>Synchronizes a model's layers until <see cref="Release"/>, if there are other ranks.</summary>
     public void Synchronize(nn.Module model)
     {
-        if (job.Fit.Group.WorldSize == 1) return;
-        global ??= new GlobalBatchNorm(job.Fit.Group);
+        if (job.Generation.Group.WorldSize == 1) return;
+        global ??= new GlobalBatchNorm(job.Generation.Group);
         foreach ((string name, nn.Module module) in ModuleTree.Named(model).ToArray())
         {
             if (module is not BatchNorm norm) continue;

@@ -16,7 +16,7 @@ internal abstract class LoopBatchSource<TBatch>(LoopBatches batches) : LoopSourc
         (int start, BatchSizes sizes) = batches.Split(BeginBatch(level));
         batches.Begin(level, sizes);
         localSamples += sizes.Local;
-        bool hasIdleRanks = sizes.Global < Job.Fit.Group.WorldSize;
+        bool hasIdleRanks = sizes.Global < Job.Generation.Group.WorldSize;
         bool skipsIdleRanks = hasIdleRanks && MaySkipIdleRanks(level);
         hadDummy |= hasIdleRanks && !skipsIdleRanks;
         bool isSkipped = skipsIdleRanks && sizes.Local == 0;
@@ -41,6 +41,6 @@ internal abstract class LoopBatchSource<TBatch>(LoopBatches batches) : LoopSourc
     private bool MaySkipIdleRanks(LoopLevel level)
     {
         bool isEvaluation = !level.HasTrained && (level.Index > 0 || Job.Models.AreEvaluating);
-        return isEvaluation && batches.Results.Calls == callsBefore && !Job.Fit.Strategy.Layout.ForwardIsCollective;
+        return isEvaluation && batches.Results.Calls == callsBefore && !Job.Generation.Strategy.Layout.ForwardIsCollective;
     }
 }

@@ -38,7 +38,7 @@ internal sealed class LoopBatches(LoopJob job, LoopNegotiator negotiator, LoopRe
         int number = ++level.Draws;
         job.Position.SeedCommon(number);
         TBatch batch = draw();
-        job.Position.SeedLocal(job.Fit.Group.Rank, number);
+        job.Position.SeedLocal(job.Generation.Group.Rank, number);
         // A checksum makes the host wait for a GPU, so the comparisons thin out.
         if (IsCompared(level.Index) && IsCompared(number - 1)) CompareBatch(batch);
         if (watchedDraws < 2 && level is { Kind: LoopKind.Steps, Depth: 1 }) WatchForRepetition(BatchParts.ComputeChecksum(batch));
@@ -52,7 +52,7 @@ internal sealed class LoopBatches(LoopJob job, LoopNegotiator negotiator, LoopRe
     /// <summary>Says once how a batch is split, if its shapes do not rule out that dimension 0 is the time.</summary>
     public void NameAssumedDimension(object? batch)
     {
-        if (hasNamedDimension || job.Fit.Group.WorldSize == 1 || BatchParts.FindAmbiguousShape(batch) is not { } shape) return;
+        if (hasNamedDimension || job.Generation.Group.WorldSize == 1 || BatchParts.FindAmbiguousShape(batch) is not { } shape) return;
         hasNamedDimension = true;
         job.Inform($"a batch of the shape [{string.Join(", ", shape)}] is split as {shape[0]} samples: if it has {shape[1]} sequences "
             + "instead, pass dimension: 1, and otherwise dimension: 0");
@@ -68,7 +68,7 @@ internal sealed class LoopBatches(LoopJob job, LoopNegotiator negotiator, LoopRe
     /// <summary>Returns this rank's share of a batch, and its first sample. A rank without samples gets the batch's last one.</summary>
     public (int Start, BatchSizes Share) Split(int samples)
     {
-        (int start, int count) = DistributedSampler.Split(samples, job.Fit.Group.WorldSize, job.Fit.Group.Rank);
+        (int start, int count) = DistributedSampler.Split(samples, job.Generation.Group.WorldSize, job.Generation.Group.Rank);
         return (Math.Min(start, samples - 1), new BatchSizes(count, samples));
     }
 
@@ -82,7 +82,7 @@ internal sealed class LoopBatches(LoopJob job, LoopNegotiator negotiator, LoopRe
     /// <summary>Ends the job if the ranks are about to split different batches. Collective.</summary>
     public void CompareBatch(object? batch)
     {
-        if (job.Fit.Group.WorldSize == 1 || Compare(BatchParts.ComputeChecksum(batch), 0).HasSameBatches) return;
+        if (job.Generation.Group.WorldSize == 1 || Compare(BatchParts.ComputeChecksum(batch), 0).HasSameBatches) return;
         // After this type of error, the supervisor saves the state.
         job.Fail(new InvalidDataException(
             "the ranks have different batches, so their parts would repeat some samples and miss others: call manual_seed before creating "
@@ -92,7 +92,7 @@ internal sealed class LoopBatches(LoopJob job, LoopNegotiator negotiator, LoopRe
     /// <summary>Ends the job if the ranks' loaders differ, and warns if their first samples do. Collective.</summary>
     public void CompareLoaders<TSample>(utils.data.Dataset<TSample> dataset, uint layout, string description)
     {
-        if (job.Fit.Group.WorldSize == 1) return;
+        if (job.Generation.Group.WorldSize == 1) return;
         uint sample = firstSamples.GetValue(dataset, _ => new(ReadFirstSample(dataset))).Value;
         (bool hasSameBatches, bool hasSameSample) = Compare(layout, sample);
         if (!hasSameBatches)

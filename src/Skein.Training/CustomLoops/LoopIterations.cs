@@ -66,9 +66,9 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
                 // One iteration, even of code that is going to be repeated, keeps the program's sums from being empty.
                 if (job.IsRecovering && !recovery.TryRewind(level)) return !level.HasIterated && source.MoveTo(level);
                 if (negotiator.PendingBreak is not null) return Follow(level);
-                job.Fit.State!.Clock.Enter(StepPhase.Data);
+                job.Generation.State!.Clock.Enter(StepPhase.Data);
                 bool hasNext = level.Index != LoopPosition.Left && source.MoveTo(level);
-                job.Fit.State.Clock.Enter(StepPhase.Other);
+                job.Generation.State.Clock.Enter(StepPhase.Other);
                 if (!position.IsSeeking || recovery.TryArrive(level, hasNext)) NegotiateBoundary(level, hasNext);
                 if (negotiator.PendingBreak is not null) return Follow(level);
                 if (job.MustRegroup) continue;
@@ -86,9 +86,9 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
 
     private bool Read<T>(LoopLevel level, LoopSource<T> source, out T item)
     {
-        StepClock? clock = job.Fit.State?.Clock;
+        StepClock? clock = job.Generation.State?.Clock;
         level.HasIterated = true;
-        job.Fit.IsAtMark = false;
+        job.Generation.IsAtMark = false;
         SeedGenerator(isLocal: level.Kind == LoopKind.Batches, key: 0);
         // The next step must not look stalled by the code between two loops.
         if (level.Index == 0 || level.Kind == LoopKind.Epochs) clock?.ReadAndReset();
@@ -101,17 +101,17 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
     /// <summary>Meets the other ranks if they may disagree or have work to do here, and does that work. Collective.</summary>
     private void NegotiateBoundary(LoopLevel level, bool hasNext)
     {
-        LoopFit fit = job.Fit;
+        LoopGeneration generation = job.Generation;
         bool isEdge = level.Index == 0 || !hasNext || level.Kind == LoopKind.Epochs;
-        bool mayRest = fit.KeepsState && level.IsResumable && !position.IsSeeking;
+        bool mayRest = generation.KeepsState && level.IsResumable && !position.IsSeeking;
         bool compares = isEdge || replicas.IsDue(level);
-        if (level.Kind == LoopKind.Epochs && level.Index != LoopPosition.Left) fit.Records?.BeginEpoch((int)level.Index);
+        if (level.Kind == LoopKind.Epochs && level.Index != LoopPosition.Left) generation.Records?.BeginEpoch((int)level.Index);
         LoopProposal proposal;
         do
         {
-            bool hasWork = fit.KeepsState && (isEdge || HasWork(fit));
+            bool hasWork = generation.KeepsState && (isEdge || HasWork(generation));
             bool hasGradients = (hasWork || (mayRest && !steps.HasSteppedAll)) && job.Models.HaveGradients;
-            if (mayRest && !hasGradients) fit.SetMark();
+            if (mayRest && !hasGradients) generation.SetMark();
             // A rank that has skipped a step always comes here, and the others meet it in that step.
             if (steps.HasSteppedAll && !compares && !hasWork) return;
             uint checksum = compares ? replicas.ComputeChecksum() : 0;
@@ -122,16 +122,16 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
         if (negotiator.PendingBreak is not null || !negotiator.IsUnanimous || position.IsSeeking) return;
         replicas.Align(level, isEdge);
         if (!hasNext) EndTraining(level);
-        if (!fit.KeepsState || AnyRankHasGradients()) return;
+        if (!generation.KeepsState || AnyRankHasGradients()) return;
         if (mayRest) Rest(level, hasNext, isEdge);
         // An evaluation may outlast the grace period, and the mark before it is still valid.
-        else if (negotiator.Requests.HasFlag(ControlRequests.Cancel) && fit.HasWeightsOfMark) fit.Rest(hasRequests: true);
+        else if (negotiator.Requests.HasFlag(ControlRequests.Cancel) && generation.HasWeightsOfMark) generation.Rest(hasRequests: true);
     }
 
-    private bool HasWork(LoopFit fit) => negotiator.Requests != ControlRequests.None || fit.IsSaveDue || IsRecoveryPointDue(fit);
+    private bool HasWork(LoopGeneration generation) => negotiator.Requests != ControlRequests.None || generation.IsSaveDue || IsRecoveryPointDue(generation);
 
-    private bool IsRecoveryPointDue(LoopFit fit) =>
-        fit.Points is { } points && (points.IsEmpty || negotiator.IsSnapshotRequested || points.IsMirrorDue(position.Tick));
+    private bool IsRecoveryPointDue(LoopGeneration generation) =>
+        generation.Points is { } points && (points.IsEmpty || negotiator.IsSnapshotRequested || points.IsMirrorDue(position.Tick));
 
     private bool AnyRankHasGradients()
     {
@@ -145,11 +145,11 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
 
     private void Rest(LoopLevel level, bool hasNext, bool isEdge)
     {
-        LoopFit fit = job.Fit;
+        LoopGeneration generation = job.Generation;
         // The meeting may have aligned the schedules.
-        fit.SetMark();
+        generation.SetMark();
         // With a point at every edge, a recovery seldom has to leave a loop.
-        if (isEdge || IsRecoveryPointDue(fit)) fit.Points?.Capture(position.Tick, waits: isEdge);
+        if (isEdge || IsRecoveryPointDue(generation)) generation.Points?.Capture(position.Tick, waits: isEdge);
         negotiator.IsSnapshotRequested = false;
 
         // A resume from the end of an inner loop would run that loop empty, and one from the start of an evaluation would skip it.
@@ -157,9 +157,9 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
         bool suitsCheckpoint = (level.HasTrained || level.Kind == LoopKind.Epochs) && (hasNext || isLast);
         bool isUrgent = (negotiator.Requests & ~ControlRequests.Save) != ControlRequests.None;
         if (!suitsCheckpoint && !isUrgent) return;
-        fit.Rest(hasRequests: negotiator.Requests != ControlRequests.None);
+        generation.Rest(hasRequests: negotiator.Requests != ControlRequests.None);
         negotiator.Requests = ControlRequests.None;
-        if (isLast && suitsCheckpoint && !job.MustRegroup) fit.SaveFinal();
+        if (isLast && suitsCheckpoint && !job.MustRegroup) generation.SaveFinal();
     }
 
     /// <summary>Gives all ranks the same model after a loop that has trained. Collective.</summary>
@@ -211,9 +211,9 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
         negotiator.Negotiate(new LoopProposal(LoopOperation.EndLoop, level.Depth));
         if (negotiator.IsUnanimous && !position.IsSeeking) EndTraining(level);
         // No checkpoint is written here: a resume repeats the last iterations, and then decides again whether to stop.
-        bool mayRest = job.Fit.KeepsState && level.HasTrained && level.Depth == 1 && negotiator.IsUnanimous;
-        if (mayRest) job.Fit.SetMark();
-        if (mayRest) job.Fit.Points?.Capture(position.Tick, waits: true);
+        bool mayRest = job.Generation.KeepsState && level.HasTrained && level.Depth == 1 && negotiator.IsUnanimous;
+        if (mayRest) job.Generation.SetMark();
+        if (mayRest) job.Generation.Points?.Capture(position.Tick, waits: true);
         position.Tick++;
         steps.BeginIteration();
         return false;
@@ -222,16 +222,16 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
     private void Close(LoopLevel level)
     {
         if (job.HasEnded) return;
-        job.Fit.IsAtMark = false;
+        job.Generation.IsAtMark = false;
         position.Close(level);
-        if (!level.HasTrained) job.Fit.State?.Clock.ReadAndReset();
+        if (!level.HasTrained) job.Generation.State?.Clock.ReadAndReset();
         SeedGenerator(isLocal: false, key: -1 - level.Ordinal);
     }
 
     // Until they have their parts of a batch, the ranks must act like one process, and so draw the same numbers.
     private void SeedGenerator(bool isLocal, long key)
     {
-        if (isLocal || position.BatchSizes is not null) position.SeedLocal(job.Fit.Group.Rank, key);
+        if (isLocal || position.BatchSizes is not null) position.SeedLocal(job.Generation.Group.Rank, key);
         else position.SeedCommon(key);
     }
 }

@@ -11,7 +11,7 @@ namespace Skein.Training;
 
 /// <summary>
 /// One rank's membership in the job of a <see cref="DistributedLoop"/>. A <see cref="Supervisor"/> expects to call its fit, but here the
-/// program has the control. So the supervisor runs in the background and awaits each <see cref="LoopFit"/>, which the program's thread
+/// program has the control. So the supervisor runs in the background and awaits each <see cref="LoopGeneration"/>, which the program's thread
 /// ends before it waits for the next one. Only one of the two is ever at work.
 /// </summary>
 internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
@@ -19,12 +19,12 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
     private readonly FitControl control = new();
     private readonly HashSet<string> written = [];
     private readonly ProcessGroupOptions place = options.Group ?? LauncherEnvironment.Read();
-    private TaskCompletionSource<LoopFit> nextFit = new(TaskCreationOptions.RunContinuationsAsynchronously);
+    private TaskCompletionSource<LoopGeneration> nextGeneration = new(TaskCreationOptions.RunContinuationsAsynchronously);
     private Supervisor? supervisor;
     private Task running = Task.CompletedTask;
     private LoopSignals? signals;
     private PeerLostException? loss;
-    private LoopFit? fit;
+    private LoopGeneration? current;
 
     /// <summary>Whether the caller runs in a <c>finally</c> block because of an exception, rather than after a <c>break</c>.</summary>
     public static bool IsExceptionInFlight => Marshal.GetExceptionPointers() != 0;
@@ -38,12 +38,12 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
     public CheckpointOptions? Checkpoints { get; private set; }
 
     /// <summary>The current generation.</summary>
-    public LoopFit Fit => fit!;
+    public LoopGeneration Generation => current!;
 
     public bool IsElastic => place.Elastic is not null;
 
     /// <summary>Whether this process replaces one that has failed, or joins a job that others have begun.</summary>
-    public bool IsLate => place.Restarts > 0 || Fit.Group.Generation > 0;
+    public bool IsLate => place.Restarts > 0 || Generation.Group.Generation > 0;
 
     /// <summary>Whether the generation is over, and <see cref="Regroup"/> must follow.</summary>
     public bool MustRegroup { get; private set; }
@@ -68,7 +68,7 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
         running = Task.Run(() => supervisor.RunAsync(RunGenerationAsync, token), CancellationToken.None);
         try
         {
-            WaitForFit();
+            WaitForGeneration();
         }
         catch
         {
@@ -86,7 +86,7 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
         {
             ProcessGroup group = supervisor.Group!;
             control.ReadPause = () => IsElastic && group.HasNewcomers ? ControlRequests.Resize : ControlRequests.None;
-            return supervisor.FitAsync(new LoopFit(this, group, createStrategy, nextFit), token);
+            return supervisor.FitAsync(new LoopGeneration(this, group, createStrategy, nextGeneration), token);
         }
     }
 
@@ -100,7 +100,7 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
     public void Handle(SkeinException error)
     {
         if (MustRegroup) return;
-        if (error is CollectiveMismatchException && Fit.Strategy.Layout.ForwardIsCollective)
+        if (error is CollectiveMismatchException && Generation.Strategy.Layout.ForwardIsCollective)
         {
             string remedy = "Under ZeRO stage 3, every rank must call the model equally often: call it on all ranks, or use --zero 2";
             Fail(new CollectiveMismatchException($"{error.Message}. {remedy}", error));
@@ -116,9 +116,9 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
     /// <summary>Hands this rank's state to the supervisor, and waits for the next generation.</summary>
     public void Regroup()
     {
-        nextFit = new(TaskCreationOptions.RunContinuationsAsynchronously);
-        Fit.End(loss, isLast: false);
-        WaitForFit();
+        nextGeneration = new(TaskCreationOptions.RunContinuationsAsynchronously);
+        Generation.End(loss, isLast: false);
+        WaitForGeneration();
         MustRegroup = false;
         IsUnwinding = true;
     }
@@ -129,7 +129,7 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
     {
         if (!HasEnded)
         {
-            Fit.End(error, isLast: true);
+            Generation.End(error, isLast: true);
             WaitForEnd();
         }
 
@@ -140,17 +140,17 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
     public void Complete()
     {
         supervisor!.MarkDelivered();
-        Fit.End(null, isLast: true);
+        Generation.End(null, isLast: true);
         WaitForEnd();
     }
 
     public void Dispose()
     {
-        if (!HasEnded && fit is not null)
+        if (!HasEnded && current is not null)
         {
             // The program's own exception is the one to report.
             HasEnded = true;
-            fit.End(new InvalidOperationException("the program has failed"), isLast: true);
+            current.End(new InvalidOperationException("the program has failed"), isLast: true);
             running.ContinueWith(static done => done.Exception, TaskScheduler.Default).Block();
         }
 
@@ -169,7 +169,7 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
 
     private void WriteOnce(string line)
     {
-        if (Fit.Group.Rank == 0 && written.Add(line)) HostProcess.WriteLine(line);
+        if (Generation.Group.Rank == 0 && written.Add(line)) HostProcess.WriteLine(line);
     }
 
     private void Interrupt(PeerLostException? cause)
@@ -179,10 +179,10 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
         if (cause is not null) Models.AbandonShards();
     }
 
-    private void WaitForFit()
+    private void WaitForGeneration()
     {
-        if (Task.WhenAny(nextFit.Task, running).Block() == running) WaitForEnd();
-        fit = nextFit.Task.Block();
+        if (Task.WhenAny(nextGeneration.Task, running).Block() == running) WaitForEnd();
+        current = nextGeneration.Task.Block();
     }
 
     private void WaitForEnd()

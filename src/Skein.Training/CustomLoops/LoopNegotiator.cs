@@ -123,7 +123,7 @@ internal sealed class LoopNegotiator(LoopJob job)
     /// <summary>Meets the other ranks once. Returns false if it has assisted them instead. Collective.</summary>
     public bool NegotiateOnce(LoopProposal local)
     {
-        LoopFit fit = job.Fit;
+        LoopGeneration fit = job.Generation;
         local = local with
         {
             LogicalTime = local.Operation == LoopOperation.AwaitFastForward ? long.MaxValue : job.Position.Tick,
@@ -159,7 +159,7 @@ internal sealed class LoopNegotiator(LoopJob job)
         _ => $"disposed the {nameof(DistributedLoop)}",
     };
 
-    private void Exchange(LoopFit fit, LoopProposal local)
+    private void Exchange(LoopGeneration fit, LoopProposal local)
     {
         if (proposals.Length != fit.Group.WorldSize) proposals = new LoopProposal[fit.Group.WorldSize];
         proposals[0] = local;
@@ -207,7 +207,7 @@ internal sealed class LoopNegotiator(LoopJob job)
     }
 
     private void ThrowDisagreement(Func<LoopProposal, bool> isOdd) => job.Fail(new InvalidOperationException(
-        $"{FormatRanks(rank => !isOdd(rank))} {Describe(Selected.Operation)} after step {job.Fit.Steps}, but {FormatRanks(isOdd)} went on to "
+        $"{FormatRanks(rank => !isOdd(rank))} {Describe(Selected.Operation)} after step {job.Generation.Steps}, but {FormatRanks(isOdd)} went on to "
         + "another step or loop: run the same loops on every rank, not only if IsMain, and instead of skipping a step, pass weight: 0"));
 
     // Ranks that update with different rates would drift apart. One that has skipped a step has also skipped its scheduler's.
@@ -223,7 +223,7 @@ internal sealed class LoopNegotiator(LoopJob job)
         }
 
         if (!differ) return;
-        job.Models.BroadcastSchedules(job.Fit.Group, leader);
+        job.Models.BroadcastSchedules(job.Generation.Group, leader);
         skippedSteps = 0;
         if (hasSkipped) return;
         job.Warn("the ranks' learning rates differ, so all take those of rank 0: step the scheduler on every rank, and give it a metric "

@@ -18,7 +18,7 @@ internal sealed class LoopRecovery(LoopJob job, LoopNegotiator negotiator)
     public void Prepare()
     {
         if (job.HasEnded) throw new InvalidOperationException($"this {nameof(DistributedLoop)} has ended");
-        while (position.Current.Depth == 0 && (job.IsRecovering || job.Fit.State is null))
+        while (position.Current.Depth == 0 && (job.IsRecovering || job.Generation.State is null))
         {
             try
             {
@@ -63,7 +63,7 @@ internal sealed class LoopRecovery(LoopJob job, LoopNegotiator negotiator)
         if (job.MustRegroup) Regroup();
         ContinueInPlace(takesTick: true);
         job.IsUnwinding = false;
-        job.Warn($"the program has left its loop during a recovery, so training ends at step {job.Fit.Steps}");
+        job.Warn($"the program has left its loop during a recovery, so training ends at step {job.Generation.Steps}");
     }
 
     /// <summary>Follows a seeking program through a boundary. Returns false if it must go on seeking inside the iteration.</summary>
@@ -73,7 +73,7 @@ internal sealed class LoopRecovery(LoopJob job, LoopNegotiator negotiator)
         if (position.HasMissedTarget(level))
         {
             job.Fail(new InvalidDataException(
-                $"the program has not reached the loop in which step {job.Fit.Steps} was saved: resume with the same loops, and do not "
+                $"the program has not reached the loop in which step {job.Generation.Steps} was saved: resume with the same loops, and do not "
                 + "let a variable that is missing from ExtraState decide whether one runs"));
         }
 
@@ -107,13 +107,13 @@ internal sealed class LoopRecovery(LoopJob job, LoopNegotiator negotiator)
         job.Regroup();
         negotiator.PendingBreak = null;
         negotiator.Requests = ControlRequests.None;
-        position.Seek(job.Fit.SurvivingPosition);
+        position.Seek(job.Generation.SurvivingPosition);
     }
 
     private void Attach()
     {
-        if (job.Fit.State is not null) return;
-        job.Fit.Attach();
+        if (job.Generation.State is not null) return;
+        job.Generation.Attach();
         negotiator.MayLag = job.IsElastic;
     }
 
@@ -141,8 +141,8 @@ internal sealed class LoopRecovery(LoopJob job, LoopNegotiator negotiator)
     private void Arrive(bool takesTick)
     {
         negotiator.Negotiate(LoopOperation.AwaitFastForward);
-        if (!position.IsTargetFirst) job.Fit.RestoreAgain();
+        if (!position.IsTargetFirst) job.Generation.RestoreAgain();
         position.Arrive(takesTick);
-        job.Fit.Start();
+        job.Generation.Start();
     }
 }

@@ -37,7 +37,7 @@ internal sealed class LoopResults
     {
         CheckCombined();
         pass = (samples, hadDummy);
-        isEvaluationUncombined = isUncombined && negotiator.CanNegotiate && job.Fit.Group.WorldSize > 1;
+        isEvaluationUncombined = isUncombined && negotiator.CanNegotiate && job.Generation.Group.WorldSize > 1;
     }
 
     /// <inheritdoc cref="DistributedLoop.Mean"/>
@@ -108,12 +108,12 @@ internal sealed class LoopResults
         CheckCombined();
         try
         {
-            if (job.Fit.State is not null && !job.IsRecovering && negotiator.Negotiate(LoopOperation.Finish)) CompleteRecords();
+            if (job.Generation.State is not null && !job.IsRecovering && negotiator.Negotiate(LoopOperation.Finish)) CompleteRecords();
         }
         catch (SkeinException error) when (error is PeerLostException or CollectiveTimeoutException)
         {
             // Training is over, and the main rank may take long for its last work. But if it is the lost one, the job must not succeed.
-            if (error is PeerLostException && job.IsElastic && job.Fit.Group.Rank > 0) job.Fail(error);
+            if (error is PeerLostException && job.IsElastic && job.Generation.Group.Rank > 0) job.Fail(error);
         }
 
         job.Complete();
@@ -121,12 +121,12 @@ internal sealed class LoopResults
 
     private bool IsDummy => pass is null && job.Position.BatchSizes is { Local: 0 };
 
-    private bool NeedsOtherRanks => job.Fit.Strategy.Layout.ForwardIsCollective;
+    private bool NeedsOtherRanks => job.Generation.Strategy.Layout.ForwardIsCollective;
 
     // The main rank writes first, so that the file exists when any rank returns, and even if the others have left.
     private void SaveUnsharded(string path, int model)
     {
-        int rank = job.Fit.Group.Rank;
+        int rank = job.Generation.Group.Rank;
         if (rank == 0) LoopModelFile.Write(job.Models.All[model], path);
         if (!negotiator.Negotiate(new LoopProposal(LoopOperation.Save, model))) return;
         if (rank > 0 && rank == FindFirstPresentRank()) LoopModelFile.Write(job.Models.All[model], path);
@@ -135,13 +135,13 @@ internal sealed class LoopResults
     private void SaveSharded(string path, int model)
     {
         if (!negotiator.Negotiate(new LoopProposal(LoopOperation.Save, model))) return;
-        GatherModel(model, job.Fit.Group.Rank == FindFirstPresentRank() ? path : null);
+        GatherModel(model, job.Generation.Group.Rank == FindFirstPresentRank() ? path : null);
     }
 
     private void GatherModel(int model, string? path)
     {
         LoopModelFile.Write(job.Models.All[model], path);
-        job.Fit.Group.Barrier();
+        job.Generation.Group.Barrier();
     }
 
     /// <summary>Meets the other ranks with a value. Returns false if the result is going to be dropped.</summary>
@@ -173,7 +173,7 @@ internal sealed class LoopResults
                 + "Gather for each batch instead");
         }
 
-        bool mayBeAbsent = negotiator.Selected.MayLag || job.Position.BatchSizes?.Global < job.Fit.Group.WorldSize;
+        bool mayBeAbsent = negotiator.Selected.MayLag || job.Position.BatchSizes?.Global < job.Generation.Group.WorldSize;
         if (!negotiator.IsUnanimous && !mayBeAbsent)
         {
             job.Warn($"{negotiator.FormatRanks(rank => !negotiator.IsParticipant(rank))} did not call Mean, Sum or Gather with the others, so the "
@@ -205,16 +205,16 @@ internal sealed class LoopResults
         }
 
         long[] counts = Array.ConvertAll(all, rank => negotiator.IsParticipant(rank) ? (long)rank.Weight : 0);
-        return UnevenRows.Gather(job.Fit.Group, local, counts);
+        return UnevenRows.Gather(job.Generation.Group, local, counts);
     }
 
     private int FindFirstPresentRank() => Array.FindIndex(negotiator.Proposals.ToArray(), rank => negotiator.IsParticipant(rank));
 
     private void CompleteRecords()
     {
-        job.Fit.Checkpoints?.Complete();
+        job.Generation.Checkpoints?.Complete();
         bool isModelDisposed = Array.Exists(job.Models.All[0].Parameters, static parameter => parameter.IsInvalid);
-        if (negotiator.IsUnanimous && !isModelDisposed) job.Fit.Records?.End(FitEnd.Epochs);
+        if (negotiator.IsUnanimous && !isModelDisposed) job.Generation.Records?.End(FitEnd.Epochs);
     }
 
     private void CheckCombined()

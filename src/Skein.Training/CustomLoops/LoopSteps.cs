@@ -26,7 +26,7 @@ internal sealed class LoopSteps
     // The optimizers of the running iteration. Their steps count as one, until any of them takes a second.
     private readonly HashSet<LoopOptimizer> stepped = [];
     private readonly LocalGradientNorm localNorm = new();
-    private LoopFit? stepGeneration;
+    private LoopGeneration? stepGeneration;
     private bool hasAccumulated;
 
     // The squared norm of the gradients after the last Backward; null if this step is not watched.
@@ -42,7 +42,7 @@ internal sealed class LoopSteps
     }
 
     /// <summary>Whether every optimizer has stepped in the running iteration of this generation.</summary>
-    public bool HasSteppedAll => stepped.Count == job.Models.Optimizers.Count && stepGeneration == job.Fit;
+    public bool HasSteppedAll => stepped.Count == job.Models.Optimizers.Count && stepGeneration == job.Generation;
 
     public void BeginIteration() => stepped.Clear();
 
@@ -56,11 +56,11 @@ internal sealed class LoopSteps
             if (!negotiator.Negotiate(proposal)) return;
             PrepareModels(loss);
             hasAccumulated = true;
-            using Tensor scaled = loss * (job.Fit.Group.WorldSize * ComputeFraction(proposal));
-            StepPhase before = job.Fit.State!.Clock.Enter(StepPhase.Backward);
+            using Tensor scaled = loss * (job.Generation.Group.WorldSize * ComputeFraction(proposal));
+            StepPhase before = job.Generation.State!.Clock.Enter(StepPhase.Backward);
             RunBackward(() => scaled.backward(), synchronized: null);
-            job.Fit.State.Clock.Enter(before);
-            bool isWatched = job.Fit.Group.WorldSize > 1 && (job.Fit.Steps < WatchedSteps || long.IsPow2(job.Fit.Steps));
+            job.Generation.State.Clock.Enter(before);
+            bool isWatched = job.Generation.Group.WorldSize > 1 && (job.Generation.Steps < WatchedSteps || long.IsPow2(job.Generation.Steps));
             accumulatedNorm = isWatched ? MeasureGradients() : null;
         }
         catch (SkeinException error)
@@ -125,7 +125,7 @@ internal sealed class LoopSteps
     private void ShadowOperation(LoopProposal selected)
     {
         if (selected.Operation is not (LoopOperation.Backward or LoopOperation.Step)) return;
-        job.Fit.IsAtMark = false;
+        job.Generation.IsAtMark = false;
         job.Position.MarkTrained();
         if (selected.Operation == LoopOperation.Step) Update(null, 0);
         else PrepareModels(null);
@@ -144,7 +144,7 @@ internal sealed class LoopSteps
     private void InjectFaults()
     {
         InjectedFaults faults = InjectedFaults.OfThisProcess;
-        faults.BeforeStep(job.Fit.Steps + 1, draw => BitFlip.In(job.Fit.Strategy.Layout.Holders(job.Models.First), draw));
+        faults.BeforeStep(job.Generation.Steps + 1, draw => BitFlip.In(job.Generation.Strategy.Layout.Holders(job.Models.First), draw));
         if (faults.Slowdown > 1) Task.Delay(Stopwatch.GetElapsedTime(lastEnd) * (faults.Slowdown - 1)).Block();
     }
 
@@ -152,7 +152,7 @@ internal sealed class LoopSteps
     private float Update(Tensor? loss, double fraction)
     {
         using DisposeScope scope = NewDisposeScope();
-        LoopFit fit = job.Fit;
+        LoopGeneration fit = job.Generation;
         LoopProposal selected = negotiator.Selected;
         IReadOnlyList<LoopOptimizer> all = job.Models.Optimizers;
         IReadOnlyList<LoopOptimizer> optimizers = selected.Subject == LoopModels.AllOptimizers ? all : [all[selected.Subject]];
@@ -179,7 +179,7 @@ internal sealed class LoopSteps
 
     private (LossStep Step, float Loss) Run(LoopOptimizer optimizer, Tensor? loss, double fraction, LoopProposal selected)
     {
-        LoopFit fit = job.Fit;
+        LoopGeneration fit = job.Generation;
         Strategy strategy = optimizer.Owner.Strategy!;
         optimizer.Schedule.CheckRate(job.Warn);
         if (optimizer.HasNewGroup && fit.KeepsState)
@@ -234,20 +234,20 @@ internal sealed class LoopSteps
     /// <summary>Follows the program's changes to the models, and names the habits that one process would hide. Collective.</summary>
     private void PrepareModels(Tensor? loss)
     {
-        if (!negotiator.IsUnanimous && job.Fit.Strategy.Layout.ForwardIsCollective)
+        if (!negotiator.IsUnanimous && job.Generation.Strategy.Layout.ForwardIsCollective)
         {
             job.Fail(new InvalidOperationException(
-                $"{negotiator.FormatRanks(rank => !negotiator.IsParticipant(rank))} skipped step {job.Fit.Steps + 1}, but under ZeRO stage 3 "
+                $"{negotiator.FormatRanks(rank => !negotiator.IsParticipant(rank))} skipped step {job.Generation.Steps + 1}, but under ZeRO stage 3 "
                 + "every rank must run the backward pass: call Step with weight: 0 instead, or use --zero 2"));
         }
 
         foreach (LoopModel model in job.Models.All) model.FollowUnfreezing();
-        if (job.Position.Current.Depth == 0 && job.Fit.KeepsState)
+        if (job.Position.Current.Depth == 0 && job.Generation.KeepsState)
         {
             job.Warn("a step outside Epochs, Steps and Batches is neither saved nor recovered: count the steps with loop.Steps(count)");
         }
 
-        if (job.Fit.Group.WorldSize == 1) return;
+        if (job.Generation.Group.WorldSize == 1) return;
         if (loss is not null && job.Position.BatchSizes is null)
         {
             job.Warn("a step has no batch from Batches or Batch, so each rank trains on a whole batch, and more ranks save no time: use "
@@ -261,7 +261,7 @@ internal sealed class LoopSteps
         }
 
         // With equal shares, the average of such gradients is right unless the program has clipped them.
-        bool mayBeWrong = negotiator.SumWeights() == 0 || negotiator.SumWeights() != negotiator.Selected.Weight * job.Fit.Group.WorldSize;
+        bool mayBeWrong = negotiator.SumWeights() == 0 || negotiator.SumWeights() != negotiator.Selected.Weight * job.Generation.Group.WorldSize;
         if (mayBeWrong && !hasAccumulated && job.Models.Optimizers.Count == 1 && job.Models.HaveGradients)
         {
             job.Warn("the program calls loss.backward() itself, so its gradients are not weighted by the ranks' samples, and "

@@ -12,7 +12,7 @@ internal sealed class ReplicaWatch(LoopJob job, LoopNegotiator negotiator)
     private const int Interval = 100;
 
     // Under ZeRO stage 3 there are no replicas, and a write to the parameters throws.
-    private bool HasReplicas => job.Fit.Group.WorldSize > 1 && !job.Fit.Strategy.Layout.ForwardIsCollective;
+    private bool HasReplicas => job.Generation.Group.WorldSize > 1 && !job.Generation.Strategy.Layout.ForwardIsCollective;
 
     /// <summary>Returns whether the ranks compare their weights at a boundary inside a loop, as they do at its edges.</summary>
     public bool IsDue(LoopLevel level) => level.Index % Interval == 0 && HasReplicas;
@@ -36,7 +36,7 @@ internal sealed class ReplicaWatch(LoopJob job, LoopNegotiator negotiator)
                 + "loss.backward() and optimizer.step() with loop.Step(loss)"));
         }
 
-        foreach (LoopModel model in job.Models.All) Replicas.Unify(job.Fit.Group, [.. model.Parameters, .. model.Module.buffers()]);
+        foreach (LoopModel model in job.Models.All) Replicas.Unify(job.Generation.Group, [.. model.Parameters, .. model.Module.buffers()]);
         if (!isAfterIteration && isEdge) return;
         job.Warn("the ranks have trained with different weights, and now all take those of rank 0: between two steps, load or change "
             + "weights on every rank alike");

@@ -35,7 +35,7 @@ internal sealed class SequenceSource<TBatch>(LoopBatches batches, IEnumerable<TB
         {
             Job.Position.SeedCommonAt(++current);
             hasCurrent = reading.MoveNext();
-            if (hasCurrent && current == 0 && Job.Fit.KeepsState) level.Fingerprint = BatchParts.ComputeChecksum(reading.Current);
+            if (hasCurrent && current == 0 && Job.Generation.KeepsState) level.Fingerprint = BatchParts.ComputeChecksum(reading.Current);
         }
 
         if (source.TryGetNonEnumeratedCount(out int count)) level.Length = count;
@@ -44,7 +44,7 @@ internal sealed class SequenceSource<TBatch>(LoopBatches batches, IEnumerable<TB
 
     public override void Complete(LoopLevel level)
     {
-        if (level.HasTrained && isFromStart && Job.Fit.KeepsState) Batches.WatchForRepetition(level.Fingerprint);
+        if (level.HasTrained && isFromStart && Job.Generation.KeepsState) Batches.WatchForRepetition(level.Fingerprint);
         base.Complete(level);
     }
 

@@ -37,23 +37,23 @@ internal sealed class GenerationBatch(nn.Module<Tensor, Tensor> model, int conte
     /// <param name="afterStep">Called after each step, or null.</param>
     /// <param name="cancellationToken">Stops it before the next pass of the model.</param>
     public static void Complete(
-        nn.Module<Tensor, Tensor> model, int context, IEnumerable<Generation> texts, Action? afterStep, CancellationToken cancellationToken)
+        nn.Module<Tensor, Tensor> model, int context, IEnumerable<GeneratedSequence> texts, Action? afterStep, CancellationToken cancellationToken)
     {
         using var batch = new GenerationBatch(model, context);
-        var waiting = new Queue<Generation>(texts);
+        var waiting = new Queue<GeneratedSequence>(texts);
         while (waiting.Count > 0 || !batch.IsEmpty)
         {
-            while (!batch.IsFull && waiting.TryDequeue(out Generation? next)) batch.Add(next);
+            while (!batch.IsFull && waiting.TryDequeue(out GeneratedSequence? next)) batch.Add(next);
             batch.Step(promptTokens: int.MaxValue, cancellationToken);
             afterStep?.Invoke();
         }
     }
 
     /// <summary>Adds an unfinished text to a batch that is not full.</summary>
-    public void Add(Generation text) => members.Add(new(text, new KeyValueCache(Math.Min(context, text.MaxTokens))));
+    public void Add(GeneratedSequence text) => members.Add(new(text, new KeyValueCache(Math.Min(context, text.MaxTokens))));
 
     /// <summary>Frees the cache of a text, unless it has already left.</summary>
-    public void Remove(Generation text)
+    public void Remove(GeneratedSequence text)
     {
         if (members.Find(member => member.Text == text) is not { } found) return;
         members.Remove(found);
@@ -140,5 +140,5 @@ internal sealed class GenerationBatch(nn.Module<Tensor, Tensor> model, int conte
         return tensor(tokens, [pass.Length, count], device: device);
     }
 
-    private sealed record Member(Generation Text, KeyValueCache Cache);
+    private sealed record Member(GeneratedSequence Text, KeyValueCache Cache);
 }

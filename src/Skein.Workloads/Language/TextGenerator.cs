@@ -48,7 +48,7 @@ public sealed class TextGenerator(nn.Module<Tensor, Tensor> model, TextTokenizer
         ArgumentOutOfRangeException.ThrowIfLessThan(count, 1);
         options.Validate();
         if (prompt.Count == 0) throw new ArgumentException("the prompt has no tokens: pass the text to continue");
-        Generation[] texts = [.. Enumerable.Range(0, count).Select(text => new Generation(prompt, options, tokenizer, text))];
+        GeneratedSequence[] texts = [.. Enumerable.Range(0, count).Select(text => new GeneratedSequence(prompt, options, tokenizer, text))];
         using var modes = TrainingModes.Evaluate(model);
         GenerationBatch.Complete(model, context, texts, SendPiece, CancellationToken);
         GeneratedTokens += texts.Sum(static text => (long)text.NewTokens);

@@ -20,9 +20,9 @@ public sealed class GenerationBatchTests
         PretrainedModel pretrained = Fixtures.Open(name);
         using nn.Module<Tensor, Tensor> model = pretrained.LoadLanguageModel(WeightDtype.AsStored);
         // More than one batch holds, and with different ends, so that texts join while others run.
-        Generation[] texts =
+        GeneratedSequence[] texts =
         [
-            .. Enumerable.Range(0, GenerationBatch.Capacity + 3).Select(text => new Generation(
+            .. Enumerable.Range(0, GenerationBatch.Capacity + 3).Select(text => new GeneratedSequence(
                 CreatePrompt(1 + (2 * text)), new() { Temperature = 0, Tokens = 2 + (text % 4) }, pretrained.Tokenizer, stream: 0)),
         ];
 
@@ -30,7 +30,7 @@ public sealed class GenerationBatchTests
 
         using var scope = NewDisposeScope();
         using var noGradient = no_grad();
-        foreach (Generation text in texts)
+        foreach (GeneratedSequence text in texts)
         {
             List<int> expected = [.. text.Tokens.Take(text.PromptTokens)];
             while (expected.Count < text.MaxTokens) expected.Add((int)model.call(ToRow(expected))[0, -1].argmax().item<long>());
@@ -94,21 +94,21 @@ public sealed class GenerationBatchTests
         using var model = (Gpt)Fixtures.Open("mistral").CreateLanguageModel();
         using var batch = new GenerationBatch(model, Context);
         // The short text outgrows the first allocation of its cache.
-        Generation[] texts = [Start(Context - 9, tokens: 4), Start(Context - 70, tokens: 4), Start(3, tokens: 270)];
+        GeneratedSequence[] texts = [Start(Context - 9, tokens: 4), Start(Context - 70, tokens: 4), Start(3, tokens: 270)];
         Array.ForEach(texts, batch.Add);
 
         for (int step = 0; step < 5; step++) batch.Step(GenerationBatch.ChunkTokens, TestContext.Current.CancellationToken);
         Assert.Equal([0, 0, 5], texts.Select(static text => text.NewTokens));
 
         while (!batch.IsEmpty) batch.Step(GenerationBatch.ChunkTokens, TestContext.Current.CancellationToken);
-        foreach (Generation text in texts)
+        foreach (GeneratedSequence text in texts)
         {
             Tensor logits = model.call(ToRow(text.Tokens))[0].narrow(0, text.PromptTokens - 1, text.NewTokens);
             Tensor chosen = logits.gather(1, ToRow(text.Tokens.Skip(text.PromptTokens)).t());
             Fixtures.AssertClose(logits.amax([1], keepdim: true), chosen);
         }
 
-        static Generation Start(int length, int tokens) =>
+        static GeneratedSequence Start(int length, int tokens) =>
             new(CreatePrompt(length), new() { Temperature = 0, Tokens = tokens }, TextTokenizer.Create("bytes"), stream: 0);
     }
 
@@ -131,7 +131,7 @@ public sealed class GenerationBatchTests
     public void A_piece_never_ends_inside_a_character()
     {
         byte[] bytes = Encoding.UTF8.GetBytes("a😀é東");
-        var text = new Generation([65], new() { Temperature = 0, Tokens = bytes.Length }, TextTokenizer.Create("bytes"), stream: 0);
+        var text = new GeneratedSequence([65], new() { Temperature = 0, Tokens = bytes.Length }, TextTokenizer.Create("bytes"), stream: 0);
         List<string> pieces = [];
         foreach (byte next in bytes)
         {

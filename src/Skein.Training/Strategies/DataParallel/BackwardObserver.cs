@@ -25,7 +25,7 @@ internal sealed class BackwardObserver : IDisposable
     private readonly EarlierGradients earlier = new();
     private Action? unhook;
     private int calls;
-    private int generation;
+    private int forwardPassId;
 
     /// <param name="model">The model to observe.</param>
     /// <param name="buckets">The parameters of each bucket, which complete roughly in this order.</param>
@@ -52,7 +52,7 @@ internal sealed class BackwardObserver : IDisposable
     public void Reset()
     {
         calls = 0;
-        generation++;
+        forwardPassId++;
         for (int i = 0; i < firstCall.Length; i++)
         {
             if (firstCall[i] != Untracked) firstCall[i] = NotCalled;
@@ -128,11 +128,11 @@ internal sealed class BackwardObserver : IDisposable
         int call = calls++;
         if (firstCall[index] == NotCalled) firstCall[index] = call;
         if (!boundary || !input.requires_grad) return input;
-        int current = generation;
+        int current = forwardPassId;
         return BackwardNotice.At(input, () =>
         {
             // A pass that records a graph, as for a gradient penalty, is followed by the one that completes the gradients.
-            if (current == generation && !is_grad_enabled() && !DifferentiableCollectives.AwaitsBackward) reached(call);
+            if (current == forwardPassId && !is_grad_enabled() && !DifferentiableCollectives.AwaitsBackward) reached(call);
         });
     }
 }

@@ -7,14 +7,14 @@ namespace Skein.Workloads.Language;
 /// <param name="text">The answer's tokens.</param>
 /// <param name="output">Divides their text into contents.</param>
 /// <param name="cancellationToken">The caller's token.</param>
-internal sealed class ChatRequest(Generation text, ChatOutput output, CancellationToken cancellationToken)
+internal sealed class ChatRequest(GeneratedSequence text, ChatOutput output, CancellationToken cancellationToken)
 {
     // Unbounded, so that a slow reader never delays the other answers. The limit of tokens bounds it.
     private readonly Channel<AIContent> pieces = Channel.CreateUnbounded<AIContent>(new() { SingleReader = true });
     private volatile bool isAbandoned;
 
     /// <summary>The tokens. The caller may read them after the last piece.</summary>
-    public Generation Text => text;
+    public GeneratedSequence Text => text;
 
     /// <summary>Why the answer has ended. The caller may read it after the last piece.</summary>
     public ChatFinishReason FinishReason

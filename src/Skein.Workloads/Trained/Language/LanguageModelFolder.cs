@@ -102,7 +102,7 @@ internal sealed class LanguageModelFolder
     public bool Exceeds(IReadOnlyList<int> prompt) => !ContinuesAnyText && prompt.Count > Context;
 
     /// <summary>Starts the answer to a prompt that fits. It ends with the context, rather than forget the start of the prompt.</summary>
-    public Generation StartAnswer(
+    public GeneratedSequence StartAnswer(
         IReadOnlyList<int> prompt, GenerationOptions options, TextTokenizer decoder, long stream, TokenConstraint? constraint = null)
     {
         int room = ContinuesAnyText ? options.Tokens : Context - prompt.Count + 1;

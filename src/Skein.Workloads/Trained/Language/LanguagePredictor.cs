@@ -110,9 +110,9 @@ internal sealed class LanguagePredictor(LanguageModelFolder folder, nn.Module<Te
         bool expectsEnd = !prompts.HoldsDocuments && settings.StopTokens.Count > 0;
         foreach (Answer[] answers in InOrder(chunks, options))
         {
-            foreach (Answer answer in answers.Where(answer => expectsEnd && answer.Generation is { HasStopped: false }))
+            foreach (Answer answer in answers.Where(answer => expectsEnd && answer.Sequence is { HasStopped: false }))
             {
-                string limit = answer.Generation!.NewTokens == settings.Tokens
+                string limit = answer.Sequence!.NewTokens == settings.Tokens
                     ? $"{Plural.Count(settings.Tokens, "token")}; --tokens allows more"
                     : "the end of the model's context";
                 prompts.Note(answer.Row, NoticeCode.UnfinishedAnswers, $"the answer is cut off at {limit}");
@@ -125,20 +125,20 @@ internal sealed class LanguagePredictor(LanguageModelFolder folder, nn.Module<Te
     private Answer[] AnswerChunk(PromptRow[] rows, GenerationOptions settings, ReasoningTags? tags, CancellationToken cancellationToken)
     {
         TextTokenizer decoder = MarkupDecoder.Create(folder.Tokenizer, tags?.Markup);
-        Generation?[] texts = Array.ConvertAll(
+        GeneratedSequence?[] texts = Array.ConvertAll(
             rows, row => row.Tokens is { } prompt ? folder.StartAnswer(prompt, settings, decoder, ChooseStream(row)) : null);
-        GenerationBatch.Complete(module, folder.Context, texts.OfType<Generation>(), afterStep: null, cancellationToken);
+        GenerationBatch.Complete(module, folder.Context, texts.OfType<GeneratedSequence>(), afterStep: null, cancellationToken);
         Interlocked.Add(ref generatedTokens, texts.Sum(static text => (long)(text?.NewTokens ?? 0)));
         return [.. rows.Zip(texts, Decode)];
 
-        Answer Decode(PromptRow row, Generation? text)
+        Answer Decode(PromptRow row, GeneratedSequence? text)
         {
-            if (text is null) return new(row, Generation: null, Reasoning: null, Text: null);
+            if (text is null) return new(row, Sequence: null, Reasoning: null, Text: null);
             (string reasoning, string answer) = new ReasoningReader(tags, folder.Tokenizer, row.Tokens!).Read(text.Decode(), isLast: true);
             return new(row, text, reasoning, answer);
         }
     }
 
     /// <summary>A row and its answer, whose parts are null if the prompt cannot be answered.</summary>
-    private sealed record Answer(PromptRow Row, Generation? Generation, string? Reasoning, string? Text);
+    private sealed record Answer(PromptRow Row, GeneratedSequence? Sequence, string? Reasoning, string? Text);
 }

@@ -3,7 +3,7 @@ using Skein.Training;
 namespace Skein.Workloads.Language;
 
 /// <summary>One text while it is generated: its tokens, its random numbers and its end. Not thread-safe.</summary>
-internal sealed class Generation
+internal sealed class GeneratedSequence
 {
     private readonly List<int> tokens;
     private readonly GenerationOptions options;
@@ -17,7 +17,7 @@ internal sealed class Generation
     /// <param name="options">Valid options.</param>
     /// <param name="tokenizer">Decodes the text.</param>
     /// <param name="stream">Selects one of the seed's sequences of random numbers.</param>
-    public Generation(IReadOnlyList<int> prompt, GenerationOptions options, TextTokenizer tokenizer, long stream)
+    public GeneratedSequence(IReadOnlyList<int> prompt, GenerationOptions options, TextTokenizer tokenizer, long stream)
     {
         tokens = [.. prompt];
         this.options = options;

@@ -14,14 +14,14 @@ namespace Skein.Training;
 /// A program can continue only between two iterations. The last such place is the <em>mark</em>, which holds the position and the
 /// schedules. Until the next update, the mark and the live weights together are a state that can be saved.
 /// </remarks>
-internal sealed class LoopFit : IFit
+internal sealed class LoopGeneration : IFit
 {
     private const string PositionKind = StateKinds.Loop;
     private const string SchedulesKind = $"{StateKinds.Loop}.schedules";
 
     private readonly LoopJob job;
     private readonly Func<ProcessGroup, Strategy> createStrategy;
-    private readonly TaskCompletionSource<LoopFit> started;
+    private readonly TaskCompletionSource<LoopGeneration> started;
     private readonly TaskCompletionSource<bool> ended = new(TaskCreationOptions.RunContinuationsAsynchronously);
     private Supervision supervision = null!;
     private CancellationToken cancellationToken;
@@ -36,7 +36,7 @@ internal sealed class LoopFit : IFit
     /// <param name="createStrategy">Creates a model's strategy.</param>
     /// <param name="started">Receives this fit once the supervisor waits for it.</param>
     /// <exception cref="NotSupportedException">The strategy cannot serve a custom loop.</exception>
-    public LoopFit(LoopJob job, ProcessGroup group, Func<ProcessGroup, Strategy> createStrategy, TaskCompletionSource<LoopFit> started)
+    public LoopGeneration(LoopJob job, ProcessGroup group, Func<ProcessGroup, Strategy> createStrategy, TaskCompletionSource<LoopGeneration> started)
     {
         this.job = job;
         this.createStrategy = createStrategy;
