@@ -10,7 +10,7 @@ namespace Skein.Collectives;
 public sealed unsafe partial class ProcessGroup
 {
     /// <summary>Makes all groups of this job round as releases up to 0.3.0 did. All ranks call it between the same collectives.</summary>
-    internal void KeepRings() => job.KeepsRings = true;
+    internal void KeepRings() => communicator.KeepsRings = true;
 
     private void Run(CollectiveCall call, string file, int line)
     {
@@ -79,7 +79,7 @@ public sealed unsafe partial class ProcessGroup
             outputLength, EvenParts.Length(inputLength, WorldSize, Rank), "the output of a reduce-scatter",
             "this rank's part of the input");
         CollectiveCall call = NewCall(CollectiveCode.ReduceScatter, ElementTypes.Of<T>(), input, output, inputLength, operation);
-        if (connections is { Direct: null } && algorithms.ScattersPairwise(call, job.KeepsRings)) call.Algorithm = AllReduceAlgorithm.Bruck;
+        if (connections is { Direct: null } && algorithms.ScattersPairwise(call, communicator.KeepsRings)) call.Algorithm = AllReduceAlgorithm.Bruck;
         return call;
     }
 
@@ -208,11 +208,11 @@ public sealed unsafe partial class ProcessGroup
         }
         catch (PeerUnreachable error)
         {
-            throw job.Fail(job.Unreachable(members[error.Peer], error.Message, connections!.InGroup(signature.ToString())));
+            throw communicator.Fail(communicator.Unreachable(members[error.Peer], error.Message, connections!.InGroup(signature.ToString())));
         }
         catch (SkeinException error)
         {
-            throw job.Fail(error);
+            throw communicator.Fail(error);
         }
         finally
         {
@@ -224,7 +224,7 @@ public sealed unsafe partial class ProcessGroup
 
     private void Dispatch(GroupConnections connections, in CallSignature signature, CollectiveCall call, bool inline)
     {
-        job.ThrowIfFailed();
+        communicator.ThrowIfFailed();
         Links links = connections.Links;
         connections.Begin(signature, inline);
         DirectMemory? direct = connections.Direct;
@@ -289,7 +289,7 @@ public sealed unsafe partial class ProcessGroup
     private AllReduceAlgorithm AlgorithmFor(long bytes)
     {
         if (connections is null) return AllReduceAlgorithm.Auto;
-        AllReduceAlgorithm chosen = algorithms.ChooseAllReduce(bytes, job.KeepsRings);
+        AllReduceAlgorithm chosen = algorithms.ChooseAllReduce(bytes, communicator.KeepsRings);
         return chosen == AllReduceAlgorithm.Direct && connections.Direct is null
             ? throw new InvalidOperationException(
                 $"the direct algorithm needs shared memory between all ranks, but this group uses {TransportName}; choose ring, "

@@ -106,15 +106,15 @@ public sealed unsafe partial class ProcessGroup
         lock (messagesGate)
         {
             Transport transport = connections?.Messages ?? new LoneTransport();
-            var patience = new SpinWaiter(job, id, context, members, transport);
+            var patience = new SpinWaiter(communicator, id, context, members, transport);
             return messages ??= new MessageQueue(
                 transport,
                 patience,
                 Timeout,
-                job.Recorder.Of(context, job.GenerationNumber, Processes),
+                communicator.Recorder.Of(context, communicator.GenerationNumber, Processes),
                 Processes,
-                (lost, error) => job.Fail(
-                    lost >= 0 ? job.Unreachable(members[lost], error.Message, patience.InGroup("a message")) : error));
+                (lost, error) => communicator.Fail(
+                    lost >= 0 ? communicator.Unreachable(members[lost], error.Message, patience.InGroup("a message")) : error));
         }
     }
 }

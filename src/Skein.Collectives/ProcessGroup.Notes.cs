@@ -22,11 +22,11 @@ public sealed partial class ProcessGroup
         Store store = Notes;
         try
         {
-            return await store.GetAsync(KeyOf(name), Timeout, job.Failed).ConfigureAwait(false);
+            return await store.GetAsync(KeyOf(name), Timeout, communicator.Failed).ConfigureAwait(false);
         }
         catch (OperationCanceledException)
         {
-            job.ThrowIfFailed();
+            communicator.ThrowIfFailed();
             throw;
         }
     }
@@ -34,8 +34,8 @@ public sealed partial class ProcessGroup
     /// <summary>Deletes a posted value that is no longer needed.</summary>
     public Task WithdrawAsync(string name) => Notes.DeleteAsync(KeyOf(name));
 
-    private Store Notes => job.Store
+    private Store Notes => communicator.Store
         ?? throw new InvalidOperationException("notes need a rendezvous store, which a single-rank job does not have");
 
-    private string KeyOf(string name) => $"{job.Name}/notes/{name}";
+    private string KeyOf(string name) => $"{communicator.Name}/notes/{name}";
 }

@@ -20,7 +20,7 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     /// <summary>The source rank to pass to <c>Recv</c> to receive a message from any rank.</summary>
     public const int AnySource = -1;
 
-    private readonly Job job;
+    private readonly Communicator communicator;
     private readonly string context;
     private readonly uint id;
     private readonly int[] members;
@@ -30,7 +30,7 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     private readonly FlightRecorder recorder;
     private readonly Algorithms.HostLayout layout;
     private readonly Algorithms.AlgorithmChoice algorithms;
-    private readonly bool ownsJob;
+    private readonly bool ownsCommunicator;
     private ProcessGroup[] lanes = [];
     private long sequence;
     private long busyNanoseconds;
@@ -38,24 +38,24 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     private CollectiveCall? spare;
     private volatile bool disposed;
 
-    private ProcessGroup(Job job, string context, int[] members, GroupConnections? connections, AlgorithmTable? calibrated, bool ownsJob)
+    private ProcessGroup(Communicator communicator, string context, int[] members, GroupConnections? connections, AlgorithmTable? calibrated, bool ownsCommunicator)
     {
-        this.job = job;
+        this.communicator = communicator;
         this.context = context;
         this.members = members;
         this.connections = connections;
-        this.ownsJob = ownsJob;
+        this.ownsCommunicator = ownsCommunicator;
         id = GroupConnections.IdOf(context);
-        Rank = Array.IndexOf(members, job.Rank);
-        hosts = [.. members.Select((member, rank) => (job.Addresses[member].HostId, rank))
+        Rank = Array.IndexOf(members, communicator.Rank);
+        hosts = [.. members.Select((member, rank) => (communicator.Addresses[member].HostId, rank))
             .GroupBy(place => place.HostId, place => place.rank).Select(host => host.ToArray())];
         int[] local = Array.Find(hosts, host => host.Contains(Rank))!;
         LocalRank = Array.IndexOf(local, Rank);
         LocalWorldSize = local.Length;
         layout = new(hosts, Rank);
-        algorithms = new(job.Options, layout, sharesMemory: connections?.Direct is not null, calibrated);
+        algorithms = new(communicator.Options, layout, sharesMemory: connections?.Direct is not null, calibrated);
         queue = new CallQueue(Execute, $"skein {context}");
-        recorder = job.Recorder.Of(context, job.GenerationNumber, Processes);
+        recorder = communicator.Recorder.Of(context, communicator.GenerationNumber, Processes);
     }
 
     internal const string WorldName = "world";
@@ -80,18 +80,18 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     /// The launch-time process number of each member, indexed by its rank in this group. It equals the global rank except in elastic jobs,
     /// which renumber ranks in each generation.
     /// </summary>
-    public IReadOnlyList<int> Processes => [.. members.Select(member => job.Processes[member])];
+    public IReadOnlyList<int> Processes => [.. members.Select(member => communicator.Processes[member])];
 
     /// <summary>
     /// The zero-based generation of the job that this group belongs to. It increases each time the ranks rendezvous again.
     /// </summary>
-    public long Generation => job.GenerationNumber;
+    public long Generation => communicator.GenerationNumber;
 
     /// <summary>
     /// Whether new processes are waiting to join an elastic job. Rank 0 sees this first. A <see cref="ProcessGroup"/> cannot grow, so to
     /// admit them all ranks must leave after the same step and rejoin.
     /// </summary>
-    public bool HasNewcomers => job.HasNewcomers;
+    public bool HasNewcomers => communicator.HasNewcomers;
 
     /// <summary>This process's rank among the group's ranks on its host.</summary>
     /// <remarks>It can change in an elastic job. Choose a GPU with <c>Skein.Training.RankDevice</c> instead.</remarks>
@@ -101,7 +101,7 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     public int LocalWorldSize { get; }
 
     /// <summary>Whether the whole job runs on several hosts or launchers, even if this group does not.</summary>
-    internal bool JobSpansHosts => job.SpansHosts;
+    internal bool JobSpansHosts => communicator.SpansHosts;
 
     /// <summary>
     /// The name of the transport: <c>shm</c>, <c>tcp</c>, <c>shm+tcp</c>, <c>mpi</c>, <c>in-process</c>, or <c>none</c> for a single rank.
@@ -109,13 +109,13 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     public string TransportName => connections?.Transport.Name ?? "none";
 
     /// <summary>Whether the group's collectives use shared memory alone, and neither use nor stand in for sockets.</summary>
-    internal bool SharesMemory => connections is null || (connections.Direct is not null && !job.Options.StandsForCluster);
+    internal bool SharesMemory => connections is null || (connections.Direct is not null && !communicator.Options.StandsForCluster);
 
     /// <summary>
     /// Whether the group's collectives wait for a real or emulated link. Containers of one machine look like one host, but have launchers
     /// of their own.
     /// </summary>
-    internal bool UsesNetwork => !SharesMemory && (JobSpansHosts || job.Options.Emulation is not null || job.Options.StandsForCluster);
+    internal bool UsesNetwork => !SharesMemory && (JobSpansHosts || communicator.Options.Emulation is not null || communicator.Options.StandsForCluster);
 
     /// <summary>The mean number of times that a byte of an all-to-all is sent on its way to another rank.</summary>
     internal double AllToAllHops => connections is not null && Algorithms.RelayedAllToAll.IsUsedBy(connections.Links)
@@ -123,7 +123,7 @@ public sealed partial class ProcessGroup : IAsyncDisposable
         : 1;
 
     /// <summary>The job's <see cref="ProcessGroupOptions.Backend"/>, or the one that <c>skein train</c> has chosen.</summary>
-    public CollectiveBackend Backend => job.Backend;
+    public CollectiveBackend Backend => communicator.Backend;
 
     /// <summary>Raised once when the group is disposed, before it leaves the job.</summary>
     internal event Action? Disposing;
@@ -131,13 +131,13 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     internal bool IsDisposed => disposed;
 
     /// <summary>The job, whose failures a backend outside this assembly must observe and report.</summary>
-    internal Job Job => job;
+    internal Communicator Communicator => communicator;
 
     /// <summary>True when its ranks share their cores with others of the job, and so never spin.</summary>
     internal bool IsCrowded => connections?.IsCrowded ?? false;
 
     /// <summary>The name of the configured all-reduce algorithm, for example <c>auto</c>.</summary>
-    public string AlgorithmName => OptionNames.Of(job.Options.Algorithm);
+    public string AlgorithmName => OptionNames.Of(communicator.Options.Algorithm);
 
     /// <summary>Returns the name of the all-reduce algorithm used for a buffer of this many elements, for example <c>ring</c>.</summary>
     public string AlgorithmOf<T>(int length) where T : unmanaged =>
@@ -151,7 +151,7 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     public string? MemoryPath => connections?.Direct?.Path;
 
     /// <summary>The timeout for any blocking operation.</summary>
-    public TimeSpan Timeout => job.Options.Timeout;
+    public TimeSpan Timeout => communicator.Options.Timeout;
 
     /// <summary>The total bytes this rank has sent, or exposed through shared memory, since the group was created.</summary>
     public long BytesSent
@@ -233,7 +233,7 @@ public sealed partial class ProcessGroup : IAsyncDisposable
                 .OrderBy(rank => all[(2 * rank) + 1]).ThenBy(rank => rank),
         ];
         return await CreateAsync(
-            job, $"{context}.{number}:{color}", Array.ConvertAll(ranks, rank => members[rank]), ownsJob: false).ConfigureAwait(false);
+            communicator, $"{context}.{number}:{color}", Array.ConvertAll(ranks, rank => members[rank]), ownsCommunicator: false).ConfigureAwait(false);
     }
 
     /// <summary>
@@ -246,7 +246,7 @@ public sealed partial class ProcessGroup : IAsyncDisposable
         List<Task<ProcessGroup>> opening = [];
         for (int lane = lanes.Length + 1; lane < count; lane++)
         {
-            opening.Add(CreateAsync(job, $"{context}.lane{lane}", members, ownsJob: false));
+            opening.Add(CreateAsync(communicator, $"{context}.lane{lane}", members, ownsCommunicator: false));
         }
 
         try
@@ -271,7 +271,7 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     {
         ArgumentOutOfRangeException.ThrowIfNegative(length);
         ElementType type = ElementTypes.Of<T>();
-        return SharedAllocation.Make<T>(this, connections?.Regions, job, (long)length * type.Size(), length);
+        return SharedAllocation.Make<T>(this, connections?.Regions, communicator, (long)length * type.Size(), length);
     }
 
     /// <summary>
@@ -279,20 +279,20 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     /// line (up to 300 characters). Call it before disposing groups after a local failure; a <c>Trainer</c> does so automatically. Pass
     /// null to clear it if the error was handled. Never blocks.
     /// </summary>
-    public void ExplainLeaving(Exception? error) => job.ReportLeaving(error);
+    public void ExplainLeaving(Exception? error) => communicator.ReportLeaving(error);
 
-    /// <inheritdoc cref="Job.HasDivergedRank"/>
-    internal bool HasDivergedRank => job.HasDivergedRank;
+    /// <inheritdoc cref="Communicator.HasDivergedRank"/>
+    internal bool HasDivergedRank => communicator.HasDivergedRank;
 
-    /// <inheritdoc cref="Job.ReportStateAsync"/>
-    internal Task ReportStateAsync(bool isHeld) => job.ReportStateAsync(isHeld);
+    /// <inheritdoc cref="Communicator.ReportStateAsync"/>
+    internal Task ReportStateAsync(bool isHeld) => communicator.ReportStateAsync(isHeld);
 
     /// <summary>Whether this rank knows of a failure of the job, such as a lost rank.</summary>
-    internal bool HasFailed => job.HasFailed;
+    internal bool HasFailed => communicator.HasFailed;
 
     /// <summary>Replaces the previous run's flight recorder; see <see cref="ProcessGroupOptions.StagesFlightRecorder"/>.</summary>
     [EditorBrowsable(EditorBrowsableState.Never)]
-    public void PublishFlightRecorder() => job.Recorder.Publish();
+    public void PublishFlightRecorder() => communicator.Recorder.Publish();
 
     /// <summary>
     /// Leaves the group. For the world group this is a barrier, bounded by the timeout, so that a rank that finishes early is not mistaken
@@ -306,7 +306,7 @@ public sealed partial class ProcessGroup : IAsyncDisposable
         foreach (ProcessGroup lane in lanes) await lane.DisposeAsync().ConfigureAwait(false);
         queue.Close();
         messages?.Dispose();
-        if (ownsJob) await job.DisposeAsync().ConfigureAwait(false);
+        if (ownsCommunicator) await communicator.DisposeAsync().ConfigureAwait(false);
         connections?.Dispose();
     }
 
@@ -315,25 +315,25 @@ public sealed partial class ProcessGroup : IAsyncDisposable
         Validate(options);
         for (long start = Stopwatch.GetTimestamp(); ;)
         {
-            Job? job = null;
+            Communicator? communicator = null;
             try
             {
-                job = await Job.JoinAsync(options, cancellationToken).ConfigureAwait(false);
+                communicator = await Communicator.JoinAsync(options, cancellationToken).ConfigureAwait(false);
                 ProcessGroup world = await CreateAsync(
-                    job, WorldName, [.. Enumerable.Range(0, job.WorldSize)], ownsJob: true).ConfigureAwait(false);
-                job.AllJoined();
+                    communicator, WorldName, [.. Enumerable.Range(0, communicator.WorldSize)], ownsCommunicator: true).ConfigureAwait(false);
+                communicator.AllJoined();
                 return world;
             }
             catch (PeerLostException) when (options.Elastic is not null && Stopwatch.GetElapsedTime(start) < options.Timeout)
             {
                 // Lost as soon as it had met the others: these meet once more, without waiting for more who may be gone.
-                if (job is null) continue;
-                await job.ReleasePortAsync().ConfigureAwait(false);
-                _ = job.DisposeAsync().AsTask();
+                if (communicator is null) continue;
+                await communicator.ReleasePortAsync().ConfigureAwait(false);
+                _ = communicator.DisposeAsync().AsTask();
             }
             catch
             {
-                if (job is not null) await job.DisposeAsync().ConfigureAwait(false);
+                if (communicator is not null) await communicator.DisposeAsync().ConfigureAwait(false);
                 throw;
             }
         }
@@ -356,37 +356,37 @@ public sealed partial class ProcessGroup : IAsyncDisposable
         }
     }
 
-    private static async Task<ProcessGroup> CreateAsync(Job job, string context, int[] members, bool ownsJob)
+    private static async Task<ProcessGroup> CreateAsync(Communicator communicator, string context, int[] members, bool ownsCommunicator)
     {
         if (members.Length == 1)
         {
-            return new ProcessGroup(job, context, members, null, calibrated: null, ownsJob);
+            return new ProcessGroup(communicator, context, members, null, calibrated: null, ownsCommunicator);
         }
 
-        GroupConnections connections = await GroupConnections.ConnectAsync(job, context, members).ConfigureAwait(false);
+        GroupConnections connections = await GroupConnections.ConnectAsync(communicator, context, members).ConfigureAwait(false);
         try
         {
             // The first rank publishes its algorithms, after a mark if it uses NCCL.
             const string ncclMark = "nccl\n";
-            bool usesNccl = job.Options.Backend == CollectiveBackend.Nccl;
-            string key = $"{job.Name}/{context}/algorithms";
-            if (job.Rank == members[0])
+            bool usesNccl = communicator.Options.Backend == CollectiveBackend.Nccl;
+            string key = $"{communicator.Name}/{context}/algorithms";
+            if (communicator.Rank == members[0])
             {
                 string row = AlgorithmTable.ReadCalibrated(connections.Transport.Name, members.Length) ?? "";
-                await job.Store!.SetAsync(key, Encoding.UTF8.GetBytes(usesNccl ? ncclMark + row : row)).ConfigureAwait(false);
+                await communicator.Store!.SetAsync(key, Encoding.UTF8.GetBytes(usesNccl ? ncclMark + row : row)).ConfigureAwait(false);
             }
 
-            string chosen = Encoding.UTF8.GetString(await job.GetAsync(key, members[0]).ConfigureAwait(false));
+            string chosen = Encoding.UTF8.GetString(await communicator.GetAsync(key, members[0]).ConfigureAwait(false));
             if (chosen.StartsWith(ncclMark, StringComparison.Ordinal) != usesNccl)
             {
-                (int nccl, int host) = usesNccl ? (job.Rank, members[0]) : (members[0], job.Rank);
-                throw job.Fail(new CollectiveMismatchException(
+                (int nccl, int host) = usesNccl ? (communicator.Rank, members[0]) : (members[0], communicator.Rank);
+                throw communicator.Fail(new CollectiveMismatchException(
                     $"rank {nccl} uses the nccl backend, but rank {host} uses host: give every rank the same --backend or SKEIN_BACKEND"));
             }
 
             if (usesNccl) chosen = chosen[ncclMark.Length..];
             AlgorithmTable? calibrated = chosen.Length > 0 ? AlgorithmTable.Parse(chosen) : null;
-            var group = new ProcessGroup(job, context, members, connections, calibrated, ownsJob);
+            var group = new ProcessGroup(communicator, context, members, connections, calibrated, ownsCommunicator);
             await group.BarrierAsync();
             connections.Seal();
             return group;

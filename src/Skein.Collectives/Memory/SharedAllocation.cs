@@ -11,7 +11,7 @@ internal static unsafe class SharedAllocation
 {
     private const int LocationBytes = 256;
 
-    public static SharedBuffer<T> Make<T>(ProcessGroup group, SharedRegions? regions, Job job, long bytes, int length) where T : unmanaged
+    public static SharedBuffer<T> Make<T>(ProcessGroup group, SharedRegions? regions, Communicator communicator, long bytes, int length) where T : unmanaged
     {
         if (regions is null)
         {
@@ -22,7 +22,7 @@ internal static unsafe class SharedAllocation
         // Whole huge pages, so that the kernel can use them; the tail costs nothing until touched.
         long rounded = (Math.Max(bytes, 1) + (2 << 20) - 1) / (2 << 20) * (2 << 20);
         var segments = new SharedSegment[group.WorldSize];
-        SharedSegment mine = segments[group.Rank] = SystemMemory.Current.Create($"skein-{job.Options.JobId}-buffer", rounded);
+        SharedSegment mine = segments[group.Rank] = SystemMemory.Current.Create($"skein-{communicator.Options.JobId}-buffer", rounded);
         NativeMemory.Clear(mine.Address, (nuint)bytes);
         byte[] locations = new byte[LocationBytes * group.WorldSize];
         byte[] location = new byte[LocationBytes];
@@ -39,7 +39,7 @@ internal static unsafe class SharedAllocation
             catch (Exception error) when (error is IOException or UnauthorizedAccessException)
             {
                 // All ranks are on one host, so that only the end of a process takes its memory away.
-                throw job.Fail(job.Unreachable(group.Members[rank], error.Message, "allocating a shared buffer"));
+                throw communicator.Fail(communicator.Unreachable(group.Members[rank], error.Message, "allocating a shared buffer"));
             }
         }
 

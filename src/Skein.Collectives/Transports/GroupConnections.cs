@@ -29,15 +29,15 @@ internal sealed class GroupConnections : IDisposable
     private readonly SharedSegment? segment;
 
     private GroupConnections(
-        Job job, string context, int[] members, Transport transport, Transport messages, SharedSegment? segment, SharedLayout? layout)
+        Communicator communicator, string context, int[] members, Transport transport, Transport messages, SharedSegment? segment, SharedLayout? layout)
     {
         Transport = transport;
         Messages = messages;
         this.segment = segment;
         // The job's other groups want the cores too.
-        IsCrowded = job.Addresses.Count(address => address.HostId == job.Addresses[job.Rank].HostId) > Environment.ProcessorCount;
-        patience = new SpinWaiter(job, IdOf(context), context, members, transport) { Yields = IsCrowded ? CrowdedYields : 0 };
-        Links = new Links(transport, patience, members, job.Options.Timeout);
+        IsCrowded = communicator.Addresses.Count(address => address.HostId == communicator.Addresses[communicator.Rank].HostId) > Environment.ProcessorCount;
+        patience = new SpinWaiter(communicator, IdOf(context), context, members, transport) { Yields = IsCrowded ? CrowdedYields : 0 };
+        Links = new Links(transport, patience, members, communicator.Options.Timeout);
         All = [.. Enumerable.Range(0, members.Length)];
         if (transport is SharedMemoryTransport shared)
         {
@@ -74,48 +74,48 @@ internal sealed class GroupConnections : IDisposable
         return hash;
     }
 
-    public static async Task<GroupConnections> ConnectAsync(Job job, string context, int[] members)
+    public static async Task<GroupConnections> ConnectAsync(Communicator communicator, string context, int[] members)
     {
-        int rank = Array.IndexOf(members, job.Rank);
-        string host = job.Addresses[job.Rank].HostId;
-        bool[] local = Array.ConvertAll(members, member => job.Addresses[member].HostId == host);
+        int rank = Array.IndexOf(members, communicator.Rank);
+        string host = communicator.Addresses[communicator.Rank].HostId;
+        bool[] local = Array.ConvertAll(members, member => communicator.Addresses[member].HostId == host);
         int locals = local.Count(isLocal => isLocal);
-        TransportKind kind = job.Options.Transport;
+        TransportKind kind = communicator.Options.Transport;
         if (kind is TransportKind.SharedMemory or TransportKind.InProcess && locals < members.Length)
         {
             int other = members[Array.IndexOf(local, false)];
             throw new RendezvousException(
                 $"the shared-memory transport needs all ranks on one host, but rank {other} is not on the host of rank "
-                + $"{job.Rank}; use auto or tcp");
+                + $"{communicator.Rank}; use auto or tcp");
         }
 
         if (kind == TransportKind.Tcp || (kind == TransportKind.Auto && locals == 1))
         {
             return new GroupConnections(
-                job, context, members, Tcp(job, context, members, rank), Tcp(job, $"{context}/messages", members, rank), null, null);
+                communicator, context, members, Tcp(communicator, context, members, rank), Tcp(communicator, $"{context}/messages", members, rank), null, null);
         }
 
         if (kind == TransportKind.Mpi)
         {
-            OpenMpi mpi = MpiRendezvous.Join(job.Options);
-            int tag = await MpiTagAsync(job, context, members[0], mpi.LargestTag).ConfigureAwait(false);
+            OpenMpi mpi = MpiRendezvous.Join(communicator.Options);
+            int tag = await MpiTagAsync(communicator, context, members[0], mpi.LargestTag).ConfigureAwait(false);
             return new GroupConnections(
-                job, context, members, new MpiTransport(rank, members, mpi, tag), new MpiTransport(rank, members, mpi, tag + 1),
+                communicator, context, members, new MpiTransport(rank, members, mpi, tag), new MpiTransport(rank, members, mpi, tag + 1),
                 null, null);
         }
 
-        (SharedSegment segment, SharedLayout layout) = await MapAsync(job, context, members, local).ConfigureAwait(false);
+        (SharedSegment segment, SharedLayout layout) = await MapAsync(communicator, context, members, local).ConfigureAwait(false);
         int next = 0;
         int[] slots = Array.ConvertAll(local, isLocal => isLocal ? next++ : -1);
         string name = kind == TransportKind.InProcess ? "in-process" : "shm";
         var transport = new SharedMemoryTransport(rank, slots, segment, layout, 0, name);
         var messages = new SharedMemoryTransport(rank, slots, segment, layout, 1, name);
         return locals == members.Length
-            ? new GroupConnections(job, context, members, transport, messages, segment, layout)
+            ? new GroupConnections(communicator, context, members, transport, messages, segment, layout)
             : new GroupConnections(
-                job, context, members,
-                new RoutedTransport(transport, Tcp(job, context, members, rank), local),
-                new RoutedTransport(messages, Tcp(job, $"{context}/messages", members, rank), local),
+                communicator, context, members,
+                new RoutedTransport(transport, Tcp(communicator, context, members, rank), local),
+                new RoutedTransport(messages, Tcp(communicator, $"{context}/messages", members, rank), local),
                 segment, layout);
     }
 
@@ -158,16 +158,16 @@ internal sealed class GroupConnections : IDisposable
     }
 
     /// <summary>A pair of tags that no other group of the job uses.</summary>
-    private static async Task<int> MpiTagAsync(Job job, string context, int leader, int largest)
+    private static async Task<int> MpiTagAsync(Communicator communicator, string context, int leader, int largest)
     {
-        string key = $"{job.Name}/{context}/tag";
-        if (job.Rank == leader)
+        string key = $"{communicator.Name}/{context}/tag";
+        if (communicator.Rank == leader)
         {
-            long made = await job.Store!.AddAsync($"{job.Name}/tags", 2).ConfigureAwait(false);
-            await job.Store.SetAsync(key, BitConverter.GetBytes(made)).ConfigureAwait(false);
+            long made = await communicator.Store!.AddAsync($"{communicator.Name}/tags", 2).ConfigureAwait(false);
+            await communicator.Store.SetAsync(key, BitConverter.GetBytes(made)).ConfigureAwait(false);
         }
 
-        long tag = BitConverter.ToInt64(await job.GetAsync(key, leader).ConfigureAwait(false));
+        long tag = BitConverter.ToInt64(await communicator.GetAsync(key, leader).ConfigureAwait(false));
         return tag + 1 < largest
             ? (int)tag
             : throw new RendezvousException(
@@ -175,31 +175,31 @@ internal sealed class GroupConnections : IDisposable
                 + "transport");
     }
 
-    private static Transport Tcp(Job job, string context, int[] members, int rank)
+    private static Transport Tcp(Communicator communicator, string context, int[] members, int rank)
     {
-        string host = job.Addresses[job.Rank].HostId;
-        bool[] local = Array.ConvertAll(members, member => job.Addresses[member].HostId == host);
-        var transport = new TcpTransport(rank, local, (peer, timeout) => job.OpenLinkAsync(context, rank, members[peer], timeout));
-        job.AcceptLinks(context, transport.Adopt);
-        return job.Link is { } line ? new EmulatedTransport(transport, line) : transport;
+        string host = communicator.Addresses[communicator.Rank].HostId;
+        bool[] local = Array.ConvertAll(members, member => communicator.Addresses[member].HostId == host);
+        var transport = new TcpTransport(rank, local, (peer, timeout) => communicator.OpenLinkAsync(context, rank, members[peer], timeout));
+        communicator.AcceptLinks(context, transport.Adopt);
+        return communicator.Link is { } line ? new EmulatedTransport(transport, line) : transport;
     }
 
     /// <summary>The host's first rank makes the segment and publishes where it is; the others map it.</summary>
-    private static async Task<(SharedSegment Segment, SharedLayout Layout)> MapAsync(Job job, string context, int[] members, bool[] local)
+    private static async Task<(SharedSegment Segment, SharedLayout Layout)> MapAsync(Communicator communicator, string context, int[] members, bool[] local)
     {
         int locals = local.Count(isLocal => isLocal);
         var layout = new SharedLayout(locals, StagingBytes);
         int leader = members[Array.IndexOf(local, true)];
-        string key = $"{job.Name}/{context}/segment/{leader}";
-        if (job.Rank == leader)
+        string key = $"{communicator.Name}/{context}/segment/{leader}";
+        if (communicator.Rank == leader)
         {
             SharedSegment made = SystemMemory.Current.Create(
-                string.Create(CultureInfo.InvariantCulture, $"skein-{job.Options.JobId}-{IdOf(context):x8}"), layout.Length);
-            await job.Store!.SetAsync(key, Encoding.UTF8.GetBytes(made.Location)).ConfigureAwait(false);
+                string.Create(CultureInfo.InvariantCulture, $"skein-{communicator.Options.JobId}-{IdOf(context):x8}"), layout.Length);
+            await communicator.Store!.SetAsync(key, Encoding.UTF8.GetBytes(made.Location)).ConfigureAwait(false);
             return (made, layout);
         }
 
-        string location = Encoding.UTF8.GetString(await job.GetAsync(key, leader).ConfigureAwait(false));
+        string location = Encoding.UTF8.GetString(await communicator.GetAsync(key, leader).ConfigureAwait(false));
         try
         {
             return (SystemMemory.Current.Open(location, layout.Length), layout);
@@ -207,8 +207,8 @@ internal sealed class GroupConnections : IDisposable
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {
             // The memory ends with its process.
-            throw job.AwaitFailure(leader) ?? new RendezvousException(
-                $"rank {job.Rank} cannot map the shared memory of rank {leader} ({error.Message}); "
+            throw communicator.AwaitFailure(leader) ?? new RendezvousException(
+                $"rank {communicator.Rank} cannot map the shared memory of rank {leader} ({error.Message}); "
                 + "if they run in different containers or as different users, set SKEIN_TRANSPORT=tcp",
                 error);
         }

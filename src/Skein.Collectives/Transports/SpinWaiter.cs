@@ -17,12 +17,12 @@ namespace Skein.Collectives;
 /// Over shared memory, a rank spins for up to 2 ms (5 µs on the background thread, whose core is needed for computation), and then sleeps
 /// on a futex. It yields at once if ranks outnumber cores, and moves to another core if it shares one with its peer.
 /// </remarks>
-/// <param name="job">The job.</param>
+/// <param name="communicator">The job.</param>
 /// <param name="group">The group's number on the wire.</param>
 /// <param name="groupName">The group's name, for errors.</param>
 /// <param name="members">The group's ranks in the job.</param>
 /// <param name="transport">What they exchange bytes over.</param>
-internal sealed class SpinWaiter(Job job, uint group, string groupName, int[] members, Transport transport) : Waiting
+internal sealed class SpinWaiter(Communicator communicator, uint group, string groupName, int[] members, Transport transport) : Waiting
 {
     /// <summary>The length of one slice of blocking, so how late a failure elsewhere can be noticed.</summary>
     private const int SliceMilliseconds = 20;
@@ -131,16 +131,16 @@ internal sealed class SpinWaiter(Job job, uint group, string groupName, int[] me
 
     private void Check(int peer, long now, long waited)
     {
-        job.ThrowIfFailed();
-        if (peer >= 0 && job.StateOf(members[peer]) == PeerState.Left)
+        communicator.ThrowIfFailed();
+        if (peer >= 0 && communicator.StateOf(members[peer]) == PeerState.Left)
         {
             // Its last bytes may have come since they were looked for, so that only a wait that goes on is a loss.
             if (leftSince == 0) leftSince = now;
             else if (now - leftSince > leaverGraceTicks)
             {
-                string reason = job.ReasonOf(members[peer]);
+                string reason = communicator.ReasonOf(members[peer]);
                 throw new PeerLostException(
-                    $"rank {members[peer]} left the job while rank {job.Rank} waited for it in {Describe()}"
+                    $"rank {members[peer]} left the job while rank {communicator.Rank} waited for it in {Describe()}"
                     + (reason.Length > 0 ? reason : "; all ranks have to make the same calls"));
             }
         }
@@ -148,15 +148,15 @@ internal sealed class SpinWaiter(Job job, uint group, string groupName, int[] me
         if (waited > DesyncTicks && !reported && Call is { } signature)
         {
             reported = true;
-            job.ReportWaiting(group, signature, Describe());
+            communicator.ReportWaiting(group, signature, Describe());
         }
 
-        if (waited > job.TimeoutTicks)
+        if (waited > communicator.TimeoutTicks)
         {
             string whom = peer < 0 ? "any rank" : string.Create(CultureInfo.InvariantCulture, $"rank {members[peer]}");
             throw new CollectiveTimeoutException(string.Create(
                 CultureInfo.InvariantCulture,
-                $"rank {job.Rank} waited {waited / (double)Stopwatch.Frequency:F0} s for {whom} in {Describe()}; "
+                $"rank {communicator.Rank} waited {waited / (double)Stopwatch.Frequency:F0} s for {whom} in {Describe()}; "
                 + $"see that rank's log, or raise SKEIN_TIMEOUT_SECONDS"));
         }
     }

@@ -105,7 +105,7 @@ internal sealed class CheckedTraining<TModel>(
         catch (Exception error)
         {
             // Disposing the strategy waits for its collectives, which the other ranks may never join.
-            world.Job.Fail(error);
+            world.Communicator.Fail(error);
             // It would also warn that the loop never called Step, which is only a consequence.
             strategy.LoopCheck.Logger = NullLogger.Instance;
             throw;

@@ -39,7 +39,7 @@ internal static class InProcessRanks
         catch (Exception error)
         {
             // The other ranks may be waiting for this one.
-            group.Job.Fail(error);
+            group.Communicator.Fail(error);
             throw;
         }
         finally
@@ -57,7 +57,7 @@ internal static class InProcessRanks
         var late = new TimeoutException(
             $"the training on {groups.Length} rank(s) did not end within {timeout.TotalSeconds} s: train for fewer steps, or raise "
             + $"{nameof(StrategyCheckOptions)}.{nameof(StrategyCheckOptions.Timeout)}");
-        foreach (ProcessGroup group in groups.Where(static group => !group.IsDisposed)) group.Job.Fail(late);
+        foreach (ProcessGroup group in groups.Where(static group => !group.IsDisposed)) group.Communicator.Fail(late);
         cancellationToken.ThrowIfCancellationRequested();
         throw late;
     }

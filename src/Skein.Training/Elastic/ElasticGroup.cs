@@ -121,7 +121,7 @@ public sealed class ElasticGroup : IAsyncDisposable
         {
             try
             {
-                group.Job.ReleasePortAsync().Block();
+                group.Communicator.ReleasePortAsync().Block();
                 ProcessGroup next = ProcessGroup.InitializeAsync(options).Block();
                 Strategy.Dispose();
                 // The old group may still wait for failed ranks; the survivors need not.

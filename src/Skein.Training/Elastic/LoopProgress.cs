@@ -20,7 +20,7 @@ internal sealed class LoopProgress
     /// <summary>Warns if the job had trained, but no rank of a process's first generation has its state.</summary>
     public static void CheckStart(ProcessGroup group, Strategy strategy, bool hasState)
     {
-        if (group.Job is not { Options.Elastic: not null, Store: { } store } job) return;
+        if (group.Communicator is not { Options.Elastic: not null, Store: { } store } job) return;
         bool isFirstLoop = Joined.TryAdd((job.Options.JobId, job.Processes[group.Rank], job.Options.Restarts), true);
         if (hasState || !isFirstLoop || group.Generation == 0 || group.Rank != 0) return;
         long generations = store.AddAsync(KeyOf(group), 0).Block();
@@ -38,11 +38,11 @@ internal sealed class LoopProgress
         Noting = NoteAsync(group);
     }
 
-    private static string KeyOf(ProcessGroup group) => $"{group.Job.Options.JobId}/trained-generations";
+    private static string KeyOf(ProcessGroup group) => $"{group.Communicator.Options.JobId}/trained-generations";
 
     private static async Task NoteAsync(ProcessGroup group)
     {
-        if (group.Job is not { Options.Elastic: not null, Store: { } store }) return;
+        if (group.Communicator is not { Options.Elastic: not null, Store: { } store }) return;
         try
         {
             await store.AddAsync(KeyOf(group), 1).ConfigureAwait(false);

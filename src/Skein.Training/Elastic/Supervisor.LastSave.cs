@@ -72,7 +72,7 @@ internal sealed partial class Supervisor
     {
         if (isDelivered || resting.IsHeld || retained.Mirror is not null || Group is not { } group) return null;
         FitSnapshot? snapshot = fit is { HasState: true, Emergency: not null } running ? running.Capture(null) : null;
-        return snapshot is { IsWhole: true } or { ReadWeights: not null } ? new(group.Job, snapshot.IsWhole) : null;
+        return snapshot is { IsWhole: true } or { ReadWeights: not null } ? new(group.Communicator, snapshot.IsWhole) : null;
     }
 
     /// <summary>Says so if the saved step is behind the furthest one, because a failure has sent the job back to a mirror.</summary>

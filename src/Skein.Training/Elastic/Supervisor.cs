@@ -163,7 +163,7 @@ internal sealed partial class Supervisor : IAsyncDisposable
             return;
         }
 
-        if (Group is not null) await Group.Job.ReleasePortAsync().ConfigureAwait(false);
+        if (Group is not null) await Group.Communicator.ReleasePortAsync().ConfigureAwait(false);
         ProcessGroup next = await RendezvousAsync(loss, cancellationToken).ConfigureAwait(false);
         // The failed group ends only now, so that no rank takes this one for lost as well.
         await ReleaseGenerationAsync().ConfigureAwait(false);

@@ -54,7 +54,7 @@ internal static class Preemption
 
         LoneSave? FindLoneSave() =>
             state is { HasReplica: true, Checkpoints.Emergency: not null, Strategy.Others.Groups: [var group, ..] }
-                ? new(group.Job, HasFullState: true)
+                ? new(group.Communicator, HasFullState: true)
                 : null;
     }
 

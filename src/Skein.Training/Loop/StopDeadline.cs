@@ -44,28 +44,28 @@ internal sealed class StopDeadline : IDisposable
 
     private async Task WatchAsync(TimeSpan grace, CancellationToken cancellationToken)
     {
-        control.HasFailedBeforeStop = findSave()?.Job.HasLostRank == true;
+        control.HasFailedBeforeStop = findSave()?.Communicator.HasLostRank == true;
         // The launcher of a failed job waits only for announced saves, and this rank may be in the middle of a long step.
         if (control.HasFailedBeforeStop || control.IsAsynchronous) WorkerEvents.Report(WorkerEventKind.Saving);
         for (int quarter = 1; quarter < Quarters; quarter++)
         {
-            Job? job = findSave()?.Job;
-            Action? dropSilentRanks = job?.CallRoll();
+            Communicator? communicator = findSave()?.Communicator;
+            Action? dropSilentRanks = communicator?.CallRoll();
             await Task.Delay(grace / Quarters, cancellationToken).ConfigureAwait(false);
             // Outside a process group there is no roll call, so a joint save gets one more quarter instead.
             bool isOverdue = quarter >= (Quarters / 2) + (control.IsSavingToStop ? 1 : 0);
             Action<string>? abandon = control.Abandon + control.AbandonData;
             if (isOverdue) abandon?.Invoke($"the workers had not all stopped in time for --grace {grace.TotalSeconds:0.###}");
-            if (findSave() is not { } save || save.Job != job) continue;
+            if (findSave() is not { } save || save.Communicator != communicator) continue;
 
             dropSilentRanks?.Invoke();
             if (quarter < Quarters / 2 || control.IsSavingToStop || !save.HasFullState) continue;
-            job.Abandon($"rank {job.Rank} saves alone: the ranks had not all stopped after half of --grace {grace.TotalSeconds:0.###}");
+            communicator.Abandon($"rank {communicator.Rank} saves alone: the ranks had not all stopped after half of --grace {grace.TotalSeconds:0.###}");
         }
     }
 }
 
 /// <summary>A save that one rank could make without the others.</summary>
-/// <param name="Job">The ranks that it would stop waiting for.</param>
+/// <param name="Communicator">The ranks that it would stop waiting for.</param>
 /// <param name="HasFullState">Whether it has the whole state. Otherwise the rank waits for every process that still answers.</param>
-internal sealed record LoneSave(Job Job, bool HasFullState);
+internal sealed record LoneSave(Communicator Communicator, bool HasFullState);

@@ -25,7 +25,7 @@ public abstract partial class Strategy
         if (this.model is not null) return;
         ModelParameters.CheckOneDevice(model, "NCCL");
         _ = TensorBackend.Of(group, model.parameters().FirstOrDefault()?.device ?? CPU);
-        if (group.Job.Options.Elastic is null || NestedStrategy is not null) return;
+        if (group.Communicator.Options.Elastic is null || NestedStrategy is not null) return;
         statistics =
         [
             .. model.named_buffers()

@@ -18,7 +18,7 @@ internal sealed class SampleLinks : IDisposable
 
     private const int MaxMessageBytes = 1 << 30;
 
-    private readonly Job job;
+    private readonly Communicator communicator;
     private readonly string name;
     private readonly Func<long[], byte[]> read;
     private readonly ConcurrentStack<PeerStream>[] idle;
@@ -33,12 +33,12 @@ internal sealed class SampleLinks : IDisposable
     /// <param name="name">Tells a rank's instances apart, one for each dataset.</param>
     public SampleLinks(ProcessGroup group, Func<long[], byte[]> read, string name = Training)
     {
-        job = group.Job;
+        communicator = group.Communicator;
         this.read = read;
         this.name = name;
-        idle = [.. Enumerable.Range(0, job.WorldSize).Select(static _ => new ConcurrentStack<PeerStream>())];
-        onFailure = job.Failed.Register(Close);
-        job.AcceptLinks(name, (_, stream) => StartServing(stream));
+        idle = [.. Enumerable.Range(0, communicator.WorldSize).Select(static _ => new ConcurrentStack<PeerStream>())];
+        onFailure = communicator.Failed.Register(Close);
+        communicator.AcceptLinks(name, (_, stream) => StartServing(stream));
     }
 
     /// <summary>Returns each rank's bytes of the samples that are wanted from it.</summary>
@@ -46,15 +46,15 @@ internal sealed class SampleLinks : IDisposable
     /// <exception cref="IOException">An owner cannot read its samples.</exception>
     public byte[][] Fetch(long[][] wanted)
     {
-        job.ThrowIfFailed();
+        communicator.ThrowIfFailed();
         var asked = new PeerStream?[wanted.Length];
         for (int owner = 0; owner < wanted.Length; owner++)
         {
-            if (owner != job.Rank && wanted[owner].Length > 0) asked[owner] = Ask(owner, wanted[owner]);
+            if (owner != communicator.Rank && wanted[owner].Length > 0) asked[owner] = Ask(owner, wanted[owner]);
         }
 
         byte[][] replies = [.. wanted.Select(static _ => Array.Empty<byte>())];
-        if (wanted[job.Rank].Length > 0) replies[job.Rank] = read(wanted[job.Rank]);
+        if (wanted[communicator.Rank].Length > 0) replies[communicator.Rank] = read(wanted[communicator.Rank]);
         for (int owner = 0; owner < wanted.Length; owner++)
         {
             if (asked[owner] is { } stream) replies[owner] = AwaitReply(owner, stream);
@@ -64,14 +64,14 @@ internal sealed class SampleLinks : IDisposable
     }
 
     /// <summary>Fails the job, and with it all current and future requests, so that this rank can save alone.</summary>
-    public void Abandon(string reason) => job.Abandon(reason);
+    public void Abandon(string reason) => communicator.Abandon(reason);
 
     /// <summary>Stops serving, and waits until nothing reads this rank's samples.</summary>
     public void Dispose()
     {
         onFailure.Dispose();
         Close();
-        Task.WaitAll([.. servers], job.Options.Timeout);
+        Task.WaitAll([.. servers], communicator.Options.Timeout);
     }
 
     private static bool IsBroken(Exception error) => error is IOException or ObjectDisposedException;
@@ -93,7 +93,7 @@ internal sealed class SampleLinks : IDisposable
 
     private PeerStream Ask(int owner, long[] samples)
     {
-        if (!idle[owner].TryPop(out PeerStream? stream)) stream = Adopt(job.OpenLink(name, job.Rank, owner, job.Options.Timeout));
+        if (!idle[owner].TryPop(out PeerStream? stream)) stream = Adopt(communicator.OpenLink(name, communicator.Rank, owner, communicator.Options.Timeout));
         Guard(owner, () => Send(stream, MemoryMarshal.AsBytes(samples.AsSpan()), isError: false));
         return stream;
     }
@@ -109,7 +109,7 @@ internal sealed class SampleLinks : IDisposable
 
     private void Guard(int owner, Action transfer)
     {
-        TimeSpan limit = job.Options.Timeout;
+        TimeSpan limit = communicator.Options.Timeout;
         using var deadline = new Timer(_ => GiveUp(), null, limit, Timeout.InfiniteTimeSpan);
         try
         {
@@ -117,17 +117,17 @@ internal sealed class SampleLinks : IDisposable
         }
         catch (Exception error) when (IsBroken(error))
         {
-            throw job.Fail(job.Unreachable(owner, error.Message, "a request for samples"));
+            throw communicator.Fail(communicator.Unreachable(owner, error.Message, "a request for samples"));
         }
 
         void GiveUp() => Abandon(
-            $"rank {job.Rank} waited {limit.TotalSeconds:0.###} s for samples from rank {owner}: if its storage is that slow, raise "
+            $"rank {communicator.Rank} waited {limit.TotalSeconds:0.###} s for samples from rank {owner}: if its storage is that slow, raise "
             + "SKEIN_TIMEOUT_SECONDS");
     }
 
     private PeerStream Adopt(PeerStream stream)
     {
-        stream = job.Link?.Carry(stream) ?? stream;
+        stream = communicator.Link?.Carry(stream) ?? stream;
         lock (gate)
         {
             if (isClosed) stream.Dispose();

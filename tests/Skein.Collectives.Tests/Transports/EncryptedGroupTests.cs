@@ -109,5 +109,5 @@ public sealed class EncryptedGroupTests
     private static Task DisposeAsync(ProcessGroup[] groups) => Task.WhenAll(groups.Select(static group => group.DisposeAsync().AsTask()));
 
     [UnsafeAccessor(UnsafeAccessorKind.Field, Name = "job")]
-    private static extern ref Job JobOf(ProcessGroup group);
+    private static extern ref Communicator JobOf(ProcessGroup group);
 }

@@ -90,7 +90,7 @@ public sealed class NcclFaultTests : IDisposable
         if (group.Rank == 1)
         {
             StandInNccl.BlockQuery();
-            group.Job.Fail(new PeerLostException("rank 1 was lost"));
+            group.Communicator.Fail(new PeerLostException("rank 1 was lost"));
         }
 
         cuda.synchronize(values.device);

@@ -189,7 +189,7 @@ internal sealed class NcclBackend(ProcessGroup group, NcclQueue queue) : TensorB
     private static NcclBackend Create(ProcessGroup group, Device device)
     {
         Nccl.UniqueId id = AgreeOnId(group, device);
-        var backend = new NcclBackend(group, NcclQueue.Acquire(group.Job, device.index));
+        var backend = new NcclBackend(group, NcclQueue.Acquire(group.Communicator, device.index));
         group.Disposing += backend.Close;
         backend.Connect(id);
         return backend;
@@ -216,8 +216,8 @@ internal sealed class NcclBackend(ProcessGroup group, NcclQueue queue) : TensorB
         Span<long> extremes = [history, ~history];
         Group.AllReduce(extremes, ReduceOperation.Max);
         if (extremes[0] == ~extremes[1]) return;
-        IEnumerable<string> calls = Group.GatherObjects($"{lastCollective} on rank {Group.Job.Rank}");
-        throw Group.Job.Fail(new CollectiveMismatchException(
+        IEnumerable<string> calls = Group.GatherObjects($"{lastCollective} on rank {Group.Communicator.Rank}");
+        throw Group.Communicator.Fail(new CollectiveMismatchException(
             $"the ranks made different collectives, ending with {string.Join(" and ", calls)}; all ranks have to make the same calls"));
     }
 }

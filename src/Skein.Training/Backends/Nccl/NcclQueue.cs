@@ -11,10 +11,10 @@ namespace Skein.Training;
 /// </summary>
 internal sealed class NcclQueue : IDisposable
 {
-    private static readonly ConditionalWeakTable<Job, NcclQueue> Queues = [];
+    private static readonly ConditionalWeakTable<Communicator, NcclQueue> Queues = [];
     private static readonly TimeSpan WatchInterval = TimeSpan.FromMilliseconds(100), Grace = TimeSpan.FromSeconds(2);
 
-    private readonly Job job;
+    private readonly Communicator hostCommunicator;
     private readonly TimeSpan? trialTimeout;
     private readonly CudaStream stream;
     private readonly CudaEvent inputsReady;
@@ -35,15 +35,15 @@ internal sealed class NcclQueue : IDisposable
     private readonly Lock gate = new();
     private readonly Queue<NcclTransfer> pending = new();
 
-    private NcclQueue(Job job, int device, TimeSpan? trialTimeout)
+    private NcclQueue(Communicator hostCommunicator, int device, TimeSpan? trialTimeout)
     {
-        this.job = job;
+        this.hostCommunicator = hostCommunicator;
         this.trialTimeout = trialTimeout;
         stream = CudaStream.Rent(device);
         inputsReady = new CudaEvent(device);
         abort = new(() => InBackground(AbortAll));
         // Not left to the watchdog: even its queries can block in CUDA while a kernel waits for a lost peer.
-        onFailure = job.Failed.Register(StartAbort);
+        onFailure = hostCommunicator.Failed.Register(StartAbort);
         watchdog = new Thread(Watch) { Name = "skein nccl watchdog", IsBackground = true };
         watchdog.Start();
     }
@@ -53,25 +53,25 @@ internal sealed class NcclQueue : IDisposable
 
     public int Device => stream.Device;
 
-    private TimeSpan Timeout => trialTimeout ?? job.Options.Timeout;
+    private TimeSpan Timeout => trialTimeout ?? hostCommunicator.Options.Timeout;
 
-    private bool EndsWell => !job.Failed.IsCancellationRequested && !job.IsLeavingAfterError && Volatile.Read(ref trialFailure) is null;
+    private bool EndsWell => !hostCommunicator.Failed.IsCancellationRequested && !hostCommunicator.IsLeavingAfterError && Volatile.Read(ref trialFailure) is null;
 
     /// <summary>Returns the queue of a job, which lives until every caller has disposed it.</summary>
-    public static NcclQueue Acquire(Job job, int device)
+    public static NcclQueue Acquire(Communicator hostCommunicator, int device)
     {
-        NcclQueue queue = Queues.GetValue(job, _ => new NcclQueue(job, device, trialTimeout: null));
+        NcclQueue queue = Queues.GetValue(hostCommunicator, _ => new NcclQueue(hostCommunicator, device, trialTimeout: null));
         queue.users++;
         return queue;
     }
 
     /// <summary>Creates the queue of an <see cref="NcclTrial"/>, whose failures do not fail the job.</summary>
-    public static NcclQueue CreateForTrial(Job job, int device, TimeSpan timeout) => new(job, device, timeout) { users = 1 };
+    public static NcclQueue CreateForTrial(Communicator hostCommunicator, int device, TimeSpan timeout) => new(hostCommunicator, device, timeout) { users = 1 };
 
     /// <summary>Fails the job, or only the trial, which aborts all calls. Returns the first failure. Thread-safe.</summary>
     public SkeinException Fail(Exception error)
     {
-        if (trialTimeout is null) return job.Fail(error);
+        if (trialTimeout is null) return hostCommunicator.Fail(error);
         Interlocked.CompareExchange(ref trialFailure, error as SkeinException ?? new JobAbortedException(error.Message), null);
         StartAbort();
         return trialFailure;
@@ -131,7 +131,7 @@ internal sealed class NcclQueue : IDisposable
         try
         {
             // Peers may never match the calls of a rank that leaves after an error of its own.
-            if (job.IsLeavingAfterError && FirstUnfinished() is not null) StartAbort();
+            if (hostCommunicator.IsLeavingAfterError && FirstUnfinished() is not null) StartAbort();
             Drain();
             WaitForAbort(InBackground(() =>
             {
@@ -155,7 +155,7 @@ internal sealed class NcclQueue : IDisposable
     public void Dispose()
     {
         if (--users > 0) return;
-        if (trialTimeout is null) Queues.Remove(job);
+        if (trialTimeout is null) Queues.Remove(hostCommunicator);
         closed.Set();
         onFailure.Dispose();
         if (!WaitForAbort(abort.Value) || !watchdog.Join(Timeout)) return;
@@ -167,7 +167,7 @@ internal sealed class NcclQueue : IDisposable
 
     private void ThrowIfFailed()
     {
-        job.ThrowIfFailed();
+        hostCommunicator.ThrowIfFailed();
         if (Volatile.Read(ref trialFailure) is { } failure) throw failure;
     }
 
@@ -184,7 +184,7 @@ internal sealed class NcclQueue : IDisposable
             calling.Exit();
         }
 
-        throw Fail(new JobAbortedException($"rank {job.Rank} has aborted its NCCL communicators{job.ReasonOf(job.Rank)}"));
+        throw Fail(new JobAbortedException($"rank {hostCommunicator.Rank} has aborted its NCCL communicators{hostCommunicator.ReasonOf(hostCommunicator.Rank)}"));
     }
 
     private int State() => communicators.Select(Nccl.CommState).FirstOrDefault(static state => state != Nccl.Success);
@@ -213,14 +213,14 @@ internal sealed class NcclQueue : IDisposable
     private SkeinException ErrorOf(NcclTransfer transfer, int result)
     {
         string error = Nccl.Describe(result);
-        return job.AwaitFailure(job.Rank) ?? Departure(transfer) ?? (SkeinException)new JobAbortedException(
-            $"{transfer} failed on rank {job.Rank} (cuda:{Device}) with {error}; {NcclAdvice.ForError(error, RankDevice.IsIsolated)}");
+        return hostCommunicator.AwaitFailure(hostCommunicator.Rank) ?? Departure(transfer) ?? (SkeinException)new JobAbortedException(
+            $"{transfer} failed on rank {hostCommunicator.Rank} (cuda:{Device}) with {error}; {NcclAdvice.ForError(error, RankDevice.IsIsolated)}");
     }
 
     private PeerLostException? Departure(NcclTransfer transfer) => transfer.Peers
-        .Where(peer => job.StateOf(peer) == PeerState.Left)
+        .Where(peer => hostCommunicator.StateOf(peer) == PeerState.Left)
         .Select(peer => new PeerLostException(
-            $"rank {peer} left the job while rank {job.Rank} waited for it in {transfer}{job.ReasonOf(peer)}"))
+            $"rank {peer} left the job while rank {hostCommunicator.Rank} waited for it in {transfer}{hostCommunicator.ReasonOf(peer)}"))
         .FirstOrDefault();
 
     private void Watch()
@@ -256,7 +256,7 @@ internal sealed class NcclQueue : IDisposable
         if (waited > Grace && Departure(transfer) is { } departure) throw departure;
         if (waited <= Timeout) return;
         throw new CollectiveTimeoutException(
-            $"rank {job.Rank} waited {waited.TotalSeconds:F0} s for rank {RankList.Format(transfer.Peers)} in {transfer}; "
+            $"rank {hostCommunicator.Rank} waited {waited.TotalSeconds:F0} s for rank {RankList.Format(transfer.Peers)} in {transfer}; "
             + transfer.TimeoutRemedy);
     }
 

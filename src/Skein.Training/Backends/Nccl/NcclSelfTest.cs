@@ -20,7 +20,7 @@ internal static class NcclSelfTest
         using var testing = new OnDispose(() => nccl.IsTesting = false);
         double[] expected = Compute(new HostBackend(group), CPU, kind, type);
         double[] actual = Compute(nccl, device, kind, type);
-        string? local = FindDifference(expected, actual, $"{kind} of {type}", group.Job.Rank);
+        string? local = FindDifference(expected, actual, $"{kind} of {type}", group.Communicator.Rank);
         if (group.GatherObjects(local).OfType<string>().FirstOrDefault() is { } difference) throw new InvalidOperationException(difference);
     }
 

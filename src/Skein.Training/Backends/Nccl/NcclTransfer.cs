@@ -31,7 +31,7 @@ internal sealed class NcclTransfer(ProcessGroup group, int device, TensorCall? c
     public void Wait()
     {
         Abandon();
-        group.Job.ThrowIfFailed();
+        group.Communicator.ThrowIfFailed();
     }
 
     public void Abandon()

@@ -34,14 +34,14 @@ internal sealed class NcclTrial(ProcessGroup group, Device device, TensorCallKin
         }
 
         string? problem = Run(id);
-        if (problem is null) group.Job.Backend = CollectiveBackend.Nccl;
+        if (problem is null) group.Communicator.Backend = CollectiveBackend.Nccl;
         return problem;
     }
 
     private string? Run(Nccl.UniqueId id)
     {
         double[][] expected = Array.ConvertAll(kinds, kind => NcclSelfTest.Compute(new HostBackend(group), CPU, kind, float32));
-        var queue = NcclQueue.CreateForTrial(group.Job, device.index, Timeout);
+        var queue = NcclQueue.CreateForTrial(group.Communicator, device.index, Timeout);
         var backend = new NcclBackend(group, queue) { IsTesting = true };
         Task<string?> calls = Task.Factory.StartNew(
             () => Call(backend, id, expected), CancellationToken.None, TaskCreationOptions.LongRunning, TaskScheduler.Default);
@@ -72,7 +72,7 @@ internal sealed class NcclTrial(ProcessGroup group, Device device, TensorCallKin
             {
                 double[] actual = NcclSelfTest.Compute(backend, device, kind, float32);
                 backend.ConfirmLocally();
-                if (NcclSelfTest.FindDifference(values, actual, $"{kind}", group.Job.Rank) is { } difference) return difference;
+                if (NcclSelfTest.FindDifference(values, actual, $"{kind}", group.Communicator.Rank) is { } difference) return difference;
             }
 
             return null;
@@ -100,6 +100,6 @@ internal sealed class NcclTrial(ProcessGroup group, Device device, TensorCallKin
 
     private string? DescribeHang(TimeSpan waited) => waited < Timeout
         ? null
-        : $"rank {group.Job.Rank} waited {Timeout.TotalSeconds:F0} s for NCCL; "
+        : $"rank {group.Communicator.Rank} waited {Timeout.TotalSeconds:F0} s for NCCL; "
             + (isConnected ? NcclAdvice.ForHungSelfTest : NcclAdvice.ForHungStart);
 }

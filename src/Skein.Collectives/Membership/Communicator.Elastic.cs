@@ -3,7 +3,7 @@ using Skein.Collectives.Rendezvous;
 namespace Skein.Collectives;
 
 /// <content>How ranks of an elastic job learn of those who are frozen or cut off, and of those who want to join.</content>
-internal sealed partial class Job
+internal sealed partial class Communicator
 {
     private readonly CancellationTokenSource watchEnd = new();
     private GenerationWatch? watch;
@@ -28,15 +28,15 @@ internal sealed partial class Job
         if (Options.Ports is not null && member.Listener is { } listener) await listener.DisposeAsync().ConfigureAwait(false);
     }
 
-    private static async Task<Job> JoinAsync(RankMembership member, CancellationToken cancellationToken)
+    private static async Task<Communicator> JoinAsync(RankMembership member, CancellationToken cancellationToken)
     {
         (Generation generation, ElasticRendezvous rendezvous) = await member.JoinGenerationAsync(cancellationToken).ConfigureAwait(false);
         FailureDetector? detector = generation.Processes.Length == 1 ? null
             : member.Options.Rank == 0 ? FailureDetector.Host(member.Listener!, generation.Processes.Length, member.Options.Clock)
             : await ConnectAsync().ConfigureAwait(false);
-        var job = new Job(member, generation, detector);
-        _ = job.WatchAsync(rendezvous);
-        return job;
+        var communicator = new Communicator(member, generation, detector);
+        _ = communicator.WatchAsync(rendezvous);
+        return communicator;
 
         // Rank 0 may have been lost since.
         async Task<FailureDetector> ConnectAsync()

@@ -10,7 +10,7 @@ namespace Skein.Collectives;
 /// This process's membership in a job, shared by its process groups: the store, the listener that the other ranks
 /// connect to, the failure detector, and what is known of the other ranks. Thread-safe.
 /// </summary>
-internal sealed partial class Job : IAsyncDisposable
+internal sealed partial class Communicator : IAsyncDisposable
 {
     private readonly RankMembership member;
     private readonly FailureDetector? detector;
@@ -19,7 +19,7 @@ internal sealed partial class Job : IAsyncDisposable
     private JobFailure? failure;
     private CollectiveBackend? chosenBackend;
 
-    private Job(RankMembership member, Generation generation, FailureDetector? detector)
+    private Communicator(RankMembership member, Generation generation, FailureDetector? detector)
     {
         this.member = member;
         this.detector = detector;

@@ -5,9 +5,9 @@ using Skein.Collectives.Rendezvous;
 namespace Skein.Collectives;
 
 /// <content>How a process becomes a rank of a job's groups: it enters a generation, and ties its failure detector to rank 0.</content>
-internal sealed partial class Job
+internal sealed partial class Communicator
 {
-    public static async Task<Job> JoinAsync(ProcessGroupOptions options, CancellationToken cancellationToken)
+    public static async Task<Communicator> JoinAsync(ProcessGroupOptions options, CancellationToken cancellationToken)
     {
         if (options.Emulation is not null || InjectedFaults.OfThisProcess.CutsConnections)
         {
@@ -22,7 +22,7 @@ internal sealed partial class Job
         }
 
         RankMembership member = await RankMembership.OpenAsync(options, cancellationToken).ConfigureAwait(false);
-        if (options is { WorldSize: 1, Elastic: null }) return new Job(member, new Generation(member.JobName, 0, [member.Address]), null);
+        if (options is { WorldSize: 1, Elastic: null }) return new Communicator(member, new Generation(member.JobName, 0, [member.Address]), null);
         FailureDetector? detector = null;
         try
         {
@@ -30,9 +30,9 @@ internal sealed partial class Job
             if (options.Rank == 0) detector = FailureDetector.Host(member.Listener!, options.WorldSize, options.Clock);
             Generation generation = await EnterAsync(member, cancellationToken).ConfigureAwait(false);
             detector ??= await ConnectDetectorAsync(member, generation, cancellationToken).ConfigureAwait(false);
-            var job = new Job(member, generation, detector);
-            if (options.Rank == 0) _ = job.ReportThoseWhoCannotJoinAsync();
-            return job;
+            var communicator = new Communicator(member, generation, detector);
+            if (options.Rank == 0) _ = communicator.ReportThoseWhoCannotJoinAsync();
+            return communicator;
         }
         catch
         {
