@@ -79,7 +79,7 @@ public sealed unsafe partial class ProcessGroup
             outputLength, EvenParts.Length(inputLength, WorldSize, Rank), "the output of a reduce-scatter",
             "this rank's part of the input");
         CollectiveCall call = NewCall(CollectiveCode.ReduceScatter, ElementTypes.Of<T>(), input, output, inputLength, operation);
-        if (connections is { Direct: null } && algorithms.ScattersPairwise(call, communicator.KeepsRings)) call.Algorithm = AllReduceAlgorithm.Bruck;
+        if (connections is { Direct: null } && algorithms.UsesBruckReduceScatter(call, communicator.KeepsRings)) call.Algorithm = AllReduceAlgorithm.Bruck;
         return call;
     }
 
@@ -243,13 +243,13 @@ public sealed unsafe partial class ProcessGroup
                 Bruck.ReduceScatter(links, call, layout);
                 break;
             case CollectiveCode.ReduceScatter:
-                Rounds.ReduceScatter(links, call);
+                BasicCollectives.ReduceScatter(links, call);
                 break;
             case CollectiveCode.AllGather when direct is not null:
                 direct.AllGather(signature, call);
                 break;
             case CollectiveCode.AllGather:
-                Rounds.AllGather(links, call, connections.All, layout);
+                BasicCollectives.AllGather(links, call, connections.All, layout);
                 break;
             case CollectiveCode.Broadcast when direct is not null:
                 direct.Broadcast(signature, call);
@@ -261,19 +261,19 @@ public sealed unsafe partial class ProcessGroup
                 Tree.Reduce(links, call, connections.All, call.Root);
                 break;
             case CollectiveCode.Gather:
-                Rounds.Gather(links, call);
+                BasicCollectives.Gather(links, call);
                 break;
             case CollectiveCode.Scatter:
-                Rounds.Scatter(links, call);
+                BasicCollectives.Scatter(links, call);
                 break;
             case CollectiveCode.AllToAll:
-                Rounds.AllToAll(links, call);
+                BasicCollectives.AllToAll(links, call);
                 break;
             case CollectiveCode.Barrier when direct is not null:
                 direct.Barrier(signature);
                 break;
             default:
-                Rounds.Barrier(links);
+                BasicCollectives.Barrier(links);
                 break;
         }
     }
@@ -283,7 +283,7 @@ public sealed unsafe partial class ProcessGroup
     {
         if (call.Input is null || call.Output is null || call.Input == call.Output) return;
         long count = call.Code == CollectiveCode.AllToAll ? call.SendCounts[0] : call.Count;
-        Rounds.Copy(call.Output, call.Input, (nint)(count * call.ElementSize));
+        BasicCollectives.Copy(call.Output, call.Input, (nint)(count * call.ElementSize));
     }
 
     private AllReduceAlgorithm AlgorithmFor(long bytes)

@@ -321,7 +321,7 @@ public sealed partial class ProcessGroup : IAsyncDisposable
                 communicator = await Communicator.JoinAsync(options, cancellationToken).ConfigureAwait(false);
                 ProcessGroup world = await CreateAsync(
                     communicator, WorldName, [.. Enumerable.Range(0, communicator.WorldSize)], ownsCommunicator: true).ConfigureAwait(false);
-                communicator.AllJoined();
+                communicator.EndJoining();
                 return world;
             }
             catch (PeerLostException) when (options.Elastic is not null && Stopwatch.GetElapsedTime(start) < options.Timeout)

@@ -413,7 +413,7 @@ public class Trainer<TBatch>
     /// <exception cref="OperationCanceledException">A token is cancelled, and nothing was saved.</exception>
     public Task ThrowIfCanceledAsync(CancellationToken cancellationToken) => calls.Run(
         "cancel",
-        token => Core.LargestOfRanks(token.IsCancellationRequested ? 1 : 0) == 0
+        token => Core.AllReduceMax(token.IsCancellationRequested ? 1 : 0) == 0
             ? true
             : throw Preemption.SaveTogether(Core, "the job", token),
         cancellationToken);

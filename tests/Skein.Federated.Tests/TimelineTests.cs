@@ -9,23 +9,23 @@ public sealed class TimelineTests
     public void Of_more_clients_than_a_round_has_the_first_to_be_done_count()
     {
         // Client 0 takes longest.
-        Timeline time = Create(clients: 10, perRound: 4, static client => 10 - client);
-        Turn turn = time.Wait(time.Draw(1, 10), Model, max: 4);
-        Assert.Equal((10, 6, 4.0), (turn.Asked.Count, turn.Late, turn.Seconds));
+        VirtualTimeline time = Create(clients: 10, perRound: 4, static client => 10 - client);
+        RoundSelection turn = time.RunSynchronous(time.Draw(1, 10), Model, max: 4);
+        Assert.Equal((10, 6, 4.0), (turn.Selected.Count, turn.Late, turn.Seconds));
         Assert.Equal([6, 7, 8, 9], turn.Arrivals.Select(static one => one.Client));
-        Assert.Equal(8, time.Wait(time.Draw(2, 10), Model, max: 4).Seconds);
+        Assert.Equal(8, time.RunSynchronous(time.Draw(2, 10), Model, max: 4).Seconds);
     }
 
     [Fact]
     public void Without_rounds_a_slow_client_comes_late_with_an_old_model()
     {
         // Clients 0 to 2 take 1 s, and client 3 takes 3.5 s: while it trains, each of the others comes once a second.
-        Timeline time = Create(clients: 4, perRound: 4, static client => client == 3 ? 3.5 : 1);
+        VirtualTimeline time = Create(clients: 4, perRound: 4, static client => client == 3 ? 3.5 : 1);
         var late = new List<(int Round, int Staleness, double Seconds)>();
         for (int round = 1; round <= 8; round++)
         {
             float[] model = [round];
-            Turn turn = time.Collect(round, model, updates: 3);
+            RoundSelection turn = time.RunBuffered(round, model, updates: 3);
             Assert.Equal(3, turn.Arrivals.Count);
             foreach (Arrival one in turn.Arrivals)
             {
@@ -43,7 +43,7 @@ public sealed class TimelineTests
     {
         const int Clients = 200, Rounds = 2000;
         var times = new int[Clients];
-        var time = new Timeline(
+        var time = new VirtualTimeline(
             5, Clients, 2, 0,
             static client => new ClientProfile { Weight = client < 100 ? 1 : 0.25, Availability = client % 2 == 0 ? 1 : 0.5 },
             static _ => 1);
@@ -61,5 +61,5 @@ public sealed class TimelineTests
         int Sum(Func<int, bool> which) => Enumerable.Range(0, Clients).Where(which).Sum(client => times[client]);
     }
 
-    private static Timeline Create(int clients, int perRound, Func<int, double> seconds) => new(1, clients, perRound, 0, null, seconds);
+    private static VirtualTimeline Create(int clients, int perRound, Func<int, double> seconds) => new(1, clients, perRound, 0, null, seconds);
 }

@@ -53,7 +53,7 @@ internal static class CodecThroughput
         int side = (int)Math.Sqrt(values.Length);
         foreach (int rank in new[] { 2, 4 })
         {
-            var powerSgd = new PowerSgdAllReduce(group, [ParameterPlace.Of("weight", 0, [side, side])], rank, seed: 1);
+            var powerSgd = new PowerSgdAllReduce(group, [ParameterSlot.Of("weight", 0, [side, side])], rank, seed: 1);
             double[][] rates = Measure(rounds, side * side, Copy, () => powerSgd.Average(copy, sum));
             Console.WriteLine(string.Create(
                 CultureInfo.InvariantCulture,

@@ -59,7 +59,7 @@ internal static class MirrorWorker
         }
         else
         {
-            await mirror.LeaveAsync();
+            await mirror.EndGenerationAsync();
         }
 
         group.Barrier();

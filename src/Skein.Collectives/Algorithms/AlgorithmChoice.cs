@@ -7,36 +7,36 @@ namespace Skein.Collectives.Algorithms;
 /// </remarks>
 internal sealed class AlgorithmChoice
 {
-    private readonly AllReduceAlgorithm asked;
+    private readonly AllReduceAlgorithm requested;
     private readonly AlgorithmTable table;
-    private readonly AlgorithmTable rings;
+    private readonly AlgorithmTable ringTable;
     private readonly bool isFlat;
     private readonly int ranks;
 
     public AlgorithmChoice(ProcessGroupOptions options, HostLayout layout, bool sharesMemory, AlgorithmTable? calibrated)
     {
-        asked = options.Algorithm;
+        requested = options.Algorithm;
         isFlat = layout.IsFlat;
         ranks = layout.Sizes.Sum();
         // Not from the transport in use: a rank that is alone on its host has another than the rest.
-        bool isRouted = options.Transport == TransportKind.Auto && !isFlat;
-        table = calibrated ?? AlgorithmTable.Default(sharesMemory, isRouted, layout);
-        rings = calibrated ?? AlgorithmTable.OfRings(sharesMemory, isRouted);
+        bool hasSharedHostsAndNetwork = options.Transport == TransportKind.Auto && !isFlat;
+        table = calibrated ?? AlgorithmTable.Default(sharesMemory, hasSharedHostsAndNetwork, layout);
+        ringTable = calibrated ?? AlgorithmTable.CreateRingTable(sharesMemory, hasSharedHostsAndNetwork);
     }
 
     public AllReduceAlgorithm ChooseAllReduce(long bytes, bool keepsRings)
     {
-        if (asked != AllReduceAlgorithm.Auto) return asked;
-        return keepsRings ? rings.Choose(bytes) : table.Choose(bytes);
+        if (requested != AllReduceAlgorithm.Auto) return requested;
+        return keepsRings ? ringTable.Choose(bytes) : table.Choose(bytes);
     }
 
     /// <summary>Returns whether a reduce-scatter over streams is Bruck's, instead of a ring.</summary>
-    public bool ScattersPairwise(CollectiveCall call, bool keepsRings)
+    public bool UsesBruckReduceScatter(CollectiveCall call, bool keepsRings)
     {
-        bool isDefault = asked == AllReduceAlgorithm.Auto && !keepsRings && ranks > AlgorithmTable.LargestRing;
-        if (!isDefault && asked != AllReduceAlgorithm.Bruck) return false;
+        bool isDefault = requested == AllReduceAlgorithm.Auto && !keepsRings && ranks > AlgorithmTable.LargestRing;
+        if (!isDefault && requested != AllReduceAlgorithm.Bruck) return false;
         // Where ranks share hosts, the ring sends half as many bytes. But it rounds at every rank, which 16 bits cannot afford.
-        bool isSmall = call.Count * call.ElementSize <= ranks * Bruck.LargestSmallPart;
+        bool isSmall = call.Count * call.ElementSize <= ranks * Bruck.MaxSmallPartBytes;
         return isFlat || isSmall || call.Type is ElementType.Float16 or ElementType.BFloat16;
     }
 }

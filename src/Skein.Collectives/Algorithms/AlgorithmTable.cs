@@ -48,21 +48,21 @@ public sealed partial class AlgorithmTable
     /// <summary>Returns the table for ranks that were never calibrated.</summary>
     internal static AlgorithmTable Default(bool sharedMemory, bool severalRanksOnSeveralHosts, HostLayout layout)
     {
-        AlgorithmTable rings = OfRings(sharedMemory, severalRanksOnSeveralHosts);
-        if (sharedMemory) return rings;
+        AlgorithmTable ringTable = CreateRingTable(sharedMemory, severalRanksOnSeveralHosts);
+        if (sharedMemory) return ringTable;
         if (layout.Sizes.Sum() > LargestRing) return new([(long.MaxValue, AllReduceAlgorithm.Bruck)]);
-        if (layout.Sizes.Length != 3) return rings;
+        if (layout.Sizes.Length != 3) return ringTable;
         // On three hosts, Bruck's algorithm sends a ring's bytes in two steps instead of four.
         return new(
         [
-            (HalvingDoublingAllReduce.WholeExchangeBytes, AllReduceAlgorithm.HalvingDoubling),
-            (BruckExchange.LargestSingleStep, AllReduceAlgorithm.Bruck),
-            rings.rows[^1],
+            (HalvingDoublingAllReduce.MaxRecursiveDoublingBytes, AllReduceAlgorithm.HalvingDoubling),
+            (BruckExchange.MaxSingleStepBytes, AllReduceAlgorithm.Bruck),
+            ringTable.rows[^1],
         ]);
     }
 
     /// <summary>Returns the table for a few ranks. Runs of releases up to 0.3.0 depend on its rounding, on any number of ranks.</summary>
-    internal static AlgorithmTable OfRings(bool sharedMemory, bool severalRanksOnSeveralHosts)
+    internal static AlgorithmTable CreateRingTable(bool sharedMemory, bool severalRanksOnSeveralHosts)
     {
         if (sharedMemory) return new([(long.MaxValue, AllReduceAlgorithm.Direct)]);
         return severalRanksOnSeveralHosts

@@ -16,12 +16,12 @@ internal readonly unsafe ref struct BruckExchange(Links links, int[] members, by
 {
     /// <summary>Up to this many bytes, three members take both steps at once, because neither forwards the other's data.</summary>
     /// <remarks>Above it, a ring is as fast on nearby hosts, and within 1.5 times a tree on distant ones.</remarks>
-    public const int LargestSingleStep = 544 << 10;
+    public const int MaxSingleStepBytes = 544 << 10;
 
     private readonly ReadOnlySpan<nint> starts = starts;
     private readonly int local = Array.IndexOf(members, links.Rank);
 
-    private bool UsesSingleStep => members.Length == 3 && starts[^1] <= LargestSingleStep;
+    private bool UsesSingleStep => members.Length == 3 && starts[^1] <= MaxSingleStepBytes;
 
     /// <summary>Gives every member the parts of all others.</summary>
     public void AllGather()
@@ -38,18 +38,18 @@ internal readonly unsafe ref struct BruckExchange(Links links, int[] members, by
         for (int distance = 1; distance < members.Length; distance *= 2)
         {
             int from = Wrap(local - distance);
-            Exchange(Select(Wrap(local + distance), local, distance), Select(from, from, distance), reduction: null);
+            Exchange(PlanMessage(Wrap(local + distance), local, distance), PlanMessage(from, from, distance), reduction: null);
         }
     }
 
     /// <summary>Leaves each member with the result in its own part. Sums are pairwise, so a value is rounded only once a step.</summary>
     /// <param name="call">Names the type and the operation.</param>
-    /// <param name="held">How many ranks' contributions each member brings; one by default.</param>
-    public void ReduceScatter(CollectiveCall call, int[]? held = null)
+    /// <param name="rankCounts">How many ranks' contributions each member brings; one by default.</param>
+    public void ReduceScatter(CollectiveCall call, int[]? rankCounts = null)
     {
         if (UsesSingleStep)
         {
-            ReduceScatterInSingleStep(call, held);
+            ReduceScatterInSingleStep(call, rankCounts);
             return;
         }
 
@@ -57,11 +57,11 @@ internal readonly unsafe ref struct BruckExchange(Links links, int[] members, by
         for (int distance = (int)BitOperations.RoundUpToPowerOf2((uint)members.Length) / 2; distance > 0; distance /= 2)
         {
             int to = Wrap(local - distance);
-            Exchange(Select(to, to, distance), Select(Wrap(local + distance), local, distance), new Reduction(call, held, distance));
+            Exchange(PlanMessage(to, to, distance), PlanMessage(Wrap(local + distance), local, distance), new Reduction(call, rankCounts, distance));
         }
     }
 
-    private void ReduceScatterInSingleStep(CollectiveCall call, int[]? held)
+    private void ReduceScatterInSingleStep(CollectiveCall call, int[]? rankCounts)
     {
         int next = Wrap(local + 1), previous = Wrap(local - 1);
         nint length = starts[local + 1] - starts[local];
@@ -72,9 +72,9 @@ internal readonly unsafe ref struct BruckExchange(Links links, int[] members, by
             [new(members[previous], fromPrevious, length), new(members[next], fromNext, length)]);
 
         // The order is that of two steps, so the rounding is too.
-        int localRanks = held?[local] ?? 1, previousRanks = held?[previous] ?? 1;
+        int localRanks = rankCounts?[local] ?? 1, previousRanks = rankCounts?[previous] ?? 1;
         links.Accumulate(call, buffer + starts[local], fromPrevious, length, localRanks, previousRanks);
-        links.Accumulate(call, buffer + starts[local], fromNext, length, localRanks + previousRanks, held?[next] ?? 1);
+        links.Accumulate(call, buffer + starts[local], fromNext, length, localRanks + previousRanks, rankCounts?[next] ?? 1);
     }
 
     private Links.Stream OpenPart(int member, int part) => new(members[member], buffer + starts[part], starts[part + 1] - starts[part]);
@@ -90,7 +90,7 @@ internal readonly unsafe ref struct BruckExchange(Links links, int[] members, by
     private int Wrap(int member) => (member + members.Length) % members.Length;
 
     /// <summary>Returns the message of a step: consecutive parts, up to a given one.</summary>
-    private Message Select(int member, int lastPart, int distance)
+    private Message PlanMessage(int member, int lastPart, int distance)
     {
         int firstPart = lastPart + 1 - Math.Min(distance, members.Length - distance);
         nint start = starts[Wrap(firstPart)];
@@ -118,14 +118,14 @@ internal readonly unsafe ref struct BruckExchange(Links links, int[] members, by
             bool isReceived = links.Received(arriving);
             if (isSent && sent.WrappedLength > 0)
             {
-                sent = sent.Rest;
+                sent = sent.WrappedPart;
                 outgoing = Open(sent, reduces: false);
                 continue;
             }
 
             if (isReceived && received.WrappedLength > 0)
             {
-                received = received.Rest;
+                received = received.WrappedPart;
                 arriving = Open(received, reduces);
                 continue;
             }
@@ -158,15 +158,15 @@ internal readonly unsafe ref struct BruckExchange(Links links, int[] members, by
     private int CountRanks(Reduction step, int part, int places)
     {
         int ranks = 0;
-        for (int place = places; place < members.Length; place += 2 * step.Distance) ranks += step.Held?[Wrap(part + place)] ?? 1;
+        for (int place = places; place < members.Length; place += 2 * step.Distance) ranks += step.RankCounts?[Wrap(part + place)] ?? 1;
         return ranks;
     }
 
-    private readonly record struct Reduction(CollectiveCall Call, int[]? Held, int Distance);
+    private readonly record struct Reduction(CollectiveCall Call, int[]? RankCounts, int Distance);
 
     /// <summary>A range of bytes, which may continue at the start of the buffer.</summary>
     private readonly record struct Message(int Peer, nint Start, nint Length, nint WrappedLength)
     {
-        public Message Rest => new(Peer, 0, WrappedLength, 0);
+        public Message WrappedPart => new(Peer, 0, WrappedLength, 0);
     }
 }

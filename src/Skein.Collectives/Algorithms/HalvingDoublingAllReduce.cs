@@ -11,16 +11,16 @@ namespace Skein.Collectives.Algorithms;
 internal static unsafe class HalvingDoublingAllReduce
 {
     /// <summary>The bytes up to which a step costs its latency rather than its bytes.</summary>
-    public const int WholeExchangeBytes = 16 * 1024;
+    public const int MaxRecursiveDoublingBytes = 16 * 1024;
 
     /// <summary>All-reduces the call's output among all ranks.</summary>
-    public static void Run(Links links, CollectiveCall call, int[] all) => Run(links, call, call.Output, all, held: null);
+    public static void Run(Links links, CollectiveCall call, int[] ranks) => Run(links, call, call.Output, ranks, rankCounts: null);
 
-    /// <summary>All-reduces up to <see cref="WholeExchangeBytes"/> among members that each bring so many ranks' contributions.</summary>
-    public static void RunWhole(Links links, CollectiveCall call, byte* buffer, int[] members, int[] held) =>
-        Run(links, call, buffer, members, held);
+    /// <summary>All-reduces up to <see cref="MaxRecursiveDoublingBytes"/> among members that each bring so many ranks' contributions.</summary>
+    public static void RunRecursiveDoubling(Links links, CollectiveCall call, byte* buffer, int[] members, int[] rankCounts) =>
+        Run(links, call, buffer, members, rankCounts);
 
-    private static void Run(Links links, CollectiveCall call, byte* buffer, int[] members, int[]? held)
+    private static void Run(Links links, CollectiveCall call, byte* buffer, int[] members, int[]? rankCounts)
     {
         int local = Array.IndexOf(members, links.Rank);
         int power = 1 << BitOperations.Log2((uint)members.Length);
@@ -38,36 +38,36 @@ internal static unsafe class HalvingDoublingAllReduce
 
         int position = isPaired ? local / 2 : local - folded;
         Span<int> partners = stackalloc int[BitOperations.Log2((uint)power)];
-        for (int level = 0; level < partners.Length; level++) partners[level] = members[RankOf(position ^ (1 << level), folded)];
+        for (int level = 0; level < partners.Length; level++) partners[level] = members[MemberAt(position ^ (1 << level), folded)];
         links.Prepare(partners);
-        if (isPaired) links.ExchangeReduce(-1, null, 0, members[local - 1], buffer, bytes, call, held?[local] ?? 1, held?[local - 1] ?? 1);
-        if (bytes <= WholeExchangeBytes) Whole(links, call, buffer, members, held, position, folded);
-        else Halves(links, call, position, power, folded);
+        if (isPaired) links.ExchangeReduce(-1, null, 0, members[local - 1], buffer, bytes, call, rankCounts?[local] ?? 1, rankCounts?[local - 1] ?? 1);
+        if (bytes <= MaxRecursiveDoublingBytes) RecursiveDoubling(links, call, buffer, members, rankCounts, position, folded);
+        else HalveAndDouble(links, call, position, power, folded);
         if (isPaired) links.Send(members[local - 1], buffer, bytes);
     }
 
-    private static void Whole(Links links, CollectiveCall call, byte* buffer, int[] members, int[]? held, int position, int folded)
+    private static void RecursiveDoubling(Links links, CollectiveCall call, byte* buffer, int[] members, int[]? rankCounts, int position, int folded)
     {
         nint bytes = (nint)(call.Count * call.ElementSize);
-        byte* theirs = links.ReserveScratch(WholeExchangeBytes);
+        byte* theirs = links.ReserveScratch(MaxRecursiveDoublingBytes);
         for (int mask = 1; mask < members.Length - folded; mask <<= 1)
         {
-            int partner = members[RankOf(position ^ mask, folded)];
+            int partner = members[MemberAt(position ^ mask, folded)];
             links.Exchange(partner, buffer, bytes, partner, theirs, bytes);
-            links.Accumulate(call, buffer, theirs, bytes, Held(position & -mask), Held((position ^ mask) & -mask));
+            links.Accumulate(call, buffer, theirs, bytes, CountRanks(position & -mask), CountRanks((position ^ mask) & -mask));
 
             // So far each block of mask positions has exchanged within itself.
-            int Held(int block)
+            int CountRanks(int block)
             {
                 int end = block + mask + Math.Min(block + mask, folded);
                 int ranks = 0;
-                for (int member = block + Math.Min(block, folded); member < end; member++) ranks += held?[member] ?? 1;
+                for (int member = block + Math.Min(block, folded); member < end; member++) ranks += rankCounts?[member] ?? 1;
                 return ranks;
             }
         }
     }
 
-    private static void Halves(Links links, CollectiveCall call, int position, int power, int folded)
+    private static void HalveAndDouble(Links links, CollectiveCall call, int position, int power, int folded)
     {
         int size = call.ElementSize;
         int depth = BitOperations.Log2((uint)power);
@@ -76,20 +76,20 @@ internal static unsafe class HalvingDoublingAllReduce
         for (int level = 0; level < depth; level++)
         {
             int mask = power >> (level + 1);
-            int partner = RankOf(position ^ mask, folded);
+            int partner = MemberAt(position ^ mask, folded);
             (long low, long high) = ranges[level];
             long middle = low + ((high - low) / 2);
             bool keepsLow = (position & mask) == 0;
             (long Low, long High) retained = keepsLow ? (low, middle) : (middle, high);
-            (long Low, long High) given = keepsLow ? (middle, high) : (low, middle);
+            (long Low, long High) sent = keepsLow ? (middle, high) : (low, middle);
             links.ExchangeReduce(
-                partner, call.Output + (given.Low * size), (nint)((given.High - given.Low) * size),
+                partner, call.Output + (sent.Low * size), (nint)((sent.High - sent.Low) * size),
                 partner, call.Output + (retained.Low * size), (nint)((retained.High - retained.Low) * size),
-                call, Held(position), Held(position ^ mask));
+                call, CountRanks(position), CountRanks(position ^ mask));
             ranges[level + 1] = retained;
 
             // So far the members have exchanged whose distance is a multiple of 2 × mask.
-            int Held(int member)
+            int CountRanks(int member)
             {
                 int apart = 2 * mask, first = member % apart;
                 return (power / apart) + ((Math.Max(0, folded - first) + apart - 1) / apart);
@@ -98,7 +98,7 @@ internal static unsafe class HalvingDoublingAllReduce
 
         for (int level = depth - 1; level >= 0; level--)
         {
-            int partner = RankOf(position ^ (power >> (level + 1)), folded);
+            int partner = MemberAt(position ^ (power >> (level + 1)), folded);
             (long Low, long High) mine = ranges[level + 1], whole = ranges[level];
             bool keepsLow = (position & (power >> (level + 1))) == 0;
             (long Low, long High) theirs = keepsLow ? (mine.High, whole.High) : (whole.Low, mine.Low);
@@ -108,5 +108,5 @@ internal static unsafe class HalvingDoublingAllReduce
         }
     }
 
-    private static int RankOf(int position, int folded) => position < folded ? (position * 2) + 1 : position + folded;
+    private static int MemberAt(int position, int folded) => position < folded ? (position * 2) + 1 : position + folded;
 }

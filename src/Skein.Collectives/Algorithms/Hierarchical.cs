@@ -18,8 +18,8 @@ internal static class Hierarchical
         Tree.Reduce(links, call, localRanks, 0);
         if (hosts.Length > 1 && localRanks[0] == links.Rank)
         {
-            int[] leaders = Array.ConvertAll(hosts, static host => host[0]), held = Array.ConvertAll(hosts, static host => host.Length);
-            RingAllReduce.Run(links, call, leaders, held);
+            int[] leaders = Array.ConvertAll(hosts, static host => host[0]), rankCounts = Array.ConvertAll(hosts, static host => host.Length);
+            RingAllReduce.Run(links, call, leaders, rankCounts);
         }
 
         Tree.Broadcast(links, call, localRanks, 0);

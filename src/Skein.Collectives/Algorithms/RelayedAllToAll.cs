@@ -64,7 +64,7 @@ internal static unsafe class RelayedAllToAll
         for (int from = 0; from < n; from++)
         {
             Part part = parts[(links.Rank + n - from) % n];
-            Rounds.Copy(output, part.Bytes, (nint)part.Length);
+            BasicCollectives.Copy(output, part.Bytes, (nint)part.Length);
             output += call.ReceiveCounts[from] * call.ElementSize;
         }
     }
@@ -78,19 +78,19 @@ internal static unsafe class RelayedAllToAll
         int n = parts.Length;
         var lengths = (long*)links.Workspace(4 * n * sizeof(long));
         var packed = (byte*)(lengths + n);
-        Span<Part> numbers = stackalloc Part[n];
+        Span<Part> lengthParts = stackalloc Part[n];
         for (int distance = 0; distance < n; distance++)
         {
             lengths[distance] = parts[distance].Length;
-            numbers[distance] = new Part((byte*)(lengths + distance), sizeof(long));
+            lengthParts[distance] = new Part((byte*)(lengths + distance), sizeof(long));
         }
 
         Span<long> sizes = stackalloc long[n];
         sizes.Fill(sizeof(long));
-        Hop(links, numbers, stride: 1, sizes, packed, (byte*)(lengths + (2 * n)));
-        for (int distance = 0; distance < n; distance++) relayed[distance] = *(long*)numbers[distance].Bytes;
-        Hop(links, numbers, stride: ChooseRadix(n), sizes, packed, (byte*)(lengths + (3 * n)));
-        for (int distance = 0; distance < n; distance++) received[distance] = *(long*)numbers[distance].Bytes;
+        Hop(links, lengthParts, stride: 1, sizes, packed, (byte*)(lengths + (2 * n)));
+        for (int distance = 0; distance < n; distance++) relayed[distance] = *(long*)lengthParts[distance].Bytes;
+        Hop(links, lengthParts, stride: ChooseRadix(n), sizes, packed, (byte*)(lengths + (3 * n)));
+        for (int distance = 0; distance < n; distance++) received[distance] = *(long*)lengthParts[distance].Bytes;
     }
 
     private static void CheckLengths(Links links, CollectiveCall call, ReadOnlySpan<long> relayed, ReadOnlySpan<long> received)
@@ -105,9 +105,9 @@ internal static unsafe class RelayedAllToAll
             }
 
             int from = (links.Rank + n - distance) % n;
-            long room = call.ReceiveCounts[from] * call.ElementSize;
-            long min = call.Layout == CollectiveCall.LimitedCounts ? 0 : room;
-            if (received[distance] < min || received[distance] > room)
+            long capacity = call.ReceiveCounts[from] * call.ElementSize;
+            long min = call.Layout == CollectiveCall.LimitedCounts ? 0 : capacity;
+            if (received[distance] < min || received[distance] > capacity)
             {
                 throw links.DescribeMismatch(from, call.ReceiveCounts[from], received[distance] / call.ElementSize);
             }
@@ -132,7 +132,7 @@ internal static unsafe class RelayedAllToAll
             for (int distance = 0; distance < n; distance++)
             {
                 if (distance / stride % radix != digit) continue;
-                Rounds.Copy(packed, parts[distance].Bytes, (nint)parts[distance].Length);
+                BasicCollectives.Copy(packed, parts[distance].Bytes, (nint)parts[distance].Length);
                 packed += parts[distance].Length;
                 parts[distance] = new Part(arrived, lengths[distance]);
                 arrived += lengths[distance];

@@ -20,8 +20,8 @@ internal static unsafe class RingAllReduce
     /// <param name="links">The streams of this call.</param>
     /// <param name="call">The buffer to reduce in place is its output.</param>
     /// <param name="ring">The ranks that take part, in ring order.</param>
-    /// <param name="held">How many ranks' contributions each of them brings; one by default.</param>
-    public static void Run(Links links, CollectiveCall call, int[] ring, int[]? held = null)
+    /// <param name="rankCounts">How many ranks' contributions each of them brings; one by default.</param>
+    public static void Run(Links links, CollectiveCall call, int[] ring, int[]? rankCounts = null)
     {
         int n = ring.Length;
         int me = Array.IndexOf(ring, links.Rank);
@@ -78,7 +78,7 @@ internal static unsafe class RingAllReduce
 
         int Wrap(int segment) => (segment + (2 * n)) % n;
 
-        int Held(int member) => held is null ? 1 : held[Wrap(member)];
+        int Held(int member) => rankCounts is null ? 1 : rankCounts[Wrap(member)];
 
         byte* Address(int segment) => call.Output + (EvenParts.Start(call.Count, n, Wrap(segment)) * call.ElementSize);
 

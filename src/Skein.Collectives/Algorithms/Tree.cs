@@ -17,19 +17,19 @@ internal static unsafe class Tree
     public static void Reduce(Links links, CollectiveCall call, int[] ranks, int root)
     {
         int n = ranks.Length;
-        int me = (Array.IndexOf(ranks, links.Rank) + n - root) % n;
+        int position = (Array.IndexOf(ranks, links.Rank) + n - root) % n;
         nint bytes = (nint)(call.Count * call.ElementSize);
         for (int mask = 1; mask < n; mask <<= 1)
         {
-            if ((me & mask) != 0)
+            if ((position & mask) != 0)
             {
-                links.Send(ranks[(me - mask + root) % n], call.Output, bytes);
+                links.Send(ranks[(position - mask + root) % n], call.Output, bytes);
                 return;
             }
 
-            if (me + mask >= n) continue;
+            if (position + mask >= n) continue;
             links.ExchangeReduce(
-                -1, null, 0, ranks[(me + mask + root) % n], call.Output, bytes, call, mask, Math.Min(mask, n - me - mask));
+                -1, null, 0, ranks[(position + mask + root) % n], call.Output, bytes, call, mask, Math.Min(mask, n - position - mask));
         }
     }
 
@@ -37,16 +37,16 @@ internal static unsafe class Tree
     public static void Broadcast(Links links, CollectiveCall call, int[] ranks, int root)
     {
         int n = ranks.Length;
-        int me = (Array.IndexOf(ranks, links.Rank) + n - root) % n;
+        int position = (Array.IndexOf(ranks, links.Rank) + n - root) % n;
         nint bytes = (nint)(call.Count * call.ElementSize);
         nint piece = links.PieceBytes;
-        int parentBit = me == 0 ? 1 << (BitOperations.Log2((uint)n) + 1) : me & -me;
-        int parent = me == 0 ? -1 : ranks[(me - parentBit + root) % n];
+        int parentBit = position == 0 ? 1 << (BitOperations.Log2((uint)n) + 1) : position & -position;
+        int parent = position == 0 ? -1 : ranks[(position - parentBit + root) % n];
         Span<Links.Stream> children = stackalloc Links.Stream[32];
         int count = 0;
         for (int mask = parentBit >> 1; mask > 0; mask >>= 1)
         {
-            if (me + mask < n) children[count++] = new Links.Stream(ranks[(me + mask + root) % n], call.Output, bytes);
+            if (position + mask < n) children[count++] = new Links.Stream(ranks[(position + mask + root) % n], call.Output, bytes);
         }
 
         var arriving = new Links.Stream(parent, call.Output, bytes);

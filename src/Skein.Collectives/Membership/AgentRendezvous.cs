@@ -12,7 +12,7 @@ namespace Skein.Collectives.Rendezvous;
 /// </summary>
 internal static class AgentRendezvous
 {
-    private static readonly TimeSpan Period = TimeSpan.FromMilliseconds(50);
+    private static readonly TimeSpan PollInterval = TimeSpan.FromMilliseconds(50);
 
     /// <summary>Tells whether the ranks meet this way. The same on all ranks of a job.</summary>
     public static bool Applies(ProcessGroupOptions options) =>
@@ -30,7 +30,7 @@ internal static class AgentRendezvous
             JobSecret secret = (options.Secret ?? JobSecret.Generate()).WithEncryption(options.Encryption);
             TcpStoreServer server = TcpStoreServer.Start(new IPEndPoint(IPAddress.Loopback, 0), secret, options.Logger);
             Publish(path, $"{Environment.ProcessId} {StartOf(Environment.ProcessId)} {server.Endpoint.Port} {secret.ToHex()}");
-            return (At(options, server.Endpoint.Port, secret), server);
+            return (WithStoreEndpoint(options, server.Endpoint.Port, secret), server);
         }
 
         using var limit = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken);
@@ -40,12 +40,12 @@ internal static class AgentRendezvous
             // A file of a process that is gone is an earlier job's, which rank 0 is about to replace.
             if (Read(path) is [var process, var start, var port, var secret] && StartOf(int.Parse(process)) == start)
             {
-                return (At(options, int.Parse(port), JobSecret.FromHex(secret)), null);
+                return (WithStoreEndpoint(options, int.Parse(port), JobSecret.FromHex(secret)), null);
             }
 
             try
             {
-                await Task.Delay(Period, limit.Token).ConfigureAwait(false);
+                await Task.Delay(PollInterval, limit.Token).ConfigureAwait(false);
             }
             catch (OperationCanceledException) when (!cancellationToken.IsCancellationRequested)
             {
@@ -57,7 +57,7 @@ internal static class AgentRendezvous
     }
 
     /// <summary>Deletes the file. Called on rank 0, once all ranks have joined: nobody reads it any more.</summary>
-    public static void Forget(ProcessGroupOptions options)
+    public static void DeletePortFile(ProcessGroupOptions options)
     {
         if (!Applies(options)) return;
         try
@@ -70,7 +70,7 @@ internal static class AgentRendezvous
         }
     }
 
-    private static ProcessGroupOptions At(ProcessGroupOptions options, int port, JobSecret secret) =>
+    private static ProcessGroupOptions WithStoreEndpoint(ProcessGroupOptions options, int port, JobSecret secret) =>
         options with { MasterAddress = "127.0.0.1", MasterPort = port, Secret = secret.WithEncryption(options.Encryption) };
 
     private static string PathOf(string agent)

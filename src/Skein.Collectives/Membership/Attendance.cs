@@ -3,26 +3,26 @@ namespace Skein.Collectives.Rendezvous;
 /// <summary>The processes that wait in an elastic generation or are missing from it, and the rule that chooses its ranks.</summary>
 internal sealed class Attendance
 {
-    private readonly Dictionary<(int Process, int Restarts), int> earlierRanks;
+    private readonly Dictionary<(int Process, int Restarts), int> previousRankOf;
     private readonly List<int> awaited = [];
     private readonly List<int> silent = [];
     private readonly bool hasOnlyNewcomers;
 
-    /// <param name="before">The ranks of the generation before; none for the first.</param>
+    /// <param name="previousRanks">The ranks of the generation before; none for the first.</param>
     /// <param name="present">The living processes that have entered, in order of their numbers.</param>
     /// <param name="absent">The other expected processes.</param>
-    public Attendance(Entrant[] before, Entrant[] present, (int Process, Liveness State)[] absent)
+    public Attendance(Entrant[] previousRanks, Entrant[] present, (int Process, Liveness State)[] absent)
     {
         Present = present;
-        earlierRanks = before.Index().ToDictionary(static rank => rank.Item.Id, static rank => rank.Index);
-        hasOnlyNewcomers = before.Length > 0 && !present.Any(IsSurvivor);
+        previousRankOf = previousRanks.Index().ToDictionary(static rank => rank.Item.Id, static rank => rank.Index);
+        hasOnlyNewcomers = previousRanks.Length > 0 && !present.Any(IsSurvivor);
         foreach ((int process, Liveness state) in absent)
         {
             if (state == Liveness.Ended) continue;
             // Leaving out one that was only late costs a regroup. Together with another, it may take the last copy of some state along.
             bool isLost = state == Liveness.Silent || (state == Liveness.Overdue && absent.Length == 1);
             // A process of the first generation sends no heartbeat before it arrives.
-            if (isLost && before.Length > 0) silent.Add(process);
+            if (isLost && previousRanks.Length > 0) silent.Add(process);
             else awaited.Add(process);
         }
     }
@@ -53,11 +53,11 @@ internal sealed class Attendance
 
         // Copies of a sharded model have their parts in the same order: no part may be left out with all who have it.
         IEnumerable<Entrant> survivors = Present.Where(IsSurvivor)
-            .GroupBy(survivor => earlierRanks[survivor.Id] % size.Multiple).SelectMany(static part => part.Index())
+            .GroupBy(survivor => previousRankOf[survivor.Id] % size.Multiple).SelectMany(static part => part.Index())
             .OrderBy(static holder => holder.Index).Select(static holder => holder.Item);
         IEnumerable<Entrant> newcomers = Present.Where(entrant => !IsSurvivor(entrant));
         return [.. survivors.Concat(newcomers).Take(count).OrderBy(static entrant => entrant.Process)];
     }
 
-    private bool IsSurvivor(Entrant entrant) => earlierRanks.ContainsKey(entrant.Id);
+    private bool IsSurvivor(Entrant entrant) => previousRankOf.ContainsKey(entrant.Id);
 }

@@ -14,10 +14,10 @@ internal sealed partial class Communicator
     /// <summary>Tells the launchers whether this process holds the job's latest state.</summary>
     public Task ReportStateAsync(bool isHeld) => Options.Elastic is null || Store is null
         ? Task.CompletedTask
-        : Roster.ReportStateAsync(Store, member.JobName, Processes[Rank], isHeld);
+        : Roster.ReportStateAsync(Store, membership.JobName, Processes[Rank], isHeld);
 
     /// <summary>Whether the ranks may see different file systems; the same on all of them.</summary>
-    public bool SpansHosts => member.IsOnSeveralNodes || Addresses.DistinctBy(static address => address.HostId).Skip(1).Any();
+    public bool SpansHosts => membership.IsOnSeveralNodes || Addresses.DistinctBy(static address => address.HostId).Skip(1).Any();
 
     /// <summary>
     /// Stops listening if ports are limited, because the next generation needs this rank's port before this one is disposed. Open
@@ -25,16 +25,16 @@ internal sealed partial class Communicator
     /// </summary>
     public async Task ReleasePortAsync()
     {
-        if (Options.Ports is not null && member.Listener is { } listener) await listener.DisposeAsync().ConfigureAwait(false);
+        if (Options.Ports is not null && membership.Listener is { } listener) await listener.DisposeAsync().ConfigureAwait(false);
     }
 
-    private static async Task<Communicator> JoinAsync(RankMembership member, CancellationToken cancellationToken)
+    private static async Task<Communicator> JoinElasticAsync(RankMembership membership, CancellationToken cancellationToken)
     {
-        (Generation generation, ElasticRendezvous rendezvous) = await member.JoinGenerationAsync(cancellationToken).ConfigureAwait(false);
+        (Generation generation, ElasticRendezvous rendezvous) = await membership.JoinGenerationAsync(cancellationToken).ConfigureAwait(false);
         FailureDetector? detector = generation.Processes.Length == 1 ? null
-            : member.Options.Rank == 0 ? FailureDetector.Host(member.Listener!, generation.Processes.Length, member.Options.Clock)
+            : membership.Options.Rank == 0 ? FailureDetector.Host(membership.Listener!, generation.Processes.Length, membership.Options.Clock)
             : await ConnectAsync().ConfigureAwait(false);
-        var communicator = new Communicator(member, generation, detector);
+        var communicator = new Communicator(membership, generation, detector);
         _ = communicator.WatchAsync(rendezvous);
         return communicator;
 
@@ -42,12 +42,12 @@ internal sealed partial class Communicator
         async Task<FailureDetector> ConnectAsync()
         {
             using var limit = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken);
-            Task<FailureDetector> connecting = ConnectDetectorAsync(member, generation, limit.Token);
-            while (await Task.WhenAny(connecting, Task.Delay(member.Heartbeat!.Interval, limit.Token)).ConfigureAwait(false) != connecting)
+            Task<FailureDetector> connecting = ConnectDetectorAsync(membership, generation, limit.Token);
+            while (await Task.WhenAny(connecting, Task.Delay(membership.Heartbeat!.Interval, limit.Token)).ConfigureAwait(false) != connecting)
             {
-                if (await rendezvous.MissingAsync([0], limit.Token).ConfigureAwait(false) is []) continue;
+                if (await rendezvous.FindMissingAsync([0], limit.Token).ConfigureAwait(false) is []) continue;
                 await limit.CancelAsync().ConfigureAwait(false);
-                throw new PeerLostException($"rank 0 was lost while rank {member.Options.Rank} joined the job");
+                throw new PeerLostException($"rank 0 was lost while rank {membership.Options.Rank} joined the job");
             }
 
             return await connecting.ConfigureAwait(false);
@@ -56,7 +56,7 @@ internal sealed partial class Communicator
 
     private async Task WatchAsync(ElasticRendezvous rendezvous)
     {
-        watch = new GenerationWatch(rendezvous, member.Heartbeat!, Options.Clock);
+        watch = new GenerationWatch(rendezvous, membership.Heartbeat!, Options.Clock);
         string? loss = await watch.AwaitLossAsync(Rank, WorldSize, HasLeft, watchEnd.Token).ConfigureAwait(false);
         if (loss is not null) Abandon(loss);
 

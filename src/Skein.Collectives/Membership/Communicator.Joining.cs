@@ -21,57 +21,57 @@ internal sealed partial class Communicator
             options = options with { Transport = TransportKind.Tcp };
         }
 
-        RankMembership member = await RankMembership.OpenAsync(options, cancellationToken).ConfigureAwait(false);
-        if (options is { WorldSize: 1, Elastic: null }) return new Communicator(member, new Generation(member.JobName, 0, [member.Address]), null);
+        RankMembership membership = await RankMembership.OpenAsync(options, cancellationToken).ConfigureAwait(false);
+        if (options is { WorldSize: 1, Elastic: null }) return new Communicator(membership, new Generation(membership.JobName, 0, [membership.Address]), null);
         FailureDetector? detector = null;
         try
         {
-            if (options.Elastic is not null) return await JoinAsync(member, cancellationToken).ConfigureAwait(false);
-            if (options.Rank == 0) detector = FailureDetector.Host(member.Listener!, options.WorldSize, options.Clock);
-            Generation generation = await EnterAsync(member, cancellationToken).ConfigureAwait(false);
-            detector ??= await ConnectDetectorAsync(member, generation, cancellationToken).ConfigureAwait(false);
-            var communicator = new Communicator(member, generation, detector);
-            if (options.Rank == 0) _ = communicator.ReportThoseWhoCannotJoinAsync();
+            if (options.Elastic is not null) return await JoinElasticAsync(membership, cancellationToken).ConfigureAwait(false);
+            if (options.Rank == 0) detector = FailureDetector.Host(membership.Listener!, options.WorldSize, options.Clock);
+            Generation generation = await EnterAsync(membership, cancellationToken).ConfigureAwait(false);
+            detector ??= await ConnectDetectorAsync(membership, generation, cancellationToken).ConfigureAwait(false);
+            var communicator = new Communicator(membership, generation, detector);
+            if (options.Rank == 0) _ = communicator.ReportJoinFailureAsync();
             return communicator;
         }
         catch
         {
             if (detector is not null) await detector.DisposeAsync().ConfigureAwait(false);
-            await member.DisposeAsync().ConfigureAwait(false);
+            await membership.DisposeAsync().ConfigureAwait(false);
             throw;
         }
     }
 
-    private static async Task<Generation> EnterAsync(RankMembership member, CancellationToken cancellationToken)
+    private static async Task<Generation> EnterAsync(RankMembership membership, CancellationToken cancellationToken)
     {
-        ProcessGroupOptions options = member.Options;
+        ProcessGroupOptions options = membership.Options;
         try
         {
             return await Generation.JoinAsync(
-                member.Store!, member.JobName, options.Rank, options.WorldSize, member.Address, options.Timeout,
+                membership.Store!, membership.JobName, options.Rank, options.WorldSize, membership.Address, options.Timeout,
                 cancellationToken).ConfigureAwait(false);
         }
         catch (MissingRankException error)
         {
-            throw member.DidNotJoin(error.Rank, error);
+            throw membership.CreateJoinTimeoutError(error.Rank, error);
         }
     }
 
     // The others wait for a rank that cannot reach rank 0; without a failure detector it can tell them only through the store.
     private static async Task<FailureDetector> ConnectDetectorAsync(
-        RankMembership member, Generation generation, CancellationToken cancellationToken)
+        RankMembership membership, Generation generation, CancellationToken cancellationToken)
     {
         RankAddress hub = generation.Addresses[0];
-        ProcessGroupOptions options = member.Options;
+        ProcessGroupOptions options = membership.Options;
         try
         {
             return await FailureDetector.ConnectAsync(
-                member.Node.Route(hub.Host), hub.Port, options.Rank, options.WorldSize, options.Secret!, options.Timeout, cancellationToken)
+                membership.Node.Route(hub.Host), hub.Port, options.Rank, options.WorldSize, options.Secret!, options.Timeout, cancellationToken)
                     .ConfigureAwait(false);
         }
         catch (RendezvousException error)
         {
-            await member.Store!.SetAsync(
+            await membership.Store!.SetAsync(
                 Generation.CannotJoinKey(generation.Name), Encoding.UTF8.GetBytes(error.Message), cancellationToken).ConfigureAwait(false);
             throw;
         }

@@ -12,21 +12,21 @@ namespace Skein.Collectives;
 /// </summary>
 internal sealed partial class Communicator : IAsyncDisposable
 {
-    private readonly RankMembership member;
+    private readonly RankMembership membership;
     private readonly FailureDetector? detector;
     private readonly LinkAcceptor acceptor = new();
     private readonly CancellationTokenSource failed = new();
     private JobFailure? failure;
     private CollectiveBackend? chosenBackend;
 
-    private Communicator(RankMembership member, Generation generation, FailureDetector? detector)
+    private Communicator(RankMembership membership, Generation generation, FailureDetector? detector)
     {
-        this.member = member;
+        this.membership = membership;
         this.detector = detector;
         (Name, GenerationNumber, Addresses, Processes) = (generation.Name, generation.Number, generation.Addresses, generation.Processes);
         TimeoutTicks = (long)(Options.Timeout.TotalSeconds * Stopwatch.Frequency);
         if (Options.Emulation is { } network) Link = new EmulatedLink(network);
-        member.Listener?.Serve(ConnectionPurpose.Link, acceptor.AcceptAsync);
+        membership.Listener?.Serve(ConnectionPurpose.Link, acceptor.AcceptAsync);
         if (detector is not null)
         {
             detector.Changed += CancelWhenFailed;
@@ -37,14 +37,14 @@ internal sealed partial class Communicator : IAsyncDisposable
         Recorder = RecorderFile.Open(
             Options.FlightRecorderDirectory, Processes[Rank], WorldSize, Environment.MachineName, Options.Restarts > 0, Options.Logger,
             Options.StagesFlightRecorder);
-        AppDomain.CurrentDomain.UnhandledException += Record;
-        member.QuitSignal.Serve(() =>
+        AppDomain.CurrentDomain.UnhandledException += RecordUnhandledException;
+        membership.QuitSignal.Serve(() =>
         {
             if (SaveRecorder() is { } path) Options.Logger.LogWarning("rank {Rank} wrote its flight recorder to {Path}", Rank, path);
         });
     }
 
-    public ProcessGroupOptions Options => member.Options;
+    public ProcessGroupOptions Options => membership.Options;
 
     /// <summary>Whether <see cref="ProcessGroup.KeepRings"/> has been called.</summary>
     public bool KeepsRings { get; set; }
@@ -62,7 +62,7 @@ internal sealed partial class Communicator : IAsyncDisposable
     public IReadOnlyList<int> Processes { get; }
 
     /// <summary>The job's store; null when the job has one rank.</summary>
-    public Store? Store => member.Store;
+    public Store? Store => membership.Store;
 
     /// <summary>Keeps what this rank has done last.</summary>
     public RecorderFile Recorder { get; }
@@ -104,7 +104,7 @@ internal sealed partial class Communicator : IAsyncDisposable
         }
         catch (CollectiveTimeoutException error)
         {
-            throw member.DidNotJoin(rank, error);
+            throw membership.CreateJoinTimeoutError(rank, error);
         }
         catch (OperationCanceledException)
         {
@@ -170,18 +170,18 @@ internal sealed partial class Communicator : IAsyncDisposable
     /// <summary>Ends the job on every rank as the loss of a rank does. A rank that is alone continues.</summary>
     public void Abandon(string reason) => detector?.ReportFailure(FailureKind.PeerLost, reason);
 
-    /// <inheritdoc cref="FailureDetector.CallRoll"/>
-    public Action? CallRoll() => detector?.CallRoll();
+    /// <inheritdoc cref="FailureDetector.PingPeers"/>
+    public Action? PingPeers() => detector?.PingPeers();
 
     /// <summary>Waits briefly for the failure detector to say why a rank was not reached, since it knows who died.</summary>
     /// <returns>What has ended the job; null if nothing has.</returns>
     public SkeinException? AwaitFailure(int rank)
     {
         if (detector is null) return null;
-        long patience = Stopwatch.GetTimestamp() + (Stopwatch.Frequency / 2);
+        long deadline = Stopwatch.GetTimestamp() + (Stopwatch.Frequency / 2);
         using var changed = new ManualResetEventSlim();
         detector.Changed += changed.Set;
-        while (detector.Failure is null && detector.StateOf(rank) == PeerState.Alive && Stopwatch.GetTimestamp() < patience)
+        while (detector.Failure is null && detector.StateOf(rank) == PeerState.Alive && Stopwatch.GetTimestamp() < deadline)
         {
             changed.Wait(20);
             changed.Reset();
@@ -207,7 +207,7 @@ internal sealed partial class Communicator : IAsyncDisposable
     public async Task<PeerStream> OpenLinkAsync(string group, int from, int toGlobalRank, TimeSpan timeout)
     {
         RankAddress address = Addresses[toGlobalRank];
-        byte[] hello = LinkAcceptor.Hello(NameLinks(group), from);
+        byte[] hello = LinkAcceptor.Hello(QualifyGroupName(group), from);
         // A rank that is gone refuses every attempt: no need to try until the timeout.
         using var gone = CancellationTokenSource.CreateLinkedTokenSource(failed.Token);
         detector!.Changed += CancelWhenGone;
@@ -215,7 +215,7 @@ internal sealed partial class Communicator : IAsyncDisposable
         {
             CancelWhenGone();
             PeerStream stream = await AuthenticatedConnection.ConnectStreamAsync(
-                member.Node.Route(address.Host), address.Port, Options.Secret!, ConnectionPurpose.Link, hello, timeout, gone.Token)
+                membership.Node.Route(address.Host), address.Port, Options.Secret!, ConnectionPurpose.Link, hello, timeout, gone.Token)
                 .ConfigureAwait(false);
             // The socket behind an emulated link knows nothing of that link's speed.
             if (Link is null) Recorder.Watch(Processes[toGlobalRank], stream.Socket);
@@ -245,10 +245,10 @@ internal sealed partial class Communicator : IAsyncDisposable
     }
 
     /// <summary>Hands the connections that other ranks open for this group to <paramref name="adopt"/> from now on.</summary>
-    public void AcceptLinks(string group, Action<int, PeerStream> adopt) => acceptor.Serve(NameLinks(group), adopt);
+    public void AcceptLinks(string group, Action<int, PeerStream> adopt) => acceptor.Serve(QualifyGroupName(group), adopt);
 
     /// <summary>Ends what was needed for joining. To be called once all ranks are connected: nobody can fail to join any more.</summary>
-    public void AllJoined() => member.EndJoining();
+    public void EndJoining() => membership.EndJoining();
 
     /// <summary>Says goodbye and closes. Waits, within limits, until all ranks have come this far, unless the job has failed.</summary>
     public async ValueTask DisposeAsync()
@@ -257,36 +257,36 @@ internal sealed partial class Communicator : IAsyncDisposable
         if (detector is not null)
         {
             // Who leaves an elastic job by an error must not wait for the others, who wait for its end to form their next generation.
-            bool endsWell = failure is null && detector.Failure is null && (Options.Elastic is null || ReasonOf(Rank).Length == 0);
+            bool isCleanShutdown = failure is null && detector.Failure is null && (Options.Elastic is null || ReasonOf(Rank).Length == 0);
             try
             {
                 // An exception in a custom loop looks like a normal end, until the peers report that they still needed this rank.
-                TimeSpan limit = endsWell ? Options.Timeout : TimeSpan.FromSeconds(2);
-                await detector.LeaveAsync(limit, endsOnFailure: endsWell && Options.Elastic is not null).ConfigureAwait(false);
+                TimeSpan limit = isCleanShutdown ? Options.Timeout : TimeSpan.FromSeconds(2);
+                await detector.LeaveAsync(limit, endsOnFailure: isCleanShutdown && Options.Elastic is not null).ConfigureAwait(false);
             }
             catch (SkeinException error)
             {
                 // Of a rank that is frozen or cut off, it is no news.
-                LogLevel level = endsWell ? LogLevel.Warning : LogLevel.Information;
+                LogLevel level = isCleanShutdown ? LogLevel.Warning : LogLevel.Information;
                 Options.Logger.Log(level, "rank {Rank} left the job without a clean shutdown of its peers: {Message}", Rank, error.Message);
             }
 
             await detector.DisposeAsync().ConfigureAwait(false);
         }
 
-        AppDomain.CurrentDomain.UnhandledException -= Record;
+        AppDomain.CurrentDomain.UnhandledException -= RecordUnhandledException;
         Recorder.Leave();
         // What an elastic job leaves there is still read by the remaining ranks, and a caller's store may serve other groups.
         if (Store is RedisStore redis && Options is { Elastic: null, Store: null }) await redis.RemoveOwnKeysAsync().ConfigureAwait(false);
-        await member.DisposeAsync().ConfigureAwait(false);
+        await membership.DisposeAsync().ConfigureAwait(false);
         acceptor.Dispose();
     }
 
-    private async Task ReportThoseWhoCannotJoinAsync()
+    private async Task ReportJoinFailureAsync()
     {
         try
         {
-            byte[] message = await Store!.GetAsync(Generation.CannotJoinKey(Name), Options.Timeout, member.Joining).ConfigureAwait(false);
+            byte[] message = await Store!.GetAsync(Generation.CannotJoinKey(Name), Options.Timeout, membership.Joining).ConfigureAwait(false);
             detector!.ReportFailure(FailureKind.Aborted, Encoding.UTF8.GetString(message));
         }
         catch (Exception error) when (error is SkeinException or OperationCanceledException or ObjectDisposedException)
@@ -296,14 +296,14 @@ internal sealed partial class Communicator : IAsyncDisposable
     }
 
     // A rank that has missed the end of its generation may reach a listener of the next one, at the same port.
-    private string NameLinks(string group) => GenerationNumber == 0 ? group : $"{GenerationNumber}/{group}";
+    private string QualifyGroupName(string group) => GenerationNumber == 0 ? group : $"{GenerationNumber}/{group}";
 
     private void CancelWhenFailed()
     {
         if (detector!.Failure is not null) failed.Cancel();
     }
 
-    private void Record(object? sender, UnhandledExceptionEventArgs failure)
+    private void RecordUnhandledException(object? sender, UnhandledExceptionEventArgs failure)
     {
         if (failure.ExceptionObject is Exception error and not SkeinException) Recorder.Explain(LeavingReason.Of(error, Options.Secret));
     }

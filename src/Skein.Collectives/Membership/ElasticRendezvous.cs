@@ -24,22 +24,22 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
     // An entry's first character is the state of its process, so that the state ends with the process.
     private const char Waiting = '+', AcceptingFewer = '<', GivingUp = '-';
 
-    private static readonly TimeSpan Often = TimeSpan.FromMilliseconds(50);
-    private static readonly TimeSpan Seldom = TimeSpan.FromMilliseconds(250);
+    private static readonly TimeSpan MinDeciderPause = TimeSpan.FromMilliseconds(50);
+    private static readonly TimeSpan MinFollowerPause = TimeSpan.FromMilliseconds(250);
 
-    private readonly TimeSpan deciderPause = heartbeat.Pace / 2 > Often ? heartbeat.Pace / 2 : Often;
-    private readonly TimeSpan followerPause = heartbeat.Pace > Seldom ? heartbeat.Pace : Seldom;
+    private readonly TimeSpan deciderPause = heartbeat.MinPollInterval / 2 > MinDeciderPause ? heartbeat.MinPollInterval / 2 : MinDeciderPause;
+    private readonly TimeSpan followerPause = heartbeat.MinPollInterval > MinFollowerPause ? heartbeat.MinPollInterval : MinFollowerPause;
     private readonly TimeProvider clock = options.Clock;
-    private readonly string job = options.JobId;
+    private readonly string jobName = options.JobId;
     private readonly ElasticSize size = options.Elastic!;
     private readonly Entrant self = new(options.Rank, options.Restarts, address);
 
     // The latest generation that this process knows to be formed, and its ranks.
-    private long formed = -1;
+    private long formedNumber = -1;
     private Entrant[] ranks = [];
 
-    public ElasticRendezvous(RankMembership member, Heartbeat heartbeat)
-        : this(member.Store!, member.Options, member.Address, heartbeat)
+    public ElasticRendezvous(RankMembership membership, Heartbeat heartbeat)
+        : this(membership.Store!, membership.Options, membership.Address, heartbeat)
     {
     }
 
@@ -49,29 +49,29 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
     public async Task<Generation> JoinAsync(CancellationToken cancellationToken)
     {
         // As a launcher asks, before it has a rank dump.
-        await store.SetAsync(Generation.EnteredKey(job, self.Process), ReadOnlyMemory<byte>.Empty, cancellationToken).ConfigureAwait(false);
+        await store.SetAsync(Generation.EnteredKey(jobName, self.Process), ReadOnlyMemory<byte>.Empty, cancellationToken).ConfigureAwait(false);
         while (true)
         {
             long number = await FindCurrentAsync(cancellationToken).ConfigureAwait(false);
             if (!await TryReadRosterAsync(number, cancellationToken).ConfigureAwait(false))
             {
-                if (formed != number - 1) await TryReadRosterAsync(number - 1, cancellationToken).ConfigureAwait(false);
-                string roster = await AwaitRosterAsync(Generation.NameOf(job, number), cancellationToken).ConfigureAwait(false);
-                ranks = Entrant.ReadAll(roster);
-                formed = number;
-                if (ranks.Any(self.Matches)) return Generation.Create(job, number, ranks);
+                if (formedNumber != number - 1) await TryReadRosterAsync(number - 1, cancellationToken).ConfigureAwait(false);
+                string roster = await AwaitRosterAsync(Generation.NameOf(jobName, number), cancellationToken).ConfigureAwait(false);
+                ranks = Entrant.ParseRoster(roster);
+                formedNumber = number;
+                if (ranks.Any(self.Matches)) return Generation.Create(jobName, number, ranks);
             }
 
             // Who comes too late, or is one too many, waits in the next.
-            await Generation.OpenAsync(store, job, number + 1, cancellationToken).ConfigureAwait(false);
+            await Generation.OpenAsync(store, jobName, number + 1, cancellationToken).ConfigureAwait(false);
         }
     }
 
     /// <summary>Returns those of some ranks of this generation that have ended, or whose heartbeat is overdue.</summary>
-    public async Task<int[]> MissingAsync(int[] some, CancellationToken cancellationToken)
+    public async Task<int[]> FindMissingAsync(int[] candidates, CancellationToken cancellationToken)
     {
-        Liveness[] states = await heartbeat.ListenAsync([.. some.Select(rank => ranks[rank].Id)], cancellationToken).ConfigureAwait(false);
-        return [.. some.Where((_, i) => states[i] != Liveness.Heard)];
+        Liveness[] states = await heartbeat.ReadLivenessAsync([.. candidates.Select(rank => ranks[rank].Id)], cancellationToken).ConfigureAwait(false);
+        return [.. candidates.Where((_, i) => states[i] != Liveness.Alive)];
     }
 
     /// <summary>
@@ -79,10 +79,10 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
     /// </summary>
     public async Task<bool> HasNewcomersAsync(CancellationToken cancellationToken)
     {
-        long current = await Generation.CurrentAsync(store, job, cancellationToken).ConfigureAwait(false);
-        if (current == formed) return false;
-        if (current > formed + 1) return true;
-        string next = Generation.NameOf(job, current);
+        long current = await Generation.ReadCurrentNumberAsync(store, jobName, cancellationToken).ConfigureAwait(false);
+        if (current == formedNumber) return false;
+        if (current > formedNumber + 1) return true;
+        string next = Generation.NameOf(jobName, current);
         if (await store.TryReadAsync(Generation.OutcomeKey(next), cancellationToken).ConfigureAwait(false) is not null) return true;
         Attendance attendance = await ReadAttendanceAsync(next, expected: [], cancellationToken).ConfigureAwait(false);
         return size.RanksOf(ranks.Length + attendance.Present.Length) > ranks.Length;
@@ -90,7 +90,7 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
 
     private async Task<long> FindCurrentAsync(CancellationToken cancellationToken)
     {
-        string[] keys = [Roster.EndedKey(job, self.Process), Generation.CurrentKey(job)];
+        string[] keys = [Roster.EndedKey(jobName, self.Process), Generation.CurrentKey(jobName)];
         string?[] texts = await store.ReadAllAsync(keys, cancellationToken).ConfigureAwait(false);
         if (!Roster.HasEnded(texts[0], self.Restarts)) return Store.ParseCounter(texts[1]);
         // After a PeerLostException, every caller would try to join again.
@@ -99,10 +99,10 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
 
     private async Task<bool> TryReadRosterAsync(long number, CancellationToken cancellationToken)
     {
-        string key = Generation.OutcomeKey(Generation.NameOf(job, number));
+        string key = Generation.OutcomeKey(Generation.NameOf(jobName, number));
         if (await store.TryReadAsync(key, cancellationToken).ConfigureAwait(false) is not { } roster) return false;
-        ranks = Entrant.ReadAll(roster);
-        formed = number;
+        ranks = Entrant.ParseRoster(roster);
+        formedNumber = number;
         return true;
     }
 
@@ -112,14 +112,14 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
         char state = options.AcceptFewerRanks.IsCancellationRequested ? AcceptingFewer : Waiting;
         await WriteEntryAsync(name, state, cancellationToken).ConfigureAwait(false);
         (int Process, int Restarts)[] expected = ListExpected();
-        long? ticket = null;
+        long? arrivalNumber = null;
         if (ranks.Length == 0 || expected.Contains(self.Id))
         {
-            ticket = await store.AddAsync(Generation.ArrivalsKey(name), 1, cancellationToken).ConfigureAwait(false);
+            arrivalNumber = await store.AddAsync(Generation.ArrivalsKey(name), 1, cancellationToken).ConfigureAwait(false);
         }
 
-        var lease = new DeciderLease(store, name, self.Process, ticket);
-        bool mayBeLast = ticket > expected.Length - LastArrivals || options.WorldSize <= LastArrivals;
+        var lease = new DeciderLease(store, name, self.Process, arrivalNumber);
+        bool mayBeLast = arrivalNumber > expected.Length - LastArrivals || options.WorldSize <= LastArrivals;
         for (long start = clock.GetTimestamp(); ; mayBeLast = false)
         {
             bool isLate = clock.GetElapsedTime(start) > options.Timeout;
@@ -129,7 +129,7 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
                 attendance = await ReadAttendanceAsync(name, expected, cancellationToken).ConfigureAwait(false);
                 Entrant[] chosen = attendance.ChooseRanks(size, isLate);
                 if (chosen.Length == 0) await lease.ClaimAsync(attendance.IsTraining, cancellationToken).ConfigureAwait(false);
-                else await Generation.EndAsync(store, name, Entrant.WriteAll(chosen), cancellationToken).ConfigureAwait(false);
+                else await Generation.TrySetOutcomeAsync(store, name, Entrant.FormatRoster(chosen), cancellationToken).ConfigureAwait(false);
             }
 
             TimeSpan pause = lease.IsHeld ? deciderPause : followerPause;
@@ -137,10 +137,10 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
             if (roster is not null) return roster;
             if (isLate && attendance is { IsTraining: false })
             {
-                return await GiveUpAsync(name, cancellationToken).ConfigureAwait(false) ?? throw TooFew(attendance);
+                return await GiveUpAsync(name, cancellationToken).ConfigureAwait(false) ?? throw CreateTimeoutError(attendance);
             }
 
-            if (!lease.IsHeld) await lease.LookAsync(cancellationToken).ConfigureAwait(false);
+            if (!lease.IsHeld) await lease.PollAsync(cancellationToken).ConfigureAwait(false);
             if (attendance?.IsTraining ?? lease.IsTraining) start = clock.GetTimestamp();
             if (state == Waiting && options.AcceptFewerRanks.IsCancellationRequested)
             {
@@ -168,14 +168,14 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
     private async Task<Attendance> ReadAttendanceAsync(
         string name, (int Process, int Restarts)[] expected, CancellationToken cancellationToken)
     {
-        int numbers = Math.Max(size.Most, options.WorldSize);
-        string?[] entries = await Generation.ReadEntriesAsync(store, name, numbers, cancellationToken).ConfigureAwait(false);
-        Entrant[] entered = [.. entries.OfType<string>().SelectMany(static entry => Entrant.ReadAll(entry.AsSpan(1)))];
+        int maxProcesses = Math.Max(size.Most, options.WorldSize);
+        string?[] entries = await Generation.ReadEntriesAsync(store, name, maxProcesses, cancellationToken).ConfigureAwait(false);
+        Entrant[] entered = [.. entries.OfType<string>().SelectMany(static entry => Entrant.ParseRoster(entry.AsSpan(1)))];
         (int Process, int Restarts)[] all = [.. entered.Select(static entrant => entrant.Id).Union(expected)];
-        Liveness[] heard = await heartbeat.ListenAsync(all, cancellationToken).ConfigureAwait(false);
-        Dictionary<(int Process, int Restarts), Liveness> states = all.Zip(heard).ToDictionary();
+        Liveness[] liveness = await heartbeat.ReadLivenessAsync(all, cancellationToken).ConfigureAwait(false);
+        Dictionary<(int Process, int Restarts), Liveness> states = all.Zip(liveness).ToDictionary();
 
-        Entrant[] present = Array.FindAll(entered, entrant => entrant.Process == self.Process || states[entrant.Id] == Liveness.Heard);
+        Entrant[] present = Array.FindAll(entered, entrant => entrant.Process == self.Process || states[entrant.Id] == Liveness.Alive);
         // In the first generation, a restarted process stands for the one that was started first.
         IEnumerable<(int Process, int Restarts)> absent =
             expected.Except(present.Select(entrant => ranks.Length == 0 ? (entrant.Process, 0) : entrant.Id));
@@ -186,7 +186,7 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
         };
     }
 
-    private CollectiveTimeoutException TooFew(Attendance attendance)
+    private CollectiveTimeoutException CreateTimeoutError(Attendance attendance)
     {
         int[] missing = attendance.Missing;
         string who = missing.Length > 0 ? $"; missing: process {string.Join(", ", missing.Take(MaxNamed))}" : "";

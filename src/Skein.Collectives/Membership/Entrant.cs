@@ -17,17 +17,17 @@ internal readonly record struct Entrant(int Process, int Restarts, RankAddress A
 
     /// <summary>Parses a roster.</summary>
     /// <exception cref="RendezvousException">It is malformed.</exception>
-    public static Entrant[] ReadAll(ReadOnlySpan<char> text)
+    public static Entrant[] ParseRoster(ReadOnlySpan<char> text)
     {
         var entrants = new Entrant[text.Count('\n') + 1];
         for (int i = 0; i < entrants.Length; i++)
         {
             int process = ParseNumber(ReadField(ref text, ' '));
             int restarts = ParseNumber(ReadField(ref text, ' '));
-            ReadOnlySpan<char> place = ReadField(ref text, '\n');
-            RankAddress address = i > 0 && place.StartsWith(SameHost, StringComparison.Ordinal)
-                ? entrants[i - 1].Address with { Port = ParseNumber(place[SameHost.Length..], max: ushort.MaxValue) }
-                : RankAddress.Parse(place.ToString());
+            ReadOnlySpan<char> addressText = ReadField(ref text, '\n');
+            RankAddress address = i > 0 && addressText.StartsWith(SameHost, StringComparison.Ordinal)
+                ? entrants[i - 1].Address with { Port = ParseNumber(addressText[SameHost.Length..], max: ushort.MaxValue) }
+                : RankAddress.Parse(addressText.ToString());
             entrants[i] = new Entrant(process, restarts, address);
         }
 
@@ -38,7 +38,7 @@ internal readonly record struct Entrant(int Process, int Restarts, RankAddress A
     /// Formats a roster, one process a line. Every rank downloads it, so a line omits the host of the line before, and the long host ids,
     /// which ranks only compare with each other, become numbers.
     /// </summary>
-    public static string WriteAll(IEnumerable<Entrant> entrants)
+    public static string FormatRoster(IEnumerable<Entrant> entrants)
     {
         List<string> lines = [];
         Dictionary<string, string> hostNumbers = [];
@@ -56,7 +56,7 @@ internal readonly record struct Entrant(int Process, int Restarts, RankAddress A
         return string.Join('\n', lines);
     }
 
-    /// <summary>Formats one line that <see cref="ReadAll"/> parses.</summary>
+    /// <summary>Formats one line that <see cref="ParseRoster"/> parses.</summary>
     public string Format() =>
         string.Create(CultureInfo.InvariantCulture, $"{Process} {Restarts} {Encoding.UTF8.GetString(Address.Encode())}");
 

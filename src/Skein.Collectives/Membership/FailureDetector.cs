@@ -10,10 +10,10 @@ namespace Skein.Collectives.Rendezvous;
 internal sealed class FailureDetector : IAsyncDisposable
 {
     /// <summary>The reason for the loss of a rank that has missed a roll call.</summary>
-    public const string Silence = "it does not answer (the process is frozen, or its host is gone)";
+    public const string NoAnswerReason = "it does not answer (the process is frozen, or its host is gone)";
 
     // The hub first asks every rank whether it runs, and may be slow itself.
-    private static readonly TimeSpan VerdictLimit = 2 * FailureDetectorHub.AnswerLimit;
+    private static readonly TimeSpan HubReplyTimeout = 2 * FailureDetectorHub.PongTimeout;
 
     private readonly int rank;
     private readonly FailureDetectorHub? hub;
@@ -24,7 +24,7 @@ internal sealed class FailureDetector : IAsyncDisposable
     private readonly Signal change = new();
     private volatile JobFailure? failure;
     private volatile bool disposed;
-    private int hubAnswers;
+    private int hubPongs;
 
     private FailureDetector(int rank, int worldSize, FrameConnection? uplink)
     {
@@ -130,7 +130,7 @@ internal sealed class FailureDetector : IAsyncDisposable
         var localFailure = new JobFailure(FailureKind.Timeout, rank, message);
         Send(new FailureDetectorMessage.Failed(localFailure));
         long start = Stopwatch.GetTimestamp();
-        while (failure is null && VerdictLimit - Stopwatch.GetElapsedTime(start) is var rest && rest > TimeSpan.Zero)
+        while (failure is null && HubReplyTimeout - Stopwatch.GetElapsedTime(start) is var rest && rest > TimeSpan.Zero)
         {
             changed.Wait(rest);
             changed.Reset();
@@ -144,14 +144,14 @@ internal sealed class FailureDetector : IAsyncDisposable
 
     /// <summary>Asks whether the other processes run: rank 0 asks all, and any other rank asks rank 0. Never blocks.</summary>
     /// <returns>The action that declares those lost that have not answered by then.</returns>
-    public Action CallRoll()
+    public Action PingPeers()
     {
-        if (hub is not null) return hub.CallRoll();
-        int before = Volatile.Read(ref hubAnswers);
+        if (hub is not null) return hub.PingPeers();
+        int before = Volatile.Read(ref hubPongs);
         Send(new FailureDetectorMessage.Ping());
         return () =>
         {
-            if (Volatile.Read(ref hubAnswers) == before) LoseHub(Silence);
+            if (Volatile.Read(ref hubPongs) == before) ReportHubLost(NoAnswerReason);
         };
     }
 
@@ -235,7 +235,7 @@ internal sealed class FailureDetector : IAsyncDisposable
             {
                 FailureDetectorMessage message = FailureDetectorMessage.Decode(content, states.Length);
                 if (message is FailureDetectorMessage.Ping) Send(new FailureDetectorMessage.Pong());
-                else if (message is FailureDetectorMessage.Pong) Interlocked.Increment(ref hubAnswers);
+                else if (message is FailureDetectorMessage.Pong) Interlocked.Increment(ref hubPongs);
                 else Apply(message);
             }
         }
@@ -244,10 +244,10 @@ internal sealed class FailureDetector : IAsyncDisposable
             reason = $"it sent a malformed message: {error.Message}";
         }
 
-        LoseHub(reason);
+        ReportHubLost(reason);
     }
 
-    private void LoseHub(string reason)
+    private void ReportHubLost(string reason)
     {
         if (disposed || StateOf(rank) == PeerState.Left) return;
         if (ReasonOf(0) is { Length: > 0 } known) reason = $"{reason}, after an error: {known}";

@@ -10,7 +10,7 @@ internal sealed class FailureDetectorHub(int worldSize, Action<FailureDetectorMe
     /// <summary>
     /// The time that a rank may take to say that it runs, before it is called frozen: seconds where a host has more to do than cores.
     /// </summary>
-    public static readonly TimeSpan AnswerLimit = TimeSpan.FromSeconds(5);
+    public static readonly TimeSpan PongTimeout = TimeSpan.FromSeconds(5);
 
     private readonly Lock gate = new();
     private readonly FrameConnection?[] links = new FrameConnection?[worldSize];
@@ -18,11 +18,11 @@ internal sealed class FailureDetectorHub(int worldSize, Action<FailureDetectorMe
     private readonly Dictionary<(int Rank, int Group), WaitReport> waits = [];
     private readonly WaitReport?[] lastReports = new WaitReport?[worldSize];
     private readonly string[] reasons = [.. Enumerable.Repeat("", worldSize)];
-    private readonly int[] answers = new int[worldSize];
-    private readonly HashSet<int> asked = [];
+    private readonly int[] pongCounts = new int[worldSize];
+    private readonly HashSet<int> awaitedPongs = [];
     private readonly TaskCompletionSource allAnswered = new(TaskCreationOptions.RunContinuationsAsynchronously);
     private JobFailure? failure;
-    private bool isAsking, disposed;
+    private bool isPinging, disposed;
 
     /// <summary>The wait that each rank last reported.</summary>
     public IReadOnlyList<(int Rank, WaitReport? Last)> LastReports
@@ -71,21 +71,21 @@ internal sealed class FailureDetectorHub(int worldSize, Action<FailureDetectorMe
         {
             switch (message)
             {
-                case FailureDetectorMessage.Failed { Failure: { Kind: FailureKind.Timeout } waited }:
-                    if (failure is null && !isAsking) _ = FailAfterAskingAsync(waited with { Rank = rank });
+                case FailureDetectorMessage.Failed { Failure: { Kind: FailureKind.Timeout } timeout }:
+                    if (failure is null && !isPinging) _ = FailAfterPingingAsync(timeout with { Rank = rank });
                     break;
                 case FailureDetectorMessage.Ping:
                     _ = links[rank]?.SendAsync(new FailureDetectorMessage.Pong().Encode());
                     break;
                 case FailureDetectorMessage.Pong:
-                    answers[rank]++;
-                    if (asked.Remove(rank) && asked.Count == 0) allAnswered.TrySetResult();
+                    pongCounts[rank]++;
+                    if (awaitedPongs.Remove(rank) && awaitedPongs.Count == 0) allAnswered.TrySetResult();
                     break;
                 case FailureDetectorMessage.Failed { Failure: var reported }:
                     Fail(reported with { Rank = rank });
                     break;
                 case FailureDetectorMessage.Waiting { Report: var report }:
-                    Compare(report with { Rank = rank });
+                    CheckForMismatch(report with { Rank = rank });
                     break;
                 case FailureDetectorMessage.Leaving leaving:
                     reasons[rank] = leaving.Reason;
@@ -100,12 +100,12 @@ internal sealed class FailureDetectorHub(int worldSize, Action<FailureDetectorMe
         }
     }
 
-    /// <inheritdoc cref="FailureDetector.CallRoll"/>
-    public Action CallRoll()
+    /// <inheritdoc cref="FailureDetector.PingPeers"/>
+    public Action PingPeers()
     {
         lock (gate)
         {
-            Dictionary<int, int> before = PingRanks().ToDictionary(static rank => rank, rank => answers[rank]);
+            Dictionary<int, int> before = PingRanks().ToDictionary(static rank => rank, rank => pongCounts[rank]);
             return () => DropSilentRanks(before);
         }
     }
@@ -128,23 +128,23 @@ internal sealed class FailureDetectorHub(int worldSize, Action<FailureDetectorMe
     {
         var reader = new FrameReader(hello);
         int rank = reader.ReadInt32();
-        int itsWorldSize = reader.ReadInt32();
+        int peerWorldSize = reader.ReadInt32();
         reader.End();
         lock (gate)
         {
             if (disposed) return null;
-            string? objection =
-                itsWorldSize != worldSize
-                    ? $"rank {rank} was started with WORLD_SIZE={itsWorldSize}, but rank 0 with WORLD_SIZE={worldSize}; "
+            string? rejection =
+                peerWorldSize != worldSize
+                    ? $"rank {rank} was started with WORLD_SIZE={peerWorldSize}, but rank 0 with WORLD_SIZE={worldSize}; "
                         + "start all ranks with the same value"
                 : rank <= 0 || rank >= worldSize
                     ? $"rank {rank} cannot join: the ranks of this job are 1 to {worldSize - 1}, besides rank 0 itself"
                 : links[rank] is not null
                     ? $"rank {rank} is already connected; two processes were started with RANK={rank}"
                 : null;
-            if (objection is not null)
+            if (rejection is not null)
             {
-                _ = link.SendAsync(new FailureDetectorMessage.Rejected(objection).Encode());
+                _ = link.SendAsync(new FailureDetectorMessage.Rejected(rejection).Encode());
                 return null;
             }
 
@@ -163,7 +163,7 @@ internal sealed class FailureDetectorHub(int worldSize, Action<FailureDetectorMe
         }
     }
 
-    private void Compare(WaitReport report)
+    private void CheckForMismatch(WaitReport report)
     {
         waits[(report.Rank, report.Group)] = report;
         lastReports[report.Rank] = report;
@@ -183,17 +183,17 @@ internal sealed class FailureDetectorHub(int worldSize, Action<FailureDetectorMe
     }
 
     // A rank may have waited for one that waited as well, and only the first of them knows whom to name.
-    private async Task FailAfterAskingAsync(JobFailure waited)
+    private async Task FailAfterPingingAsync(JobFailure timeout)
     {
-        isAsking = true;
-        Task deadline = Task.Delay(AnswerLimit, clock);
-        asked.UnionWith(PingRanks());
+        isPinging = true;
+        Task deadline = Task.Delay(PongTimeout, clock);
+        awaitedPongs.UnionWith(PingRanks());
         await Task.WhenAny(allAnswered.Task, deadline).ConfigureAwait(false);
         lock (gate)
         {
-            Fail(asked.Count == 0 ? waited : waited with
+            Fail(awaitedPongs.Count == 0 ? timeout : timeout with
             {
-                Message = $"{waited.Message}; rank {RankList.Format(asked)} does not answer: it is frozen, or its host is lost",
+                Message = $"{timeout.Message}; rank {RankList.Format(awaitedPongs)} does not answer: it is frozen, or its host is lost",
             });
         }
     }
@@ -212,14 +212,14 @@ internal sealed class FailureDetectorHub(int worldSize, Action<FailureDetectorMe
         return pinged;
     }
 
-    private void DropSilentRanks(Dictionary<int, int> answersBefore)
+    private void DropSilentRanks(Dictionary<int, int> pongCountsBefore)
     {
         lock (gate)
         {
-            foreach ((int rank, int count) in answersBefore)
+            foreach ((int rank, int count) in pongCountsBefore)
             {
-                if (disposed || answers[rank] > count || states[rank] != PeerState.Alive) continue;
-                Fail(new JobFailure(FailureKind.PeerLost, rank, $"rank {rank} was lost: {FailureDetector.Silence}"));
+                if (disposed || pongCounts[rank] > count || states[rank] != PeerState.Alive) continue;
+                Fail(new JobFailure(FailureKind.PeerLost, rank, $"rank {rank} was lost: {FailureDetector.NoAnswerReason}"));
                 ChangeState(rank, PeerState.Lost);
             }
         }

@@ -56,23 +56,23 @@ internal abstract record FailureDetectorMessage(FailureDetectorMessage.Tag Kind)
         switch (this)
         {
             case Rejected rejected:
-                writer.WriteText(Cut(rejected.Reason));
+                writer.WriteText(Truncate(rejected.Reason));
                 break;
             case Failed { Failure: var failure }:
                 writer.WriteByte((byte)failure.Kind);
                 writer.WriteInt32(failure.Rank);
-                writer.WriteText(Cut(failure.Message));
+                writer.WriteText(Truncate(failure.Message));
                 break;
             case Waiting { Report: var report }:
                 writer.WriteInt32(report.Rank);
                 writer.WriteInt32(report.Group);
                 writer.WriteInt64(report.Sequence);
                 writer.WriteBytes(report.Signature.Span);
-                writer.WriteText(Cut(report.Description));
+                writer.WriteText(Truncate(report.Description));
                 break;
             case Leaving leaving:
                 writer.WriteInt32(leaving.Rank);
-                writer.WriteText(Cut(leaving.Reason));
+                writer.WriteText(Truncate(leaving.Reason));
                 writer.WriteByte(leaving.HasDiverged ? (byte)1 : (byte)0);
                 break;
             case StateChanged change:
@@ -118,6 +118,6 @@ internal abstract record FailureDetectorMessage(FailureDetectorMessage.Tag Kind)
     }
 
     // A char takes at most 3 bytes in UTF-8.
-    private static string Cut(string text) =>
+    private static string Truncate(string text) =>
         text.Length <= MaximumTextLength / 3 ? text : text[..((MaximumTextLength / 3) - 1)] + "…";
 }

@@ -25,15 +25,15 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
     private const string Superseded = "superseded by rank ";
 
     /// <summary>Returns the generation that a roster describes.</summary>
-    public static Generation Create(string job, long number, Entrant[] ranks) =>
-        new(NameOf(job, number), number, Array.ConvertAll(ranks, static rank => rank.Address))
+    public static Generation Create(string jobName, long number, Entrant[] ranks) =>
+        new(NameOf(jobName, number), number, Array.ConvertAll(ranks, static rank => rank.Address))
         {
             Processes = Array.ConvertAll(ranks, static rank => rank.Process),
         };
 
     /// <summary>Enters a rank and waits until all are there.</summary>
     /// <param name="store">The job's.</param>
-    /// <param name="job">The job's name, of its own in a store that outlives jobs.</param>
+    /// <param name="jobName">The job's name, of its own in a store that outlives jobs.</param>
     /// <param name="rank">This one.</param>
     /// <param name="worldSize">The number of ranks.</param>
     /// <param name="address">Where this rank listens.</param>
@@ -43,34 +43,34 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
     /// <exception cref="PeerLostException">A rank will not come, as the launcher knows.</exception>
     /// <exception cref="RendezvousException">Another process has entered as this rank meanwhile.</exception>
     public static async Task<Generation> JoinAsync(
-        Store store, string job, int rank, int worldSize, RankAddress address, TimeSpan timeout, CancellationToken cancellationToken)
+        Store store, string jobName, int rank, int worldSize, RankAddress address, TimeSpan timeout, CancellationToken cancellationToken)
     {
         long start = Stopwatch.GetTimestamp();
         while (true)
         {
-            long number = await EnterAsync(store, job, rank, address, cancellationToken).ConfigureAwait(false);
-            string name = NameOf(job, number);
+            long number = await EnterAsync(store, jobName, rank, address, cancellationToken).ConfigureAwait(false);
+            string name = NameOf(jobName, number);
             bool isLast = await store.AddAsync(ArrivalsKey(name), 1, cancellationToken).ConfigureAwait(false) == worldSize;
-            TimeSpan rest = timeout - Stopwatch.GetElapsedTime(start);
+            TimeSpan remaining = timeout - Stopwatch.GetElapsedTime(start);
             string outcome;
             try
             {
-                if (isLast) await PublishAsync(store, name, rank, worldSize, cancellationToken).ConfigureAwait(false);
-                outcome = await OutcomeAsync(
-                    store, name, worldSize, rest > TimeSpan.Zero ? rest : TimeSpan.Zero, cancellationToken).ConfigureAwait(false);
+                if (isLast) await PublishRosterAsync(store, name, rank, worldSize, cancellationToken).ConfigureAwait(false);
+                outcome = await AwaitOutcomeAsync(
+                    store, name, worldSize, remaining > TimeSpan.Zero ? remaining : TimeSpan.Zero, cancellationToken).ConfigureAwait(false);
             }
             catch (Exception error) when (error is MissingRankException or OperationCanceledException)
             {
                 // Nobody is to form a group with a rank that has given up.
-                await EndAsync(store, name, $"{Superseded}{rank}", CancellationToken.None).ConfigureAwait(false);
+                await TrySetOutcomeAsync(store, name, $"{Superseded}{rank}", CancellationToken.None).ConfigureAwait(false);
                 throw;
             }
 
             if (outcome.StartsWith(Formed, StringComparison.Ordinal))
             {
-                Entrant[] ranks = Entrant.ReadAll(outcome.AsSpan(Formed.Length));
+                Entrant[] ranks = Entrant.ParseRoster(outcome.AsSpan(Formed.Length));
                 // With a longer roster, rank 0's failure detector finds the world sizes that differ, and tells every rank.
-                if (ranks.Length >= worldSize) return Create(job, number, ranks[..worldSize]);
+                if (ranks.Length >= worldSize) return Create(jobName, number, ranks[..worldSize]);
                 throw await ReportWorldSizeAsync(store, name, rank, worldSize, cancellationToken).ConfigureAwait(false);
             }
 
@@ -86,7 +86,7 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
             }
 
             // The rank that ended this generation may not have opened the next one yet, or may never do so.
-            await OpenAsync(store, job, number + 1, cancellationToken).ConfigureAwait(false);
+            await OpenAsync(store, jobName, number + 1, cancellationToken).ConfigureAwait(false);
         }
     }
 
@@ -95,24 +95,24 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
     /// </summary>
     /// <returns>The number of the generation that it entered, by which it is told from the other processes of its rank.</returns>
     internal static async Task<long> EnterAsync(
-        Store store, string job, int rank, RankAddress address, CancellationToken cancellationToken)
+        Store store, string jobName, int rank, RankAddress address, CancellationToken cancellationToken)
     {
         while (true)
         {
-            long number = await CurrentAsync(store, job, cancellationToken).ConfigureAwait(false);
-            if (await TryEnterAsync(store, job, number, rank, address.Encode(), cancellationToken).ConfigureAwait(false)) return number;
-            await EndAsync(store, NameOf(job, number), $"{Superseded}{rank}", cancellationToken).ConfigureAwait(false);
-            await OpenAsync(store, job, number + 1, cancellationToken).ConfigureAwait(false);
+            long number = await ReadCurrentNumberAsync(store, jobName, cancellationToken).ConfigureAwait(false);
+            if (await TryEnterAsync(store, jobName, number, rank, address.Encode(), cancellationToken).ConfigureAwait(false)) return number;
+            await TrySetOutcomeAsync(store, NameOf(jobName, number), $"{Superseded}{rank}", cancellationToken).ConfigureAwait(false);
+            await OpenAsync(store, jobName, number + 1, cancellationToken).ConfigureAwait(false);
         }
     }
 
     /// <summary>Enters a process as a rank of that generation, unless another one has entered, or it is known that none will.</summary>
     internal static async Task<bool> TryEnterAsync(
-        Store store, string job, long number, int rank, ReadOnlyMemory<byte> entry, CancellationToken cancellationToken)
+        Store store, string jobName, long number, int rank, ReadOnlyMemory<byte> entry, CancellationToken cancellationToken)
     {
-        string key = RankKey(NameOf(job, number), rank);
+        string key = RankKey(NameOf(jobName, number), rank);
         if (!await store.CompareAndSetAsync(key, null, entry, cancellationToken).ConfigureAwait(false)) return false;
-        await store.SetAsync(EnteredKey(job, rank), ReadOnlyMemory<byte>.Empty, cancellationToken).ConfigureAwait(false);
+        await store.SetAsync(EnteredKey(jobName, rank), ReadOnlyMemory<byte>.Empty, cancellationToken).ConfigureAwait(false);
         return true;
     }
 
@@ -120,12 +120,12 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
     /// <returns>The generation that it entered, and its address; null when the rank has ended for good.</returns>
     /// <exception cref="CollectiveTimeoutException">None came in time.</exception>
     internal static async Task<(long Number, RankAddress Address)?> FindAsync(
-        Store store, string job, int rank, TimeSpan timeout, CancellationToken cancellationToken)
+        Store store, string jobName, int rank, TimeSpan timeout, CancellationToken cancellationToken)
     {
-        await store.GetAsync(EnteredKey(job, rank), timeout, cancellationToken).ConfigureAwait(false);
-        for (long number = await CurrentAsync(store, job, cancellationToken).ConfigureAwait(false); number >= 0; number--)
+        await store.GetAsync(EnteredKey(jobName, rank), timeout, cancellationToken).ConfigureAwait(false);
+        for (long number = await ReadCurrentNumberAsync(store, jobName, cancellationToken).ConfigureAwait(false); number >= 0; number--)
         {
-            string? entry = await store.TryReadAsync(RankKey(NameOf(job, number), rank), cancellationToken).ConfigureAwait(false);
+            string? entry = await store.TryReadAsync(RankKey(NameOf(jobName, number), rank), cancellationToken).ConfigureAwait(false);
             if (entry is not null) return IsGone(entry) ? null : (number, RankAddress.Parse(entry));
         }
 
@@ -133,39 +133,39 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
     }
 
     /// <summary>Lets nobody look for a rank any more whose process has entered that generation.</summary>
-    internal static Task LeaveAsync(Store store, string job, int rank, long number, CancellationToken cancellationToken) =>
-        store.SetAsync(RankKey(NameOf(job, number), rank), Encoding.UTF8.GetBytes(Gone), cancellationToken);
+    internal static Task LeaveAsync(Store store, string jobName, int rank, long number, CancellationToken cancellationToken) =>
+        store.SetAsync(RankKey(NameOf(jobName, number), rank), Encoding.UTF8.GetBytes(Gone), cancellationToken);
 
     /// <summary>Tells whether a process has entered as that rank, in whichever generation.</summary>
-    internal static async Task<bool> HasEnteredAsync(Store store, string job, int rank, CancellationToken cancellationToken) =>
-        await store.TryReadAsync(EnteredKey(job, rank), cancellationToken).ConfigureAwait(false) is not null;
+    internal static async Task<bool> HasEnteredAsync(Store store, string jobName, int rank, CancellationToken cancellationToken) =>
+        await store.TryReadAsync(EnteredKey(jobName, rank), cancellationToken).ConfigureAwait(false) is not null;
 
     /// <summary>The generation that a rank would enter now.</summary>
-    internal static async Task<long> CurrentAsync(Store store, string job, CancellationToken cancellationToken) =>
-        Store.ParseCounter(await store.TryReadAsync(CurrentKey(job), cancellationToken).ConfigureAwait(false));
+    internal static async Task<long> ReadCurrentNumberAsync(Store store, string jobName, CancellationToken cancellationToken) =>
+        Store.ParseCounter(await store.TryReadAsync(CurrentKey(jobName), cancellationToken).ConfigureAwait(false));
 
     /// <summary>Enters for a rank that it will never come, and ends the wait of those who are there, unless it has entered.</summary>
-    internal static async Task EnterGoneAsync(Store store, string job, int rank, string reason, CancellationToken cancellationToken)
+    internal static async Task ReportGoneAsync(Store store, string jobName, int rank, string reason, CancellationToken cancellationToken)
     {
         while (true)
         {
-            long number = await CurrentAsync(store, job, cancellationToken).ConfigureAwait(false);
-            string name = NameOf(job, number);
+            long number = await ReadCurrentNumberAsync(store, jobName, cancellationToken).ConfigureAwait(false);
+            string name = NameOf(jobName, number);
             bool isAbsent = await store.CompareAndSetAsync(
                 RankKey(name, rank), null, Encoding.UTF8.GetBytes(Gone + reason), cancellationToken).ConfigureAwait(false);
-            if (!isAbsent || await EndAsync(store, name, $"rank {rank} {reason}", cancellationToken).ConfigureAwait(false)) return;
+            if (!isAbsent || await TrySetOutcomeAsync(store, name, $"rank {rank} {reason}", cancellationToken).ConfigureAwait(false)) return;
             string? outcome = await store.TryReadAsync(OutcomeKey(name), cancellationToken).ConfigureAwait(false);
             if (outcome?.StartsWith(Superseded, StringComparison.Ordinal) != true) return;
-            await OpenAsync(store, job, number + 1, cancellationToken).ConfigureAwait(false);
+            await OpenAsync(store, jobName, number + 1, cancellationToken).ConfigureAwait(false);
         }
     }
 
     /// <summary>Waits until a process has entered as that rank, or it is known that none will.</summary>
     /// <returns>How the process ended that was to be that rank; null when one has entered.</returns>
     /// <exception cref="CollectiveTimeoutException">Neither was known in time.</exception>
-    internal static async Task<string?> AwaitAsync(Store store, string job, int rank, TimeSpan timeout, CancellationToken cancellationToken)
+    internal static async Task<string?> AwaitEntryAsync(Store store, string jobName, int rank, TimeSpan timeout, CancellationToken cancellationToken)
     {
-        string name = NameOf(job, await CurrentAsync(store, job, cancellationToken).ConfigureAwait(false));
+        string name = NameOf(jobName, await ReadCurrentNumberAsync(store, jobName, cancellationToken).ConfigureAwait(false));
         string entry = Encoding.UTF8.GetString(
             await store.GetAsync(RankKey(name, rank), timeout, cancellationToken).ConfigureAwait(false));
         return IsGone(entry) ? entry[Gone.Length..] : null;
@@ -173,7 +173,7 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
 
     private static bool IsGone(string entry) => entry.StartsWith(Gone, StringComparison.Ordinal);
 
-    private static async Task<string> OutcomeAsync(
+    private static async Task<string> AwaitOutcomeAsync(
         Store store, string name, int worldSize, TimeSpan timeout, CancellationToken cancellationToken)
     {
         try
@@ -189,7 +189,7 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
         }
     }
 
-    private static async Task PublishAsync(Store store, string name, int publisher, int worldSize, CancellationToken cancellationToken)
+    private static async Task PublishRosterAsync(Store store, string name, int publisher, int worldSize, CancellationToken cancellationToken)
     {
         string?[] entries = await ReadEntriesAsync(store, name, worldSize, cancellationToken).ConfigureAwait(false);
         if (Array.IndexOf(entries, null) >= 0)
@@ -197,8 +197,8 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
             throw await ReportWorldSizeAsync(store, name, publisher, worldSize, cancellationToken).ConfigureAwait(false);
         }
 
-        string roster = Entrant.WriteAll(entries.Select(static (entry, rank) => new Entrant(rank, 0, RankAddress.Parse(entry!))));
-        await EndAsync(store, name, Formed + roster, cancellationToken).ConfigureAwait(false);
+        string roster = Entrant.FormatRoster(entries.Select(static (entry, rank) => new Entrant(rank, 0, RankAddress.Parse(entry!))));
+        await TrySetOutcomeAsync(store, name, Formed + roster, cancellationToken).ConfigureAwait(false);
     }
 
     /// <summary>Tells rank 0, so that the others do not wait for this rank, and returns this rank's error.</summary>
@@ -213,20 +213,20 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
     internal static Task<string?[]> ReadEntriesAsync(Store store, string name, int count, CancellationToken cancellationToken) =>
         store.ReadAllAsync([.. Enumerable.Range(0, count).Select(rank => RankKey(name, rank))], cancellationToken);
 
-    internal static Task<bool> EndAsync(Store store, string name, string outcome, CancellationToken cancellationToken) =>
+    internal static Task<bool> TrySetOutcomeAsync(Store store, string name, string outcome, CancellationToken cancellationToken) =>
         store.CompareAndSetAsync(OutcomeKey(name), null, Encoding.UTF8.GetBytes(outcome), cancellationToken);
 
-    internal static Task<bool> OpenAsync(Store store, string job, long number, CancellationToken cancellationToken) =>
+    internal static Task<bool> OpenAsync(Store store, string jobName, long number, CancellationToken cancellationToken) =>
         store.CompareAndSetAsync(
-            CurrentKey(job), number == 1 ? default(ReadOnlyMemory<byte>?) : Encode(number - 1), Encode(number), cancellationToken);
+            CurrentKey(jobName), number == 1 ? default(ReadOnlyMemory<byte>?) : Encode(number - 1), Encode(number), cancellationToken);
 
     private static ReadOnlyMemory<byte> Encode(long number) => Encoding.UTF8.GetBytes(number.ToString(CultureInfo.InvariantCulture));
 
-    internal static string NameOf(string job, long number) => string.Create(CultureInfo.InvariantCulture, $"{job}/{number}");
+    internal static string NameOf(string jobName, long number) => string.Create(CultureInfo.InvariantCulture, $"{jobName}/{number}");
 
     internal static string RankKey(string name, int rank) => string.Create(CultureInfo.InvariantCulture, $"{name}/rank/{rank}");
 
-    internal static string EnteredKey(string job, int rank) => string.Create(CultureInfo.InvariantCulture, $"{job}/entered/{rank}");
+    internal static string EnteredKey(string jobName, int rank) => string.Create(CultureInfo.InvariantCulture, $"{jobName}/entered/{rank}");
 
     internal static string ArrivalsKey(string name) => $"{name}/entered";
 
@@ -234,7 +234,7 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
 
     internal static string OutcomeKey(string name) => $"{name}/outcome";
 
-    internal static string CurrentKey(string job) => $"{job}/generation";
+    internal static string CurrentKey(string jobName) => $"{jobName}/generation";
 }
 
 /// <summary>A rank did not enter in time.</summary>

@@ -13,28 +13,28 @@ internal sealed class GenerationWatch(ElasticRendezvous rendezvous, Heartbeat he
     /// <param name="cancellationToken">Ends the watch.</param>
     public async Task<string?> AwaitLossAsync(int rank, int worldSize, Func<int, bool> hasLeft, CancellationToken cancellationToken)
     {
-        int[] others = rank == 0 ? [.. Enumerable.Range(1, worldSize - 1)] : [0];
+        int[] watchedRanks = rank == 0 ? [.. Enumerable.Range(1, worldSize - 1)] : [0];
         try
         {
             while (true)
             {
                 await Task.Delay(heartbeat.Interval, clock, cancellationToken).ConfigureAwait(false);
-                using var timer = new CancellationTokenSource(heartbeat.Silence, clock);
+                using var timer = new CancellationTokenSource(heartbeat.SilenceTimeout, clock);
                 using var limit = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken, timer.Token);
-                foreach (int other in await rendezvous.MissingAsync(others, limit.Token).ConfigureAwait(false))
+                foreach (int peer in await rendezvous.FindMissingAsync(watchedRanks, limit.Token).ConfigureAwait(false))
                 {
-                    if (!hasLeft(other)) return $"rank {other} was lost: its process has exited or stopped sending heartbeats";
+                    if (!hasLeft(peer)) return $"rank {peer} was lost: its process has exited or stopped sending heartbeats";
                 }
 
                 if (rank != 0) continue;
-                timer.CancelAfter(heartbeat.Silence);
+                timer.CancelAfter(heartbeat.SilenceTimeout);
                 HasNewcomers = await rendezvous.HasNewcomersAsync(limit.Token).ConfigureAwait(false);
             }
         }
         catch (Exception error) when (error is OperationCanceledException or SkeinException or ObjectDisposedException)
         {
             if (cancellationToken.IsCancellationRequested) return null;
-            return $"rank {rank} has not reached the job's store for {heartbeat.Silence.TotalSeconds:0.#} s: it is cut off from the others";
+            return $"rank {rank} has not reached the job's store for {heartbeat.SilenceTimeout.TotalSeconds:0.#} s: it is cut off from the others";
         }
     }
 }

@@ -7,12 +7,12 @@ namespace Skein.Collectives.Rendezvous;
 internal enum Liveness
 {
     /// <summary>It gives signs of life, or nobody has listened for long enough.</summary>
-    Heard,
+    Alive,
 
     /// <summary>Its next sign is later than the last one has promised.</summary>
     Overdue,
 
-    /// <summary>It has given none for <see cref="Heartbeat.Silence"/>.</summary>
+    /// <summary>It has given none for <see cref="Heartbeat.SilenceTimeout"/>.</summary>
     Silent,
 
     /// <summary>Its launcher has seen it end.</summary>
@@ -37,54 +37,54 @@ internal sealed class Heartbeat : IAsyncDisposable
     private const int MinThreads = 64;
 
     private readonly Store store;
-    private readonly string job;
+    private readonly string jobName;
     private readonly TimeProvider clock;
     private readonly CancellationTokenSource ending = new();
-    private readonly ConcurrentDictionary<int, Hearing> heard = [];
+    private readonly ConcurrentDictionary<int, Observation> observations = [];
     private readonly Task beating;
 
     /// <summary>Begins to beat.</summary>
     /// <param name="store">The job's.</param>
-    /// <param name="job">The job's name.</param>
+    /// <param name="jobName">The job's name.</param>
     /// <param name="process">This process's number.</param>
     /// <param name="timeout">The job's, which all other times follow from.</param>
     /// <param name="clock">Times the heartbeats and the silences.</param>
     /// <param name="processes">The number of processes that the job was launched with.</param>
-    public Heartbeat(Store store, string job, int process, TimeSpan timeout, TimeProvider clock, int processes = 1)
+    public Heartbeat(Store store, string jobName, int process, TimeSpan timeout, TimeProvider clock, int processes = 1)
     {
         this.clock = clock;
         this.store = store;
-        this.job = job;
-        Silence = TimeSpan.FromSeconds(
+        this.jobName = jobName;
+        SilenceTimeout = TimeSpan.FromSeconds(
             Math.Clamp(timeout.TotalSeconds / 150, ShortestSilence.TotalSeconds, LongestSilence.TotalSeconds));
-        Pace = TimeSpan.FromSeconds(Math.Min(processes / BeatsPerSecond, Silence.TotalSeconds / MinBeatsPerSilence));
-        Interval = new[] { ShortestInterval, Silence / 20, Pace }.Max();
+        MinPollInterval = TimeSpan.FromSeconds(Math.Min(processes / BeatsPerSecond, SilenceTimeout.TotalSeconds / MinBeatsPerSilence));
+        Interval = new[] { ShortestInterval, SilenceTimeout / 20, MinPollInterval }.Max();
         ThreadPool.GetMinThreads(out int threads, out int ports);
         ThreadPool.SetMinThreads(Math.Max(threads, MinThreads), ports);
         beating = BeatAsync(process);
     }
 
     /// <summary>The time for which a process may be silent.</summary>
-    public TimeSpan Silence { get; }
+    public TimeSpan SilenceTimeout { get; }
 
     /// <summary>The time between two beats.</summary>
     public TimeSpan Interval { get; }
 
     /// <summary>The least time between two periodic requests of a process. It grows with the job, to spare the store.</summary>
-    public TimeSpan Pace { get; }
+    public TimeSpan MinPollInterval { get; }
 
-    private TimeSpan LongestBetween => 2.5 * Interval;
+    private TimeSpan MaxCountedGap => 2.5 * Interval;
 
     /// <summary>Tells of each process whether it lives, in the time of one answer of the store.</summary>
     /// <param name="processes">Their numbers, and how many had each number before.</param>
     /// <param name="cancellationToken">Gives up.</param>
-    public async Task<Liveness[]> ListenAsync(IReadOnlyList<(int Process, int Restarts)> processes, CancellationToken cancellationToken)
+    public async Task<Liveness[]> ReadLivenessAsync(IReadOnlyList<(int Process, int Restarts)> processes, CancellationToken cancellationToken)
     {
         var keys = new List<string>();
-        foreach ((int process, _) in processes) keys.AddRange(Roster.EndedKey(job, process), Pulse.KeyOf(job, process));
+        foreach ((int process, _) in processes) keys.AddRange(Roster.EndedKey(jobName, process), HeartbeatRecord.KeyOf(jobName, process));
         string?[] texts = await store.ReadAllAsync(keys, cancellationToken).ConfigureAwait(false);
         var states = new Liveness[processes.Count];
-        List<Task> notes = [];
+        List<Task> updates = [];
         for (int i = 0; i < states.Length; i++)
         {
             (int process, int restarts) = processes[i];
@@ -95,15 +95,15 @@ internal sealed class Heartbeat : IAsyncDisposable
             }
 
             string? text = texts[(2 * i) + 1];
-            Pulse? pulse = Pulse.Parse(text);
+            HeartbeatRecord? pulse = HeartbeatRecord.Parse(text);
             TimeSpan silence = MeasureSilence(process, pulse);
-            states[i] = Judge(pulse, silence);
-            if (pulse is null || states[i] == Judge(pulse, pulse.KnownSilence)) continue;
-            Pulse noted = pulse with { KnownSilence = silence };
-            notes.Add(store.TryReplaceAsync(Pulse.KeyOf(job, process), text, noted.Format(), cancellationToken));
+            states[i] = Classify(pulse, silence);
+            if (pulse is null || states[i] == Classify(pulse, pulse.KnownSilence)) continue;
+            HeartbeatRecord updated = pulse with { KnownSilence = silence };
+            updates.Add(store.TryReplaceAsync(HeartbeatRecord.KeyOf(jobName, process), text, updated.Format(), cancellationToken));
         }
 
-        await Task.WhenAll(notes).ConfigureAwait(false);
+        await Task.WhenAll(updates).ConfigureAwait(false);
         return states;
     }
 
@@ -113,27 +113,27 @@ internal sealed class Heartbeat : IAsyncDisposable
         await beating.ConfigureAwait(false);
     }
 
-    private TimeSpan MeasureSilence(int process, Pulse? pulse)
+    private TimeSpan MeasureSilence(int process, HeartbeatRecord? pulse)
     {
         long now = clock.GetTimestamp();
         TimeSpan silence = TimeSpan.Zero;
-        if (heard.TryGetValue(process, out Hearing? last) && last.Stamp == pulse?.Stamp)
+        if (observations.TryGetValue(process, out Observation? last) && last.Stamp == pulse?.Timestamp)
         {
             // Where nobody has looked for longer, this process or the store may have stood still, and not the other one.
-            TimeSpan between = clock.GetElapsedTime(last.LookedAt, now);
-            silence = last.Silence + (between < LongestBetween ? between : LongestBetween);
+            TimeSpan gap = clock.GetElapsedTime(last.ObservedAt, now);
+            silence = last.Silence + (gap < MaxCountedGap ? gap : MaxCountedGap);
         }
 
         // Nobody needs to wait again for what another has waited for in vain.
         if (pulse is not null && pulse.KnownSilence > silence) silence = pulse.KnownSilence;
-        heard[process] = new Hearing(pulse?.Stamp, now, silence);
+        observations[process] = new Observation(pulse?.Timestamp, now, silence);
         return silence;
     }
 
-    private Liveness Judge(Pulse? pulse, TimeSpan silence)
+    private Liveness Classify(HeartbeatRecord? pulse, TimeSpan silence)
     {
-        if (silence >= Silence) return Liveness.Silent;
-        return silence >= pulse?.Promised ? Liveness.Overdue : Liveness.Heard;
+        if (silence >= SilenceTimeout) return Liveness.Silent;
+        return silence >= pulse?.OverdueAfter ? Liveness.Overdue : Liveness.Alive;
     }
 
     private async Task BeatAsync(int process)
@@ -142,12 +142,12 @@ internal sealed class Heartbeat : IAsyncDisposable
         {
             // The first beat has no gap before it, but must not promise the next one sooner than that is sent.
             TimeSpan gap = clock.GetElapsedTime(last);
-            TimeSpan promised = Punctuality.Of(clock).Promise(gap > Interval ? gap : Interval, Silence);
+            TimeSpan promised = AdaptiveTimeout.Of(clock).RecordHeartbeat(gap > Interval ? gap : Interval, SilenceTimeout);
             last = clock.GetTimestamp();
             try
             {
-                byte[] sign = Encoding.UTF8.GetBytes(new Pulse(last, promised).Format());
-                await store.SetAsync(Pulse.KeyOf(job, process), sign, ending.Token).ConfigureAwait(false);
+                byte[] encoded = Encoding.UTF8.GetBytes(new HeartbeatRecord(last, promised).Format());
+                await store.SetAsync(HeartbeatRecord.KeyOf(jobName, process), encoded, ending.Token).ConfigureAwait(false);
             }
             catch (Exception error) when (error is OperationCanceledException or SkeinException or ObjectDisposedException)
             {
@@ -158,5 +158,5 @@ internal sealed class Heartbeat : IAsyncDisposable
         }
     }
 
-    private sealed record Hearing(long? Stamp, long LookedAt, TimeSpan Silence);
+    private sealed record Observation(long? Stamp, long ObservedAt, TimeSpan Silence);
 }

@@ -10,8 +10,8 @@ namespace Skein.Collectives;
 internal sealed class LinkAcceptor : IDisposable
 {
     private readonly object gate = new();
-    private readonly Dictionary<string, Action<int, PeerStream>> served = [];
-    private readonly List<(string Group, int From, PeerStream Stream)> early = [];
+    private readonly Dictionary<string, Action<int, PeerStream>> handlers = [];
+    private readonly List<(string Group, int From, PeerStream Stream)> pending = [];
 
     public static byte[] Hello(string group, int from) => [.. BitConverter.GetBytes(from), .. Encoding.UTF8.GetBytes(group)];
 
@@ -27,20 +27,20 @@ internal sealed class LinkAcceptor : IDisposable
         string group = Encoding.UTF8.GetString(hello.Span[4..]);
         lock (gate)
         {
-            if (served.TryGetValue(group, out Action<int, PeerStream>? adopt)) adopt(from, stream);
-            else early.Add((group, from, stream));
+            if (handlers.TryGetValue(group, out Action<int, PeerStream>? handler)) handler(from, stream);
+            else pending.Add((group, from, stream));
         }
 
         return Task.CompletedTask;
     }
 
-    public void Serve(string group, Action<int, PeerStream> adopt)
+    public void Serve(string group, Action<int, PeerStream> handler)
     {
         lock (gate)
         {
-            served[group] = adopt;
-            foreach ((string _, int from, PeerStream stream) in early.Where(link => link.Group == group)) adopt(from, stream);
-            early.RemoveAll(link => link.Group == group);
+            handlers[group] = handler;
+            foreach ((string _, int from, PeerStream stream) in pending.Where(link => link.Group == group)) handler(from, stream);
+            pending.RemoveAll(link => link.Group == group);
         }
     }
 
@@ -48,8 +48,8 @@ internal sealed class LinkAcceptor : IDisposable
     {
         lock (gate)
         {
-            foreach ((_, _, PeerStream stream) in early) stream.Dispose();
-            early.Clear();
+            foreach ((_, _, PeerStream stream) in pending) stream.Dispose();
+            pending.Clear();
         }
     }
 }

@@ -35,11 +35,11 @@ internal static class MpiRendezvous
             JobSecret secret = (options.Secret ?? JobSecret.Generate()).WithEncryption(options.Encryption);
             try
             {
-                IPAddress here = node.AdvertisedHost is null
+                IPAddress localAddress = node.AdvertisedHost is null
                     ? await FindLocalAddressAsync(options, cancellationToken).ConfigureAwait(false)
                     : node.ChooseInterface(IPAddress.Any);
-                server = TcpStoreServer.StartWithin(node.Ports, new IPEndPoint(here, 0), secret, options.Logger);
-                Write(message, true, $"{node.Advertise(here)} {server.Endpoint.Port} {secret.ToHex()}");
+                server = TcpStoreServer.StartWithin(node.Ports, new IPEndPoint(localAddress, 0), secret, options.Logger);
+                Write(message, true, $"{node.Advertise(localAddress)} {server.Endpoint.Port} {secret.ToHex()}");
             }
             catch (RendezvousException error)
             {
@@ -84,9 +84,9 @@ internal static class MpiRendezvous
     private static bool IsSet(string variable) => Environment.GetEnvironmentVariable(variable) is { Length: > 0 };
 
     // One byte says whether rank 0 hosts the store, two how long the text is that follows.
-    private static void Write(Span<byte> message, bool hosts, string text)
+    private static void Write(Span<byte> message, bool isHosting, string text)
     {
-        message[0] = hosts ? (byte)1 : (byte)0;
+        message[0] = isHosting ? (byte)1 : (byte)0;
         Encoding.UTF8.GetEncoder().Convert(text, message[HeaderBytes..], flush: true, out _, out int length, out _);
         BinaryPrimitives.WriteUInt16LittleEndian(message[1..], (ushort)length);
     }
@@ -101,8 +101,8 @@ internal static class MpiRendezvous
                 "cannot determine an address of rank 0 that the other hosts can reach, and MASTER_ADDR and MASTER_PORT are not set");
         }
 
-        ListenAddress here = await ListenAddress.FindAsync(
+        ListenAddress localAddress = await ListenAddress.FindAsync(
             options.MasterAddress, withinHost: false, options.MasterAddressSetting, cancellationToken).ConfigureAwait(false);
-        return here.Address;
+        return localAddress.Address;
     }
 }

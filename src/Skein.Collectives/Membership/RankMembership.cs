@@ -23,8 +23,8 @@ namespace Skein.Collectives.Rendezvous;
 public sealed partial class RankMembership : IAsyncDisposable
 {
     // For one attempt: where a rank listens may change, so that the store is asked before each.
-    private static readonly TimeSpan LongestConnecting = TimeSpan.FromSeconds(10);
-    private static readonly TimeSpan LongestFarewell = TimeSpan.FromSeconds(1);
+    private static readonly TimeSpan ConnectAttemptTimeout = TimeSpan.FromSeconds(10);
+    private static readonly TimeSpan LeaveTimeout = TimeSpan.FromSeconds(1);
 
     private readonly CancellationTokenSource joining = new();
     private TcpStoreServer? server;
@@ -85,17 +85,17 @@ public sealed partial class RankMembership : IAsyncDisposable
     public static async Task<RankMembership> JoinAsync(ProcessGroupOptions options, CancellationToken cancellationToken = default)
     {
         ArgumentNullException.ThrowIfNull(options);
-        RankMembership member = await OpenAsync(options, cancellationToken).ConfigureAwait(false);
-        if (member.Store is not { } store) return member;
+        RankMembership membership = await OpenAsync(options, cancellationToken).ConfigureAwait(false);
+        if (membership.Store is not { } store) return membership;
         try
         {
-            member.Number = await Generation.EnterAsync(
-                store, member.JobName, options.Rank, member.Address, cancellationToken).ConfigureAwait(false);
-            return member;
+            membership.Number = await Generation.EnterAsync(
+                store, membership.JobName, options.Rank, membership.Address, cancellationToken).ConfigureAwait(false);
+            return membership;
         }
         catch
         {
-            await member.DisposeAsync().ConfigureAwait(false);
+            await membership.DisposeAsync().ConfigureAwait(false);
             throw;
         }
     }
@@ -105,16 +105,16 @@ public sealed partial class RankMembership : IAsyncDisposable
     /// <param name="cancellationToken">Gives up.</param>
     internal static async Task<RankMembership> OpenAsync(ProcessGroupOptions options, CancellationToken cancellationToken)
     {
-        var member = new RankMembership(options);
-        if (options is { WorldSize: 1, Elastic: null }) return member;
+        var membership = new RankMembership(options);
+        if (options is { WorldSize: 1, Elastic: null }) return membership;
         try
         {
-            await member.OpenAsync(cancellationToken).ConfigureAwait(false);
-            return member;
+            await membership.OpenAsync(cancellationToken).ConfigureAwait(false);
+            return membership;
         }
         catch
         {
-            await member.DisposeAsync().ConfigureAwait(false);
+            await membership.DisposeAsync().ConfigureAwait(false);
             throw;
         }
     }
@@ -146,20 +146,20 @@ public sealed partial class RankMembership : IAsyncDisposable
         byte[] hello = [.. BitConverter.GetBytes(Options.Rank), .. BitConverter.GetBytes(Number)];
         for (long start = Stopwatch.GetTimestamp(); ;)
         {
-            TimeSpan rest = timeout - Stopwatch.GetElapsedTime(start);
+            TimeSpan remaining = timeout - Stopwatch.GetElapsedTime(start);
             try
             {
                 if (await Generation.FindAsync(
-                    Store!, JobName, rank, rest > TimeSpan.Zero ? rest : TimeSpan.Zero, cancellationToken).ConfigureAwait(false)
+                    Store!, JobName, rank, remaining > TimeSpan.Zero ? remaining : TimeSpan.Zero, cancellationToken).ConfigureAwait(false)
                     is not (long number, RankAddress address)) return null;
                 PeerStream stream = await AuthenticatedConnection.ConnectStreamAsync(
                     Node.Route(address.Host), address.Port, Options.Secret!, purpose, hello,
-                    rest < LongestConnecting ? rest : LongestConnecting, cancellationToken).ConfigureAwait(false);
+                    remaining < ConnectAttemptTimeout ? remaining : ConnectAttemptTimeout, cancellationToken).ConfigureAwait(false);
                 return (stream, number);
             }
             catch (Exception error) when (error is CollectiveTimeoutException or RendezvousException)
             {
-                if (error is RendezvousException && rest > LongestConnecting && !DescriptorGuard.IsShortage(error)) continue;
+                if (error is RendezvousException && remaining > ConnectAttemptTimeout && !DescriptorGuard.IsShortage(error)) continue;
                 throw new RendezvousException(
                     $"rank {Options.Rank} waited {timeout.TotalSeconds:0.###} s for rank {rank} to accept a connection: {error.Message}",
                     error);
@@ -172,7 +172,7 @@ public sealed partial class RankMembership : IAsyncDisposable
     {
         EndJoining();
         if (Store is null) return;
-        using var limit = new CancellationTokenSource(LongestFarewell);
+        using var limit = new CancellationTokenSource(LeaveTimeout);
         try
         {
             await Generation.LeaveAsync(Store, JobName, Options.Rank, Number, limit.Token).ConfigureAwait(false);
@@ -200,11 +200,11 @@ public sealed partial class RankMembership : IAsyncDisposable
     internal void EndJoining()
     {
         joining.Cancel();
-        if (Options.Rank == 0) AgentRendezvous.Forget(Options);
+        if (Options.Rank == 0) AgentRendezvous.DeletePortFile(Options);
     }
 
     /// <summary>The error of a rank that waited in vain for another one to join.</summary>
-    internal CollectiveTimeoutException DidNotJoin(int rank, Exception error)
+    internal CollectiveTimeoutException CreateJoinTimeoutError(int rank, Exception error)
     {
         string advice = Options switch
         {
@@ -267,17 +267,17 @@ public sealed partial class RankMembership : IAsyncDisposable
             $"rank {Options.Rank} of {Options.WorldSize} has no job secret: start the job with 'skein launch', or set SKEIN_JOB_SECRET "
             + "(or SKEIN_JOB_SECRET_FILE) to the same value for every rank; make one with: openssl rand -hex 32");
         secret = secret.WithEncryption(Options.Encryption || secret.Encrypts);
-        ListenAddress here = await ListenAddress.FindAsync(
+        ListenAddress listenAddress = await ListenAddress.FindAsync(
             Options.MasterAddress, Options.LocalWorldSize == Options.WorldSize, Options.MasterAddressSetting, Options.Timeout,
             Options.Logger, Dns.GetHostAddressesAsync, cancellationToken).ConfigureAwait(false);
-        Options = Options with { Secret = secret, MasterAddress = here.Master };
-        Store = Options.Store ?? await FindStoreAsync(here.Address, secret, cancellationToken).ConfigureAwait(false);
+        Options = Options with { Secret = secret, MasterAddress = listenAddress.Master };
+        Store = Options.Store ?? await FindStoreAsync(listenAddress.Address, secret, cancellationToken).ConfigureAwait(false);
         bool mayOutliveJobs = Store is not (TcpStore or InProcessStore);
         // The processes of an elastic job come and go, so that its id has to be a new one.
-        if (mayOutliveJobs && Options.Elastic is null) await FindNameAsync(cancellationToken).ConfigureAwait(false);
-        var endpoint = new IPEndPoint(Node.ChooseInterface(here.Address), 0);
+        if (mayOutliveJobs && Options.Elastic is null) await ChooseUniqueNameAsync(cancellationToken).ConfigureAwait(false);
+        var endpoint = new IPEndPoint(Node.ChooseInterface(listenAddress.Address), 0);
         Listener = AuthenticatedListener.StartWithin(Node.Ports, endpoint, secret, Options.Logger);
-        Address = Address with { Host = Node.Advertise(here.Address), Port = Listener.Endpoint.Port };
+        Address = Address with { Host = Node.Advertise(listenAddress.Address), Port = Listener.Endpoint.Port };
         if (Options.Elastic is null) return;
         Heartbeat = new Heartbeat(Store, JobName, Options.Rank, Options.Timeout, Options.Clock, Options.WorldSize);
     }
@@ -297,7 +297,7 @@ public sealed partial class RankMembership : IAsyncDisposable
         }
     }
 
-    private async Task<Store> FindStoreAsync(IPAddress here, JobSecret secret, CancellationToken cancellationToken)
+    private async Task<Store> FindStoreAsync(IPAddress listenAddress, JobSecret secret, CancellationToken cancellationToken)
     {
         if (Options.RedisStore is { } redis)
         {
@@ -306,7 +306,7 @@ public sealed partial class RankMembership : IAsyncDisposable
 
         if (server is null && Options is { Rank: 0, StoreHostedByLauncher: false })
         {
-            IPAddress address = Options.MasterAddress == Node.AdvertisedHost ? Node.ChooseInterface(here) : here;
+            IPAddress address = Options.MasterAddress == Node.AdvertisedHost ? Node.ChooseInterface(listenAddress) : listenAddress;
             server = TcpStoreServer.Start(new IPEndPoint(address, Options.MasterPort), secret, Options.Logger);
         }
 
@@ -315,16 +315,16 @@ public sealed partial class RankMembership : IAsyncDisposable
     }
 
     // A store that outlives jobs holds what earlier ones left under the same id.
-    private async Task FindNameAsync(CancellationToken cancellationToken)
+    private async Task ChooseUniqueNameAsync(CancellationToken cancellationToken)
     {
         try
         {
-            JobName = await FreshName.BroadcastAsync(
+            JobName = await UniqueJobName.BroadcastAsync(
                 Store!, Options.JobId, Options.Rank, Options.WorldSize, Options.Timeout, Joining, cancellationToken).ConfigureAwait(false);
         }
         catch (CollectiveTimeoutException error)
         {
-            throw DidNotJoin(0, error);
+            throw CreateJoinTimeoutError(0, error);
         }
     }
 }

@@ -25,7 +25,7 @@ public static class Roster
     public static Task ReportGoneAsync(Store store, string jobId, int rank, string reason, CancellationToken cancellationToken = default)
     {
         ArgumentNullException.ThrowIfNull(store);
-        return Generation.EnterGoneAsync(store, jobId, rank, reason, cancellationToken);
+        return Generation.ReportGoneAsync(store, jobId, rank, reason, cancellationToken);
     }
 
     /// <summary>
@@ -42,10 +42,10 @@ public static class Roster
         Store store, string jobId, int rank, string process, CancellationToken cancellationToken = default)
     {
         ArgumentNullException.ThrowIfNull(store);
-        long number = await Generation.CurrentAsync(store, jobId, cancellationToken).ConfigureAwait(false);
-        bool isIn = await Generation.TryEnterAsync(
+        long number = await Generation.ReadCurrentNumberAsync(store, jobId, cancellationToken).ConfigureAwait(false);
+        bool hasEntered = await Generation.TryEnterAsync(
             store, jobId, number, rank, Encoding.UTF8.GetBytes(process), cancellationToken).ConfigureAwait(false);
-        return isIn ? null : await Generation.AwaitAsync(store, jobId, rank, TimeSpan.Zero, cancellationToken).ConfigureAwait(false);
+        return hasEntered ? null : await Generation.AwaitEntryAsync(store, jobId, rank, TimeSpan.Zero, cancellationToken).ConfigureAwait(false);
     }
 
     /// <summary>Waits until a rank has joined or is reported to have exited without joining.</summary>
@@ -60,7 +60,7 @@ public static class Roster
         Store store, string jobId, int rank, TimeSpan timeout, CancellationToken cancellationToken = default)
     {
         ArgumentNullException.ThrowIfNull(store);
-        return Generation.AwaitAsync(store, jobId, rank, timeout, cancellationToken);
+        return Generation.AwaitEntryAsync(store, jobId, rank, timeout, cancellationToken);
     }
 
     /// <summary>Reports that a process of an elastic job has exited, so that no rank waits for it.</summary>
@@ -87,9 +87,9 @@ public static class Roster
     {
         ArgumentNullException.ThrowIfNull(store);
         string key = string.Create(CultureInfo.InvariantCulture, $"{jobId}/started/{process}");
-        int before = (int)await store.AddAsync(key, 1, cancellationToken).ConfigureAwait(false) - 1;
-        if (before > 0) await ReportEndedAsync(store, jobId, process, before - 1, cancellationToken).ConfigureAwait(false);
-        return before;
+        int restarts = (int)await store.AddAsync(key, 1, cancellationToken).ConfigureAwait(false) - 1;
+        if (restarts > 0) await ReportEndedAsync(store, jobId, process, restarts - 1, cancellationToken).ConfigureAwait(false);
+        return restarts;
     }
 
     /// <summary>
@@ -99,11 +99,11 @@ public static class Roster
         Store store, string jobId, CancellationToken cancellationToken = default)
     {
         ArgumentNullException.ThrowIfNull(store);
-        for (long number = await Generation.CurrentAsync(store, jobId, cancellationToken).ConfigureAwait(false); number >= 0; number--)
+        for (long number = await Generation.ReadCurrentNumberAsync(store, jobId, cancellationToken).ConfigureAwait(false); number >= 0; number--)
         {
             string key = Generation.OutcomeKey(Generation.NameOf(jobId, number));
             if (await store.TryReadAsync(key, cancellationToken).ConfigureAwait(false) is not { } ranks) continue;
-            return [.. Entrant.ReadAll(ranks).Select(static rank => rank.Id)];
+            return [.. Entrant.ParseRoster(ranks).Select(static rank => rank.Id)];
         }
 
         return [];

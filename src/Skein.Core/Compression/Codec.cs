@@ -88,15 +88,15 @@ public abstract class Codec
     /// <returns>The number of bytes written; the whole buffer if <see cref="HasFixedLength"/> is true.</returns>
     protected abstract int EncodeValues(ReadOnlySpan<float> values, Span<byte> payload);
 
-    private protected static int Blocks(int count, int size) => (int)(((long)count + size - 1) / size);
+    private protected static int CountBlocks(int count, int size) => (int)(((long)count + size - 1) / size);
 
     private protected void CheckLength(ReadOnlySpan<byte> payload, int count)
     {
         int expected = MaxEncodedLength(count);
-        if (payload.Length != expected) throw Bad($"has {payload.Length} bytes, but {count} values need {expected}");
+        if (payload.Length != expected) throw InvalidPayload($"has {payload.Length} bytes, but {count} values need {expected}");
     }
 
-    private protected InvalidDataException Bad(string why) => new($"invalid payload for codec {this}: it {why}");
+    private protected InvalidDataException InvalidPayload(string reason) => new($"invalid payload for codec {this}: it {reason}");
 
     /// <summary>Reads a block's scale, from those that stand one after another at the payload's head.</summary>
     private protected float ReadScale(ReadOnlySpan<byte> payload, int block)
@@ -104,6 +104,6 @@ public abstract class Codec
         float scale = MemoryMarshal.Read<float>(payload[(block * sizeof(float))..]);
         return scale is >= 0 and <= LargestValue
             ? scale
-            : throw Bad($"has scale {scale} for block {block}; a scale must be from 0 to {LargestValue}");
+            : throw InvalidPayload($"has scale {scale} for block {block}; a scale must be from 0 to {LargestValue}");
     }
 }

@@ -16,7 +16,7 @@ internal sealed record CompressionMethod(string Name)
         new("fp16") { Codec = static (_, _, _) => new Float16Codec() },
         new("bf16") { Codec = static (_, _, _) => new BFloat16Codec() },
         new("int8") { Codec = static (_, _, _) => new Int8Codec(), HasErrorFeedback = true },
-        new("qsgd") { Parameter = MethodParameter.Whole("BITS", 2, 8), Codec = static (bits, seed, _) => new QsgdCodec((int)bits, seed) },
+        new("qsgd") { Parameter = MethodParameter.Integer("BITS", 2, 8), Codec = static (bits, seed, _) => new QsgdCodec((int)bits, seed) },
         new("topk")
         {
             Parameter = Ratio,
@@ -31,7 +31,7 @@ internal sealed record CompressionMethod(string Name)
             HasErrorFeedback = true,
             IsSparse = true,
         },
-        new("powersgd") { Parameter = MethodParameter.Whole("RANK", 1, 1024), HasErrorFeedback = true },
+        new("powersgd") { Parameter = MethodParameter.Integer("RANK", 1, 1024), HasErrorFeedback = true },
         new("signsgd") { Codec = static (_, _, _) => new SignCodec(scaled: true), HasErrorFeedback = true },
         new("signsgd:majority") { Codec = static (_, _, _) => new SignCodec(scaled: false) },
         new("auto"),
@@ -56,7 +56,7 @@ internal sealed record CompressionMethod(string Name)
 /// <param name="Read">Reads it; null for what is no such number.</param>
 internal sealed record MethodParameter(string Name, string Range, Func<string?, double?> Read)
 {
-    public static MethodParameter Whole(string name, int min, int max) => new(
+    public static MethodParameter Integer(string name, int min, int max) => new(
         name, $"an integer from {min} to {max}",
         text => int.TryParse(text, NumberStyles.None, CultureInfo.InvariantCulture, out int value) && value >= min && value <= max
             ? value

@@ -70,7 +70,7 @@ public sealed partial record CompressionSpec
     {
         ArgumentNullException.ThrowIfNull(text);
         string[] parts = text.Split(':', 2);
-        CompressionMethod method = CompressionMethod.All.FirstOrDefault(one => one.Name == (one.Parameter is null ? text : parts[0]))
+        CompressionMethod method = CompressionMethod.All.FirstOrDefault(candidate => candidate.Name == (candidate.Parameter is null ? text : parts[0]))
             ?? throw new FormatException($"unknown compression '{text}'; choose one of: {Choices}");
         if (method.Parameter is not { } parameter) return new CompressionSpec(method, 0);
         double value = parameter.Read(parts.ElementAtOrDefault(1))

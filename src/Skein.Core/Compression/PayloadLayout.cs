@@ -8,7 +8,7 @@ namespace Skein.Training.Compression;
 public static class PayloadLayout
 {
     /// <summary>The bytes before the values in a random-k payload.</summary>
-    public const int RandomKHead = RandomKCodec.Head;
+    public const int RandomKHead = RandomKCodec.HeaderLength;
 
     /// <inheritdoc cref="Float16Codec.Scales"/>
     public static Span<float> Float16Scales(Span<byte> payload, int count) => Float16Codec.Scales(payload, count);

@@ -126,7 +126,7 @@ internal sealed class ModuleRunner : IDisposable
 
     private static void RefuseRemoteTables(nn.Module module)
     {
-        if (RemoteEmbedding.In(module) is not [var first, ..]) return;
+        if (RemoteEmbedding.FindAll(module) is not [var first, ..]) return;
         throw new ExportException(
             ExportFailure.Unsupported,
             $"'{first.Name}' is on parameter servers: load strategy.FullState(model) into the same model with LocalEmbedding tables, and "

@@ -11,10 +11,10 @@ namespace Skein.Federated;
 public sealed partial class FederatedSimulation
 {
     // The last measurement of the global model, so that measuring it for clients takes no second pass.
-    private (object? Test, int Round, bool[]? IsRight) judged;
+    private (object? Test, int Round, bool[]? IsRight) lastEvaluation;
 
     /// <summary>The clients that <see cref="MeasureClientsAsync"/> measures, in the order of its results.</summary>
-    public IReadOnlyList<int> MeasuredClients => [.. Spread(clients.Count, personal is null ? 10_000 : 100)];
+    public IReadOnlyList<int> MeasuredClients => [.. SpreadEvenly(clients.Count, personal is null ? 10_000 : 100)];
 
     /// <summary>Whether clients keep layers or models of their own, as with <see cref="FedPer"/> and <see cref="Ditto"/>.</summary>
     public bool HasPersonalModels => Strategy.Personalization is not null;
@@ -25,7 +25,7 @@ public sealed partial class FederatedSimulation
     {
         ArgumentOutOfRangeException.ThrowIfGreaterThanOrEqual((uint)client, (uint)clients.Count, nameof(client));
         nn.Module<Tensor, Tensor> model = createModel();
-        new ClientModel(model, loss).Write(CombineFor(client));
+        new ClientModel(model, loss).Write(CombineWithPersonalParameters(client));
         return model;
     }
 
@@ -34,7 +34,7 @@ public sealed partial class FederatedSimulation
         Dataset<(Tensor Features, Tensor Labels)> test, CancellationToken cancellationToken = default)
     {
         ArgumentNullException.ThrowIfNull(test);
-        Measurement sum = await JudgeAsync(test, otherLoss: null, cancellationToken).ConfigureAwait(false);
+        Measurement sum = await EvaluateGlobalModelAsync(test, otherLoss: null, cancellationToken).ConfigureAwait(false);
         return FederatedInstruments.Record(new EvaluationReport(sum.Loss / sum.Samples, sum.Accuracy, sum.Samples));
     }
 
@@ -71,7 +71,7 @@ public sealed partial class FederatedSimulation
     {
         ArgumentNullException.ThrowIfNull(members);
         ArgumentNullException.ThrowIfNull(test);
-        int[] measured = [.. Spread(members.Count, personal is null ? members.Count : 10).Select(place => members[place])];
+        int[] measured = [.. SpreadEvenly(members.Count, personal is null ? members.Count : 10).Select(place => members[place])];
         double[] accuracies = await AccuraciesOfAsync(measured, test, samples, cancellationToken).ConfigureAwait(false) ?? [];
         IEnumerable<EvaluationReport> reports = measured.Zip(accuracies).Where(static one => !double.IsNaN(one.Second))
             .Select(one => new EvaluationReport(0, one.Second, clients[one.First].Count));
@@ -81,17 +81,17 @@ public sealed partial class FederatedSimulation
     /// <summary>Returns the global model's mean loss, or the mean of another loss, without recording it as a test result.</summary>
     internal async Task<double> ValidateAsync(
         InMemoryDataset rows, Func<Tensor, Tensor, Tensor>? otherLoss, CancellationToken cancellationToken) =>
-        (await JudgeAsync(rows, otherLoss, cancellationToken).ConfigureAwait(false)).Loss / rows.Count;
+        (await EvaluateGlobalModelAsync(rows, otherLoss, cancellationToken).ConfigureAwait(false)).Loss / rows.Count;
 
     /// <summary>Replaces the global model's running statistics by those that the members of a round measure for it.</summary>
     internal async Task MeasureStatisticsAsync(FederatedRound round, CancellationToken cancellationToken)
     {
-        if (!round.IsApplied || SharedStatistics == 0 || !StatisticsAveraging.AllowsMeasuring(Strategy, MaxClientWeight)) return;
+        if (!round.IsApplied || SharedStatisticsLength == 0 || !StatisticsAveraging.AllowsMeasuring(Strategy, MaxClientWeight)) return;
         int[] members = [.. round.Members.Except(round.Dropped)];
-        var total = new long[SharedStatistics + 1];
+        var total = new long[SharedStatisticsLength + 1];
         await Threads.RunAsync(members.Length, Measure, cancellationToken).ConfigureAwait(false);
         if (StatisticsAveraging.ApplyMeasured(total, parameters)) global.Write(parameters);
-        judged = default;
+        lastEvaluation = default;
 
         void Measure(ClientModel model, int index)
         {
@@ -108,31 +108,31 @@ public sealed partial class FederatedSimulation
     {
         snapshot.CopyTo(parameters, 0);
         global.Write(parameters);
-        judged = default;
+        lastEvaluation = default;
     }
 
     /// <summary>Returns whether any round has trained a client's personal parameters.</summary>
     internal bool HasPersonalModel(int client) => personalParameters.ContainsKey(client);
 
-    private float[] CombineFor(int client) => PersonalTraining.Combine(parameters, personalParameters.GetValueOrDefault(client));
+    private float[] CombineWithPersonalParameters(int client) => PersonalTraining.Combine(parameters, personalParameters.GetValueOrDefault(client));
 
-    private static IEnumerable<int> Spread(int count, int max) =>
+    private static IEnumerable<int> SpreadEvenly(int count, int max) =>
         Enumerable.Range(0, Math.Min(count, max)).Select(index => (int)((long)index * count / Math.Min(count, max)));
 
-    private async Task<Measurement> JudgeAsync(
+    private async Task<Measurement> EvaluateGlobalModelAsync(
         Dataset<(Tensor Features, Tensor Labels)> test, Func<Tensor, Tensor, Tensor>? otherLoss, CancellationToken cancellationToken)
     {
         // In pieces of one size, so that sums do not depend on the number of threads.
         const int Piece = 500;
         long[][] pieces = [.. Enumerable.Range(0, test.Count).Select(static sample => (long)sample).Chunk(Piece)];
-        var found = new Measurement[pieces.Length];
-        var isRight = new bool[test.Count];
+        var measurements = new Measurement[pieces.Length];
+        var isCorrect = new bool[test.Count];
         await Threads.RunAsync(
             pieces.Length,
-            (model, piece) => found[piece] = model.Measure(parameters, test, pieces[piece], isRight.AsSpan(piece * Piece), otherLoss),
+            (model, piece) => measurements[piece] = model.Measure(parameters, test, pieces[piece], isCorrect.AsSpan(piece * Piece), otherLoss),
             cancellationToken).ConfigureAwait(false);
-        Measurement sum = found.Aggregate(static (left, right) => left + right);
-        judged = (test, Rounds, sum.Accuracy is null ? null : isRight);
+        Measurement sum = measurements.Aggregate(static (left, right) => left + right);
+        lastEvaluation = (test, Rounds, sum.Accuracy is null ? null : isCorrect);
         return sum;
     }
 
@@ -142,9 +142,9 @@ public sealed partial class FederatedSimulation
         if (test.Labels.dtype != ScalarType.Int64 || test.Labels.dim() != 1) return null;
         long[] all = [.. Enumerable.Range(0, test.Count).Select(static sample => (long)sample)];
         long[] classes = test.Labels.data<long>().ToArray();
-        if (judged.Test != test || judged.Round != Rounds) await JudgeAsync(test, otherLoss: null, cancellationToken).ConfigureAwait(false);
-        if (judged.IsRight is null) return null;
-        Verdicts? common = personal is null ? new Verdicts(judged.IsRight, classes) : null;
+        if (lastEvaluation.Test != test || lastEvaluation.Round != Rounds) await EvaluateGlobalModelAsync(test, otherLoss: null, cancellationToken).ConfigureAwait(false);
+        if (lastEvaluation.IsRight is null) return null;
+        ClassificationResults? globalResults = personal is null ? new ClassificationResults(lastEvaluation.IsRight, classes) : null;
         var accuracies = new double[measured.Length];
         await Threads.RunAsync(accuracies.Length, Measure, cancellationToken).ConfigureAwait(false);
         return accuracies;
@@ -152,15 +152,15 @@ public sealed partial class FederatedSimulation
         void Measure(ClientModel model, int index)
         {
             int client = measured[index];
-            Verdicts verdicts = common ?? Judge(model, CombineFor(client));
-            accuracies[index] = samples?[client] is { Count: > 0 } clientSamples ? verdicts.AccuracyOf(clientSamples) : verdicts.AccuracyFor(ClassesOf(client));
+            ClassificationResults results = globalResults ?? EvaluatePersonalModel(model, CombineWithPersonalParameters(client));
+            accuracies[index] = samples?[client] is { Count: > 0 } clientSamples ? results.AccuracyOf(clientSamples) : results.AccuracyForClassMix(ClassesOf(client));
         }
 
-        Verdicts Judge(ClientModel model, float[] vector)
+        ClassificationResults EvaluatePersonalModel(ClientModel model, float[] vector)
         {
-            var isRight = new bool[all.Length];
-            model.Measure(vector, test, all, isRight);
-            return new Verdicts(isRight, classes);
+            var isCorrect = new bool[all.Length];
+            model.Measure(vector, test, all, isCorrect);
+            return new ClassificationResults(isCorrect, classes);
         }
     }
 

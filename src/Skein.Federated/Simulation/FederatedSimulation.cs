@@ -30,7 +30,7 @@ public sealed partial class FederatedSimulation : IDisposable
     private readonly float[] parameters;
     private readonly ConcurrentDictionary<int, float[]> personalParameters = [];
     private WorkerThreads? threads;
-    private Timeline? timeline;
+    private VirtualTimeline? timeline;
     private PersonalTraining? personal;
     private VectorCompression? uplink;
     private VectorCompression? downlink;
@@ -224,12 +224,12 @@ public sealed partial class FederatedSimulation : IDisposable
     internal bool ClipsInBatches { get; init; }
 
     /// <summary>Called after each local step with the round and that step's share of it, by several threads at once; may be null.</summary>
-    internal Action<int, double>? Advanced { get; init; }
+    internal Action<int, double>? StepCompleted { get; init; }
 
-    private int ClientsAsked => (int)Math.Min(clients.Count, Math.Ceiling(ClientsPerRound * OverSelection));
+    private int ClientsToSelect => (int)Math.Min(clients.Count, Math.Ceiling(ClientsPerRound * OverSelection));
 
     // Personal layers end the vector, so the statistics stay on the clients with them.
-    private int SharedStatistics => Strategy.HasPersonalHead ? 0 : global.Statistics.Length;
+    private int SharedStatisticsLength => Strategy.HasPersonalHead ? 0 : global.Statistics.Length;
 
     private WorkerThreads Threads => threads ??= new WorkerThreads([.. Enumerable.Range(0, Workers).Select(_ => CreateWorkerModel())]);
 
@@ -251,11 +251,11 @@ public sealed partial class FederatedSimulation : IDisposable
         samplePrivacy?.Begin(Strategy.Configure(Local), SamplesPerClient, isByGroup: Groups is not null);
         int shared = parameters.Length - (personal?.HeadLength ?? 0);
         (float[] sent, long sentBytes) = SendModel(round, shared);
-        Turn turn = Strategy.BufferSize is { } updates
-            ? timeline.Collect(round, sent, updates)
+        RoundSelection turn = Strategy.BufferSize is { } updates
+            ? timeline.RunBuffered(round, sent, updates)
             : clientPrivacy is null
-                ? timeline.Wait(timeline.Draw(round, ClientsAsked), sent, ClientsPerRound)
-                : timeline.Wait(
+                ? timeline.RunSynchronous(timeline.Draw(round, ClientsToSelect), sent, ClientsPerRound)
+                : timeline.RunSynchronous(
                     ClientSampler.DropOut(
                         Seed, round, ProtectedSum.AskedOf(clientPrivacy.Draw(clients.Count, Fraction), SecureAggregation), Dropout),
                     sent, int.MaxValue);
@@ -263,12 +263,12 @@ public sealed partial class FederatedSimulation : IDisposable
         IReadOnlyList<Arrival> arrivals = turn.Arrivals;
         long vectorBytes = sizeof(float) * (long)shared;
         int needed = isProtected
-            ? ProtectedSum.MinimumUpdates(clientPrivacy, SecureAggregation, turn.Asked.Count)
+            ? ProtectedSum.MinimumUpdates(clientPrivacy, SecureAggregation, turn.Selected.Count)
             : Strategy.MinimumUpdates;
         int[] members = [.. arrivals.Select(static one => one.Client).Concat(turn.Dropped).Order()];
         var result = new FederatedRound(
             round, members.Length, arrivals.Count, arrivals.Count >= needed, null, 0, 0,
-            turn.Asked.Count * (sentBytes + ((Strategy.VectorsSent - 1) * vectorBytes)), arrivals.Count * vectorBytes, turn.Seconds)
+            turn.Selected.Count * (sentBytes + ((Strategy.VectorsSent - 1) * vectorBytes)), arrivals.Count * vectorBytes, turn.Seconds)
         {
             Members = members,
             Minimum = needed,
@@ -279,9 +279,9 @@ public sealed partial class FederatedSimulation : IDisposable
         if (!result.IsApplied) return result;
 
         ProtectedSum? hidden = !isProtected ? null
-            : SecureAggregation ? new ProtectedSum(clientPrivacy, turn.Asked, shared, ThreatModel) : new ProtectedSum(clientPrivacy);
+            : SecureAggregation ? new ProtectedSum(clientPrivacy, turn.Selected, shared, ThreatModel) : new ProtectedSum(clientPrivacy);
         var trained = new (double Loss, long Samples, int Steps, long Bytes, double Size)[arrivals.Count];
-        FederatedStrategy aggregation = StatisticsAveraging.Around(Strategy, SharedStatistics);
+        FederatedStrategy aggregation = StatisticsAveraging.Around(Strategy, SharedStatisticsLength);
         await Threads.RunAsync(arrivals.Count, Train, cancellationToken).ConfigureAwait(false);
         if (hidden is null) aggregation.Complete(parameters.AsSpan(0, shared));
         else hidden.Complete(aggregation, parameters.AsSpan(0, shared));
@@ -302,7 +302,7 @@ public sealed partial class FederatedSimulation : IDisposable
         void Train(ClientModel model, int index)
         {
             (int client, float[] begin, int staleness) = arrivals[index];
-            model.Advanced = fraction => Advanced?.Invoke(round, fraction / arrivals.Count / (personal?.Trainings ?? 1));
+            model.Advanced = fraction => StepCompleted?.Invoke(round, fraction / arrivals.Count / (personal?.Trainings ?? 1));
             ClientUpdate update = TrainClient(client, begin, Learn);
             double weight = Profiles?.Invoke(client).Weight ?? 1;
             double capped = Math.Min(CountOf(client), MaxClientWeight ?? int.MaxValue);
@@ -384,9 +384,9 @@ public sealed partial class FederatedSimulation : IDisposable
         }
 
         if (Strategy.Personalization is { } personalization) personal = global.Personalize(personalization);
-        timeline = new Timeline(Seed, clients.Count, ClientsPerRound, Dropout, Profiles, SecondsOf);
-        if (Compression is not null) uplink = new VectorCompression(Compression, Seed, Compression.HasErrorFeedback, SharedStatistics);
-        if (ModelCompression is not null) downlink = new VectorCompression(ModelCompression, ~Seed, hasErrorFeedback: false, SharedStatistics);
+        timeline = new VirtualTimeline(Seed, clients.Count, ClientsPerRound, Dropout, Profiles, SecondsOf);
+        if (Compression is not null) uplink = new VectorCompression(Compression, Seed, Compression.HasErrorFeedback, SharedStatisticsLength);
+        if (ModelCompression is not null) downlink = new VectorCompression(ModelCompression, ~Seed, hasErrorFeedback: false, SharedStatisticsLength);
     }
 
     private ClientModel CreateWorkerModel() =>

@@ -8,10 +8,10 @@ namespace Skein.Federated;
 /// <param name="method">The method.</param>
 /// <param name="seed">Where its random choices come from.</param>
 /// <param name="hasErrorFeedback">Whether a sender adds what was lost to what it sends next. It then has a vector of its own.</param>
-/// <param name="statistics">The number of running statistics that end a vector, and are sent as they are.</param>
-internal sealed class VectorCompression(CompressionSpec method, long seed, bool hasErrorFeedback, int statistics = 0)
+/// <param name="statisticsLength">The number of running statistics that end a vector, and are sent as they are.</param>
+internal sealed class VectorCompression(CompressionSpec method, long seed, bool hasErrorFeedback, int statisticsLength = 0)
 {
-    private readonly ConcurrentDictionary<int, float[]> rests = [];
+    private readonly ConcurrentDictionary<int, float[]> residuals = [];
 
     /// <summary>Returns what arrives, and how many bytes that has taken.</summary>
     /// <param name="sender">A number for who sends.</param>
@@ -20,12 +20,12 @@ internal sealed class VectorCompression(CompressionSpec method, long seed, bool 
     public (float[] Arrived, long Bytes) Send(int sender, int round, ReadOnlySpan<float> vector)
     {
         float[] values = [.. vector];
-        if (rests.TryGetValue(sender, out float[]? rest)) TensorPrimitives.Add(values, rest, values);
-        int bytes = CompressedVector.Encode(method, seed, sender, round, values, statistics, out float[] arrived).Length;
+        if (residuals.TryGetValue(sender, out float[]? residual)) TensorPrimitives.Add(values, residual, values);
+        int bytes = CompressedVector.Encode(method, seed, sender, round, values, statisticsLength, out float[] arrived).Length;
         if (hasErrorFeedback)
         {
             TensorPrimitives.Subtract(values, arrived, values);
-            rests[sender] = values;
+            residuals[sender] = values;
         }
 
         return (arrived, bytes);

@@ -114,7 +114,7 @@ internal sealed class NodeDeparture(NodeRendezvous nodes, LaunchOptions options)
         Task<string?[][]> reading = Task.WhenAll(
             ReadEachAsync(options.Nodes, LeavingKey),
             ReadEachAsync(options.Nodes, NodeHeartbeats.KeyOf),
-            ReadEachAsync(processes, process => Pulse.KeyOf(nodes.JobId, process)));
+            ReadEachAsync(processes, process => HeartbeatRecord.KeyOf(nodes.JobId, process)));
         await Task.WhenAll(roster, reading).ConfigureAwait(false);
         var members = await roster.ConfigureAwait(false);
         string?[][] texts = await reading.ConfigureAwait(false);
@@ -124,7 +124,7 @@ internal sealed class NodeDeparture(NodeRendezvous nodes, LaunchOptions options)
         return new Reading(
             Staying: [.. workers.Where(worker => worker < processes && leaving[NodeOf(worker)] == 0)],
             Beats: Array.ConvertAll(texts[1], Store.ParseCounter),
-            Pulses: Array.ConvertAll(texts[2], static text => Pulse.Parse(text)?.Stamp));
+            Pulses: Array.ConvertAll(texts[2], static text => HeartbeatRecord.Parse(text)?.Timestamp));
 
         Task<string?[]> ReadEachAsync(int count, Func<int, string> keyOf) =>
             nodes.Store.ReadAllAsync([.. Enumerable.Range(0, count).Select(keyOf)], cancellationToken);

@@ -201,7 +201,7 @@ public sealed record SimulationJob : FederatedJob
             SamplesPerClient = samples,
             Groups = privacy is null ? null : data.Groups.Train,
             ClipsInBatches = ChooseBatchedClipping(task),
-            Advanced = new RoundProgress().Advance,
+            StepCompleted = new RoundProgress().Advance,
             ThreatModel = Privacy.ThreatModel,
             SecureAggregation = Privacy.SecureAggregation,
             Seed = Seed,

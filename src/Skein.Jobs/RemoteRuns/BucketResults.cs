@@ -34,7 +34,7 @@ internal sealed class BucketResults(string directory, Bucket storage)
         {
             if (hasWithdrawn) return;
             BucketTimeouts limits = storage.Timeouts.Brief;
-            Dictionary<string, BucketFile> stored = storage.Objects("", "/", limits).ToDictionary(static file => file.Key);
+            Dictionary<string, BucketFile> stored = storage.ListBelow("", "/", limits).ToDictionary(static file => file.Key);
             if (stored.TryGetValue(RunFiles.Summary, out BucketFile? summary))
             {
                 if (stored.TryGetValue(RunFiles.Job, out BucketFile? job)) Copy(job, RunFiles.PreviousJob, limits);

@@ -109,7 +109,7 @@ internal sealed class LogTail(Bucket storage, string name)
     private static long? OffsetOf(BucketFile segment) =>
         long.TryParse(Path.GetFileName(segment.Key).Split('-')[0], out long offset) ? offset : null;
 
-    private IEnumerable<BucketFile> List() => storage.Objects($"{Folder}/", "/", storage.Timeouts);
+    private IEnumerable<BucketFile> List() => storage.ListBelow($"{Folder}/", "/", storage.Timeouts);
 
     private byte[] Read(BucketFile segment)
     {

@@ -17,7 +17,7 @@ internal static class ChoiceLog
     public static void FollowIfReplaying(Strategy strategy)
     {
         if (Environment.GetEnvironmentVariable(FollowVariable) is not { Length: > 0 } run) return;
-        strategy.Choices.Follow(RunReader.ReadLog<TimedChoice>(run, RunFiles.Choices));
+        strategy.Choices.Replay(RunReader.ReadLog<TimedChoice>(run, RunFiles.Choices));
     }
 
     /// <summary>Appends the choices of a fit that starts after <paramref name="step"/>. Only rank 0 calls it.</summary>

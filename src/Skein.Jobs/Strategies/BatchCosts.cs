@@ -30,7 +30,7 @@ internal sealed record BatchCosts(FitCost Step, LinkSpeed Link, int Ranks)
     public int ChooseFactor(long steps)
     {
         SyncCosts usual = DescribeStep(factor: 1);
-        if (usual.PredictSlowdown(usual.Choose(maxLocalSteps: 1)) <= SyncCosts.NearFloor) return 1;
+        if (usual.PredictSlowdown(usual.Choose(maxLocalSteps: 1)) <= SyncCosts.AcceptableSlowdown) return 1;
 
         // Up to this, a rank's share is at most a batch that its memory is known to hold.
         int largest = Math.Min(LargestFactor, Ranks / Step.FewestRanks);
@@ -52,7 +52,7 @@ internal sealed record BatchCosts(FitCost Step, LinkSpeed Link, int Ranks)
         double neededShare = Math.Max(MinShareOfSteps, FewestSteps / steps);
         double shareOfSteps = neededShare + ((1 - neededShare) / factor);
         SyncCosts costs = DescribeStep(factor);
-        double exchange = costs.ListMethods(maxLocalSteps: 1).Min(costs.PredictWork);
+        double exchange = costs.ListMethods(maxLocalSteps: 1).Min(costs.PredictSyncSeconds);
         return shareOfSteps * (costs.ComputeSeconds + exchange);
     }
 

@@ -162,7 +162,7 @@ internal sealed class FitWatch : IAsyncDisposable
 
     private void Follow(Status first, GenerationLog? log)
     {
-        if (first.Generation is { } generation) log?.Follow(generation, first.Step);
+        if (first.Generation is { } generation) log?.CopyProgress(generation, first.Step);
         if (!first.HasBegun || local.HasBegun) return;
         group!.PublishFlightRecorder();
         Begin();

@@ -19,7 +19,7 @@ internal sealed class LearnerFit(Worker worker, JoinedStrategy job, string? run)
     private FitControl control = null!;
     private TrainingCheckpoints? checkpoints;
     private EmergencyCheckpoint? emergency;
-    private CheckpointTally tally = new(0, default, null);
+    private CheckpointTotals tally = new(0, default, null);
     private FitTeams? teams;
     private LearnerState? reached;
     private TrainingReport? report;
@@ -69,7 +69,7 @@ internal sealed class LearnerFit(Worker worker, JoinedStrategy job, string? run)
         if (end is null) return false;
 
         TrainingReport ended = Describe(end.Value, step - firstStep, Stopwatch.GetElapsedTime(began), CollectiveTime - waitedBefore);
-        long? saved = opened.Stored == step ? step : null;
+        long? saved = opened.StoredStep == step ? step : null;
         if (end == FitEnd.Cancellation) throw new TrainingCanceledException("training was cancelled", ended, saved, cancellationToken);
 
         // The last pass of some learners is as long as a scoring, and may outlast the grace period of a SIGTERM.
@@ -121,12 +121,12 @@ internal sealed class LearnerFit(Worker worker, JoinedStrategy job, string? run)
 
     private TrainingCheckpoints OpenCheckpoints(Supervision supervision)
     {
-        checkpoints = TrainingCheckpoints.Begin(Saving!, Strategy, Worker.IsSuccessor, isNew: supervision.State is null);
+        checkpoints = TrainingCheckpoints.OpenForFit(Saving!, Strategy, Worker.IsSuccessor, isNew: supervision.State is null);
         checkpoints.Order =
             new(Options.Seed, Shuffle: false, Data.Rows, Data.Identity.Checksum) { Preprocessing = Data.Identity.Preprocessing };
         tally = supervision.Log?.Saved ?? tally;
-        checkpoints.Continue(tally);
-        emergency = new(Saving!, checkpoints.Describe, []) { Unstored = LearnerState.UnstoredNames };
+        checkpoints.ContinueInterval(tally);
+        emergency = new(Saving!, checkpoints.CreateIndex, []) { Unstored = LearnerState.UnstoredNames };
         return checkpoints;
     }
 
@@ -141,7 +141,7 @@ internal sealed class LearnerFit(Worker worker, JoinedStrategy job, string? run)
             return kept.Bytes;
         }
 
-        if (!Saving!.Resumes || checkpoints!.Find() is not { } found) return null;
+        if (!Saving!.Resumes || checkpoints!.FindCheckpointToResume() is not { } found) return null;
         SavedTensor saved = found.Index.Tensors.FirstOrDefault(static one => one.Name == LearnerState.StoredName)
             ?? throw new InvalidDataException($"{found.Name} is not a checkpoint of the model {Options.Model}");
         // A learner's state belongs to its rows, whichever run saved it.
@@ -177,7 +177,7 @@ internal sealed class LearnerFit(Worker worker, JoinedStrategy job, string? run)
     {
         double? pause = (Options.Spec.PauseAt * Math.Min(learner.PlannedSteps ?? double.NaN, Worker.MaxSteps ?? long.MaxValue)) - 1e-6;
         ControlRequests agreed = ControlRequests.None;
-        supervision.Resting.Release();
+        supervision.IdleState.Release();
         hasState = true;
         try
         {

@@ -34,7 +34,7 @@ internal sealed record LearnerState(byte[] Bytes, long Step, float[] Losses)
     public FitSnapshot ToSnapshot()
     {
         var position = new TrainingPosition { TotalSteps = Step };
-        return new(position, IsWhole: true, ReadParts);
+        return new(position, IsFull: true, ReadParts);
 
         IReadOnlyList<StateTensor> ReadParts() =>
         [

@@ -51,7 +51,7 @@ internal sealed class NetworkFit : WorkerFit
         guard = spec.AllowNonFinite
             ? null
             : new DivergenceGuard(
-                options.Strategy.Traits.SharesLosses ? worker.Group : null, rank, rateAdvice, options.Strategy.Traits.LeavesOutNonFinite)
+                options.Strategy.Traits.SharesLosses ? worker.Group : null, rank, rateAdvice, options.Strategy.Traits.SkipsNonFiniteSteps)
             { Diverging = Recording.AddUnfinished, BlameLossyMethods = () => TrainingOutcome.BlameOptions(options) };
         quantization = spec.QuantizationAware ? new() : null;
         pruning = spec.Sparsity is { } sparsity ? new(sparsity) : null;
@@ -175,7 +175,7 @@ internal sealed class NetworkFit : WorkerFit
 
         // An earlier model has not reached the final sparsity.
         if (validation is not null && options.Spec.Sparsity is not null) validation = validation with { Patience = null, KeepBest = false };
-        if (validation is { KeepBest: true }) validation = validation with { Judge = EpochChoice.For(options.Data) };
+        if (validation is { KeepBest: true }) validation = validation with { Metric = EpochChoice.For(options.Data) };
         else if (data.Target?.Metric is { } metric && (!LauncherEnvironment.HasRank() || LauncherEnvironment.Read().Rank == 0))
         {
             NoticeLog.Raise(NoticeCode.OptionEffect, $"--metric {metric} does not choose the epoch, because this job keeps its last one");

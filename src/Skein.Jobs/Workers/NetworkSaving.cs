@@ -115,7 +115,7 @@ internal sealed class NetworkSaving(Worker worker, Trainer trainer, string? fold
             // The ranks of a divided model split each batch themselves.
             MicroBatch = model is DividedScoring.WholeModel ? null : WorkerMemory.FindScoringLimit(Options),
             ChoseEpoch = trainer.Validation is { KeepBest: true },
-            Epochs = trainer.Validation?.Judge is EpochChoice { IsCrossFitted: true } epochs ? epochs : null,
+            Epochs = trainer.Validation?.Metric is EpochChoice { IsCrossFitted: true } epochs ? epochs : null,
         };
 
     private int? ChooseBatchSize()

@@ -60,7 +60,7 @@ internal sealed class RunResult(WorkerFit fit, string checksum, RankUsage[] usag
     // A long run may yet be extended or rolled back, while a short one is quickly repeated.
     private static bool ShouldKeepHistory(CheckpointOptions saving, CheckpointFolder folder)
     {
-        if (!saving.KeepsHistory || folder.Latest(static _ => { }) is not { } latest) return false;
+        if (!saving.RetainsHistory || folder.FindLatestIntact(static _ => { }) is not { } latest) return false;
         bool isLong = TimeSpan.FromSeconds(latest.TrainedSeconds) >= saving.Interval;
         return (isLong || saving.SavesLastStep) && folder.AreAllAutomatic();
     }

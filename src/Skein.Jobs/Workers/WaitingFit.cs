@@ -22,7 +22,7 @@ internal sealed class WaitingFit(Worker worker) : IWorkerFit
     public async Task<bool> RunAsync(Supervision supervision, CancellationToken cancellationToken)
     {
         // The team trains on, so this rank's state is worth keeping only for the case that the whole team is lost.
-        supervision.Resting.Release();
+        supervision.IdleState.Release();
         if (supervision.Log is not null) await supervision.ReportStaleStateAsync();
         return worker.Team!.Watch.WaitForFit();
     }

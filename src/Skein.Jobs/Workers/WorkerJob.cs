@@ -100,7 +100,7 @@ internal sealed class WorkerJob : IAsyncDisposable
         Redundancy? redundancy = options.Network is null ? Redundancy.None : ElasticSettings.ChooseRedundancy(options, place);
         string? run = CheckpointSettings.RunOf(options.RunDirectory);
         CheckpointOptions? saving = run is null ? null : options.Checkpoints.ToOptions(run, options);
-        return new(inReplicas, control, new(null), redundancy) { Saving = saving };
+        return new(inReplicas, control, new(null), redundancy) { CheckpointOptions = saving };
     }
 
     private async Task SuperviseAsync()
@@ -196,7 +196,7 @@ internal sealed class WorkerJob : IAsyncDisposable
         if (!worker.IsSuccessor) return group.GatherObjects(run is not null && File.Exists(Path.Combine(run, RunFiles.Membership)))[0];
         // Ranks that only wait have the state of the last generation's start.
         if (worker.Options.Network is null || FitWorkerSettings.Read(worker.Options.Spec) is null) return false;
-        long stored = supervisor.Saving is { } saving ? UnsavedSteps.FindStoredStep(saving) ?? 0 : 0;
+        long stored = supervisor.CheckpointOptions is { } saving ? UnsavedSteps.FindStoredStep(saving) ?? 0 : 0;
         return group.GatherObjects(stored).Max() > (supervisor.SurvivingStep ?? 0);
     }
 
@@ -207,7 +207,7 @@ internal sealed class WorkerJob : IAsyncDisposable
         string? metrics = Directory.Exists(run) ? RunReader.MetricFiles(run).Values.FirstOrDefault() : null;
         long recorded = metrics is not null && RunReader.ReadLastSteps(metrics) is [.., { Step: { } step }] ? step : 0;
         long[] ofRanks = worker.Group!.GatherObjects(recorded);
-        supervisor.Log!.Recall(ofRanks.Max());
+        supervisor.Log!.RestoreReachedStep(ofRanks.Max());
     }
 
     /// <summary>Takes the fit's figures with the ranks that have fitted. Afterwards all ranks are together again.</summary>
@@ -244,12 +244,12 @@ internal sealed class WorkerJob : IAsyncDisposable
         if (result is not null)
         {
             summary = await result.CommitAsync(model!, Token);
-            supervisor.MarkDelivered();
+            supervisor.MarkModelStored();
             result.Conclude(summary);
         }
 
         watch.Finish(isDelivered: result is not null && supervisor.Log is null);
-        supervisor.MarkDelivered();
+        supervisor.MarkModelStored();
         folds.DeleteCheckpoints();
         if (supervisor.Log is null && worker.Everyone is { } everyone) worker.Options.Context.ShareResult?.Invoke(everyone, summary);
     }

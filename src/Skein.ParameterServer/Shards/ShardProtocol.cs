@@ -14,16 +14,16 @@ internal sealed class ShardProtocol : IDisposable
     private readonly Consistency consistency;
     private readonly StalenessWeighting weighting;
     private readonly ClockTable clocks = new();
-    private readonly HashSet<int> leavers = [];
+    private readonly HashSet<int> departedWorkers = [];
     private readonly AppliedChunks appliedChunks = new();
     private readonly ShardAnswers answers = new();
     private readonly ShardPulls pulls;
     private StagingPool? pool;
     private ShardModel? model;
     private ShardGradients? gradients;
-    private SynchronousStep? step;
+    private SynchronousStep? synchronousStep;
     private AsynchronousStep? asynchronousStep;
-    private string? divergence;
+    private string? divergenceMessage;
 
     public ShardProtocol(JobSettings settings, int shard)
     {
@@ -76,7 +76,7 @@ internal sealed class ShardProtocol : IDisposable
                 pulls.ServeRows(request, model!);
                 break;
             case MessageKind.PullState or MessageKind.PushState or MessageKind.SetRules:
-                Exchange(request);
+                TransferState(request);
                 break;
             case MessageKind.Return:
                 Return(request);
@@ -111,7 +111,7 @@ internal sealed class ShardProtocol : IDisposable
 
     public void Dispose()
     {
-        step?.Dispose();
+        synchronousStep?.Dispose();
         asynchronousStep?.Dispose();
         model?.Dispose();
         pool?.Dispose();
@@ -119,13 +119,13 @@ internal sealed class ShardProtocol : IDisposable
 
     private void Open(ShardRequest request)
     {
-        ShardLayout asked = request.Layout!;
-        bool keepsPulledCopies = settings.DelayCompensation > 0 && !consistency.Synchronous;
-        if (keepsPulledCopies && asked.DenseLength > Array.MaxLength)
+        ShardLayout requestedLayout = request.Layout!;
+        bool storesPulledCopies = settings.DelayCompensation > 0 && !consistency.Synchronous;
+        if (storesPulledCopies && requestedLayout.DenseLength > Array.MaxLength)
         {
             request.Peer.Refuse(
                 request.Header,
-                $"a server would hold {asked.DenseLength:N0} parameters, but the limit of delay compensation is {Array.MaxLength:N0}: "
+                $"a server would hold {requestedLayout.DenseLength:N0} parameters, but the limit of delay compensation is {Array.MaxLength:N0}: "
                 + "raise --servers, or remove --delay-compensation");
             return;
         }
@@ -134,35 +134,35 @@ internal sealed class ShardProtocol : IDisposable
         {
             try
             {
-                model = new ShardModel(asked, settings.Optimizer);
+                model = new ShardModel(requestedLayout, settings.Optimizer);
             }
             catch (Exception error) when (error is OutOfMemoryException or OverflowException)
             {
                 request.Peer.Refuse(
                     request.Header,
-                        $"worker {request.Worker} requested storage for {asked.DenseLength} values, but the server does not have enough "
+                        $"worker {request.Worker} requested storage for {requestedLayout.DenseLength} values, but the server does not have enough "
                         + "memory");
                 return;
             }
 
-            pool = new StagingPool(asked.DenseLength);
-            gradients = new ShardGradients(asked, pool);
-            step = new SynchronousStep(model, gradients, clocks, Counts, isOnlyShard: settings.Servers == 1);
+            pool = new StagingPool(requestedLayout.DenseLength);
+            gradients = new ShardGradients(requestedLayout, pool);
+            synchronousStep = new SynchronousStep(model, gradients, clocks, Counts, isOnlyShard: settings.Servers == 1);
             asynchronousStep = new AsynchronousStep(model, gradients, settings.StepsEveryPush ? 1 : settings.Workers);
         }
-        else if (model.Layout.Difference(asked) is { } difference)
+        else if (model.Layout.Difference(requestedLayout) is { } difference)
         {
             request.Peer.Refuse(request.Header, $"worker {request.Worker} has a different model than the job: {difference}");
             return;
         }
 
-        if (!clocks.Contains(request.Worker) && settings.Elastic && request.Worker >= settings.Workers && !leavers.Contains(request.Worker))
+        if (!clocks.Contains(request.Worker) && settings.Elastic && request.Worker >= settings.Workers && !departedWorkers.Contains(request.Worker))
         {
             clocks.Set(request.Worker, clocks.Minimum == long.MaxValue ? 0 : clocks.Minimum);
         }
 
         request.Peer.Open(model.Layout, pool!);
-        Replica?.Forward(request.Header, asked.ToBytes());
+        Replica?.Forward(request.Header, requestedLayout.ToBytes());
         answers.Answer(request, new MessageHeader
         {
             Kind = MessageKind.Opened,
@@ -174,7 +174,7 @@ internal sealed class ShardProtocol : IDisposable
     /// <summary>
     /// Tells or takes a piece of the state, for a worker that saves the training or goes on with it; or takes the rules of updates.
     /// </summary>
-    private void Exchange(ShardRequest request)
+    private void TransferState(ShardRequest request)
     {
         try
         {
@@ -213,18 +213,18 @@ internal sealed class ShardProtocol : IDisposable
     private void Push(ShardRequest request, StagedPush push)
     {
         MessageHeader header = request.Header;
-        if (Objection(request, push) is { } objection)
+        if (FindRejectionReason(request, push) is { } reason)
         {
             push.Release();
             Counts.Rejected++;
-            request.Peer.Refuse(header, objection);
+            request.Peer.Refuse(header, reason);
             return;
         }
 
-        bool repeated = header.Clock < clocks.Of(request.Worker) || step!.Has(request.Worker);
-        if (!repeated)
+        bool isDuplicate = header.Clock < clocks.Of(request.Worker) || synchronousStep!.Has(request.Worker);
+        if (!isDuplicate)
         {
-            if (!request.Peer.FromPrimary && !consistency.Synchronous) Weigh(push);
+            if (!request.Peer.FromPrimary && !consistency.Synchronous) CorrectForStaleness(push);
             Replica?.Forward(push.Header, push: push);
             Apply(push);
         }
@@ -239,17 +239,17 @@ internal sealed class ShardProtocol : IDisposable
     private void PushNorm(ShardRequest request)
     {
         Replica?.Forward(request.Header);
-        step!.Apply(request.Header.Clock, request.Header.Weight);
+        synchronousStep!.Apply(request.Header.Clock, request.Header.Weight);
         answers.Answer(request, new MessageHeader { Kind = MessageKind.Acknowledged });
     }
 
-    private string? Objection(ShardRequest request, StagedPush push)
+    private string? FindRejectionReason(ShardRequest request, StagedPush push)
     {
         if (!model!.Initialized) return $"worker {request.Worker} pushed gradients before the parameters were initialized";
         if (!push.Finite && !settings.AllowNonFinite && !request.Peer.FromPrimary)
         {
             // A divergence shows at all workers at once; one cause is told to all of them.
-            return divergence ??=
+            return divergenceMessage ??=
                 $"worker {request.Worker} {ParameterServerException.NonFinitePush} at clock {request.Header.Clock}; "
                 + "the push was not applied: lower the learning rate, or check that worker's data";
         }
@@ -261,7 +261,7 @@ internal sealed class ShardProtocol : IDisposable
             return $"worker {request.Worker} pushed gradients, but it is no longer part of the job";
         }
 
-        if (request.Header.Clock == clock && !step!.ClipsAlike(push))
+        if (request.Header.Clock == clock && !synchronousStep!.ClipsAlike(push))
         {
             return $"worker {request.Worker} clips gradients differently from the others at clock {clock}: use the same limits everywhere";
         }
@@ -272,7 +272,7 @@ internal sealed class ShardProtocol : IDisposable
     }
 
     /// <summary>Compensates the delay of a push, and weights it by its staleness in optimizer steps.</summary>
-    private void Weigh(StagedPush push)
+    private void CorrectForStaleness(StagedPush push)
     {
         MessageHeader header = push.Header;
         bool isPart = header.Flags.HasFlag(MessageFlags.PartOfBatch);
@@ -296,7 +296,7 @@ internal sealed class ShardProtocol : IDisposable
         Counts.Pushes++;
         if (consistency.Synchronous)
         {
-            step!.Add(push);
+            synchronousStep!.Add(push);
             ApplyWhenComplete();
             return;
         }
@@ -315,19 +315,19 @@ internal sealed class ShardProtocol : IDisposable
 
     private void ApplyWhenComplete()
     {
-        step?.ApplyWhenComplete();
+        synchronousStep?.ApplyWhenComplete();
         if (clocks.Workers.Count == 0) asynchronousStep?.Complete();
     }
 
     private void ServePulls()
     {
-        if (model is not null) pulls.Serve(model, step!.Last);
+        if (model is not null) pulls.Serve(model, synchronousStep!.Last);
     }
 
     private void Leave(ShardRequest request)
     {
         Replica?.Forward(request.Header);
-        leavers.Add(request.Worker);
+        departedWorkers.Add(request.Worker);
         clocks.Remove(request.Worker);
         ApplyWhenComplete();
         answers.Answer(request, new MessageHeader { Kind = MessageKind.Acknowledged });
@@ -336,11 +336,11 @@ internal sealed class ShardProtocol : IDisposable
     private void Return(ShardRequest request)
     {
         Replica?.Forward(request.Header);
-        leavers.Remove(request.Worker);
+        departedWorkers.Remove(request.Worker);
         clocks.Set(request.Worker, request.Header.Clock);
 
         // The worker that ended the training before did not mean this one.
-        step!.ForgetStop();
+        synchronousStep!.ForgetStop();
         answers.Answer(request, new MessageHeader { Kind = MessageKind.Acknowledged });
     }
 }

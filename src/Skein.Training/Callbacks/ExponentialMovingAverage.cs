@@ -155,6 +155,6 @@ public sealed class ExponentialMovingAverage : ITrainerCallback, IDisposable
     {
         using var noGradient = no_grad();
         if (strategy!.ShardsParameters) strategy.OnRestored(model!, new HashSet<string>());
-        else strategy.GiveParameters();
+        else strategy.CopyMastersToModel();
     }
 }

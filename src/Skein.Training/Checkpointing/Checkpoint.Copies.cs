@@ -18,23 +18,23 @@ public sealed partial class Checkpoint
     {
         ArgumentNullException.ThrowIfNull(storage);
         ArgumentOutOfRangeException.ThrowIfLessThan(ranks, 1);
-        bool isSame = ranks == Index.World.Size;
-        List<HeldPart>[] held = [.. Enumerable.Range(0, ranks).Select(static _ => new List<HeldPart>())];
+        bool isSameWorldSize = ranks == Index.World.Size;
+        List<PartMetadata>[] partsByRank = [.. Enumerable.Range(0, ranks).Select(static _ => new List<PartMetadata>())];
         foreach (SavedTensor tensor in Index.Tensors)
         {
             StateRule rule = tensor.StateRule;
-            if (rule == StateRule.Dropped && !isSame) continue;
-            int copies = isSame ? tensor.Copies : 1;
+            if (rule == StateRule.Dropped && !isSameWorldSize) continue;
+            int copies = isSameWorldSize ? tensor.Copies : 1;
             for (int copy = 0; copy < copies; copy++)
             {
                 if (tensor.Rule == "sharded" && tensor.Shape.Count > 0) ShardAcrossRanks(tensor);
-                else if (copies > 1) held[copy % ranks].Add(Part(tensor, TensorSlice.Whole(tensor.Shape), copy, copies));
-                else foreach (List<HeldPart> rank in held) rank.Add(Part(tensor, TensorSlice.Whole(tensor.Shape), 0, 1));
+                else if (copies > 1) partsByRank[copy % ranks].Add(DescribePart(tensor, TensorSlice.Whole(tensor.Shape), copy, copies));
+                else foreach (List<PartMetadata> rank in partsByRank) rank.Add(DescribePart(tensor, TensorSlice.Whole(tensor.Shape), 0, 1));
             }
         }
 
-        return Write(storage, Index with { RankState = null }, held, part => Read(
-            Index.Tensors.First(tensor => tensor.Name == part.Name), part.Box, isSame ? part.Copy : null)!);
+        return Write(storage, Index with { RankState = null }, partsByRank, part => Read(
+            Index.Tensors.First(tensor => tensor.Name == part.Name), part.Box, isSameWorldSize ? part.Copy : null)!);
 
         void ShardAcrossRanks(SavedTensor tensor)
         {
@@ -42,11 +42,11 @@ public sealed partial class Checkpoint
             for (int rank = 0; rank < ranks; rank++)
             {
                 long start = length * rank / ranks, end = length * (rank + 1) / ranks;
-                if (end > start) held[rank].Add(Part(tensor, TensorSlice.Whole(tensor.Shape).Along(0, start, end - start), 0, 1));
+                if (end > start) partsByRank[rank].Add(DescribePart(tensor, TensorSlice.Whole(tensor.Shape).Along(0, start, end - start), 0, 1));
             }
         }
 
-        static HeldPart Part(SavedTensor tensor, TensorSlice box, int copy, int copies) => HeldPart.Of(
+        static PartMetadata DescribePart(SavedTensor tensor, TensorSlice box, int copy, int copies) => PartMetadata.Of(
             tensor.Name, tensor.Type, new Placement(box, tensor.StateRule, copy, copies));
     }
 
@@ -66,7 +66,7 @@ public sealed partial class Checkpoint
         {
             foreach ((string name, Tensor value) in model)
             {
-                if (!values.TryAdd(Model + name, value)) throw new ArgumentException($"duplicate tensor name '{name}'", nameof(model));
+                if (!values.TryAdd(ModelPrefix + name, value)) throw new ArgumentException($"duplicate tensor name '{name}'", nameof(model));
             }
 
             if (values.Count == 0) throw new ArgumentException("there are no tensors", nameof(model));
@@ -82,23 +82,23 @@ public sealed partial class Checkpoint
     internal static Checkpoint Create(
         CheckpointStorage storage, IReadOnlyDictionary<string, Tensor> tensors, TrainingPosition position, string strategy)
     {
-        HeldPart[] held = [.. tensors.Select(static one => HeldPart.Of(one.Key, one.Value.dtype, Placement.Whole(one.Value.shape)))];
-        return Write(storage, CheckpointIndex.Empty(position, strategy), [held], part => tensors[part.Name].alias());
+        PartMetadata[] parts = [.. tensors.Select(static entry => PartMetadata.Of(entry.Key, entry.Value.dtype, Placement.Whole(entry.Value.shape)))];
+        return Write(storage, CheckpointIndex.Empty(position, strategy), [parts], part => tensors[part.Name].alias());
     }
 
     private static Checkpoint Write(
-        CheckpointStorage storage, CheckpointIndex about, IReadOnlyList<HeldPart>[] ranks, Func<HeldPart, Tensor> valueOf)
+        CheckpointStorage storage, CheckpointIndex baseIndex, IReadOnlyList<PartMetadata>[] partsByRank, Func<PartMetadata, Tensor> valueOf)
     {
-        using IDisposable held = storage.TryLock()
+        using IDisposable storageLock = storage.TryLock()
             ?? throw new IOException($"a running job writes its checkpoints to {storage.Name}: choose another output");
         var folder = new CheckpointFolder(storage);
-        string name = CheckpointFolder.NameOf(about.Step);
-        if (folder.CompletedSteps().Contains(about.Step))
+        string name = CheckpointFolder.NameOf(baseIndex.Step);
+        if (folder.CompletedSteps().Contains(baseIndex.Step))
         {
             throw new IOException($"there is a {name} in {storage.Name} already: choose another output");
         }
 
-        folder.WriteAll(about, ranks, (rank, part) => valueOf(ranks[rank][part]));
-        return Open(storage, about.Step);
+        folder.WriteAll(baseIndex, partsByRank, (rank, part) => valueOf(partsByRank[rank][part]));
+        return Open(storage, baseIndex.Step);
     }
 }

@@ -10,7 +10,7 @@ namespace Skein.Training.Checkpointing;
 /// </summary>
 public sealed partial class Checkpoint
 {
-    private const string Model = "model.";
+    private const string ModelPrefix = "model.";
 
     private readonly CheckpointReader reader;
     private readonly TrainingState state;
@@ -29,7 +29,7 @@ public sealed partial class Checkpoint
         Index = index;
         Name = $"{storage.Name}/{folder}";
         reader = new CheckpointReader(storage, index, folder);
-        this.state = state ?? reader.State();
+        this.state = state ?? reader.OpenState();
     }
 
     /// <summary>The checkpoint's path or URL.</summary>
@@ -42,7 +42,7 @@ public sealed partial class Checkpoint
     internal TrainingState State => state;
 
     /// <summary>Returns the same checkpoint with other parts for some tensors, which this rank has received.</summary>
-    internal Checkpoint Replace(IEnumerable<(string Name, IEnumerable<SavedPart> Parts)> tensors) =>
+    internal Checkpoint ReplaceParts(IEnumerable<(string Name, IEnumerable<SavedPart> Parts)> tensors) =>
         new(storage, Index, folderName, state.Replace(tensors));
 
     /// <summary>Returns the step numbers of all checkpoints in the storage, latest first, including incomplete checkpoints.</summary>
@@ -71,9 +71,9 @@ public sealed partial class Checkpoint
     {
         ArgumentNullException.ThrowIfNull(storage);
         var folder = new CheckpointFolder(storage);
-        if ((step ?? folder.FindLatestStep()) is { } found && storage.Files(CheckpointFolder.NameOf(found)).Count > 0)
+        if ((step ?? folder.FindLatestStep()) is { } chosenStep && storage.Files(CheckpointFolder.NameOf(chosenStep)).Count > 0)
         {
-            return OpenFolder(storage, CheckpointFolder.NameOf(found));
+            return OpenFolder(storage, CheckpointFolder.NameOf(chosenStep));
         }
 
         string others = folder.Steps() is [_, ..] steps ? $"; it has folders for steps {string.Join(", ", steps.Order())}" : "";
@@ -105,8 +105,8 @@ public sealed partial class Checkpoint
 
     /// <summary>The names of the model's parameters and buffers, as in its <c>state_dict</c>.</summary>
     public IEnumerable<string> ModelNames =>
-        Index.Tensors.Where(static tensor => tensor.Name.StartsWith(Model, StringComparison.Ordinal))
-            .Select(static tensor => tensor.Name[Model.Length..]);
+        Index.Tensors.Where(static tensor => tensor.Name.StartsWith(ModelPrefix, StringComparison.Ordinal))
+            .Select(static tensor => tensor.Name[ModelPrefix.Length..]);
 
     /// <summary>
     /// Enumerates the model's parameters and buffers as (name, tensor) pairs, which <see cref="SafeTensors.Write"/> accepts. Each tensor is
@@ -116,7 +116,7 @@ public sealed partial class Checkpoint
     {
         foreach (string name in ModelNames)
         {
-            if (Read(Model + name) is { } value) yield return (name, value);
+            if (Read(ModelPrefix + name) is { } value) yield return (name, value);
         }
     }
 
@@ -142,7 +142,7 @@ public sealed partial class Checkpoint
         var damaged = new HashSet<string>();
         foreach (string file in Index.Files.Keys)
         {
-            if (Try(() => reader.VerifyHeader(file)) is not { } damage) continue;
+            if (FindError(() => reader.VerifyHeader(file)) is not { } damage) continue;
             damaged.Add(file);
             yield return damage;
         }
@@ -151,11 +151,11 @@ public sealed partial class Checkpoint
         {
             foreach (SavedSlice slice in tensor.Slices.Where(slice => !damaged.Contains(slice.File)))
             {
-                if (Try(() => reader.Verify(tensor, slice)) is { } damage) yield return damage;
+                if (FindError(() => reader.Verify(tensor, slice)) is { } damage) yield return damage;
             }
         }
 
-        static string? Try(Action verify)
+        static string? FindError(Action verify)
         {
             try
             {
@@ -178,12 +178,12 @@ public sealed partial class Checkpoint
         int teams = Math.Clamp(Index.Files.Count, 1, ranks);
         (int member, int team) = Math.DivRem(rank, teams);
         int members = (ranks - team + teams - 1) / teams;
-        HashSet<string> files = [.. Index.Files.Keys.Where((_, place) => place % teams == team)];
+        HashSet<string> files = [.. Index.Files.Keys.Where((_, position) => position % teams == team)];
         IEnumerable<(SavedTensor Tensor, SavedSlice Slice)> localSlices = Index.Tensors
             .SelectMany(static tensor => tensor.Slices, static (tensor, slice) => (Tensor: tensor, Slice: slice))
             .Where(part => files.Contains(part.Slice.File))
             .OrderByDescending(static part => SafeTensorsHeader.Bytes(part.Slice.Shape, part.Tensor.Type))
-            .Where((_, place) => place % members == member);
+            .Where((_, position) => position % members == member);
         try
         {
             var parallel = new ParallelOptions { MaxDegreeOfParallelism = storage.ReadsAtOnce };
@@ -202,35 +202,35 @@ public sealed partial class Checkpoint
     public IEnumerable<TensorDifference> DifferencesFrom(Checkpoint other)
     {
         ArgumentNullException.ThrowIfNull(other);
-        Dictionary<string, SavedTensor> there = other.Index.Tensors.ToDictionary(static tensor => tensor.Name);
+        Dictionary<string, SavedTensor> unmatched = other.Index.Tensors.ToDictionary(static tensor => tensor.Name);
         foreach (SavedTensor tensor in Index.Tensors)
         {
-            if (!there.Remove(tensor.Name, out SavedTensor? same)) yield return new TensorDifference(tensor.Name, tensor, null, null);
-            else if (!tensor.Shape.SequenceEqual(same.Shape)) yield return new TensorDifference(tensor.Name, tensor, same, null);
-            else if (Compare(tensor, other, same) is { } largest) yield return new TensorDifference(tensor.Name, tensor, same, largest);
+            if (!unmatched.Remove(tensor.Name, out SavedTensor? otherTensor)) yield return new TensorDifference(tensor.Name, tensor, null, null);
+            else if (!tensor.Shape.SequenceEqual(otherTensor.Shape)) yield return new TensorDifference(tensor.Name, tensor, otherTensor, null);
+            else if (FindMaxDifference(tensor, other, otherTensor) is { } maxDifference) yield return new TensorDifference(tensor.Name, tensor, otherTensor, maxDifference);
         }
 
-        foreach (SavedTensor tensor in there.Values) yield return new TensorDifference(tensor.Name, null, tensor, null);
+        foreach (SavedTensor tensor in unmatched.Values) yield return new TensorDifference(tensor.Name, null, tensor, null);
     }
 
     // Null: they are the same.
-    private double? Compare(SavedTensor tensor, Checkpoint other, SavedTensor same)
+    private double? FindMaxDifference(SavedTensor tensor, Checkpoint other, SavedTensor otherTensor)
     {
         using DisposeScope scope = NewDisposeScope();
-        int?[] copies = tensor.Copies == same.Copies ? [.. Enumerable.Range(0, tensor.Copies).Cast<int?>()] : [null];
-        double? largest = null;
+        int?[] copies = tensor.Copies == otherTensor.Copies ? [.. Enumerable.Range(0, tensor.Copies).Cast<int?>()] : [null];
+        double? maxDifference = null;
         foreach (int? copy in copies)
         {
             // What means nothing among another number of ranks.
-            if (Read(tensor.Name, copy) is not { } values || other.Read(tensor.Name, copy) is not { } its) continue;
-            Tensor differs = values.ne(its).logical_and_(values.isnan().logical_and_(its.isnan()).logical_not_());
+            if (Read(tensor.Name, copy) is not { } values || other.Read(tensor.Name, copy) is not { } otherValues) continue;
+            Tensor differs = values.ne(otherValues).logical_and_(values.isnan().logical_and_(otherValues.isnan()).logical_not_());
             bool isSame = !differs.any().item<bool>();
-            if (isSame && values.dtype == its.dtype) continue;
-            double difference = isSame ? 0 : (values[differs].to(float64) - its[differs].to(float64)).abs().max().item<double>();
-            largest = double.IsNaN(difference) ? difference : Math.Max(largest ?? 0, difference);
+            if (isSame && values.dtype == otherValues.dtype) continue;
+            double difference = isSame ? 0 : (values[differs].to(float64) - otherValues[differs].to(float64)).abs().max().item<double>();
+            maxDifference = double.IsNaN(difference) ? difference : Math.Max(maxDifference ?? 0, difference);
         }
 
-        return largest;
+        return maxDifference;
     }
 
     private Tensor? Read(SavedTensor tensor, TensorSlice slice, int? copy)

@@ -29,10 +29,10 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
     private const string LatestFile = "latest";
 
     // Marker files in a checkpoint's folder; writing the step again removes them.
-    private const string Attempts = "attempts";
-    private const string Superseded = "superseded";
-    private const string Finished = "finished";
-    private const int LongestMarker = 64;
+    private const string AttemptsMarker = "attempts";
+    private const string SupersededMarker = "superseded";
+    private const string FinishedMarker = "finished";
+    private const int MaxMarkerBytes = 64;
 
     // After this many jobs have crashed before writing a further checkpoint, the one they resumed from is the suspect.
     private const int MaxAttempts = 2;
@@ -94,19 +94,19 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
 
         foreach ((string file, long expected) in index.Files)
         {
-            if (files.TryGetValue(file, out long there) && there == expected) continue;
-            string what = there == 0 ? "is missing or empty" : $"has {there} bytes";
-            throw new InvalidDataException($"{name}/{file} {what}, but was written with {expected} bytes: the checkpoint is damaged");
+            if (files.TryGetValue(file, out long actual) && actual == expected) continue;
+            string problem = actual == 0 ? "is missing or empty" : $"has {actual} bytes";
+            throw new InvalidDataException($"{name}/{file} {problem}, but was written with {expected} bytes: the checkpoint is damaged");
         }
 
         return index;
     }
 
     /// <summary>Finds the latest intact checkpoint.</summary>
-    /// <param name="skipped">Receives the reason for each later one that is skipped.</param>
+    /// <param name="onSkipped">Receives the reason for each later one that is skipped.</param>
     /// <param name="below">Only earlier steps count.</param>
     /// <returns>Null if there is none.</returns>
-    public CheckpointIndex? Latest(Action<string> skipped, long below = long.MaxValue)
+    public CheckpointIndex? FindLatestIntact(Action<string> onSkipped, long below = long.MaxValue)
     {
         CheckpointIndex? suspect = null;
         CheckpointIndex? nonFinite = null;
@@ -118,18 +118,18 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
                 CheckpointIndex index = Read(step);
                 if (index.IsNonFinite)
                 {
-                    if (nonFinite is null) skipped($"{storage.Name}/{NameOf(step)} has weights that are NaN or infinite");
+                    if (nonFinite is null) onSkipped($"{storage.Name}/{NameOf(step)} has weights that are NaN or infinite");
                     nonFinite ??= index;
                     continue;
                 }
 
-                if (AttemptsOf(step) < MaxAttempts) return index;
+                if (ReadCrashCount(step) < MaxAttempts) return index;
                 suspect ??= index;
-                skipped($"{storage.Name}/{NameOf(step)} is skipped: the last {MaxAttempts} jobs that resumed from it crashed");
+                onSkipped($"{storage.Name}/{NameOf(step)} is skipped: the last {MaxAttempts} jobs that resumed from it crashed");
             }
             catch (InvalidDataException error) when (!StoredFormat.IsNewer(error))
             {
-                skipped(error.Message);
+                onSkipped(error.Message);
             }
         }
 
@@ -155,7 +155,7 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
     public bool AreReplaceable()
     {
         if (!AreAllAutomatic()) return false;
-        return Latest(static _ => { }) is not { } latest || latest.IsOptional || IsFinished(latest.Step);
+        return FindLatestIntact(static _ => { }) is not { } latest || latest.IsOptional || IsFinished(latest.Step);
     }
 
     /// <summary>Returns the last step of an earlier run that a new job must not overwrite; 0 if there is none.</summary>
@@ -167,7 +167,7 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
 
     /// <summary>Refuses storage that has no checkpoints only because it is one folder level off.</summary>
     /// <exception cref="InvalidDataException">It is; the message names the right folder.</exception>
-    public void CheckLevel()
+    public void CheckFolderLevel()
     {
         if (CompletedSteps().Any()) return;
         string name = storage.Name.TrimEnd('/', Path.DirectorySeparatorChar);
@@ -201,8 +201,8 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
 
     /// <summary>Completes a checkpoint whose parts are written, and deletes the files of an earlier one of the same step.</summary>
     /// <param name="index">The checkpoint's index.</param>
-    /// <param name="hasRivals">Whether other processes may be writing the same step, whose files must then stay.</param>
-    public void Write(CheckpointIndex index, bool hasRivals = false)
+    /// <param name="hasConcurrentWriters">Whether other processes may be writing the same step, whose files must then stay.</param>
+    public void Commit(CheckpointIndex index, bool hasConcurrentWriters = false)
     {
         string folder = NameOf(index.Step);
         if (index.IsNonFinite && TryRead(index.Step) is { IsNonFinite: false })
@@ -211,39 +211,39 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
         }
 
         // A rival that has written its index has finished, so its files are safe to delete.
-        IEnumerable<string> replaced = hasRivals ? TryRead(index.Step)?.Files.Keys ?? [] : [];
+        IEnumerable<string> replaced = hasConcurrentWriters ? TryRead(index.Step)?.Files.Keys ?? [] : [];
         storage.Write(folder, CheckpointIndex.FileName, new MemoryStream(index.Write()));
-        IEnumerable<string> others = hasRivals ? [Attempts, Superseded, Finished, .. replaced] : storage.Files(folder).Keys;
-        storage.Delete(folder, [.. others.Where(file => file != CheckpointIndex.FileName && !index.Files.ContainsKey(file))]);
+        IEnumerable<string> candidates = hasConcurrentWriters ? [AttemptsMarker, SupersededMarker, FinishedMarker, .. replaced] : storage.Files(folder).Keys;
+        storage.Delete(folder, [.. candidates.Where(file => file != CheckpointIndex.FileName && !index.Files.ContainsKey(file))]);
         storage.Write("", LatestFile, new MemoryStream(Encoding.UTF8.GetBytes($"{folder}\n")));
     }
 
     /// <summary>Writes a whole checkpoint from this process.</summary>
-    /// <param name="about">The index without files and tensors.</param>
-    /// <param name="ranks">The parts for each rank's file.</param>
+    /// <param name="baseIndex">The index without files and tensors.</param>
+    /// <param name="partsByRank">The parts for each rank's file.</param>
     /// <param name="valueOf">Returns the values of a part, by rank and position in that rank's list.</param>
-    /// <param name="hasRivals">Whether other processes may be writing the same step. The last index then wins.</param>
+    /// <param name="hasConcurrentWriters">Whether other processes may be writing the same step. The last index then wins.</param>
     public CheckpointIndex WriteAll(
-        CheckpointIndex about, IReadOnlyList<HeldPart>[] ranks, Func<int, int, Tensor> valueOf, bool hasRivals = false)
+        CheckpointIndex baseIndex, IReadOnlyList<PartMetadata>[] partsByRank, Func<int, int, Tensor> valueOf, bool hasConcurrentWriters = false)
     {
-        CheckpointPlan plan = CheckpointPlan.Make(ranks);
+        CheckpointPlan plan = CheckpointPlan.Create(partsByRank);
         var files = new List<WrittenFile>();
         foreach (int rank in Enumerable.Range(0, plan.Ranks))
         {
-            using var image = new PartImage(plan.ListSlices(rank));
-            image.CopyValues(part => valueOf(rank, part));
-            WritePart(about.Step, plan.FileOf(rank), image.Open());
-            if (image.HasNonFiniteWeights(mustBeFinite: null)) about = about with { IsNonFinite = true };
-            files.Add(new WrittenFile(image.Length, image.Checksums()));
+            using var stagedFile = new StagedFile(plan.ListSlices(rank));
+            stagedFile.CopyValues(part => valueOf(rank, part));
+            WritePart(baseIndex.Step, plan.FileOf(rank), stagedFile.Open());
+            if (stagedFile.HasNonFiniteWeights(mustBeFinite: null)) baseIndex = baseIndex with { IsNonFinite = true };
+            files.Add(new WrittenFile(stagedFile.Length, stagedFile.ComputeChecksums()));
         }
 
-        CheckpointIndex index = plan.Describe(about, files);
-        Write(index, hasRivals);
+        CheckpointIndex index = plan.BuildIndex(baseIndex, files);
+        Commit(index, hasConcurrentWriters);
         return index;
     }
 
     /// <summary>Rotates old checkpoints after a run has completed a new one, and reports that one.</summary>
-    public void Finish(CheckpointIndex index, CheckpointOptions options)
+    public void RotateAndReport(CheckpointIndex index, CheckpointOptions options)
     {
         TrainingInstruments.RecordCheckpoint();
         if (index.IsNonFinite) options.Warn($"the weights in the checkpoint of step {index.Step} are NaN or infinite");
@@ -284,37 +284,37 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
     public void DeleteAll()
     {
         foreach (long step in Steps().Order()) Delete(step);
-        HostCopies.DeleteOthers(storage, retainedSteps: []);
+        HostCopies.DeleteAllExcept(storage, retainedSteps: []);
         new RollbackLog(storage).Clear();
     }
 
     /// <summary>Records on the latest checkpoint, if there is one, that its run has ended with a model.</summary>
     public void MarkFinished()
     {
-        if (Latest(static _ => { }) is { } latest) Mark(latest.Step, Finished, "\n");
+        if (FindLatestIntact(static _ => { }) is { } latest) WriteMarker(latest.Step, FinishedMarker, "\n");
     }
 
     /// <summary>Returns whether the run has ended with a model, and this is its last checkpoint.</summary>
-    public bool IsFinished(long step) => storage.Files(NameOf(step)).ContainsKey(Finished);
+    public bool IsFinished(long step) => storage.Files(NameOf(step)).ContainsKey(FinishedMarker);
 
     /// <summary>Keeps a checkpoint whose values are damaged from counting as saved, until its step is written again.</summary>
-    public void Supersede(long step) => Mark(step, Superseded, "damaged\n");
+    public void Supersede(long step) => WriteMarker(step, SupersededMarker, "damaged\n");
 
     /// <summary>Records that a job has crashed after resuming from a checkpoint.</summary>
-    public void CountCrash(long step) => Mark(step, Attempts, $"{AttemptsOf(step) + 1}");
+    public void CountCrash(long step) => WriteMarker(step, AttemptsMarker, $"{ReadCrashCount(step) + 1}");
 
     /// <summary>Records that the job which resumed from a checkpoint ended without a crash.</summary>
-    public void Succeeded(long step) => Unmark(step, Attempts);
+    public void ClearCrashes(long step) => DeleteMarker(step, AttemptsMarker);
 
-    /// <summary>Makes a checkpoint the latest for <see cref="Latest"/>, without deleting the later ones.</summary>
+    /// <summary>Makes a checkpoint the latest for <see cref="FindLatestIntact"/>, without deleting the later ones.</summary>
     /// <returns>The later steps.</returns>
     public long[] RollBackTo(long step)
     {
-        long[] later = [.. CompletedSteps().Where(other => other > step && !IsSuperseded(other)).Order()];
+        long[] later = [.. CompletedSteps().Where(candidate => candidate > step && !IsSuperseded(candidate)).Order()];
         // Both ends tell these checkpoints from those that another rollback has superseded.
-        foreach (long other in later) Mark(other, Superseded, $"{NameOf(step)}\n{NameOf(later[^1])}\n");
+        foreach (long candidate in later) WriteMarker(candidate, SupersededMarker, $"{NameOf(step)}\n{NameOf(later[^1])}\n");
         RestoreHistory(step);
-        foreach (string marker in (string[])[Superseded, Finished, Attempts]) Unmark(step, marker);
+        foreach (string marker in (string[])[SupersededMarker, FinishedMarker, AttemptsMarker]) DeleteMarker(step, marker);
         return later;
     }
 
@@ -331,30 +331,30 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
         }
     }
 
-    public bool IsSuperseded(long step) => storage.Files(NameOf(step)).ContainsKey(Superseded);
+    public bool IsSuperseded(long step) => storage.Files(NameOf(step)).ContainsKey(SupersededMarker);
 
     /// <summary>Restores the earlier checkpoints that were superseded together with a step. Rotation would delete them.</summary>
     private void RestoreHistory(long step)
     {
-        string cause = ReadMarker(step, Superseded);
+        string cause = ReadMarker(step, SupersededMarker);
         bool wasRolledBack = cause.StartsWith(Prefix, StringComparison.Ordinal);
         if (!wasRolledBack) return;
-        foreach (long earlier in Steps().Where(other => other < step && ReadMarker(other, Superseded) == cause))
+        foreach (long earlier in Steps().Where(candidate => candidate < step && ReadMarker(candidate, SupersededMarker) == cause))
         {
-            Unmark(earlier, Superseded);
+            DeleteMarker(earlier, SupersededMarker);
         }
     }
 
-    private int AttemptsOf(long step) => int.TryParse(ReadMarker(step, Attempts), CultureInfo.InvariantCulture, out int count) ? count : 0;
+    private int ReadCrashCount(long step) => int.TryParse(ReadMarker(step, AttemptsMarker), CultureInfo.InvariantCulture, out int count) ? count : 0;
 
     /// <summary>Returns the content of a marker file; empty if there is none.</summary>
     private string ReadMarker(long step, string marker)
     {
         if (!storage.Files(NameOf(step)).TryGetValue(marker, out long length) || length == 0) return "";
-        return Encoding.UTF8.GetString(storage.ReadAll(NameOf(step), marker, Math.Min(length, LongestMarker)));
+        return Encoding.UTF8.GetString(storage.ReadAll(NameOf(step), marker, Math.Min(length, MaxMarkerBytes)));
     }
 
-    private void Mark(long step, string marker, string content)
+    private void WriteMarker(long step, string marker, string content)
     {
         // Rotation may have deleted the checkpoint that a job resumed from.
         if (storage.IsLink(NameOf(step)) || !IsCompleted(step)) return;
@@ -368,7 +368,7 @@ internal sealed class CheckpointFolder(CheckpointStorage storage)
         }
     }
 
-    private void Unmark(long step, string marker)
+    private void DeleteMarker(long step, string marker)
     {
         if (!storage.IsLink(NameOf(step)) && storage.Files(NameOf(step)).ContainsKey(marker)) storage.Delete(NameOf(step), [marker]);
     }

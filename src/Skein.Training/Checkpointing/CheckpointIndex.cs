@@ -31,7 +31,7 @@ public sealed partial record CheckpointIndex
     // Up to 10 MB of JSON.
     private const int MaxPlainSlices = 20_000;
 
-    private static ReadOnlySpan<byte> Checksum => ",\"crc32c\":"u8;
+    private static ReadOnlySpan<byte> ChecksumField => ",\"crc32c\":"u8;
 
     private static readonly JsonSerializerOptions Json = new()
     {
@@ -185,7 +185,7 @@ public sealed partial record CheckpointIndex
     internal byte[] Write()
     {
         ReadOnlySpan<byte> members = JsonSerializer.SerializeToUtf8Bytes(Version == PackedVersion ? Pack() : this, Json).AsSpan()[..^1];
-        byte[] file = [.. members, .. Checksum, .. Encoding.UTF8.GetBytes($"{Crc32C.Of(members)}}}")];
+        byte[] file = [.. members, .. ChecksumField, .. Encoding.UTF8.GetBytes($"{Crc32C.Of(members)}}}")];
         return file.Length <= MaxBytes ? file : throw new IOException($"its index has {file.Length} bytes, and the limit is {MaxBytes}");
     }
 
@@ -203,8 +203,8 @@ public sealed partial record CheckpointIndex
             index.Check();
             if (index.Version == PackedVersion) index = index.Unpack();
             foreach (SavedTensor tensor in index.Tensors) tensor.Check(index.Files);
-            int members = json.LastIndexOf(Checksum);
-            return members >= 0 && Encoding.UTF8.GetString(json[(members + Checksum.Length)..]) == $"{Crc32C.Of(json[..members])}}}"
+            int members = json.LastIndexOf(ChecksumField);
+            return members >= 0 && Encoding.UTF8.GetString(json[(members + ChecksumField.Length)..]) == $"{Crc32C.Of(json[..members])}}}"
                 ? index
                 : throw new InvalidDataException("its checksum does not match");
         }
@@ -326,8 +326,8 @@ public sealed record SavedTensor(
     internal StateRule StateRule => Rules[Rule];
 
     /// <summary>The name of a rule.</summary>
-    internal static string NameOf(StateRule rule, bool isWhole) =>
-        rule == StateRule.Placed && isWhole ? "replicated" : Rules.First(entry => entry.Value == rule).Key;
+    internal static string NameOf(StateRule rule, bool isFullTensor) =>
+        rule == StateRule.Placed && isFullTensor ? "replicated" : Rules.First(entry => entry.Value == rule).Key;
 
     /// <exception cref="InvalidDataException">Something does not fit.</exception>
     internal void Check(IReadOnlyDictionary<string, long> files)
@@ -344,15 +344,15 @@ public sealed record SavedTensor(
             throw new InvalidDataException($"tensor {Name} has a negative or oversized shape [{string.Join(", ", Shape)}]");
         }
 
-        SavedSlice? last = null;
+        SavedSlice? previous = null;
         long? bytes = null;
         foreach (SavedSlice slice in Slices)
         {
-            if (slice?.SharesBoxWith(last) != true) bytes = MeasureBox(slice);
-            last = slice;
+            if (slice?.SharesBoxWith(previous) != true) bytes = MeasureBox(slice);
+            previous = slice;
             bool fits = slice is { File: not null, Key: not null, Copy: >= 0 } && slice.Copy < Copies
                 && files.TryGetValue(slice.File, out long length) && bytes <= length
-                && (slice.Crc32cOfBlocks is not { } sums || sums.Count == BlockSums.Count(bytes ?? 0));
+                && (slice.Crc32cOfBlocks is not { } checksums || checksums.Count == BlockChecksums.Count(bytes ?? 0));
             if (!fits)
             {
                 throw new InvalidDataException(
@@ -360,7 +360,7 @@ public sealed record SavedTensor(
             }
         }
 
-        if (last is null) throw new InvalidDataException($"the tensor '{Name}' has no 'slices'");
+        if (previous is null) throw new InvalidDataException($"the tensor '{Name}' has no 'slices'");
     }
 
     /// <summary>Returns a slice's size in bytes; null unless it lies within the tensor.</summary>
@@ -388,7 +388,7 @@ public sealed record SavedTensor(
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed record SavedSlice(string File, string Key, IReadOnlyList<long> Offset, IReadOnlyList<long> Shape, uint Crc32c, int Copy = 0)
 {
-    /// <summary>The checksums by which a part of it is verified (<see cref="BlockSums"/>); null where it is one block.</summary>
+    /// <summary>The checksums by which a part of it is verified (<see cref="BlockChecksums"/>); null where it is one block.</summary>
     [JsonInclude]
     [JsonPropertyName("crc32c_of_blocks")]
     [JsonIgnore(Condition = JsonIgnoreCondition.WhenWritingNull)]

@@ -5,7 +5,7 @@ namespace Skein.Training.Checkpointing;
 /// <summary>The text form of <see cref="CheckpointOptions.Interval"/>.</summary>
 internal static class CheckpointInterval
 {
-    private const double ShortestSeconds = 0.001, LongestSeconds = 30 * 86_400;
+    private const double MinSeconds = 0.001, MaxSeconds = 30 * 86_400;
 
     /// <summary>Parses a duration; returns null for <c>off</c>.</summary>
     /// <exception cref="FormatException">It is neither.</exception>
@@ -13,7 +13,7 @@ internal static class CheckpointInterval
     {
         if (text == "off") return null;
         double seconds = Quantity.ParseTimeLimit(text) ?? 0;
-        if (seconds is >= ShortestSeconds and <= LongestSeconds) return TimeSpan.FromSeconds(seconds);
+        if (seconds is >= MinSeconds and <= MaxSeconds) return TimeSpan.FromSeconds(seconds);
         throw new FormatException($"--checkpoint-interval is '{text}': pass a duration from 1ms to 720h, such as 90s or 10m, or off");
     }
 }

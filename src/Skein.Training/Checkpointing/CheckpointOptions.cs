@@ -103,7 +103,7 @@ public sealed record CheckpointOptions(CheckpointStorage Storage)
     internal bool IsAutomatic { get; init; }
 
     /// <summary>Whether old checkpoints thin out with age, and a run that outlasts the interval saves its milestones.</summary>
-    internal bool KeepsHistory => IsAutomatic && Interval is not null && EverySteps is null;
+    internal bool RetainsHistory => IsAutomatic && Interval is not null && EverySteps is null;
 
     /// <summary>Whether even a short fit saves its last step, so that it can be extended.</summary>
     internal bool SavesLastStep { get; init; }
@@ -134,7 +134,7 @@ public sealed record CheckpointOptions(CheckpointStorage Storage)
     /// </exception>
     public void CheckResume()
     {
-        if (Resume) new CheckpointFolder(Storage).CheckLevel();
+        if (Resume) new CheckpointFolder(Storage).CheckFolderLevel();
         if (ResumeFrom is not null) new ResumeChoice(this).FindResumed();
     }
 

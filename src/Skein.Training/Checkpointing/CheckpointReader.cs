@@ -12,21 +12,21 @@ namespace Skein.Training.Checkpointing;
 internal sealed unsafe class CheckpointReader(CheckpointStorage storage, CheckpointIndex index, string? folder = null)
 {
     // A bucket is asked again for all of a request that fails.
-    private const long LongestRequest = 16 << 20;
-    private const int LongestPiece = 512 << 10;
+    private const long MaxRequestBytes = 16 << 20;
+    private const int MaxPieceBytes = 512 << 10;
 
     private readonly string folder = folder ?? CheckpointFolder.NameOf(index.Step);
     private readonly Dictionary<string, Dictionary<string, (long Begin, long Bytes)>> headers = [];
 
     /// <summary>Returns what was saved, whose values are read when a rank takes its part of them.</summary>
-    public TrainingState State() => new(index.Tensors.ToDictionary(static tensor => tensor.Name, ListParts), storage.ReadsAtOnce);
+    public TrainingState OpenState() => new(index.Tensors.ToDictionary(static tensor => tensor.Name, ListParts), storage.ReadsAtOnce);
 
     /// <summary>Compares the values of a slice with its checksum.</summary>
     /// <exception cref="InvalidDataException">They are not what was written; names the file and the tensor.</exception>
     public void Verify(SavedTensor tensor, SavedSlice slice)
     {
         long bytes = SafeTensorsHeader.Bytes(slice.Shape, tensor.Type)!.Value;
-        if (bytes > 0 && Read(slice.File, Find(tensor, slice), (0, bytes), [], null, 0) != slice.Crc32c) throw Mismatch(tensor, slice);
+        if (bytes > 0 && ReadRange(slice.File, FindOffset(tensor, slice), (0, bytes), [], null, 0) != slice.Crc32c) throw CreateMismatchError(tensor, slice);
     }
 
     /// <summary>Compares the header of a file with what was written.</summary>
@@ -44,27 +44,27 @@ internal sealed unsafe class CheckpointReader(CheckpointStorage storage, Checkpo
     {
         torch.ScalarType type = tensor.Type;
         StateRule rule = tensor.StateRule;
-        SavedSlice? last = null;
+        SavedSlice? previous = null;
         TensorSlice? box = null;
         foreach (SavedSlice slice in tensor.Slices)
         {
-            if (box is null || !slice.SharesBoxWith(last)) box = TensorSlice.OfBox(tensor.Shape, slice.Offset, slice.Shape);
-            last = slice;
+            if (box is null || !slice.SharesBoxWith(previous)) box = TensorSlice.OfBox(tensor.Shape, slice.Offset, slice.Shape);
+            previous = slice;
             yield return new PartInFile(this, tensor, slice, new(box, rule, slice.Copy, tensor.Copies), type);
         }
     }
 
     private string NameOf(SavedTensor tensor, SavedSlice slice) => $"{storage.Name}/{folder}/{slice.File}: {tensor.Name}";
 
-    private InvalidDataException Mismatch(SavedTensor tensor, SavedSlice slice) =>
+    private InvalidDataException CreateMismatchError(SavedTensor tensor, SavedSlice slice) =>
         new($"{NameOf(tensor, slice)} is damaged: its checksum does not match");
 
-    private long Find(SavedTensor tensor, SavedSlice slice)
+    private long FindOffset(SavedTensor tensor, SavedSlice slice)
     {
         Dictionary<string, (long Begin, long Bytes)> header;
         lock (headers)
         {
-            if (!headers.TryGetValue(slice.File, out header!)) headers.Add(slice.File, header = FindAll(slice.File));
+            if (!headers.TryGetValue(slice.File, out header!)) headers.Add(slice.File, header = ReadLocations(slice.File));
         }
 
         long bytes = SafeTensorsHeader.Bytes(slice.Shape, tensor.Type)!.Value;
@@ -73,7 +73,7 @@ internal sealed unsafe class CheckpointReader(CheckpointStorage storage, Checkpo
             : throw new InvalidDataException($"{NameOf(tensor, slice)} is missing or has the wrong size: the checkpoint is damaged");
     }
 
-    private Dictionary<string, (long Begin, long Bytes)> FindAll(string file)
+    private Dictionary<string, (long Begin, long Bytes)> ReadLocations(string file)
     {
         (byte[] header, IReadOnlyList<SafeTensor> tensors) = ReadHeader(file);
         long origin = sizeof(ulong) + header.Length;
@@ -99,40 +99,40 @@ internal sealed unsafe class CheckpointReader(CheckpointStorage storage, Checkpo
     /// <summary>Reads a stretch of a slice, and puts where it belongs what is wanted of it.</summary>
     /// <param name="file">The slice's.</param>
     /// <param name="begin">Where the slice begins in it.</param>
-    /// <param name="stretch">In bytes from there.</param>
+    /// <param name="range">In bytes from there.</param>
     /// <param name="runs">What is wanted, in bytes and in rising order.</param>
-    /// <param name="to">The memory that they go to.</param>
-    /// <param name="sum">The checksum of what is before the stretch.</param>
+    /// <param name="destination">The memory that they go to.</param>
+    /// <param name="checksum">The checksum of what is before the stretch.</param>
     /// <returns>The checksum up to its end: taken while a piece is in the processor's cache.</returns>
-    private uint Read(string file, long begin, (long Start, long End) stretch, ReadOnlySpan<CommonRun> runs, byte* to, uint sum)
+    private uint ReadRange(string file, long begin, (long Start, long End) range, ReadOnlySpan<CommonRun> runs, byte* destination, uint checksum)
     {
-        using IMemoryOwner<byte> scratch = MemoryPool<byte>.Shared.Rent(LongestPiece);
-        for (long at = stretch.Start, end; at < stretch.End; at = end)
+        using IMemoryOwner<byte> scratch = MemoryPool<byte>.Shared.Rent(MaxPieceBytes);
+        for (long position = range.Start, end; position < range.End; position = end)
         {
-            end = Math.Min(at + LongestRequest, stretch.End);
-            using Stream part = storage.OpenRead(folder, file, begin + at, end - at);
-            for (; at < end; at += LongestPiece)
+            end = Math.Min(position + MaxRequestBytes, range.End);
+            using Stream part = storage.OpenRead(folder, file, begin + position, end - position);
+            for (; position < end; position += MaxPieceBytes)
             {
-                int length = (int)Math.Min(LongestPiece, end - at);
-                while (runs is [var done, ..] && done.From + done.Count <= at) runs = runs[1..];
-                bool isWanted = runs is [var next, ..] && next.From <= at && at + length <= next.From + next.Count;
-                Span<byte> piece = isWanted ? new Span<byte>(to + runs[0].To + at - runs[0].From, length) : scratch.Memory.Span[..length];
+                int length = (int)Math.Min(MaxPieceBytes, end - position);
+                while (runs is [var done, ..] && done.From + done.Count <= position) runs = runs[1..];
+                bool isWanted = runs is [var next, ..] && next.From <= position && position + length <= next.From + next.Count;
+                Span<byte> piece = isWanted ? new Span<byte>(destination + runs[0].To + position - runs[0].From, length) : scratch.Memory.Span[..length];
                 storage.Fill(piece, part, folder, file);
-                sum = Crc32C.Of(piece, sum);
-                if (!isWanted) Pick(piece, at, runs, to);
+                checksum = Crc32C.Of(piece, checksum);
+                if (!isWanted) CopyRuns(piece, position, runs, destination);
             }
         }
 
-        return sum;
+        return checksum;
     }
 
-    private static void Pick(ReadOnlySpan<byte> piece, long at, ReadOnlySpan<CommonRun> runs, byte* to)
+    private static void CopyRuns(ReadOnlySpan<byte> piece, long position, ReadOnlySpan<CommonRun> runs, byte* destination)
     {
         foreach (CommonRun run in runs)
         {
-            long first = Math.Max(at, run.From), count = Math.Min(at + piece.Length, run.From + run.Count) - first;
+            long first = Math.Max(position, run.From), count = Math.Min(position + piece.Length, run.From + run.Count) - first;
             if (count <= 0) return;
-            piece.Slice((int)(first - at), (int)count).CopyTo(new Span<byte>(to + run.To + first - run.From, (int)count));
+            piece.Slice((int)(first - position), (int)count).CopyTo(new Span<byte>(destination + run.To + first - run.From, (int)count));
         }
     }
 
@@ -140,11 +140,11 @@ internal sealed unsafe class CheckpointReader(CheckpointStorage storage, Checkpo
     private sealed class PartInFile(CheckpointReader reader, SavedTensor tensor, SavedSlice slice, Placement place, torch.ScalarType type)
         : SavedPart(place, type)
     {
-        public override void Copy(IReadOnlyList<CommonRun> runs, byte* to)
+        public override void Copy(IReadOnlyList<CommonRun> runs, byte* destination)
         {
-            long size = Type.ElementSize(), begin = reader.Find(tensor, slice), bytes = Placement.Slice.Count * size;
-            IReadOnlyList<uint> sums = slice.Crc32cOfBlocks ?? [slice.Crc32c];
-            long block = sums.Count > 1 ? BlockSums.BlockBytes(bytes) : bytes;
+            long size = Type.ElementSize(), begin = reader.FindOffset(tensor, slice), bytes = Placement.Slice.Count * size;
+            IReadOnlyList<uint> checksums = slice.Crc32cOfBlocks ?? [slice.Crc32c];
+            long block = checksums.Count > 1 ? BlockChecksums.BlockBytes(bytes) : bytes;
             ReadOnlySpan<CommonRun> rest = runs.Where(static run => run.Count > 0)
                 .Select(run => new CommonRun(run.To * size, run.From * size, run.Count * size)).ToArray();
             while (!rest.IsEmpty)
@@ -156,10 +156,10 @@ internal sealed unsafe class CheckpointReader(CheckpointStorage storage, Checkpo
                     last = (int)((rest[count].From + rest[count].Count - 1) / block);
                 }
 
-                (long, long) stretch = (first * block, Math.Min(bytes, (last + 1) * block));
-                if (reader.Read(slice.File, begin, stretch, rest[..count], to, first == 0 ? 0 : sums[first - 1]) != sums[last])
+                (long, long) range = (first * block, Math.Min(bytes, (last + 1) * block));
+                if (reader.ReadRange(slice.File, begin, range, rest[..count], destination, first == 0 ? 0 : checksums[first - 1]) != checksums[last])
                 {
-                    throw reader.Mismatch(tensor, slice);
+                    throw reader.CreateMismatchError(tensor, slice);
                 }
 
                 rest = rest[count..];

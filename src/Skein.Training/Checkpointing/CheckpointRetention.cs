@@ -14,7 +14,7 @@ namespace Skein.Training.Checkpointing;
 internal sealed class CheckpointRetention(CheckpointFolder folder, CheckpointOptions options)
 {
     private const int MinRetained = 2;
-    private const double LargestAgeRatio = 2;
+    private const double MaxAgeRatio = 2;
 
     // Of the space that would be free without the checkpoints.
     private const double MaxDiskFraction = 0.25;
@@ -24,10 +24,10 @@ internal sealed class CheckpointRetention(CheckpointFolder folder, CheckpointOpt
     /// <summary>Applies the policy up to a run's latest checkpoint. Later steps are left from before a rollback, and stay.</summary>
     public void Apply(CheckpointIndex latest)
     {
-        if (options.Keep is null && !options.KeepsHistory) return;
+        if (options.Keep is null && !options.RetainsHistory) return;
         long[] steps = [.. folder.Steps().Where(step => step <= latest.Step)];
-        List<long> spent = options.Keep is { } keep ? ChooseByCount(steps, keep) : ChooseByAge(steps);
-        foreach (long step in spent)
+        List<long> expired = options.Keep is { } keep ? ListExpiredByCount(steps, keep) : ListExpiredByAge(steps);
+        foreach (long step in expired)
         {
             bool isBetterThanLatest = latest.IsNonFinite && folder.TryRead(step) is { IsNonFinite: false };
             if (!isBetterThanLatest) folder.Delete(step);
@@ -43,7 +43,7 @@ internal sealed class CheckpointRetention(CheckpointFolder folder, CheckpointOpt
         return olderAge / Math.Max(newerAge, double.Epsilon);
     }
 
-    private List<long> ChooseByCount(long[] steps, int keep)
+    private List<long> ListExpiredByCount(long[] steps, int keep)
     {
         // Each check reads an index, possibly from a bucket, and those kept for good may be thousands.
         if (steps.Length <= keep) return [];
@@ -52,9 +52,9 @@ internal sealed class CheckpointRetention(CheckpointFolder folder, CheckpointOpt
         long[] older = Array.FindAll(steps, step => step < latest[^1].Step);
 
         IEnumerable<CheckpointIndex> finite = latest.Concat(ReadUsable(older)).Where(static index => !index.IsNonFinite);
-        List<CheckpointIndex> spared = [.. finite.Take(keep)];
-        if (options.IsIntervalOptional) spared.AddRange(finite.Where(static index => !index.IsOptional).Take(keep));
-        return [.. older.Except(spared.Select(static index => index.Step)).Except(ListPermanent(steps))];
+        List<CheckpointIndex> retained = [.. finite.Take(keep)];
+        if (options.IsIntervalOptional) retained.AddRange(finite.Where(static index => !index.IsOptional).Take(keep));
+        return [.. older.Except(retained.Select(static index => index.Step)).Except(ListPermanent(steps))];
     }
 
     /// <summary>Lists the first checkpoint at or after each multiple of <see cref="CheckpointOptions.KeepEvery"/>.</summary>
@@ -71,24 +71,24 @@ internal sealed class CheckpointRetention(CheckpointFolder folder, CheckpointOpt
         }
     }
 
-    private List<long> ChooseByAge(long[] steps)
+    private List<long> ListExpiredByAge(long[] steps)
     {
-        List<long> spent = [];
+        List<long> expired = [];
         List<CheckpointIndex> history = [];
         foreach (long step in steps)
         {
             CheckpointIndex? index = folder.TryRead(step);
-            if (index is null && history.Count >= MinRetained && !folder.IsCompleted(step)) spent.Add(step);
+            if (index is null && history.Count >= MinRetained && !folder.IsCompleted(step)) expired.Add(step);
             if (index is not { IsAutomatic: true }) continue;
             if (!index.IsNonFinite && !folder.IsSuperseded(step)) history.Add(index);
-            else if (step != steps[0]) spent.Add(step);
+            else if (step != steps[0]) expired.Add(step);
         }
 
-        return [.. spent, .. Thin(history)];
+        return [.. expired, .. ThinOut(history)];
     }
 
     /// <summary>Removes checkpoints from a history, always the one that leaves the smallest gap, and returns their steps.</summary>
-    private List<long> Thin(List<CheckpointIndex> history)
+    private List<long> ThinOut(List<CheckpointIndex> history)
     {
         List<long> removed = [];
         if (history.Count <= MinRetained) return removed;
@@ -96,10 +96,10 @@ internal sealed class CheckpointRetention(CheckpointFolder folder, CheckpointOpt
         double allowedBytes = folder.Storage.MeasureFreeBytes() is { } free ? MaxDiskFraction * (free + bytes) : double.PositiveInfinity;
         while (true)
         {
-            int[] candidates = [.. Enumerable.Range(0, history.Count).Skip(MinRetained).Where(at => !history[at].PrecedesDecay)];
+            int[] candidates = [.. Enumerable.Range(0, history.Count).Skip(MinRetained).Where(index => !history[index].PrecedesDecay)];
             if (candidates.Length == 0) return removed;
-            int position = candidates.MinBy(at => MeasureGap(history, at));
-            bool isNeeded = MeasureGap(history, position) > LargestAgeRatio;
+            int position = candidates.MinBy(index => MeasureGap(history, index));
+            bool isNeeded = MeasureGap(history, position) > MaxAgeRatio;
             if (isNeeded && bytes <= allowedBytes) return removed;
             if (isNeeded) WarnOfDisk(allowedBytes);
             removed.Add(history[position].Step);

@@ -62,7 +62,7 @@ public sealed class CheckpointSource
         (folder ?? (step is { } known ? CheckpointFolder.NameOf(known) : null)) is { } name ? $"{Storage.Name}/{name}" : Storage.Name;
 
     /// <summary>Opens the step that another rank has found, since the latest may change meanwhile.</summary>
-    internal Checkpoint Open(long? found) => folder is null ? Checkpoint.Open(Storage, found) : Checkpoint.OpenFolder(Storage, folder);
+    internal Checkpoint Open(long? chosenStep) => folder is null ? Checkpoint.Open(Storage, chosenStep) : Checkpoint.OpenFolder(Storage, folder);
 }
 
 /// <summary>The outcome of looking for a checkpoint to resume from.</summary>

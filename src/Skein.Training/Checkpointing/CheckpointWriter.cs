@@ -13,15 +13,15 @@ namespace Skein.Training.Checkpointing;
 /// </summary>
 /// <param name="folder">Where.</param>
 /// <param name="groups">Whose ranks train together; none for a process alone.</param>
-/// <param name="warned">Told, on one rank, what could not be written and why. The checkpoints before are as they were.</param>
-internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<ProcessGroup> groups, Action<string> warned) : IDisposable
+/// <param name="warn">Told, on one rank, what could not be written and why. The checkpoints before are as they were.</param>
+internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<ProcessGroup> groups, Action<string> warn) : IDisposable
 {
     // The first byte of a rank's report on its part, and of rank 0's answer on the whole checkpoint.
     private const byte Failed = 0, Done = 1, DoneNonFinite = 2;
 
     private readonly ProcessGroup[] groups = [.. groups.Where(static group => group.WorldSize > 1)];
     private CheckpointPlan? plan;
-    private PartImage? image;
+    private StagedFile? image;
     private Task pending = Task.CompletedTask;
     private ReportTree? reports;
     private bool pendingHasRivals;
@@ -38,51 +38,51 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
     /// <summary>The names of the tensors in which an infinity is damage, and not a mask.</summary>
     public IReadOnlySet<string>? MustBeFinite { get; set; }
 
-    /// <summary>Whether the weights of <see cref="Latest"/> are NaN or infinite; the same on all ranks after <see cref="Wait"/>.</summary>
+    /// <summary>Whether the weights of <see cref="LatestStep"/> are NaN or infinite; the same on all ranks after <see cref="Wait"/>.</summary>
     public bool IsLatestNonFinite { get; private set; }
 
     /// <summary>The step of the last checkpoint that is there.</summary>
-    public long? Latest { get; private set; }
+    public long? LatestStep { get; private set; }
 
     /// <summary>The number that are there.</summary>
-    public int Written { get; private set; }
+    public int WrittenCount { get; private set; }
 
     /// <summary>The time that training has waited.</summary>
-    public TimeSpan Pause { get; private set; }
+    public TimeSpan BlockedTime { get; private set; }
 
     /// <summary>Takes a copy of this rank's parts and begins to write them.</summary>
     /// <param name="parts">What the training has learned, after the same step on all ranks.</param>
     /// <param name="index">What else the index is to say.</param>
-    /// <param name="hasRivals">Whether a rank may stop waiting, and write the same step alone.</param>
+    /// <param name="hasConcurrentWriters">Whether a rank may stop waiting, and write the same step alone.</param>
     /// <param name="written">Called on rank 0 once the checkpoint is there.</param>
-    public void Begin(IReadOnlyList<StateTensor> parts, CheckpointIndex index, bool hasRivals, Action<CheckpointIndex> written)
+    public void BeginWrite(IReadOnlyList<StateTensor> parts, CheckpointIndex index, bool hasConcurrentWriters, Action<CheckpointIndex> written)
     {
         Wait();
-        pendingHasRivals = hasRivals;
+        pendingHasRivals = hasConcurrentWriters;
         long start = Stopwatch.GetTimestamp();
         HostCopies.SplitState? division = HostCopies?.SplitOffRankState(parts, index);
         parts = division?.Parts ?? parts;
         index = division?.Index ?? index;
-        HeldPart[] held = [.. parts.Select(static part => HeldPart.Of(part.Name, part.Type, part.Placement))];
+        PartMetadata[] held = [.. parts.Select(static part => PartMetadata.Of(part.Name, part.Type, part.Placement))];
         bool isKnown = plan is not null && held.SequenceEqual(plan.Parts);
         foreach (ProcessGroup group in groups) isKnown = Agreement.All(group, isKnown);
         if (!isKnown)
         {
-            plan = CheckpointPlan.Make(groups, held, isSpread: Relay is null);
+            plan = CheckpointPlan.Create(groups, held, balancesLoad: Relay is null);
             image?.Dispose();
-            image = new PartImage(plan.ListSlices(plan.Rank));
+            image = new StagedFile(plan.ListSlices(plan.Rank));
         }
 
         image!.CopyValues(part => parts[part].Value);
         StateMemory.Release(division?.Reduced ?? [], kept: []);
-        (CheckpointPlan now, PartImage copy) = (plan!, image);
+        (CheckpointPlan now, StagedFile copy) = (plan!, image);
         string? failure = WriteRelayed(now, copy, index.Step);
         pending = Task.Run(() =>
         {
             division?.WriteLocal();
             return WriteAsync(now, copy, index, failure, written);
         });
-        Pause += Stopwatch.GetElapsedTime(start);
+        BlockedTime += Stopwatch.GetElapsedTime(start);
     }
 
     /// <summary>Waits until the checkpoint that is under way is there, or it is known why not.</summary>
@@ -90,7 +90,7 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
     {
         long start = Stopwatch.GetTimestamp();
         pending.Block();
-        Pause += Stopwatch.GetElapsedTime(start);
+        BlockedTime += Stopwatch.GetElapsedTime(start);
     }
 
     /// <summary>Frees the memory once nothing is written from it any more.</summary>
@@ -101,10 +101,10 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
     }
 
     /// <summary>Writes the other ranks' files, which hold their per-rank state. Returns the first failure, or null.</summary>
-    private string? WriteRelayed(CheckpointPlan plan, PartImage image, long step)
+    private string? WriteRelayed(CheckpointPlan plan, StagedFile image, long step)
     {
         string? failure = null;
-        Relay?.Collect(image, (rank, content) =>
+        Relay?.GatherFiles(image, (rank, content) =>
         {
             try
             {
@@ -119,7 +119,7 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
     }
 
     private async Task WriteAsync(
-        CheckpointPlan plan, PartImage image, CheckpointIndex index, string? relayFailure, Action<CheckpointIndex> written)
+        CheckpointPlan plan, StagedFile image, CheckpointIndex index, string? relayFailure, Action<CheckpointIndex> written)
     {
         byte[] own;
         Task<uint[]>? checksums = null;
@@ -129,7 +129,7 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
             BeforeWriting?.Invoke();
             byte status = image.HasNonFiniteWeights(MustBeFinite) ? DoneNonFinite : Done;
             // While the disk writes.
-            checksums = Task.Run(image.Checksums);
+            checksums = Task.Run(image.ComputeChecksums);
             long began = Stopwatch.GetTimestamp();
             if (Relay is null || plan.Rank == 0) folder.WritePart(index.Step, plan.FileOf(plan.Rank), image.Open());
             TraceLog.OfThisProcess.Add(TraceKind.Checkpoint, "write checkpoint", began);
@@ -150,7 +150,7 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
         }
         catch (SkeinException error)
         {
-            if (plan.Rank == 0) warned($"the checkpoint after step {index.Step} was not written: {error.Message}");
+            if (plan.Rank == 0) warn($"the checkpoint after step {index.Step} was not written: {error.Message}");
         }
     }
 
@@ -161,15 +161,15 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
         {
             Finish(plan, index, ranks, written);
             byte status = IsLatestNonFinite ? DoneNonFinite : Done;
-            await reports.AnswerAsync(name, Latest == index.Step ? status : Failed).ConfigureAwait(false);
+            await reports.AnswerAsync(name, LatestStep == index.Step ? status : Failed).ConfigureAwait(false);
             return;
         }
 
         byte answer = await reports.ReadAnswerAsync(name).ConfigureAwait(false);
         if (answer == Failed) return;
         IsLatestNonFinite = answer == DoneNonFinite;
-        Latest = index.Step;
-        Written++;
+        LatestStep = index.Step;
+        WrittenCount++;
     }
 
     private void Finish(CheckpointPlan plan, CheckpointIndex index, byte[][] ranks, Action<CheckpointIndex> written)
@@ -178,7 +178,7 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
         int failed = Array.FindIndex(ranks, static rank => rank[0] == Failed);
         if (failed >= 0)
         {
-            warned($"the checkpoint {name} was not written: rank {failed}: {Encoding.UTF8.GetString(ranks[failed].AsSpan(1))}");
+            warn($"the checkpoint {name} was not written: rank {failed}: {Encoding.UTF8.GetString(ranks[failed].AsSpan(1))}");
             Discard(plan, index.Step);
             return;
         }
@@ -186,17 +186,17 @@ internal sealed class CheckpointWriter(CheckpointFolder folder, IEnumerable<Proc
         try
         {
             if (ranks.Any(static rank => rank[0] == DoneNonFinite)) index = index with { IsNonFinite = true };
-            CheckpointIndex whole = plan.Describe(index, [.. ranks.Select(static rank => new WrittenFile(
+            CheckpointIndex whole = plan.BuildIndex(index, [.. ranks.Select(static rank => new WrittenFile(
                 BitConverter.ToInt64(rank, 1), MemoryMarshal.Cast<byte, uint>(rank.AsSpan(1 + sizeof(long))).ToArray()))]);
-            folder.Write(whole, pendingHasRivals);
-            Latest = index.Step;
-            Written++;
+            folder.Commit(whole, pendingHasRivals);
+            LatestStep = index.Step;
+            WrittenCount++;
             IsLatestNonFinite = whole.IsNonFinite;
             written(whole);
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {
-            warned($"the checkpoint {name} was not written: {error.Message}");
+            warn($"the checkpoint {name} was not written: {error.Message}");
             Discard(plan, index.Step);
         }
     }

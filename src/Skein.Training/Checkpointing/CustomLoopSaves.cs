@@ -19,10 +19,10 @@ internal sealed record CustomLoopNote(
 /// </remarks>
 internal sealed class CustomLoopSaves(Strategy strategy, IReadOnlyList<ProcessGroup> groups, Action<string> warn)
 {
-    private Mark? last;
+    private SavePoint? last;
 
     // The step of the loaded checkpoint, less the strategy's steps at that time.
-    private long offset;
+    private long stepOffset;
 
     private long CompletedSteps => strategy.StepCheck.CompletedSteps;
 
@@ -33,8 +33,8 @@ internal sealed class CustomLoopSaves(Strategy strategy, IReadOnlyList<ProcessGr
     public TrainingPosition Resume(CheckpointIndex index, optim.Optimizer optimizer, bool isInRunStorage)
     {
         TrainingPosition given = index.Position with { TotalSteps = index.CustomLoop?.GivenSteps ?? index.Position.TotalSteps };
-        offset = index.Step - CompletedSteps;
-        if (isInRunStorage) last = new Mark(given, index.Step, CompletedSteps);
+        stepOffset = index.Step - CompletedSteps;
+        if (isInRunStorage) last = new SavePoint(given, index.Step, CompletedSteps);
         strategy.StepCheck.RatesOf(optimizer).ExpectToContinue(index.CustomLoop?.LearningRates, WarnOfRestart);
         return given;
     }
@@ -43,12 +43,12 @@ internal sealed class CustomLoopSaves(Strategy strategy, IReadOnlyList<ProcessGr
     public long ChooseStep(TrainingPosition given)
     {
         long step = last is null || given.TotalSteps > last.Step ? given.TotalSteps : ChooseStepAfter(last, given);
-        last = new Mark(given, step, CompletedSteps);
+        last = new SavePoint(given, step, CompletedSteps);
         return step;
     }
 
     /// <summary>Returns the note for a checkpoint; null if it would be empty.</summary>
-    public CustomLoopNote? Describe(optim.Optimizer optimizer, TrainingPosition given, long step)
+    public CustomLoopNote? CreateNote(optim.Optimizer optimizer, TrainingPosition given, long step)
     {
         RateChange? rates = strategy.StepCheck.RatesOf(optimizer).FindChange(optimizer);
         long? givenSteps = step == given.TotalSteps ? null : given.TotalSteps;
@@ -58,17 +58,17 @@ internal sealed class CustomLoopSaves(Strategy strategy, IReadOnlyList<ProcessGr
     private static string Format(double[] rates) =>
         string.Join(", ", rates.Select(static rate => rate.ToString("G4", CultureInfo.InvariantCulture)));
 
-    private long ChooseStepAfter(Mark previous, TrainingPosition given)
+    private long ChooseStepAfter(SavePoint previous, TrainingPosition given)
     {
         // A loop in one process may step its optimizer itself, so that only its position shows the progress.
         bool isNewPosition = given.TotalSteps == 0 && previous.Given.TotalSteps == 0 && given != previous.Given;
         bool hasTrained = CompletedSteps > previous.CompletedSteps || isNewPosition;
-        long step = hasTrained ? Math.Max(previous.Step + 1, offset + CompletedSteps) : ChooseStepWithoutTraining(previous, given);
+        long step = hasTrained ? Math.Max(previous.Step + 1, stepOffset + CompletedSteps) : ChooseStepWithoutTraining(previous, given);
         // Ranks that step independently may have counted differently.
         return strategy.Traits.StepsInLockstep ? step : Agreement.Gather(groups, step).All.Max();
     }
 
-    private static long ChooseStepWithoutTraining(Mark previous, TrainingPosition given)
+    private static long ChooseStepWithoutTraining(SavePoint previous, TrainingPosition given)
     {
         if (given.TotalSteps == previous.Given.TotalSteps) return previous.Step;
         bool wasRenumbered = previous.Step != previous.Given.TotalSteps;
@@ -84,5 +84,5 @@ internal sealed class CustomLoopSaves(Strategy strategy, IReadOnlyList<ProcessGr
     }
 
     /// <summary>A checkpoint: the position that the loop gave, its step in the storage, and the strategy's steps at that time.</summary>
-    private sealed record Mark(TrainingPosition Given, long Step, long CompletedSteps);
+    private sealed record SavePoint(TrainingPosition Given, long Step, long CompletedSteps);
 }

@@ -22,10 +22,10 @@ namespace Skein.Training.Checkpointing;
 /// exits with 130.
 /// </remarks>
 /// <param name="Options">The job's checkpoint settings.</param>
-/// <param name="Describe">Returns the index, without tensors, for a position.</param>
+/// <param name="CreateIndex">Returns the index, without tensors, for a position.</param>
 /// <param name="Parameters">The names of the parameters that ranks hold in shards; a whole pipeline stage may be gone unnoticed.</param>
 internal sealed record EmergencyCheckpoint(
-    CheckpointOptions Options, Func<TrainingPosition, CheckpointIndex> Describe, IReadOnlyCollection<string> Parameters)
+    CheckpointOptions Options, Func<TrainingPosition, CheckpointIndex> CreateIndex, IReadOnlyCollection<string> Parameters)
 {
     /// <summary>The names of the tensors that ranks exchange, but that a checkpoint does not store.</summary>
     public IReadOnlyCollection<string> Unstored { get; init; } = [];
@@ -39,7 +39,7 @@ internal sealed record EmergencyCheckpoint(
         bool[] areKnown = group.GatherObjects(local is not null);
         int sender = Array.IndexOf(areKnown, true);
         if (sender < 0 || !areKnown.Contains(false)) return local;
-        Template? sent = group.Rank == sender ? new(local!.Describe(default), [.. local.Parameters], [.. local.Unstored]) : null;
+        Template? sent = group.Rank == sender ? new(local!.CreateIndex(default), [.. local.Parameters], [.. local.Unstored]) : null;
         Template template = group.GatherObjects(sent)[sender]!;
         if (local is not null || options is null) return local;
         return new(options, position => template.Index with { Step = position.TotalSteps, Position = position }, template.Parameters)
@@ -61,11 +61,11 @@ internal sealed record EmergencyCheckpoint(
 
     private long? Write(TrainingState state, TrainingPosition position, bool acceptsLaterStep, RankFiles? copies = null)
     {
-        CheckpointIndex about = Describe(position) with { IsAutomatic = Options.IsAutomatic };
+        CheckpointIndex baseIndex = CreateIndex(position) with { IsAutomatic = Options.IsAutomatic };
         state = DropLostExpendables(state);
-        if (FirstIncomplete(state) is { } name)
+        if (FindIncompleteTensor(state) is { } name)
         {
-            Options.Warn($"the checkpoint of step {about.Step} was not written: no surviving rank has all of '{name}'");
+            Options.Warn($"the checkpoint of step {baseIndex.Step} was not written: no surviving rank has all of '{name}'");
             return null;
         }
 
@@ -80,28 +80,28 @@ internal sealed record EmergencyCheckpoint(
         var folder = new CheckpointFolder(Options.Storage);
         try
         {
-            CheckpointIndex? existing = folder.IsUsable(about.Step) ? folder.TryRead(about.Step) : null;
-            if (existing is not null && !ShouldReplace(state, existing)) return about.Step;
-            if (existing is { IsAutomatic: false }) about = about with { IsAutomatic = false };
-            if (acceptsLaterStep && folder.Latest(static _ => { }) is { } latest && latest.Step > about.Step) return latest.Step;
-            folder.Finish(WriteFiles(folder, about, parts, copies), Options);
-            return about.Step;
+            CheckpointIndex? existing = folder.IsUsable(baseIndex.Step) ? folder.TryRead(baseIndex.Step) : null;
+            if (existing is not null && !ShouldReplace(state, existing)) return baseIndex.Step;
+            if (existing is { IsAutomatic: false }) baseIndex = baseIndex with { IsAutomatic = false };
+            if (acceptsLaterStep && folder.FindLatestIntact(static _ => { }) is { } latest && latest.Step > baseIndex.Step) return latest.Step;
+            folder.RotateAndReport(WriteFiles(folder, baseIndex, parts, copies), Options);
+            return baseIndex.Step;
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {
-            Options.Warn($"the checkpoint of step {about.Step} was not written: {error.Message}");
+            Options.Warn($"the checkpoint of step {baseIndex.Step} was not written: {error.Message}");
             return null;
         }
     }
 
-    private static CheckpointIndex WriteFiles(CheckpointFolder folder, CheckpointIndex about, StateTensor[] parts, RankFiles? copies)
+    private static CheckpointIndex WriteFiles(CheckpointFolder folder, CheckpointIndex baseIndex, StateTensor[] parts, RankFiles? copies)
     {
-        HeldPart[][] files = copies is { Parts.Length: > 0 } ? [.. copies.Parts] : [[]];
+        PartMetadata[][] files = copies is { Parts.Length: > 0 } ? [.. copies.Parts] : [[]];
         HashSet<string> fetched = [.. files.SelectMany(static file => file).Select(static part => part.Name)];
         StateTensor[] local = Array.FindAll(parts, part => !fetched.Contains(part.Name));
-        files[0] = [.. local.Select(static part => HeldPart.Of(part.Name, part.Type, part.Placement)), .. files[0]];
+        files[0] = [.. local.Select(static part => PartMetadata.Of(part.Name, part.Type, part.Placement)), .. files[0]];
         // Even beside a chosen writer, a survivor that tires of waiting saves the same step alone.
-        return folder.WriteAll(about, files, ValueOf, hasRivals: true);
+        return folder.WriteAll(baseIndex, files, ValueOf, hasConcurrentWriters: true);
 
         Tensor ValueOf(int file, int part) => file == 0 && part < local.Length ? local[part].Value : copies!.Fetch(file, files[file][part]);
     }
@@ -129,7 +129,7 @@ internal sealed record EmergencyCheckpoint(
         state.Names.Any(static name => name.StartsWith("optimizer.", StringComparison.Ordinal));
 
     // Rotation would replace a good checkpoint by an incomplete one.
-    private string? FirstIncomplete(TrainingState state) =>
+    private string? FindIncompleteTensor(TrainingState state) =>
         Parameters.Select(static name => StateTensor.NameOf("model", name)).FirstOrDefault(name => state[name].Count == 0)
         ?? state.Names.FirstOrDefault(name => !IsComplete(state[name]));
 
@@ -143,7 +143,7 @@ internal sealed record EmergencyCheckpoint(
         Reshard.Covers(Placement.Whole(parts[0].Placement.Slice.Shape), parts);
 
     /// <summary>The per-rank state of all ranks: the parts of each file, and a function that fetches one part of a file.</summary>
-    internal sealed record RankFiles(HeldPart[][] Parts, Func<int, HeldPart, Tensor> Fetch);
+    internal sealed record RankFiles(PartMetadata[][] Parts, Func<int, PartMetadata, Tensor> Fetch);
 
     private sealed record Template(CheckpointIndex Index, string[] Parameters, string[] Unstored);
 }

@@ -29,9 +29,9 @@ public sealed class FolderStorage(string path) : CheckpointStorage
     /// <inheritdoc/>
     public override IReadOnlyDictionary<string, long> Files(string folder)
     {
-        var there = new DirectoryInfo(Path.Combine(root, folder));
+        var directory = new DirectoryInfo(Path.Combine(root, folder));
         var lengths = new Dictionary<string, long>();
-        foreach (FileInfo file in there.Exists ? there.EnumerateFiles() : [])
+        foreach (FileInfo file in directory.Exists ? directory.EnumerateFiles() : [])
         {
             try
             {
@@ -67,10 +67,10 @@ public sealed class FolderStorage(string path) : CheckpointStorage
     public override void Delete(string folder, IReadOnlyCollection<string> files)
     {
         ArgumentNullException.ThrowIfNull(files);
-        string whole = Path.Combine(root, folder);
-        if (!Directory.Exists(whole)) return;
-        foreach (string file in files) SystemFiles.Current.Delete(Path.Combine(whole, file));
-        if (!Directory.EnumerateFileSystemEntries(whole).Any()) Directory.Delete(whole);
+        string directory = Path.Combine(root, folder);
+        if (!Directory.Exists(directory)) return;
+        foreach (string file in files) SystemFiles.Current.Delete(Path.Combine(directory, file));
+        if (!Directory.EnumerateFileSystemEntries(directory).Any()) Directory.Delete(directory);
     }
 
     /// <inheritdoc/>

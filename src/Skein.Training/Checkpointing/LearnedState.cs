@@ -16,7 +16,7 @@ internal static class LearnedState
     /// <param name="model">The model.</param>
     /// <param name="optimizer">Over what the strategy gave.</param>
     /// <param name="saved">What they are to take: also what it has for the optimizer, and this has not yet.</param>
-    public static IReadOnlyList<StateTensor> Of(
+    public static IReadOnlyList<StateTensor> ListParts(
         Strategy strategy, nn.Module model, optim.Optimizer optimizer, TrainingState? saved = null)
     {
         if (saved is not null) (strategy as IChoosesMethod)?.PrepareToRestore(saved);
@@ -24,7 +24,7 @@ internal static class LearnedState
         IReadOnlyList<ParameterHolder> holders = strategy.LearnedHolders(model);
         return
         [
-            .. holders.SelectMany(static holder => holder.Parts("model", holder.Parameter)).Select(part => AsTrained(part, strategy)),
+            .. holders.SelectMany(static holder => holder.Parts("model", holder.Parameter)).Select(part => WithTrainedValue(part, strategy)),
             .. strategy.State(model),
             .. strategy.GlobalBatch.State(strategy),
             .. strategy.AddedState.SelectMany(static list => list()),
@@ -53,7 +53,7 @@ internal static class LearnedState
         string[] differences =
         [
             .. parts.Where(static part => part.Kind == "model").Select(saved.DifferenceFrom).OfType<string>(),
-            .. Foreign(saved, parts, strategy, model).Select(static name => $"this model has no '{name}'"),
+            .. ListUnexpectedNames(saved, parts, strategy, model).Select(static name => $"this model has no '{name}'"),
         ];
         if (differences.Length > 0)
         {
@@ -76,18 +76,18 @@ internal static class LearnedState
     /// otherwise wait for one replacement after another. Collective.
     /// </summary>
     /// <exception cref="InvalidDataException">A parameter is lost; names it.</exception>
-    public static void RequireWholeModel(TrainingState state, IReadOnlyList<StateTensor> parts, Strategy strategy)
+    public static void RequireFullModel(TrainingState state, IReadOnlyList<StateTensor> parts, Strategy strategy)
     {
         StateTensor? missing = parts.FirstOrDefault(part => part.Kind == "model" && !state.Covers(part));
-        IReadOnlyList<string?> ofRanks = Agreement.Gather(strategy.Others.Groups, missing?.Parameter).All;
-        if (ofRanks.OfType<string>().FirstOrDefault() is not { } lost) return;
+        IReadOnlyList<string?> missingByRank = Agreement.Gather(strategy.Others.Groups, missing?.Parameter).All;
+        if (missingByRank.OfType<string>().FirstOrDefault() is not { } lost) return;
         throw new InvalidDataException(
             $"values of '{lost}' were lost with the ranks that held them, and there is no checkpoint: "
             + "to keep trained work, raise the redundancy or save checkpoints more often");
     }
 
     /// <summary>Redirects a parameter's part to its trained value, so that saves and restores bypass an applied average.</summary>
-    private static StateTensor AsTrained(StateTensor part, Strategy strategy)
+    private static StateTensor WithTrainedValue(StateTensor part, Strategy strategy)
     {
         if (strategy.SetAsideValues?.GetValueOrDefault(part.Parameter) is not { } trained) return part;
         part.Value.Dispose();
@@ -95,7 +95,7 @@ internal static class LearnedState
     }
 
     /// <summary>The names of parameters and buffers that were saved and that no rank has. Collective.</summary>
-    private static IEnumerable<string> Foreign(TrainingState saved, IReadOnlyList<StateTensor> parts, Strategy strategy, nn.Module model)
+    private static IEnumerable<string> ListUnexpectedNames(TrainingState saved, IReadOnlyList<StateTensor> parts, Strategy strategy, nn.Module model)
     {
         string prefix = StateTensor.NameOf("model");
         string[] names = [.. saved.Names.Where(name => name.StartsWith(prefix, StringComparison.Ordinal)).Order(StringComparer.Ordinal)];

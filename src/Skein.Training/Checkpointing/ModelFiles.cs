@@ -14,7 +14,7 @@ namespace Skein.Training.Checkpointing;
 [EditorBrowsable(EditorBrowsableState.Never)]
 public static class ModelFiles
 {
-    private const string SetAside = "old";
+    private const string BackupExtension = "old";
 
     private static readonly JsonSerializerOptions Indented = new() { WriteIndented = true };
 
@@ -37,7 +37,7 @@ public static class ModelFiles
         Stage(folder, obsolete, staged =>
         {
             string weights = Path.Combine(staged, RunFiles.ModelWeights);
-            WriteWeights(weights, state, model is null ? [] : RemoteEmbedding.In(model));
+            WriteWeights(weights, state, model is null ? [] : RemoteEmbedding.FindAll(model));
             addFiles?.Invoke(staged);
             description["weights_sha256"] = Sha256(weights);
             DurableFile.Write(Path.Combine(staged, RunFiles.ModelDescription), file => file.Write(Serialize(description)));
@@ -50,7 +50,7 @@ public static class ModelFiles
         CheckReplaceable(folder);
         folder = Path.TrimEndingDirectorySeparator(Path.GetFullPath(folder));
         if (new DirectoryInfo(folder).LinkTarget is not null) folder = Directory.ResolveLinkTarget(folder, true)!.FullName;
-        if (FindSetAside(folder) is { } earlier) SystemFiles.Current.MoveDirectory(earlier, folder);
+        if (FindBackup(folder) is { } earlier) SystemFiles.Current.MoveDirectory(earlier, folder);
         string staged = $"{folder}.{Random.Shared.NextInt64()}.tmp";
         try
         {
@@ -96,12 +96,12 @@ public static class ModelFiles
     }
 
     /// <summary>Returns the model of a process that died between the two renames of a replacement; null if there is none.</summary>
-    internal static string? FindSetAside(string folder)
+    internal static string? FindBackup(string folder)
     {
         var parent = new DirectoryInfo(Path.GetDirectoryName(Path.GetFullPath(folder)) ?? folder);
         if (Path.Exists(folder) || !parent.Exists) return null;
-        return parent.EnumerateDirectories($"{Path.GetFileName(folder)}.*.{SetAside}")
-            .Select(static aside => new FileInfo(Path.Combine(aside.FullName, RunFiles.ModelDescription)))
+        return parent.EnumerateDirectories($"{Path.GetFileName(folder)}.*.{BackupExtension}")
+            .Select(static backup => new FileInfo(Path.Combine(backup.FullName, RunFiles.ModelDescription)))
             .Where(static description => description.Exists)
             .MaxBy(static description => description.LastWriteTimeUtc)?.DirectoryName;
     }
@@ -136,7 +136,7 @@ public static class ModelFiles
             return;
         }
 
-        string old = Path.ChangeExtension(staged, SetAside);
+        string old = Path.ChangeExtension(staged, BackupExtension);
         SystemFiles.Current.MoveDirectory(folder, old);
         try
         {

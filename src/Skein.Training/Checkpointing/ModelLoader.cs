@@ -18,8 +18,8 @@ internal static class ModelLoader
         string[] unexpected = [.. stored.Select(static tensor => tensor.Name).Where(name => !targets.ContainsKey(name))];
         StoredTensor[] known = [.. stored.Where(tensor => targets.ContainsKey(tensor.Name))];
         StoredTensor[] mismatched = [.. known.Where(tensor => !targets[tensor.Name].shape.SequenceEqual(tensor.Shape))];
-        var found = new HashSet<Tensor>(known.Select(tensor => targets[tensor.Name]), ModelParameters.Identity);
-        string[] missing = [.. model.state_dict().Keys.Where(name => targets.TryGetValue(name, out Tensor? target) && !found.Contains(target))];
+        var matched = new HashSet<Tensor>(known.Select(tensor => targets[tensor.Name]), ModelParameters.Identity);
+        string[] missing = [.. model.state_dict().Keys.Where(name => targets.TryGetValue(name, out Tensor? target) && !matched.Contains(target))];
 
         // A tied parameter is one group, under however many names it is stored.
         IGrouping<Tensor, StoredTensor>[] groups =
@@ -27,7 +27,7 @@ internal static class ModelLoader
         if (strict || groups.Length == 0)
         {
             bool hasBuffers = known.Any(tensor => buffers.ContainsKey(tensor.Name));
-            Refuse(
+            ThrowIfAny(
                 path,
                 [
                     .. mismatched.Select(tensor =>
@@ -38,8 +38,8 @@ internal static class ModelLoader
                 ]);
         }
 
-        Refuse(path, [.. groups.SelectMany(static group => group.Skip(1).Where(other => !AreEqual(group.First(), other)).Select(other =>
-            $"the model ties {other.Name} to {group.First().Name}, but their stored values differ"))]);
+        ThrowIfAny(path, [.. groups.SelectMany(static group => group.Skip(1).Where(alias => !AreEqual(group.First(), alias)).Select(alias =>
+            $"the model ties {alias.Name} to {group.First().Name}, but their stored values differ"))]);
 
         foreach (IGrouping<Tensor, StoredTensor> group in groups) MissingWeights.Check(group.First().Name, group.Key);
         HashSet<Tensor> loaded = groups.Select(static group => group.Key).ToHashSet(ModelParameters.Identity);
@@ -54,7 +54,7 @@ internal static class ModelLoader
         return new LoadResult(missing, unexpected, [.. mismatched.Select(static tensor => tensor.Name)]);
     }
 
-    private static string DescribeUnexpected(string name, nn.Module model) => RemoteEmbedding.In(model).Any(table => table.Name == name)
+    private static string DescribeUnexpected(string name, nn.Module model) => RemoteEmbedding.FindAll(model).Any(table => table.Name == name)
         ? $"it holds {name}, but a file cannot be loaded into a table on parameter servers (build the model with LocalEmbedding, or "
             + "continue training from a checkpoint)"
         : $"it holds {name}, which the model does not have";
@@ -62,11 +62,11 @@ internal static class ModelLoader
     private static bool AreEqual(StoredTensor first, StoredTensor second)
     {
         using DisposeScope scope = NewDisposeScope();
-        Tensor one = first.Read(), other = second.Read();
-        return one.eq(other).logical_or_(one.isnan().logical_and_(other.isnan())).all().item<bool>();
+        Tensor firstValues = first.Read(), secondValues = second.Read();
+        return firstValues.eq(secondValues).logical_or_(firstValues.isnan().logical_and_(secondValues.isnan())).all().item<bool>();
     }
 
-    private static void Refuse(string path, string[] problems)
+    private static void ThrowIfAny(string path, string[] problems)
     {
         if (problems.Length == 0) return;
         string more = problems.Length > MaxListed ? $"; and {problems.Length - MaxListed} more" : "";

@@ -31,12 +31,12 @@ internal sealed class PackedSlices(SavedTensor tensor, string[] files) : IReadOn
     {
         using var packed = new MemoryStream();
         using var writer = new BinaryWriter(packed);
-        SavedSlice? last = null;
-        int lastFile = 0;
+        SavedSlice? previous = null;
+        int previousFile = 0;
         foreach (SavedSlice slice in tensor.Slices)
         {
             int file = files[slice.File];
-            if (last is not null && file == lastFile + 1 && IsNextCopy(last, slice))
+            if (previous is not null && file == previousFile + 1 && IsNextCopy(previous, slice))
             {
                 writer.Write7BitEncodedInt(NextCopy);
                 writer.Write(slice.Crc32c);
@@ -46,8 +46,8 @@ internal sealed class PackedSlices(SavedTensor tensor, string[] files) : IReadOn
                 WriteSlice(writer, tensor.Name, slice, file);
             }
 
-            last = slice;
-            lastFile = file;
+            previous = slice;
+            previousFile = file;
         }
 
         return packed.ToArray();
@@ -57,9 +57,9 @@ internal sealed class PackedSlices(SavedTensor tensor, string[] files) : IReadOn
 
     IEnumerator IEnumerable.GetEnumerator() => GetEnumerator();
 
-    private static bool IsNextCopy(SavedSlice last, SavedSlice slice) =>
-        slice.Copy == last.Copy + 1 && slice.Key == last.Key && slice.Crc32cOfBlocks is null
-        && slice.Offset.SequenceEqual(last.Offset) && slice.Shape.SequenceEqual(last.Shape);
+    private static bool IsNextCopy(SavedSlice previous, SavedSlice slice) =>
+        slice.Copy == previous.Copy + 1 && slice.Key == previous.Key && slice.Crc32cOfBlocks is null
+        && slice.Offset.SequenceEqual(previous.Offset) && slice.Shape.SequenceEqual(previous.Shape);
 
     private static void WriteSlice(BinaryWriter writer, string name, SavedSlice slice, int file)
     {
@@ -80,7 +80,7 @@ internal sealed class PackedSlices(SavedTensor tensor, string[] files) : IReadOn
         {
             int sums = reader.Read7BitEncodedInt();
             file = sums == NextCopy ? file + 1 : reader.Read7BitEncodedInt();
-            if (sums is < 0 or > BlockSums.MaxBlocks || file < 0 || file >= files.Length || (sums == NextCopy && slice is null))
+            if (sums is < 0 or > BlockChecksums.MaxBlocks || file < 0 || file >= files.Length || (sums == NextCopy && slice is null))
             {
                 throw new InvalidDataException($"the 'packed_slices' of {tensor.Name} are invalid at byte {packed.Position}");
             }

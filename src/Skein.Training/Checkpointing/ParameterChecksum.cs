@@ -37,12 +37,12 @@ public static class ParameterChecksum
         using var hash = IncrementalHash.CreateHash(HashAlgorithmName.SHA256);
         HashSet<string> hashed = [.. model.named_parameters().Select(static entry => entry.name)];
         IEnumerable<(string Name, Tensor Value)> state =
-            Read(file is null ? strategy.StateOfRanks(model) : strategy.FullState(model), hashed, hash);
+            HashWhileEnumerating(file is null ? strategy.StateOfRanks(model) : strategy.FullState(model), hashed, hash);
         if (file is null) foreach (var _ in state) { }
         else SafeTensors.Write(file, Lora.MergedState(model, state));
 
-        byte[] mine = hash.GetHashAndReset();
-        double[] numbers = [.. mine.Select(static value => (double)value)];
+        byte[] localHash = hash.GetHashAndReset();
+        double[] numbers = [.. localHash.Select(static value => (double)value)];
         IEnumerable<(int Rank, double[] Numbers)> others = strategy.Gather(numbers).Index();
         int[] different = [.. others.Where(other => !other.Numbers.SequenceEqual(numbers)).Select(static other => other.Rank)];
         if (different.Length > 0)
@@ -51,11 +51,11 @@ public static class ParameterChecksum
                 $"after training the parameters of rank {strategy.Rank} differ from those of rank {RankList.Format(different)}");
         }
 
-        return Convert.ToHexStringLower(mine);
+        return Convert.ToHexStringLower(localHash);
     }
 
     /// <summary>Passes a model's state through, and adds the tensors named in <paramref name="hashed"/> to the hash.</summary>
-    internal static IEnumerable<(string Name, Tensor Value)> Read(
+    internal static IEnumerable<(string Name, Tensor Value)> HashWhileEnumerating(
         IEnumerable<(string Name, Tensor Value)> state, HashSet<string> hashed, IncrementalHash hash)
     {
         // TorchSharp lists parameters in the order of state_dict.

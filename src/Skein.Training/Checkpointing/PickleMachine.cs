@@ -21,7 +21,7 @@ internal sealed class PickleMachine
     private readonly byte[] pickle;
     private readonly Stack<object?> stack = new();
     private readonly Dictionary<int, object?> memo = [];
-    private int at;
+    private int position;
 
     private PickleMachine(byte[] pickle) => this.pickle = pickle;
 
@@ -37,7 +37,7 @@ internal sealed class PickleMachine
         catch (Exception error) when (error is InvalidCastException or InvalidOperationException or ArgumentException
             or IndexOutOfRangeException or NullReferenceException or KeyNotFoundException or OverflowException)
         {
-            throw new InvalidDataException($"its data.pkl is damaged before byte {machine.at}", error);
+            throw new InvalidDataException($"its data.pkl is damaged before byte {machine.position}", error);
         }
     }
 
@@ -45,7 +45,7 @@ internal sealed class PickleMachine
     {
         for (int count = 0; count < MaxOpcodes; count++)
         {
-            byte code = pickle[at++];
+            byte code = pickle[position++];
             switch (code)
             {
                 case 0x80: ReadBytes(1); break; // PROTO
@@ -57,36 +57,36 @@ internal sealed class PickleMachine
                 case (byte)')': stack.Push(Array.Empty<object?>()); break;
                 case (byte)'N': stack.Push(null); break;
                 case 0x88 or 0x89: stack.Push(code == 0x88); break;
-                case (byte)'K': stack.Push((long)pickle[at++]); break;
+                case (byte)'K': stack.Push((long)pickle[position++]); break;
                 case (byte)'M': stack.Push((long)BinaryPrimitives.ReadUInt16LittleEndian(ReadBytes(2))); break;
-                case (byte)'J': stack.Push((long)Int32()); break;
-                case 0x8a: stack.Push(Integer(ReadBytes(pickle[at++]))); break;
-                case 0x8b: stack.Push(Integer(ReadBytes(Int32()))); break;
+                case (byte)'J': stack.Push((long)ReadInt32()); break;
+                case 0x8a: stack.Push(DecodeInteger(ReadBytes(pickle[position++]))); break;
+                case 0x8b: stack.Push(DecodeInteger(ReadBytes(ReadInt32()))); break;
                 case (byte)'G': stack.Push(BinaryPrimitives.ReadDoubleBigEndian(ReadBytes(8))); break;
-                case (byte)'X' or (byte)'T': stack.Push(Encoding.UTF8.GetString(ReadBytes(Int32()))); break;
-                case 0x8c or (byte)'U': stack.Push(Encoding.UTF8.GetString(ReadBytes(pickle[at++]))); break;
-                case (byte)'C': SkipBytes(pickle[at++]); break;
-                case (byte)'B': SkipBytes(Int32()); break;
+                case (byte)'X' or (byte)'T': stack.Push(Encoding.UTF8.GetString(ReadBytes(ReadInt32()))); break;
+                case 0x8c or (byte)'U': stack.Push(Encoding.UTF8.GetString(ReadBytes(pickle[position++]))); break;
+                case (byte)'C': SkipBytes(pickle[position++]); break;
+                case (byte)'B': SkipBytes(ReadInt32()); break;
                 case 0x8e or 0x96: SkipBytes(checked((int)BinaryPrimitives.ReadInt64LittleEndian(ReadBytes(8)))); break;
-                case (byte)'c': stack.Push(Global(Line(), Line())); break;
-                case 0x93: Make(2, static names => Global((string)names[0]!, (string)names[1]!)); break;
-                case (byte)'q': memo[pickle[at++]] = stack.Peek(); break;
-                case (byte)'r': memo[Int32()] = stack.Peek(); break;
+                case (byte)'c': stack.Push(ResolveGlobal(ReadLine(), ReadLine())); break;
+                case 0x93: PopAndPush(2, static names => ResolveGlobal((string)names[0]!, (string)names[1]!)); break;
+                case (byte)'q': memo[pickle[position++]] = stack.Peek(); break;
+                case (byte)'r': memo[ReadInt32()] = stack.Peek(); break;
                 case 0x94: memo[memo.Count] = stack.Peek(); break;
-                case (byte)'h': stack.Push(memo[pickle[at++]]); break;
-                case (byte)'j': stack.Push(memo[Int32()]); break;
-                case (byte)'t' or 0x91: stack.Push(ToMark()); break; // TUPLE, FROZENSET
-                case 0x85 or 0x86 or 0x87: Make(code - 0x84, static items => items); break;
-                case (byte)'R': Make(2, static call => Call((Opaque)call[0]!, (object?[])call[1]!)); break;
-                case 0x81 or 0x92: Make(code == 0x81 ? 2 : 3, static call => (Opaque)call[0]!); break; // NEWOBJ, NEWOBJ_EX
-                case (byte)'Q': Make(1, static id => Storage((object?[])id[0]!)); break;
-                case (byte)'s': Set(Pop(2)); break;
-                case (byte)'u': Set(ToMark()); break;
-                case (byte)'a': Append(Pop(1)); break;
-                case (byte)'e' or 0x90: Append(ToMark()); break; // APPENDS, ADDITEMS
+                case (byte)'h': stack.Push(memo[pickle[position++]]); break;
+                case (byte)'j': stack.Push(memo[ReadInt32()]); break;
+                case (byte)'t' or 0x91: stack.Push(PopToMark()); break; // TUPLE, FROZENSET
+                case 0x85 or 0x86 or 0x87: PopAndPush(code - 0x84, static items => items); break;
+                case (byte)'R': PopAndPush(2, static call => Call((Opaque)call[0]!, (object?[])call[1]!)); break;
+                case 0x81 or 0x92: PopAndPush(code == 0x81 ? 2 : 3, static call => (Opaque)call[0]!); break; // NEWOBJ, NEWOBJ_EX
+                case (byte)'Q': PopAndPush(1, static id => ResolveStorage((object?[])id[0]!)); break;
+                case (byte)'s': SetItems(Pop(2)); break;
+                case (byte)'u': SetItems(PopToMark()); break;
+                case (byte)'a': AppendItems(Pop(1)); break;
+                case (byte)'e' or 0x90: AppendItems(PopToMark()); break; // APPENDS, ADDITEMS
                 case (byte)'b' or (byte)'0': stack.Pop(); break; // BUILD (attributes are not needed), POP
-                case (byte)'1': ToMark(); break;
-                default: throw new InvalidDataException($"its data.pkl has the unsupported opcode {code} at byte {at - 1}");
+                case (byte)'1': PopToMark(); break;
+                default: throw new InvalidDataException($"its data.pkl has the unsupported opcode {code} at byte {position - 1}");
             }
         }
 
@@ -100,8 +100,8 @@ internal sealed class PickleMachine
         "torch._utils._rebuild_tensor_v2" => (PickledTensor)arguments[0]! with
         {
             Offset = (long)arguments[1]!,
-            Shape = Dimensions(arguments[2]),
-            Strides = Dimensions(arguments[3]),
+            Shape = ToDimensions(arguments[2]),
+            Strides = ToDimensions(arguments[3]),
             IsNegated = arguments is [_, _, _, _, _, _, PickledDictionary bits]
                 && bits.Take(2).Any(static bit => bit is { Key: "neg", Value: true }),
         },
@@ -109,26 +109,26 @@ internal sealed class PickleMachine
         _ => function,
     };
 
-    private static long[] Dimensions(object? tuple) => tuple is object?[] { Length: <= TensorStream.MaxDimensions } numbers
+    private static long[] ToDimensions(object? tuple) => tuple is object?[] { Length: <= TensorStream.MaxDimensions } numbers
         ? [.. numbers.Cast<long>()]
         : throw new InvalidDataException($"a tensor's shape or strides are not a tuple of at most {TensorStream.MaxDimensions} integers");
 
-    private static Opaque Global(string module, string name) => module.Length + name.Length <= MaxNameLength
+    private static Opaque ResolveGlobal(string module, string name) => module.Length + name.Length <= MaxNameLength
         ? new Opaque($"{module}.{name}")
         : throw new InvalidDataException($"its data.pkl has a class name of more than {MaxNameLength} characters");
 
     // ("storage", type, entry name, device, number of elements)
-    private static PickledTensor Storage(object?[] id) => new(((Opaque)id[1]!).Name, (string)id[2]!, 0, [], []);
+    private static PickledTensor ResolveStorage(object?[] id) => new(((Opaque)id[1]!).Name, (string)id[2]!, 0, [], []);
 
-    private static object Integer(ReadOnlySpan<byte> digits) =>
+    private static object DecodeInteger(ReadOnlySpan<byte> digits) =>
         digits.Length > sizeof(long) ? new Opaque("large integer") : (long)new BigInteger(digits);
 
-    private int Int32() => BinaryPrimitives.ReadInt32LittleEndian(ReadBytes(sizeof(int)));
+    private int ReadInt32() => BinaryPrimitives.ReadInt32LittleEndian(ReadBytes(sizeof(int)));
 
     private ReadOnlySpan<byte> ReadBytes(int count)
     {
-        ReadOnlySpan<byte> bytes = pickle.AsSpan(at, count);
-        at += count;
+        ReadOnlySpan<byte> bytes = pickle.AsSpan(position, count);
+        position += count;
         return bytes;
     }
 
@@ -138,14 +138,14 @@ internal sealed class PickleMachine
         stack.Push(new Opaque("byte string"));
     }
 
-    private string Line()
+    private string ReadLine()
     {
-        ReadOnlySpan<byte> line = ReadBytes(pickle.AsSpan(at).IndexOf((byte)'\n'));
-        at++;
+        ReadOnlySpan<byte> line = ReadBytes(pickle.AsSpan(position).IndexOf((byte)'\n'));
+        position++;
         return Encoding.UTF8.GetString(line);
     }
 
-    private void Make(int count, Func<object?[], object?> make) => stack.Push(make(Pop(count)));
+    private void PopAndPush(int count, Func<object?[], object?> make) => stack.Push(make(Pop(count)));
 
     private object?[] Pop(int count)
     {
@@ -154,7 +154,7 @@ internal sealed class PickleMachine
         return items;
     }
 
-    private object?[] ToMark()
+    private object?[] PopToMark()
     {
         var items = new List<object?>();
         while (stack.Pop() is var item && !ReferenceEquals(item, Mark)) items.Add(item);
@@ -162,14 +162,14 @@ internal sealed class PickleMachine
         return [.. items];
     }
 
-    private void Set(object?[] items)
+    private void SetItems(object?[] items)
     {
         if (stack.Peek() is Opaque) return;
         var dictionary = (PickledDictionary)stack.Peek()!;
         for (int i = 0; i < items.Length; i += 2) dictionary.Add(new KeyValuePair<object?, object?>(items[i], items[i + 1]));
     }
 
-    private void Append(object?[] items)
+    private void AppendItems(object?[] items)
     {
         if (stack.Peek() is not Opaque) ((List<object?>)stack.Peek()!).AddRange(items);
     }

@@ -37,23 +37,23 @@ public static class PyTorchFile
     public static IReadOnlyDictionary<string, long[]> ReadShapes(string path)
     {
         using FileStream file = File.OpenRead(LocalPath.Checked(path));
-        using ZipArchive zip = Naming(path, () => new ZipArchive(file));
-        return Naming(path, () => StateDictPickle.Read(new Archive(zip, file.Length).ReadPickle(), null)
+        using ZipArchive zip = WithPathInErrors(path, () => new ZipArchive(file));
+        return WithPathInErrors(path, () => StateDictPickle.Read(new Archive(zip, file.Length).ReadPickle(), null)
             .ToDictionary(static entry => entry.Item1, static entry => entry.Item2.Shape));
     }
 
     private static IEnumerable<(string Name, Tensor Value)> Enumerate(string path, string? key)
     {
         using FileStream file = File.OpenRead(path);
-        using ZipArchive zip = Naming(path, () => new ZipArchive(file));
-        var archive = Naming(path, () => new Archive(zip, file.Length));
-        foreach ((string name, PickledTensor tensor) in Naming(path, () => StateDictPickle.Read(archive.ReadPickle(), key)))
+        using ZipArchive zip = WithPathInErrors(path, () => new ZipArchive(file));
+        var archive = WithPathInErrors(path, () => new Archive(zip, file.Length));
+        foreach ((string name, PickledTensor tensor) in WithPathInErrors(path, () => StateDictPickle.Read(archive.ReadPickle(), key)))
         {
-            yield return (name, Naming(path, () => archive.ReadTensor(name, tensor)));
+            yield return (name, WithPathInErrors(path, () => archive.ReadTensor(name, tensor)));
         }
     }
 
-    private static T Naming<T>(string path, Func<T> read)
+    private static T WithPathInErrors<T>(string path, Func<T> read)
     {
         try
         {
@@ -128,7 +128,7 @@ public static class PyTorchFile
 
             long size = type.ElementSize();
             if (zip.GetEntry($"{root}data/{tensor.Key}") is not { } entry || entry.Length / MaxCompression > fileLength
-                || tensor.Extent(entry.Length / size) is not { } extent || SafeTensorsHeader.Bytes(tensor.Shape, type) is not { } bytes)
+                || tensor.MeasureExtent(entry.Length / size) is not { } extent || SafeTensorsHeader.Bytes(tensor.Shape, type) is not { } bytes)
             {
                 throw new InvalidDataException($"the storage of '{name}' is missing, or too small for its shape and strides");
             }

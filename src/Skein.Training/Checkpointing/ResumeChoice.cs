@@ -31,11 +31,11 @@ internal sealed class ResumeChoice(CheckpointOptions options)
     }
 
     /// <summary>Finds the run's latest checkpoint. Those that Skein has kept of a finished run are hidden from other jobs.</summary>
-    /// <inheritdoc cref="CheckpointFolder.Latest"/>
-    public CheckpointIndex? FindLatest(Action<string> skipped, long below = long.MaxValue)
+    /// <inheritdoc cref="CheckpointFolder.FindLatestIntact"/>
+    public CheckpointIndex? FindLatest(Action<string> onSkipped, long below = long.MaxValue)
     {
         RepeatedWork.Report(RepeatedWork.CheckpointSearch);
-        CheckpointIndex? latest = folder.Latest(skipped, below);
+        CheckpointIndex? latest = folder.FindLatestIntact(onSkipped, below);
         if (latest is not { IsAutomatic: true } || NamesThisRun || !folder.IsFinished(latest.Step)) return latest;
         return options.ContinuesFinishedRun?.Invoke(latest) == false && folder.AreAllAutomatic() ? null : latest;
     }

@@ -16,15 +16,15 @@ internal static class ResumeNotice
 {
     /// <summary>Returns the line; null where all is as it was.</summary>
     /// <param name="index">The checkpoint's.</param>
-    /// <param name="name">The present strategy's, as an index would have it.</param>
+    /// <param name="strategyName">The present strategy's, as an index would have it.</param>
     /// <param name="strategy">The present one.</param>
     /// <param name="restored">The names of the tensors that have got their values.</param>
-    public static string? Of(CheckpointIndex index, string name, Strategy strategy, IReadOnlySet<string> restored)
+    public static string? Describe(CheckpointIndex index, string strategyName, Strategy strategy, IReadOnlySet<string> restored)
     {
         string[] carried = [.. restored.Select(KindOf).OfType<string>().Distinct().Order(StringComparer.Ordinal)];
         string[] dropped = [.. index.Tensors.Select(tensor => KindOf(tensor.Name)).OfType<string>().Except(carried)];
         int writers = strategy.Others.Groups.Aggregate(1, static (all, group) => all * group.WorldSize);
-        return (index.World.Strategy, index.World.Size, dropped.Length) == (name, writers, 0)
+        return (index.World.Strategy, index.World.Size, dropped.Length) == (strategyName, writers, 0)
             ? null
             : $"resuming step {index.Step} of {index.World.Strategy} on {Plural.Count(index.World.Size, "rank")}; "
                 + $"carried: {string.Join(", ", carried)}; dropped: {(dropped.Length == 0 ? "nothing" : string.Join(", ", dropped))}";

@@ -37,14 +37,14 @@ internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy,
         {
             (int chooser, bool chooses) = relay is null ? (0, strategy.IsMain) : FindHolder(prefersLatest, below);
             (Checkpoint? local, long choice) = chooses ? Choose(prefersLatest, below, order) : (null, None);
-            choice = relay is null ? strategy.Others.OfFirst(choice) : Agreement.Gather(groups, choice).All[chooser];
+            choice = relay is null ? strategy.Others.BroadcastFromFirst(choice) : Agreement.Gather(groups, choice).All[chooser];
             if (choice == None) return null;
 
             long step = choice >> FlagBits;
             bool isNamed = (choice & Named) != 0;
             bool hasEarlier = (choice & HasEarlier) != 0;
-            Checkpoint? found = relay is null ? Load(local ?? Open(step, isNamed), hasEarlier) : Deliver(chooser, local, hasEarlier);
-            if (found is not null) return new(found, isNamed, (choice & Finished) != 0);
+            Checkpoint? prepared = relay is null ? PrepareFromSharedStorage(local ?? Open(step, isNamed), hasEarlier) : ReceiveFromHolder(chooser, local, hasEarlier);
+            if (prepared is not null) return new(prepared, isNamed, (choice & Finished) != 0);
             if (chooses) folder.Supersede(step);
             below = step;
         }
@@ -62,8 +62,8 @@ internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy,
         if (prefersLatest && resumeChoice.FindLatest(options.Warn, below) is { } latest)
         {
             bool isFinished = folder.IsFinished(latest.Step);
-            if (isFinished && TryStartAnew(latest, order)) return (null, None);
-            bool hasEarlier = folder.Latest(static _ => { }, latest.Step) is not null;
+            if (isFinished && TryStartNewRun(latest, order)) return (null, None);
+            bool hasEarlier = folder.FindLatestIntact(static _ => { }, latest.Step) is not null;
             long flags = (isFinished ? Finished : 0) | (hasEarlier ? HasEarlier : 0);
             return (new Checkpoint(options.Storage, latest), (latest.Step << FlagBits) | flags);
         }
@@ -76,20 +76,20 @@ internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy,
         isNamed ? options.ResumeFrom!.Open(step) : new Checkpoint(options.Storage, folder.Read(step));
 
     // A scheduled command meets its own finished run, whose checkpoints would otherwise refuse every later day's data.
-    private bool TryStartAnew(CheckpointIndex finished, SampleOrder? order)
+    private bool TryStartNewRun(CheckpointIndex finished, SampleOrder? order)
     {
-        bool isUnasked = options.ResumeFrom is null && options.Job?.Extends(finished) == false && folder.AreAllAutomatic();
+        bool isOnlyAutomatic = options.ResumeFrom is null && options.Job?.Extends(finished) == false && folder.AreAllAutomatic();
         // The new run supersedes these when it starts.
-        if (isUnasked) return finished.Order is { } earlier && order?.ChangeSince(earlier) is not null;
+        if (isOnlyAutomatic) return finished.Order is { } earlier && order?.DescribeChangeSince(earlier) is not null;
 
-        if (options.Job?.Repeats(finished) != true || order?.FindNewRows(finished) is not { } change) return false;
+        if (options.Job?.Repeats(finished) != true || order?.DescribeChangedRows(finished) is not { } change) return false;
         folder.DeleteAll();
         options.Warn($"{change} since the run in {options.Storage.Name} finished, so a new run starts and replaces its checkpoints");
         return true;
     }
 
     /// <summary>Prepares a checkpoint that all ranks can read. Returns null to fall back to an earlier one.</summary>
-    private Checkpoint? Load(Checkpoint checkpoint, bool hasEarlier)
+    private Checkpoint? PrepareFromSharedStorage(Checkpoint checkpoint, bool hasEarlier)
     {
         // Without an earlier checkpoint there is nothing to fall back to, and loading reports any damage.
         if (hasEarlier && !Verify(checkpoint)) return null;
@@ -97,7 +97,7 @@ internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy,
     }
 
     /// <summary>Sends one rank's checkpoint to the others. Returns null to fall back to an earlier one.</summary>
-    private Checkpoint? Deliver(int holder, Checkpoint? local, bool hasEarlier)
+    private Checkpoint? ReceiveFromHolder(int holder, Checkpoint? local, bool hasEarlier)
     {
         (Checkpoint checkpoint, string? damage) = new CheckpointDelivery(groups, holder, strategy).Run(local, options.Storage);
         if (damage is null) return checkpoint;
@@ -111,7 +111,7 @@ internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy,
     {
         SavedTensor[] tensors = [.. checkpoint.Index.Tensors.Where(NeedsMean)];
         List<Tensor> means = CopyMean.Compute(group, tensors.Select(DescribeMean));
-        return checkpoint.Replace(tensors.Zip(means, static (tensor, mean) =>
+        return checkpoint.ReplaceParts(tensors.Zip(means, static (tensor, mean) =>
             (tensor.Name, (IEnumerable<SavedPart>)[new PartInMemory(mean, new(TensorSlice.Whole(tensor.Shape), StateRule.Averaged))])));
 
         // A tensor that is larger than the files is damaged, which loading reports without allocating it.
@@ -141,7 +141,7 @@ internal sealed class ResumeSearch(CheckpointOptions options, Strategy strategy,
         string local = reads ? checkpoint.FindDamage(rank, readers.Count) ?? "" : "";
         string? damage = Agreement.Gather(groups, local).All.FirstOrDefault(static message => message.Length > 0);
         if (damage is not null) WarnOfFallback(damage);
-        return strategy.Others.OfFirst(damage is null ? 1 : 0) == 1;
+        return strategy.Others.BroadcastFromFirst(damage is null ? 1 : 0) == 1;
     }
 
     /// <summary>Returns the rank whose disk has the latest checkpoint, since rank 0 may have moved to another host. Collective.</summary>

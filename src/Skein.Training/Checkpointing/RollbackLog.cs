@@ -21,7 +21,7 @@ internal sealed class RollbackLog(CheckpointStorage storage)
 {
     public const string FileName = "rollbacks.json";
 
-    private const int LargestFile = 16 << 20;
+    private const int MaxFileBytes = 16 << 20;
 
     private static readonly JsonSerializerOptions Json = new()
     {
@@ -35,7 +35,7 @@ internal sealed class RollbackLog(CheckpointStorage storage)
     public Rollback[] Read()
     {
         if (!storage.Files("").TryGetValue(FileName, out long length)) return [];
-        if (length is 0 or > LargestFile) throw DescribeDamage($"it has {length} bytes");
+        if (length is 0 or > MaxFileBytes) throw DescribeDamage($"it has {length} bytes");
         try
         {
             using var content = new MemoryStream(storage.ReadAll("", FileName, length));

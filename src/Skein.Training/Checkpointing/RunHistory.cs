@@ -15,7 +15,7 @@ internal sealed class RunHistory(CheckpointOptions options)
     {
         // The record is last, so that a restart completes an interrupted rollback.
         long[] later = folder.RollBackTo(step);
-        Record(step, fromStep: later.LastOrDefault(step));
+        RecordRollback(step, fromStep: later.LastOrDefault(step));
         if (later.Length == 0) return;
         options.Warn(
             $"{Plural.Count(later.Length, "later checkpoint")} in {options.Storage.Name}, up to step {later[^1]}, "
@@ -33,7 +33,7 @@ internal sealed class RunHistory(CheckpointOptions options)
                 + "to go back again, run the command without --resume, or change --skip-steps or --learning-rate");
         }
 
-        if (options.Job is { } job && job.SkipSteps != log.FindSkippedSteps(latest)) Record(latest.Step, fromStep: latest.Step);
+        if (options.Job is { } job && job.SkipSteps != log.FindSkippedSteps(latest)) RecordRollback(latest.Step, fromStep: latest.Step);
     }
 
     /// <summary>Supersedes all checkpoints for a new run. They stay for now, in case the user has only forgotten to resume.</summary>
@@ -50,7 +50,7 @@ internal sealed class RunHistory(CheckpointOptions options)
     }
 
     /// <summary>Returns advice that names the latest checkpoint with finite weights; null if none can be found.</summary>
-    public string? DescribeWayBack()
+    public string? DescribeLastFinite()
     {
         try
         {
@@ -66,6 +66,6 @@ internal sealed class RunHistory(CheckpointOptions options)
         }
     }
 
-    private void Record(long step, long fromStep) =>
+    private void RecordRollback(long step, long fromStep) =>
         log.Add(new(step, fromStep, options.Clock.GetUtcNow(), options.RollbackSettings, options.Job?.SkipSteps));
 }

@@ -10,9 +10,9 @@ public sealed class SafeTensorsEntry
 {
     private readonly long offset;
 
-    internal SafeTensorsEntry(string file, long origin, SafeTensor tensor)
+    internal SafeTensorsEntry(string file, long valuesOffset, SafeTensor tensor)
     {
-        (File, offset) = (file, origin + tensor.Begin);
+        (File, offset) = (file, valuesOffset + tensor.Begin);
         (Name, Type, Shape) = (tensor.Name, tensor.Type, tensor.Shape);
         Count = (tensor.End - tensor.Begin) / SafeTensorsHeader.SizeOf(Type);
     }
@@ -68,11 +68,11 @@ public sealed class SafeTensorsEntry
         Span<ushort> narrow = MemoryMarshal.Cast<float, ushort>(values)[..values.Length];
         file.ReadExactly(Type == ScalarType.Float32 ? MemoryMarshal.AsBytes(values) : MemoryMarshal.AsBytes(narrow));
         // Widening from the end overwrites only what has been read.
-        for (int at = Type == ScalarType.Float32 ? -1 : values.Length - 1; at >= 0; at--)
+        for (int index = Type == ScalarType.Float32 ? -1 : values.Length - 1; index >= 0; index--)
         {
-            values[at] = Type == ScalarType.Float16
-                ? (float)BitConverter.UInt16BitsToHalf(narrow[at])
-                : BitConverter.Int32BitsToSingle(narrow[at] << 16);
+            values[index] = Type == ScalarType.Float16
+                ? (float)BitConverter.UInt16BitsToHalf(narrow[index])
+                : BitConverter.Int32BitsToSingle(narrow[index] << 16);
         }
     }
 }

@@ -15,7 +15,7 @@ internal sealed record SafeTensor(string Name, ScalarType Type, long[] Shape, lo
 internal static class SafeTensorsHeader
 {
     /// <summary>As the format's own reader limits it.</summary>
-    internal const int Longest = 100_000_000;
+    internal const int MaxBytes = 100_000_000;
 
     private const string Metadata = "__metadata__";
 
@@ -93,9 +93,9 @@ internal static class SafeTensorsHeader
     /// <param name="length">The declared length.</param>
     /// <param name="available">The bytes of the file that follow the declaration.</param>
     /// <exception cref="InvalidDataException">The length exceeds the file or the format's limit.</exception>
-    internal static byte[] Allocate(ulong length, long available) => length <= Longest && (long)length <= available
+    internal static byte[] Allocate(ulong length, long available) => length <= MaxBytes && (long)length <= available
         ? new byte[length]
-        : throw new InvalidDataException($"it declares a header of {length} bytes, but {available} follow and the limit is {Longest}");
+        : throw new InvalidDataException($"it declares a header of {length} bytes, but {available} follow and the limit is {MaxBytes}");
 
     /// <summary>The tensors in the order of their values, which fill <paramref name="available"/> bytes without gaps.</summary>
     /// <exception cref="InvalidDataException">Something does not fit.</exception>
@@ -121,11 +121,11 @@ internal static class SafeTensorsHeader
 
     private static SafeTensor Parse(JsonProperty entry)
     {
-        string? type = Member(entry, "dtype", JsonValueKind.String).GetString();
+        string? type = GetMember(entry, "dtype", JsonValueKind.String).GetString();
         ScalarType elements = TypeOf(type)
             ?? throw new InvalidDataException($"{entry.Name} has elements of type {type}; only {string.Join(", ", Types.Values)} are read");
-        long[] shape = Numbers(entry, "shape");
-        if (Numbers(entry, "data_offsets") is not [var begin, var end] || end < begin)
+        long[] shape = ReadNumbers(entry, "shape");
+        if (ReadNumbers(entry, "data_offsets") is not [var begin, var end] || end < begin)
         {
             throw new InvalidDataException($"the data_offsets of {entry.Name} are not a [begin, end] pair");
         }
@@ -161,9 +161,9 @@ internal static class SafeTensorsHeader
         return shape.Contains(0) ? 0 : (long)bytes;
     }
 
-    private static long[] Numbers(JsonProperty entry, string name)
+    private static long[] ReadNumbers(JsonProperty entry, string name)
     {
-        JsonElement array = Member(entry, name, JsonValueKind.Array);
+        JsonElement array = GetMember(entry, name, JsonValueKind.Array);
         if (array.GetArrayLength() > TensorStream.MaxDimensions)
         {
             throw new InvalidDataException($"{name} of {entry.Name} has more than {TensorStream.MaxDimensions} entries");
@@ -178,7 +178,7 @@ internal static class SafeTensorsHeader
         ];
     }
 
-    private static JsonElement Member(JsonProperty entry, string name, JsonValueKind kind) =>
+    private static JsonElement GetMember(JsonProperty entry, string name, JsonValueKind kind) =>
         entry.Value.ValueKind == JsonValueKind.Object && entry.Value.TryGetProperty(name, out JsonElement member)
         && member.ValueKind == kind
             ? member

@@ -74,7 +74,7 @@ internal sealed class SafeTensorsReader : IDisposable
     /// <returns>The tensor names by shard.</returns>
     private static IGrouping<string, string>[] ReadWeightMap(string index)
     {
-        byte[] json = BoundedFile.ReadAllBytes(index, SafeTensorsHeader.Longest);
+        byte[] json = BoundedFile.ReadAllBytes(index, SafeTensorsHeader.MaxBytes);
         try
         {
             using JsonDocument document = JsonDocument.Parse(json, new JsonDocumentOptions { AllowDuplicateProperties = false });
@@ -96,13 +96,13 @@ internal sealed class SafeTensorsReader : IDisposable
     {
         FileStream file = File.OpenRead(path);
         files.Add(file);
-        IReadOnlyList<SafeTensor> tensors = Naming(path, () => ReadHeader(file));
-        long origin = file.Position;
-        return [.. tensors.Select(tensor => new StoredTensor(tensor.Name, tensor.Shape, new(path, origin, tensor), () => Read(tensor)))];
+        IReadOnlyList<SafeTensor> tensors = WithPathInErrors(path, () => ReadHeader(file));
+        long valuesOffset = file.Position;
+        return [.. tensors.Select(tensor => new StoredTensor(tensor.Name, tensor.Shape, new(path, valuesOffset, tensor), () => Read(tensor)))];
 
-        Tensor Read(SafeTensor tensor) => Naming(path, () =>
+        Tensor Read(SafeTensor tensor) => WithPathInErrors(path, () =>
         {
-            file.Position = origin + tensor.Begin;
+            file.Position = valuesOffset + tensor.Begin;
             return TensorStream.Read(file, tensor.Name, tensor.Shape, tensor.Type);
         });
     }
@@ -112,13 +112,13 @@ internal sealed class SafeTensorsReader : IDisposable
         Span<byte> prefix = stackalloc byte[sizeof(ulong)];
         file.ReadExactly(prefix);
         if (prefix.SequenceEqual("version "u8)) throw new InvalidDataException("it is a Git LFS pointer; run 'git lfs pull' in its folder");
-        long rest = file.Length - prefix.Length;
-        byte[] header = SafeTensorsHeader.Allocate(BinaryPrimitives.ReadUInt64LittleEndian(prefix), rest);
+        long remaining = file.Length - prefix.Length;
+        byte[] header = SafeTensorsHeader.Allocate(BinaryPrimitives.ReadUInt64LittleEndian(prefix), remaining);
         file.ReadExactly(header);
-        return SafeTensorsHeader.Read(header, rest - header.Length);
+        return SafeTensorsHeader.Read(header, remaining - header.Length);
     }
 
-    private static T Naming<T>(string path, Func<T> read)
+    private static T WithPathInErrors<T>(string path, Func<T> read)
     {
         try
         {

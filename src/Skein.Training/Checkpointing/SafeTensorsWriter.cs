@@ -30,18 +30,18 @@ internal sealed class SafeTensorsWriter : IDisposable
     /// <summary>Copies the tensors to the temporary file, and returns their places in it.</summary>
     public List<SafeTensor> Stage(IEnumerable<(string Name, Tensor Value)> tensors)
     {
-        var places = new List<SafeTensor>();
+        var entries = new List<SafeTensor>();
         foreach ((string name, Tensor value) in tensors)
         {
             MissingWeights.Check(name, value);
             long begin = staged.Position;
             TensorStream.Write(value, staged.Write);
-            places.Add(new SafeTensor(name, value.dtype, value.shape, begin, staged.Position));
+            entries.Add(new SafeTensor(name, value.dtype, value.shape, begin, staged.Position));
         }
 
         // Rejects duplicate names and unsupported dtypes before the first shard is written.
-        SafeTensorsHeader.Write(places);
-        return places;
+        SafeTensorsHeader.Write(entries);
+        return entries;
     }
 
     /// <summary>Describes a float32 tensor that is never in memory: <see cref="WriteFile"/> calls a function for its bytes.</summary>
@@ -74,9 +74,9 @@ internal sealed class SafeTensorsWriter : IDisposable
                 }
 
                 staged.Position = tensor.Begin;
-                for (long left = tensor.End - tensor.Begin; left > 0; left -= CopyBytes)
+                for (long remaining = tensor.End - tensor.Begin; remaining > 0; remaining -= CopyBytes)
                 {
-                    Span<byte> piece = buffer.AsSpan(0, (int)Math.Min(CopyBytes, left));
+                    Span<byte> piece = buffer.AsSpan(0, (int)Math.Min(CopyBytes, remaining));
                     staged.ReadExactly(piece);
                     file.Write(piece);
                 }

@@ -43,17 +43,17 @@ internal sealed record SampleOrder(long Seed, bool Shuffle, int Samples, uint? F
     /// <exception cref="InvalidDataException">The rows have changed.</exception>
     public void CheckRows(Checkpoint checkpoint)
     {
-        if (FindNewRows(checkpoint.Index) is not { } change) return;
+        if (DescribeChangedRows(checkpoint.Index) is not { } change) return;
         throw RefusedResume.CreateError(
             $"{change} since the checkpoint {checkpoint.Name}: resume with the same data and seed, or train in another run directory, "
             + "with --init-from RUN_DIR to build on this model");
     }
 
     /// <summary>Says how the rows of a user's files differ from a checkpoint's; null if they are the same, or it does not say.</summary>
-    public string? FindNewRows(CheckpointIndex index) => Preprocessing is not null && index.Order is { } saved ? ChangeSince(saved) : null;
+    public string? DescribeChangedRows(CheckpointIndex index) => Preprocessing is not null && index.Order is { } saved ? DescribeChangeSince(saved) : null;
 
     /// <summary>Returns the warning for resuming in this order from a checkpoint; null if nothing changed, or it does not say.</summary>
-    public string? WarningAbout(CheckpointIndex index)
+    public string? CreateWarning(CheckpointIndex index)
     {
         if (index.Order is not { } saved)
         {
@@ -63,7 +63,7 @@ internal sealed record SampleOrder(long Seed, bool Shuffle, int Samples, uint? F
         var changes = new List<string>();
         if (Seed != saved.Seed) changes.Add($"the seed changed from {saved.Seed} to {Seed}");
         if (Shuffle != saved.Shuffle) changes.Add($"shuffling was turned {(Shuffle ? "on" : "off")}");
-        if (ChangeSince(saved) is { } change) changes.Add(change);
+        if (DescribeChangeSince(saved) is { } change) changes.Add(change);
         if (changes.Count == 0) return null;
 
         string consequence = index.Position.Step > 0
@@ -73,7 +73,7 @@ internal sealed record SampleOrder(long Seed, bool Shuffle, int Samples, uint? F
     }
 
     /// <summary>Describes how the samples differ from those of an earlier order; null if they are not known to.</summary>
-    public string? ChangeSince(SampleOrder saved)
+    public string? DescribeChangeSince(SampleOrder saved)
     {
         if (Samples != saved.Samples) return $"the training data changed from {saved.Samples} to {Samples} samples";
         if (Fingerprint is null || saved.Fingerprint is null || Fingerprint == saved.Fingerprint) return null;

@@ -10,7 +10,7 @@ internal sealed record PickledTensor(string StorageType, string Key, long Offset
 
     /// <summary>Returns the number of elements that the view spans from <see cref="Offset"/>; null if it leaves the storage.</summary>
     /// <param name="count">The number of elements in the storage.</param>
-    public long? Extent(long count)
+    public long? MeasureExtent(long count)
     {
         if (Offset < 0 || Shape.Length != Strides.Length || Shape.Concat(Strides).Any(static number => number < 0)) return null;
         if (Shape.Contains(0)) return 0;
@@ -41,12 +41,12 @@ internal static class StateDictPickle
         object? root = PickleMachine.Run(pickle);
         if (root is not PickledDictionary outer)
         {
-            string found = root is PickleMachine.Opaque opaque ? $"a {opaque.Name}" : "no dictionary";
-            throw new InvalidDataException($"it holds {found}; save the model's state_dict() instead");
+            string content = root is PickleMachine.Opaque opaque ? $"a {opaque.Name}" : "no dictionary";
+            throw new InvalidDataException($"it holds {content}; save the model's state_dict() instead");
         }
 
         var tensors = new OrderedDictionary<string, PickledTensor>();
-        foreach ((object? name, object? value) in Nested(outer, key) ?? outer)
+        foreach ((object? name, object? value) in FindNestedStateDict(outer, key) ?? outer)
         {
             if (name is not string text) throw new InvalidDataException("its dictionary has a key that is not a string");
             tensors[text] = value as PickledTensor ?? throw new InvalidDataException(
@@ -57,7 +57,7 @@ internal static class StateDictPickle
         return [.. tensors.Select(static entry => (entry.Key, entry.Value))];
     }
 
-    private static PickledDictionary? Nested(PickledDictionary outer, string? key)
+    private static PickledDictionary? FindNestedStateDict(PickledDictionary outer, string? key)
     {
         var nested = new OrderedDictionary<string, PickledDictionary>();
         foreach ((object? name, object? value) in outer)

@@ -20,8 +20,8 @@ internal static class StorageProbe
         bool hasWritten = Succeeds(() => storage.Write(folder, localFile, new MemoryStream([1])));
         bool hasFirstWritten = Agreement.Gather(groups, hasWritten).All[0];
         // A folder that cannot be written is reported by the lock, or by the first checkpoint.
-        bool sees = !hasFirstWritten || Succeeds(() => storage.ReadAll(folder, "0", 1));
-        bool isShared = !Agreement.Gather(groups, sees).All.Contains(false);
+        bool seesFirstFile = !hasFirstWritten || Succeeds(() => storage.ReadAll(folder, "0", 1));
+        bool isShared = !Agreement.Gather(groups, seesFirstFile).All.Contains(false);
 
         Succeeds(() => storage.Delete(folder, [localFile]));
         // A job that is refused next must find its new folders empty.

@@ -10,27 +10,27 @@ namespace Skein.Training.Checkpointing;
 public sealed class TrainingCheckpoints : IDisposable
 {
     // Shorter than any job's timeout.
-    private static readonly TimeSpan BetweenSigns = TimeSpan.FromSeconds(0.5);
-    private static readonly TimeSpan LongestLockWait = TimeSpan.FromMinutes(2);
+    private static readonly TimeSpan HeartbeatInterval = TimeSpan.FromSeconds(0.5);
+    private static readonly TimeSpan MaxLockWait = TimeSpan.FromMinutes(2);
 
     private readonly CheckpointOptions options;
     private readonly CheckpointFolder folder;
     private readonly Strategy strategy;
     private readonly CheckpointWriter writer;
     private readonly bool isSuccessor;
-    private readonly CheckpointLock held;
+    private readonly CheckpointLock storageLock;
     private readonly ProcessGroup[] groups;
     private readonly CustomLoopSaves loopSaves;
 
     // Null if all ranks see the same storage.
     private readonly FileRelay? relay;
-    private long? saved;
-    private Checkpoint? found;
+    private long? lastSavedStep;
+    private Checkpoint? resumedCheckpoint;
 
     // The step of the resumed checkpoint, if that is in this run's own storage.
     private long? resumedStepInStorage;
-    private bool isNamed;
-    private DateTimeOffset origin;
+    private bool isResumeFromNamed;
+    private DateTimeOffset runStart;
     private bool isMilestoneDue;
     private bool precedesDecay;
 
@@ -61,15 +61,15 @@ public sealed class TrainingCheckpoints : IDisposable
         }
 
         (this.options, this.strategy, folder) = (options, strategy, new CheckpointFolder(options.Storage));
-        (this.isSuccessor, held) = (isSuccessor, new CheckpointLock(options.Storage));
+        (this.isSuccessor, storageLock) = (isSuccessor, new CheckpointLock(options.Storage));
         groups = [.. strategy.Others.Groups.Where(static group => group.WorldSize > 1)];
         loopSaves = new CustomLoopSaves(strategy, groups, options.Warn);
-        Since = origin = options.Clock.GetUtcNow();
-        if (options.Resume && strategy.IsMain) folder.CheckLevel();
+        IntervalStart = runStart = options.Clock.GetUtcNow();
+        if (options.Resume && strategy.IsMain) folder.CheckFolderLevel();
         if (strategy.IsMain && !isSuccessor && (options.Resume || options.EverySteps is not null)) UnrecognizedFiles.Check(options);
         relay = ChooseRelay();
         // Otherwise nothing may ever be written.
-        if (options.Resumes || options.IsPeriodic) Hold(othersWait: options.Resumes || strategy.Others.Groups.Any());
+        if (options.Resumes || options.IsPeriodic) AcquireLock(othersWait: options.Resumes || strategy.Others.Groups.Any());
         writer = new CheckpointWriter(folder, strategy.Others.Groups, options.Warn)
         {
             Relay = relay,
@@ -79,15 +79,15 @@ public sealed class TrainingCheckpoints : IDisposable
     }
 
     /// <summary>The number of checkpoints written so far. Valid only on the first rank.</summary>
-    public int Written => writer.Written;
+    public int Written => writer.WrittenCount;
 
     /// <summary>
     /// The step of the latest checkpoint that this instance finished writing; the same on all ranks after <see cref="Wait"/>.
     /// </summary>
-    public long? Latest => IsWriting ? writer.Latest : saved;
+    public long? Latest => IsWriter ? writer.LatestStep : lastSavedStep;
 
     /// <summary>The time that training was blocked by checkpoints.</summary>
-    public TimeSpan Pause => writer.Pause;
+    public TimeSpan Pause => writer.BlockedTime;
 
     /// <summary>The step that the run resumed from; null if it started from step 0.</summary>
     public long? ResumedFrom { get; private set; }
@@ -96,14 +96,14 @@ public sealed class TrainingCheckpoints : IDisposable
     internal SampleOrder? Order { get; set; }
 
     /// <summary>The start of the running <see cref="CheckpointOptions.Interval"/>.</summary>
-    internal DateTimeOffset Since { get; private set; }
+    internal DateTimeOffset IntervalStart { get; private set; }
 
     /// <summary>Whether the interval is over, or a milestone is reached. Only the first rank says so, because clocks differ.</summary>
     internal bool IsDue =>
-        options.Interval is { } interval && (isMilestoneDue || options.Clock.GetUtcNow() - Since >= interval) && strategy.IsMain;
+        options.Interval is { } interval && (isMilestoneDue || options.Clock.GetUtcNow() - IntervalStart >= interval) && strategy.IsMain;
 
     /// <summary>Whether the run has trained for a whole interval, over all its attempts.</summary>
-    internal bool IsLong => options.Clock.GetUtcNow() - origin >= options.Interval;
+    internal bool HasOutlastedInterval => options.Clock.GetUtcNow() - runStart >= options.Interval;
 
     /// <inheritdoc cref="CheckpointWriter.IsLatestNonFinite"/>
     internal bool IsLatestNonFinite => writer.IsLatestNonFinite;
@@ -112,7 +112,7 @@ public sealed class TrainingCheckpoints : IDisposable
     internal bool IsStopping { get; set; }
 
     /// <summary>The latest step that is known to be in this run's storage, written or resumed from.</summary>
-    internal long? Stored => Latest ?? resumedStepInStorage;
+    internal long? StoredStep => Latest ?? resumedStepInStorage;
 
     /// <summary>Loads the model and optimizer from <see cref="CheckpointOptions.ResumeFrom"/> or the latest intact checkpoint.</summary>
     /// <remarks>
@@ -125,9 +125,9 @@ public sealed class TrainingCheckpoints : IDisposable
     /// <exception cref="InvalidDataException">It is damaged, or of another model; says what is wrong.</exception>
     public TrainingPosition? Load(nn.Module model, optim.Optimizer optimizer)
     {
-        if (Find() is not { } checkpoint) return null;
-        Restore(checkpoint.State, [.. LearnedState.Of(strategy, model, optimizer, checkpoint.State), RankGenerator.State(strategy)], model);
-        ReleaseFound();
+        if (FindCheckpointToResume() is not { } checkpoint) return null;
+        Restore(checkpoint.State, [.. LearnedState.ListParts(strategy, model, optimizer, checkpoint.State), RankGenerator.State(strategy)], model);
+        ReleaseResumedCheckpoint();
         isLoopRunning = true;
         return loopSaves.Resume(checkpoint.Index, optimizer, isInRunStorage: resumedStepInStorage is not null);
     }
@@ -146,8 +146,8 @@ public sealed class TrainingCheckpoints : IDisposable
     {
         ArgumentNullException.ThrowIfNull(optimizer);
         long step = loopSaves.ChooseStep(position);
-        loopNote = loopSaves.Describe(optimizer, position, step);
-        Save(() => [.. LearnedState.Of(strategy, model, optimizer), RankGenerator.State(strategy)], position with { TotalSteps = step });
+        loopNote = loopSaves.CreateNote(optimizer, position, step);
+        Save(() => [.. LearnedState.ListParts(strategy, model, optimizer), RankGenerator.State(strategy)], position with { TotalSteps = step });
     }
 
     /// <summary>
@@ -164,7 +164,7 @@ public sealed class TrainingCheckpoints : IDisposable
     {
         Wait();
         isLoopRunning = false;
-        if (strategy.IsMain && resumedStepInStorage is { } before) folder.Succeeded(before);
+        if (strategy.IsMain && resumedStepInStorage is { } before) folder.ClearCrashes(before);
     }
 
     /// <summary>Records an error of the training itself, which the resumed checkpoint may have caused. A killed process has none.</summary>
@@ -188,7 +188,7 @@ public sealed class TrainingCheckpoints : IDisposable
     {
         if (isLoopRunning && !groups.Any(static group => group.HasFailed)) CountCrash();
         writer.Dispose();
-        held.Dispose();
+        storageLock.Dispose();
     }
 
     /// <summary>Those of a trainer's fit, which disposes of them when it ends.</summary>
@@ -198,7 +198,7 @@ public sealed class TrainingCheckpoints : IDisposable
     /// lock.</param>
     /// <param name="isNew">Whether the training has learned nothing yet.</param>
     /// <exception cref="IOException">Another job writes there, or has left checkpoints that would be taken for this one's.</exception>
-    internal static TrainingCheckpoints Begin(CheckpointOptions options, Strategy strategy, bool isSuccessor, bool isNew)
+    internal static TrainingCheckpoints OpenForFit(CheckpointOptions options, Strategy strategy, bool isSuccessor, bool isNew)
     {
         var checkpoints = new TrainingCheckpoints(options, strategy, isSuccessor);
         bool continues = options.Resume || options.ResumeFrom?.IsIn(options.Storage) == true;
@@ -210,10 +210,10 @@ public sealed class TrainingCheckpoints : IDisposable
     }
 
     /// <summary>Continues the interval of an earlier fit or generation, so that frequent changes of ranks do not prevent saving.</summary>
-    internal void Continue(CheckpointTally earlier)
+    internal void ContinueInterval(CheckpointTotals earlier)
     {
-        Since = earlier.Since ?? Since;
-        origin = earlier.Origin ?? origin;
+        IntervalStart = earlier.Since ?? IntervalStart;
+        runStart = earlier.Origin ?? runStart;
     }
 
     /// <summary>Makes a checkpoint due, because an extension of the run would start from it.</summary>
@@ -229,16 +229,16 @@ public sealed class TrainingCheckpoints : IDisposable
         bool isNewRun = resumedStepInStorage is null && start.TotalSteps == (ResumedFrom ?? 0);
         if (options.Job is null || !isNewRun || !ReadsStorage || !folder.AreReplaceable()) return;
         // Their job may still be running.
-        Hold(othersWait: false);
+        AcquireLock(othersWait: false);
         new RunHistory(options).StartOver();
     }
 
     /// <summary>Returns the totals of a run, given those before this instance.</summary>
-    internal CheckpointTally AddTo(CheckpointTally earlier) =>
-        new(earlier.Written + Written, earlier.Pause + Pause, ResumedFrom ?? earlier.ResumedFrom) { Since = Since, Origin = origin };
+    internal CheckpointTotals AddTo(CheckpointTotals earlier) =>
+        new(earlier.Written + Written, earlier.Pause + Pause, ResumedFrom ?? earlier.ResumedFrom) { Since = IntervalStart, Origin = runStart };
 
     /// <summary>Finds the checkpoint to resume from. Collective.</summary>
-    internal Checkpoint? Find()
+    internal Checkpoint? FindCheckpointToResume()
     {
         CheckpointSource? source = options.ResumeFrom;
         if (new ResumeSearch(options, strategy, groups, relay).Find(isSuccessor, Order) is not { } point)
@@ -247,42 +247,42 @@ public sealed class TrainingCheckpoints : IDisposable
             return null;
         }
 
-        isNamed = point.IsNamed;
-        var copies = HostCopies.Create(strategy, isNamed ? source!.Storage : options.Storage, options.Warn);
-        found = copies?.Complete(point.Checkpoint) ?? point.Checkpoint;
-        ResumedFrom = found.Index.Step;
-        origin = options.Clock.GetUtcNow().AddSeconds(-found.Index.TrainedSeconds);
-        if (!isNamed || source!.IsIn(options.Storage)) saved = resumedStepInStorage = ResumedFrom;
-        Order?.CheckPreprocessing(found);
+        isResumeFromNamed = point.IsNamed;
+        var copies = HostCopies.Create(strategy, isResumeFromNamed ? source!.Storage : options.Storage, options.Warn);
+        resumedCheckpoint = copies?.AddRankState(point.Checkpoint) ?? point.Checkpoint;
+        ResumedFrom = resumedCheckpoint.Index.Step;
+        runStart = options.Clock.GetUtcNow().AddSeconds(-resumedCheckpoint.Index.TrainedSeconds);
+        if (!isResumeFromNamed || source!.IsIn(options.Storage)) lastSavedStep = resumedStepInStorage = ResumedFrom;
+        Order?.CheckPreprocessing(resumedCheckpoint);
         // Naming another run's checkpoint is a way to go on training with other rows, which gets a warning.
-        if (resumedStepInStorage is not null) Order?.CheckRows(found);
+        if (resumedStepInStorage is not null) Order?.CheckRows(resumedCheckpoint);
         if (!isSuccessor && options.Job?.CheckResume(point) is { } warning && strategy.IsMain) options.Warn(warning);
-        return found;
+        return resumedCheckpoint;
     }
 
-    /// <summary>Restores a rank's parts from a state, which may be that of the checkpoint from <see cref="Find"/>. Collective.</summary>
+    /// <summary>Restores a rank's parts from a state, which may be that of the checkpoint from <see cref="FindCheckpointToResume"/>. Collective.</summary>
     internal void Restore(TrainingState state, IReadOnlyList<StateTensor> parts, nn.Module model)
     {
-        Checkpoint? checkpoint = strategy.IsMain && found?.State == state ? found : null;
+        Checkpoint? checkpoint = strategy.IsMain && resumedCheckpoint?.State == state ? resumedCheckpoint : null;
         IReadOnlySet<string> restored = LearnedState.Restore(state, parts, strategy, model);
         if (checkpoint is null) return;
         long step = checkpoint.Index.Step;
         options.Report(new ResumeResult(checkpoint.Name, step));
-        if (ResumeNotice.Of(checkpoint.Index, StrategyName, strategy, restored) is { } notice) options.Warn(notice);
+        if (ResumeNotice.Describe(checkpoint.Index, StrategyName, strategy, restored) is { } notice) options.Warn(notice);
         if (resumedStepInStorage is null) return;
-        if (isNamed) new RunHistory(options).RollBackTo(step);
+        if (isResumeFromNamed) new RunHistory(options).RollBackTo(step);
         else if (!isSuccessor) new RunHistory(options).ContinueFrom(checkpoint.Index);
     }
 
-    /// <summary>Frees the tensors that <see cref="Find"/> has received from other hosts. Call it once all state is restored.</summary>
-    internal void ReleaseFound()
+    /// <summary>Frees the tensors that <see cref="FindCheckpointToResume"/> has received from other hosts. Call it once all state is restored.</summary>
+    internal void ReleaseResumedCheckpoint()
     {
-        StateMemory.Release(found?.State.InMemory ?? [], kept: []);
-        found = null;
+        StateMemory.Release(resumedCheckpoint?.State.InMemory ?? [], kept: []);
+        resumedCheckpoint = null;
     }
 
     /// <summary>Returns the index of a checkpoint at a position, without its files and tensors.</summary>
-    internal CheckpointIndex Describe(TrainingPosition position) => CheckpointIndex.Empty(position, StrategyName, options.Note.Mesh) with
+    internal CheckpointIndex CreateIndex(TrainingPosition position) => CheckpointIndex.Empty(position, StrategyName, options.Note.Mesh) with
     {
         Workload = options.Note.Workload,
         Model = options.Note.Model,
@@ -295,7 +295,7 @@ public sealed class TrainingCheckpoints : IDisposable
         Options = options.Job?.Options,
         Resolved = options.Job?.Resolved,
         SkipSteps = options.Job?.SkipSteps,
-        TrainedSeconds = Math.Clamp((options.Clock.GetUtcNow() - origin).TotalSeconds, 0, int.MaxValue),
+        TrainedSeconds = Math.Clamp((options.Clock.GetUtcNow() - runStart).TotalSeconds, 0, int.MaxValue),
     };
 
     /// <inheritdoc cref="Save(nn.Module, optim.Optimizer, TrainingPosition)"/>
@@ -305,31 +305,31 @@ public sealed class TrainingCheckpoints : IDisposable
     internal void Save(Func<IReadOnlyList<StateTensor>> parts, TrainingPosition position, bool isNonFinite = false)
     {
         if (HasSaved(position)) return;
-        saved = position.TotalSteps;
-        CheckpointIndex about = AddCause(Describe(position)) with { IsNonFinite = isNonFinite };
-        Since = options.Clock.GetUtcNow();
+        lastSavedStep = position.TotalSteps;
+        CheckpointIndex baseIndex = AddCause(CreateIndex(position)) with { IsNonFinite = isNonFinite };
+        IntervalStart = options.Clock.GetUtcNow();
         isMilestoneDue = false;
         precedesDecay = false;
-        if (!IsWriting) return;
+        if (!IsWriter) return;
         Wait();
-        if (LocksInBackground) held.Ask();
-        else Hold(othersWait: false);
+        if (LocksInBackground) storageLock.Request();
+        else AcquireLock(othersWait: false);
         writer.MustBeFinite = strategy.ListFiniteTensors();
         // Any other rank may fail or stop waiting, and then save the same step alone.
-        writer.Begin(parts(), about, hasRivals: IsStopping || strategy.WorldSize > 1, index => folder.Finish(index, options));
+        writer.BeginWrite(parts(), baseIndex, hasConcurrentWriters: IsStopping || strategy.WorldSize > 1, index => folder.RotateAndReport(index, options));
         if (options.IsSynchronous) Wait();
     }
 
     /// <summary>Returns whether that step has been saved or resumed from, so that saving it would do nothing.</summary>
-    internal bool HasSaved(TrainingPosition position) => saved == position.TotalSteps;
+    internal bool HasSaved(TrainingPosition position) => lastSavedStep == position.TotalSteps;
 
     /// <summary>Lets the last saved step be written again, because the state has grown without another step.</summary>
-    internal void AllowRewrite() => saved = null;
+    internal void AllowRewrite() => lastSavedStep = null;
 
     private string StrategyName => options.Note.Strategy ?? strategy.GetType().Name;
 
     // Ranks without a group leave it to the first one, which knows all.
-    private bool IsWriting => strategy.IsMain || strategy.Others.Groups.Any();
+    private bool IsWriter => strategy.IsMain || strategy.Others.Groups.Any();
 
     // Without shared storage, an earlier run's rank 0 may have been on any host.
     private bool ReadsStorage => strategy.IsMain || (relay is not null && groups.All(static group => group.LocalRank == 0));
@@ -338,14 +338,14 @@ public sealed class TrainingCheckpoints : IDisposable
 
     private void AwaitLock()
     {
-        if (!held.Wait(LongestLockWait)) throw new IOException($"the lock of {options.Storage.Name} could not be taken in time");
+        if (!storageLock.Wait(MaxLockWait)) throw new IOException($"the lock of {options.Storage.Name} could not be taken in time");
     }
 
     private CheckpointIndex AddCause(CheckpointIndex index)
     {
-        bool isUnasked = IsDue && options.EverySteps is null;
-        bool isOptional = isUnasked && options.IsIntervalOptional && !IsStopping;
-        bool isAutomatic = isOptional || (options.IsAutomatic && (isUnasked || IsStopping));
+        bool isCausedByInterval = IsDue && options.EverySteps is null;
+        bool isOptional = isCausedByInterval && options.IsIntervalOptional && !IsStopping;
+        bool isAutomatic = isOptional || (options.IsAutomatic && (isCausedByInterval || IsStopping));
         return index with { IsAutomatic = isAutomatic, IsOptional = isOptional, PrecedesDecay = precedesDecay };
     }
 
@@ -375,22 +375,22 @@ public sealed class TrainingCheckpoints : IDisposable
     }
 
     /// <summary>Takes the place for this job. Ranks that wait for that hear from the first one meanwhile, and so do not give up.</summary>
-    private void Hold(bool othersWait)
+    private void AcquireLock(bool othersWait)
     {
         if (!options.UsesLock) return;
-        if (strategy.IsMain) held.Ask();
+        if (strategy.IsMain) storageLock.Request();
         try
         {
             // The place of a successor is its job's already.
             for (bool isHeld = isSuccessor; !isHeld;)
             {
-                isHeld = !strategy.IsMain || held.Wait(BetweenSigns);
-                if (othersWait) isHeld = strategy.Others.OfFirst(isHeld ? 1 : 0) == 1;
+                isHeld = !strategy.IsMain || storageLock.Wait(HeartbeatInterval);
+                if (othersWait) isHeld = strategy.Others.BroadcastFromFirst(isHeld ? 1 : 0) == 1;
             }
         }
         catch
         {
-            held.Dispose();
+            storageLock.Dispose();
             throw;
         }
     }

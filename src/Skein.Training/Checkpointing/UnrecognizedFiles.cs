@@ -17,15 +17,15 @@ internal static partial class UnrecognizedFiles
         bool mayBeState = names.Any(static name => SavedState().IsMatch(name));
         // A new run reads nothing from the folder.
         if (names.Length == 0 || !(options.Resume || mayBeState)) return;
-        string found = Describe(options.Storage, names);
+        string description = Describe(options.Storage, names);
         if (restarts && mayBeState)
         {
             throw new InvalidDataException(
-                $"there is no checkpoint to resume from, and {found}. Import a model file with 'skein checkpoint convert --from', or "
+                $"there is no checkpoint to resume from, and {description}. Import a model file with 'skein checkpoint convert --from', or "
                 + "move the files away to train from step 0");
         }
 
-        options.Warn(found);
+        options.Warn(description);
     }
 
     /// <summary>Returns a sentence that names such files; null if there are none.</summary>

@@ -39,7 +39,7 @@ public sealed partial class ShardedDataParallel
 
         IReadOnlyList<StateTensor> parts = files.ReadByName(model);
         var state = new TrainingState([parts]);
-        LearnedState.Restore(state, LearnedState.Of(this, model, optimizer, state), this, model);
+        LearnedState.Restore(state, LearnedState.ListParts(this, model, optimizer, state), this, model);
         foreach (StateTensor part in parts) part.Value.Dispose();
     }
 }

@@ -22,7 +22,7 @@ internal sealed class CompressedAverage
 
     private readonly ProcessGroup group;
     private readonly CompressionOptions options;
-    private readonly IReadOnlyList<ParameterPlace> places;
+    private readonly IReadOnlyList<ParameterSlot> slots;
     private readonly int length;
     private readonly int index;
     private CompressedAllReduce allReduce;
@@ -34,21 +34,21 @@ internal sealed class CompressedAverage
     private long observations;
     private long ticks;
     private long earlierBytes;
-    private TimeSpan earlierExchanges;
-    private double errors;
+    private TimeSpan earlierCommunicationTime;
+    private double relativeErrorSum;
 
     /// <param name="group">The ranks.</param>
     /// <param name="spec">The method; not auto.</param>
     /// <param name="options">What else is to be done.</param>
-    /// <param name="places">Where the parameters lie.</param>
+    /// <param name="slots">Where the parameters lie.</param>
     /// <param name="length">The number of values, which are the parameters' and no others.</param>
     /// <param name="index">Tells this rank's averages apart, for other random choices.</param>
     public CompressedAverage(
-        ProcessGroup group, CompressionSpec spec, CompressionOptions options, IEnumerable<ParameterPlace> places, int length, int index)
+        ProcessGroup group, CompressionSpec spec, CompressionOptions options, IEnumerable<ParameterSlot> slots, int length, int index)
     {
         this.group = group;
         this.options = options;
-        this.places = [.. places];
+        this.slots = [.. slots];
         this.length = length;
         this.index = index;
         Spec = spec;
@@ -62,7 +62,7 @@ internal sealed class CompressedAverage
     public CompressionSpec Spec { get; private set; }
 
     /// <summary>The time that the last average has waited for other ranks.</summary>
-    public TimeSpan LastExchange { get; private set; }
+    public TimeSpan LastCommunicationTime { get; private set; }
 
     /// <summary>The bytes that this rank sent for the last average; null until the first one after the warm-up.</summary>
     public long? SteadyBytes { get; private set; }
@@ -75,19 +75,19 @@ internal sealed class CompressedAverage
 
     public CompressionStatistics Statistics => new(
         earlierBytes + allReduce.BytesSent, averages * 2 * (group.WorldSize - 1) * length * sizeof(float) / group.WorldSize,
-        options.Clock.GetElapsedTime(0, ticks) - earlierExchanges - allReduce.CommunicationTime,
-        observations == 0 ? 0 : errors / observations);
+        options.Clock.GetElapsedTime(0, ticks) - earlierCommunicationTime - allReduce.CommunicationTime,
+        observations == 0 ? 0 : relativeErrorSum / observations);
 
     private bool HasErrorFeedback => options.FeedsBackError(Spec);
 
     /// <summary>Goes on with another method between two steps. What has not been sent yet comes with the next average.</summary>
-    public void Use(CompressionSpec spec)
+    public void SwitchMethod(CompressionSpec spec)
     {
         if (spec == Spec) return;
         if (residual.Length == 0) residual = new float[length];
-        allReduce.AddRest(residual);
+        allReduce.AddAverageResidual(residual);
         earlierBytes += allReduce.BytesSent;
-        earlierExchanges += allReduce.CommunicationTime;
+        earlierCommunicationTime += allReduce.CommunicationTime;
         Spec = spec;
         allReduce = CreateAllReduce();
     }
@@ -95,17 +95,17 @@ internal sealed class CompressedAverage
     /// <summary>Adds up what several averages have done.</summary>
     public static CompressionStatistics Sum(IReadOnlyList<CompressedAverage> averages)
     {
-        CompressionStatistics[] all = [.. averages.Select(static one => one.Statistics)];
-        double values = averages.Sum(static one => (double)one.length);
+        CompressionStatistics[] all = [.. averages.Select(static average => average.Statistics)];
+        double values = averages.Sum(static average => (double)average.length);
         return new CompressionStatistics(
-            all.Sum(static one => one.BytesSent),
-            all.Sum(static one => one.UncompressedBytes),
-            TimeSpan.FromTicks(all.Sum(static one => one.ComputeTime.Ticks)),
-            values > 0 ? averages.Zip(all, (one, statistics) => statistics.RelativeError * one.length / values).Sum() : 0);
+            all.Sum(static average => average.BytesSent),
+            all.Sum(static average => average.UncompressedBytes),
+            TimeSpan.FromTicks(all.Sum(static average => average.ComputeTime.Ticks)),
+            values > 0 ? averages.Zip(all, (average, statistics) => statistics.RelativeError * average.length / values).Sum() : 0);
     }
 
     /// <summary>
-    /// Replaces this rank's gradients by the ranks' average, as far as it got through. Call <see cref="Settle"/> after it.
+    /// Replaces this rank's gradients by the ranks' average, as far as it got through. Call <see cref="FinishStep"/> after it.
     /// </summary>
     /// <returns>False when this rank's gradients are not finite, or beyond what codecs take; it has then sent zeros for them.</returns>
     public bool Average(Span<float> gradients)
@@ -124,7 +124,7 @@ internal sealed class CompressedAverage
         if (residual.Length > 0) TensorPrimitives.Add(gradients, residual, gradients);
         // What is not needed later is looked at now and then only.
         bool observed = HasErrorFeedback || averages % ObservationInterval == 0;
-        double wanted = observed ? TensorPrimitives.Norm<float>(gradients) : 0;
+        double inputNorm = observed ? TensorPrimitives.Norm<float>(gradients) : 0;
         long sentBefore = allReduce.BytesSent;
         allReduce.Average(gradients, observed ? nextResidual : default);
         averages++;
@@ -132,19 +132,19 @@ internal sealed class CompressedAverage
         if (observed)
         {
             observations++;
-            if (wanted > 0) errors += TensorPrimitives.Norm<float>(nextResidual) / wanted;
+            if (inputNorm > 0) relativeErrorSum += TensorPrimitives.Norm<float>(nextResidual) / inputNorm;
         }
 
         if (velocity.Length > 0 && Spec.IsSparse) MaskVelocity();
-        LastExchange = allReduce.CommunicationTime - before;
+        LastCommunicationTime = allReduce.CommunicationTime - before;
         ticks += options.Clock.GetTimestamp() - start;
         return finite;
     }
 
     /// <summary>Keeps the state that the last average has led to, or forgets it when the step is not to count on any rank.</summary>
-    public void Settle(bool apply)
+    public void FinishStep(bool apply)
     {
-        allReduce.Settle(apply);
+        allReduce.FinishStep(apply);
         if (!apply) return;
         if (HasErrorFeedback) (residual, nextResidual) = (nextResidual, residual);
         else residual = [];
@@ -157,28 +157,28 @@ internal sealed class CompressedAverage
     /// </summary>
     public IEnumerable<StateTensor> State()
     {
-        foreach (ParameterPlace place in places)
+        foreach (ParameterSlot slot in slots)
         {
-            var placement = new Placement(TensorSlice.Whole(place.Shape), StateRule.Averaged, group.Rank, group.WorldSize);
+            var placement = new Placement(TensorSlice.Whole(slot.Shape), StateRule.Averaged, group.Rank, group.WorldSize);
             if (residual.Length > 0)
             {
-                yield return StateTensor.OfArray("compression.residual", place.Name, residual, place.Offset, placement);
+                yield return StateTensor.OfArray("compression.residual", slot.Name, residual, slot.Offset, placement);
             }
 
             if (velocity.Length > 0)
             {
-                yield return StateTensor.OfArray("compression.velocity", place.Name, velocity, place.Offset, placement);
+                yield return StateTensor.OfArray("compression.velocity", slot.Name, velocity, slot.Offset, placement);
             }
         }
 
-        foreach (StateTensor part in allReduce.State(places)) yield return part;
+        foreach (StateTensor part in allReduce.State(slots)) yield return part;
     }
 
     private CompressedAllReduce CreateAllReduce()
     {
         // A shared codec makes the same random choices on all ranks.
         long seed = unchecked((options.Seed * 1_000_003) + index);
-        Codec Shared() => Spec.CreateCodec(seed, options.WarmupSteps);
+        Codec CreateSharedCodec() => Spec.CreateCodec(seed, options.WarmupSteps);
         Codec CreateLocalCodec()
         {
             Codec codec = Spec.CreateCodec(unchecked((seed * 1_000_003) + group.Rank + 1), options.WarmupSteps);
@@ -186,20 +186,20 @@ internal sealed class CompressedAverage
             return codec;
         }
 
-        CompressedAllReduce made = (Spec.IsCustom ? null : Spec.Name) switch
+        CompressedAllReduce created = (Spec.IsCustom ? null : Spec.Name) switch
         {
             "none" => new PlainAllReduce(group),
-            "fp16" => new Float16AllReduce(group, Shared(), length),
-            "bf16" => new ReducedAllReduce<BFloat16>(group, Shared(), head: 0, length),
+            "fp16" => new Float16AllReduce(group, CreateSharedCodec(), length),
+            "bf16" => new ReducedAllReduce<BFloat16>(group, CreateSharedCodec(), headerLength: 0, length),
             "topk" => new GatheredAllReduce(group, CreateLocalCodec(), length),
-            "randomk" => new ReducedAllReduce<float>(group, Shared(), PayloadLayout.RandomKHead, length),
-            "powersgd" => new PowerSgdAllReduce(group, places, (int)Spec.Parameter, seed),
+            "randomk" => new ReducedAllReduce<float>(group, CreateSharedCodec(), PayloadLayout.RandomKHead, length),
+            "powersgd" => new PowerSgdAllReduce(group, slots, (int)Spec.Parameter, seed),
             "auto" => throw new NotSupportedException(
                 $"compression {Spec} cannot run directly: it must first be resolved to a concrete method"),
             _ => new TwoPassAllReduce(group, CreateLocalCodec(), length, HasErrorFeedback),
         };
-        made.Clock = options.Clock;
-        return made;
+        created.Clock = options.Clock;
+        return created;
     }
 
     private static void Clip(Span<float> values, double max)

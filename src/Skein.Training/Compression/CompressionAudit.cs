@@ -14,7 +14,7 @@ internal sealed class CompressionAudit(ProcessGroup group, CompressedAverage[] a
     private bool isDone = group.Members[group.Rank] != 0;
 
     /// <summary>To be called after each exchange. Judges once, on the job's rank 0, when every average is past its warm-up.</summary>
-    public void Review()
+    public void WarnIfCostly()
     {
         if (isDone || Array.Exists(averages, static average => average.SteadyBytes is null)) return;
         isDone = true;

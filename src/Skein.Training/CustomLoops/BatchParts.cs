@@ -42,7 +42,7 @@ internal static class BatchParts
         {
             Tensor tensor when tensor.dim() > 0 => tensor.narrow(dimension, start, count),
             ITuple tuple => Activator.CreateInstance(tuple.GetType(), [.. ListItems(tuple).Select(SliceItem)]),
-            IDictionary named => SliceDictionary(named),
+            IDictionary dictionary => SliceDictionary(dictionary),
             IList list when HoldsColumns(list) => CreateList(list, list.Cast<object?>().Select(SliceItem)),
             IList list => CreateList(list, list.Cast<object?>().Skip(start).Take(count)),
             _ => batch,
@@ -50,10 +50,10 @@ internal static class BatchParts
 
         object? SliceItem(object? item) => Slice(item, dimension, start, count);
 
-        IDictionary SliceDictionary(IDictionary named)
+        IDictionary SliceDictionary(IDictionary dictionary)
         {
-            var part = (IDictionary)Activator.CreateInstance(named.GetType())!;
-            foreach (DictionaryEntry entry in named) part[entry.Key] = SliceItem(entry.Value);
+            var part = (IDictionary)Activator.CreateInstance(dictionary.GetType())!;
+            foreach (DictionaryEntry entry in dictionary) part[entry.Key] = SliceItem(entry.Value);
             return part;
         }
     }
@@ -76,7 +76,7 @@ internal static class BatchParts
         null or IConvertible => [],
         Tensor tensor => tensor.dim() > 0 ? [tensor] : [],
         ITuple { Length: < 8 } tuple => ListItems(tuple).SelectMany(ListColumns),
-        IDictionary named => named.Values.Cast<object?>().SelectMany(ListColumns),
+        IDictionary dictionary => dictionary.Values.Cast<object?>().SelectMany(ListColumns),
         IList list when HoldsColumns(list) => list.Cast<object?>().SelectMany(ListColumns),
         IList list => [list],
         _ => throw new ArgumentException(
@@ -87,7 +87,7 @@ internal static class BatchParts
     private static IEnumerable<object?> ListLeaves(object? value) => value switch
     {
         ITuple tuple => ListItems(tuple).SelectMany(ListLeaves),
-        IDictionary named => named.Values.Cast<object?>().SelectMany(ListLeaves),
+        IDictionary dictionary => dictionary.Values.Cast<object?>().SelectMany(ListLeaves),
         IList list => list.Cast<object?>().SelectMany(ListLeaves),
         _ => [value],
     };
@@ -97,17 +97,17 @@ internal static class BatchParts
     // As in TorchSharp's loaders, a list of tensors has the inputs and the labels, and not the samples.
     private static bool HoldsColumns(IList list) => list is IEnumerable<Tensor>;
 
-    private static IList CreateList(IList like, IEnumerable<object?> items)
+    private static IList CreateList(IList prototype, IEnumerable<object?> items)
     {
         object?[] all = [.. items];
-        if (like is Array)
+        if (prototype is Array)
         {
-            var array = Array.CreateInstanceFromArrayType(like.GetType(), all.Length);
+            var array = Array.CreateInstanceFromArrayType(prototype.GetType(), all.Length);
             Array.Copy(all, array, all.Length);
             return array;
         }
 
-        var list = (IList)Activator.CreateInstance(like.GetType())!;
+        var list = (IList)Activator.CreateInstance(prototype.GetType())!;
         foreach (object? item in all) list.Add(item);
         return list;
     }

@@ -15,30 +15,30 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
 {
     private DistributedSampler? sampler;
     private LoaderOrder order;
-    private IEnumerator<TBatch>? reading;
+    private IEnumerator<TBatch>? enumerator;
     private bool isCompared;
     private long fingerprint;
-    private int batch;
+    private int batchIndex;
 
     public override bool MoveTo(LoopLevel level)
     {
-        reading?.Dispose();
-        reading = null;
+        enumerator?.Dispose();
+        enumerator = null;
         if (loader.Count == 0 || loader.dataset.Count == 0) return false;
         sampler ??= CreateSampler();
         if (sampler is null) return false;
         int index = checked((int)level.Index);
         // After a restore, earlier batches may have had another size.
-        if (index != batch + 1 || !level.HasIterated) sampler.GoTo(new() { Epoch = sampler.Epoch, Step = index, Samples = level.Samples });
-        batch = index;
+        if (index != batchIndex + 1 || !level.HasIterated) sampler.GoTo(new() { Epoch = sampler.Epoch, Step = index, Samples = level.Samples });
+        batchIndex = index;
         level.Length = sampler.BatchesPerEpoch;
         level.Fingerprint = fingerprint;
-        return level.Samples < sampler.Length && batch < sampler.BatchesPerEpoch;
+        return level.Samples < sampler.Length && batchIndex < sampler.BatchesPerEpoch;
     }
 
     public override void Dispose()
     {
-        reading?.Dispose();
+        enumerator?.Dispose();
         base.Dispose();
     }
 
@@ -46,16 +46,16 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
     {
         if (!isCompared && level.Index == 0) CompareRanks();
         isCompared = true;
-        return sampler!.GlobalBatchSize(batch);
+        return sampler!.GlobalBatchSize(batchIndex);
     }
 
     protected override TBatch Read(int start, BatchSizes sizes)
     {
-        long[] indices = sampler!.LocalIndices(batch).Slice(start, Math.Max(1, sizes.Local)).ToArray();
-        if (order.Indices is { } selected) indices = Array.ConvertAll(indices, place => selected[place]);
-        reading = CreatePart(indices).GetEnumerator();
-        using Tensor? before = batch == 0 && loader.num_workers > 1 && Job.Generation.KeepsState ? random.get_rng_state() : null;
-        reading.MoveNext();
+        long[] indices = sampler!.LocalIndices(batchIndex).Slice(start, Math.Max(1, sizes.Local)).ToArray();
+        if (order.Indices is { } selected) indices = Array.ConvertAll(indices, position => selected[position]);
+        enumerator = CreateLocalLoader(indices).GetEnumerator();
+        using Tensor? before = batchIndex == 0 && loader.num_workers > 1 && Job.Generation.IsRestorable ? random.get_rng_state() : null;
+        enumerator.MoveNext();
         using Tensor? after = before is null ? null : random.get_rng_state();
         if (after is not null && !after.bytes.SequenceEqual(before!.bytes))
         {
@@ -63,10 +63,10 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
                 + "for that, use num_worker: 1");
         }
 
-        return reading.Current;
+        return enumerator.Current;
     }
 
-    private IEnumerable<TBatch> CreatePart(long[] indices)
+    private IEnumerable<TBatch> CreateLocalLoader(long[] indices)
     {
         if (loader is IterableDataLoader { dataset: TensorDataset tensors })
         {
@@ -94,11 +94,11 @@ internal sealed class LoaderSource<TSample, TBatch>(LoopBatches batches, DataLoa
         if (loader.drop_last && count < loader.batch_size) return null;
         long seed = order.Seed ?? Job.Position.Seed;
         // The ranks may change during the pass, so it has the global batches.
-        var created = new DistributedSampler(count, loader.batch_size, rank: 0, worldSize: 1, seed, order.Shuffles, loader.drop_last);
-        created.SetEpoch(Job.Position.TrainedPasses);
+        var globalSampler = new DistributedSampler(count, loader.batch_size, rank: 0, worldSize: 1, seed, order.Shuffles, loader.drop_last);
+        globalSampler.SetEpoch(Job.Position.TrainedPasses);
         long[] layout = [count, order.Shuffles ? 1 : 0, seed, .. order.Indices ?? []];
         fingerprint = (long)Fingerprint.Of(MemoryMarshal.AsBytes(layout.AsSpan()));
-        return created;
+        return globalSampler;
     }
 
     private void CompareRanks()

@@ -12,72 +12,72 @@ namespace Skein.Training;
 internal sealed class LoopBatchNorm(LoopJob job, LoopNegotiator negotiator) : IBatchNormalizer
 {
     private readonly PassCollectives passes = new();
-    private GlobalBatchNorm? global;
-    private Action? undo;
+    private GlobalBatchNorm? globalNorm;
+    private Action? removeHooks;
 
     // The pass for which the ranks have last met: its first layer, its gradient mode and the meeting.
     private (BatchNorm? Layer, bool HasGradients, long Round, long Tick) pass;
-    private bool isJoint;
+    private bool isPassSynchronized;
 
-    public BackwardFailure Failure => global!.Failure;
+    public BackwardFailure Failure => globalNorm!.Failure;
 
     /// <summary>Synchronizes a model's layers until <see cref="Release"/>, if there are other ranks.</summary>
     public void Synchronize(nn.Module model)
     {
         if (job.Generation.Group.WorldSize == 1) return;
-        global ??= new GlobalBatchNorm(job.Generation.Group);
+        globalNorm ??= new GlobalBatchNorm(job.Generation.Group);
         foreach ((string name, nn.Module module) in ModuleTree.Named(model).ToArray())
         {
             if (module is not BatchNorm norm) continue;
             BatchNormHooks hooks = BatchNormHooks.Install(norm);
             hooks.Normalizer = this;
-            undo += () => hooks.Normalizer = null;
-            undo += ModuleTree.SubstituteField(model, name, () => new HookedCall(norm));
+            removeHooks += () => hooks.Normalizer = null;
+            removeHooks += ModuleTree.SubstituteField(model, name, () => new HookedCall(norm));
         }
     }
 
     public void Release()
     {
-        undo?.Invoke();
-        undo = null;
-        global?.Dispose();
-        global = null;
+        removeHooks?.Invoke();
+        removeHooks = null;
+        globalNorm?.Dispose();
+        globalNorm = null;
         pass = default;
     }
 
     /// <summary>Says whether all ranks run the next backward pass. Otherwise its layers exchange nothing.</summary>
-    public void BeginBackward(bool isOfAllRanks) => global?.IsAlone = !isOfAllRanks;
+    public void BeginBackward(bool runsOnAllRanks) => globalNorm?.IsAlone = !runsOnAllRanks;
 
     public Tensor Normalize(BatchNorm norm, Tensor input)
     {
         try
         {
-            if (IsJoint(norm))
+            if (NegotiateForwardPass(norm))
             {
                 using PassCollectives.Scope scope = passes.Begin(isDummy: job.Position.BatchSizes is { Local: 0 });
-                return global!.Normalize(norm, input);
+                return globalNorm!.Normalize(norm, input);
             }
         }
         catch (SkeinException error)
         {
-            job.Handle(error);
+            job.HandleFailure(error);
         }
 
-        global!.IsAlone = true;
-        using var alone = new Core.OnDispose(() => global.IsAlone = false);
-        return global.Normalize(norm, input);
+        globalNorm!.IsAlone = true;
+        using var alone = new Core.OnDispose(() => globalNorm.IsAlone = false);
+        return globalNorm.Normalize(norm, input);
     }
 
-    private bool IsJoint(BatchNorm norm)
+    private bool NegotiateForwardPass(BatchNorm norm)
     {
         if (!negotiator.CanNegotiate) return false;
         bool hasGradients = is_grad_enabled();
         bool isSamePass = pass.Layer is not null && pass.Layer != norm && pass.HasGradients == hasGradients
-            && pass.Round == negotiator.Round && pass.Tick == job.Position.Tick;
-        if (isSamePass) return isJoint;
-        isJoint = negotiator.Negotiate(hasGradients ? LoopOperation.Forward : LoopOperation.Inference) && negotiator.IsUnanimous;
-        pass = (norm, hasGradients, negotiator.Round, job.Position.Tick);
-        return isJoint;
+            && pass.Round == negotiator.Round && pass.Tick == job.Position.LogicalTime;
+        if (isSamePass) return isPassSynchronized;
+        isPassSynchronized = negotiator.Negotiate(hasGradients ? LoopOperation.Forward : LoopOperation.Inference) && negotiator.IsUnanimous;
+        pass = (norm, hasGradients, negotiator.Round, job.Position.LogicalTime);
+        return isPassSynchronized;
     }
 
     /// <summary>Takes a layer's place in its parent's field, so that the hooks run even if the parent calls <c>forward</c>.</summary>

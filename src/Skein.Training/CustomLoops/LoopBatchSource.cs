@@ -3,7 +3,7 @@ namespace Skein.Training;
 /// <summary>Supplies this rank's parts of the global batches of one pass.</summary>
 internal abstract class LoopBatchSource<TBatch>(LoopBatches batches) : LoopSource<TBatch>
 {
-    private readonly long callsBefore = batches.Results.Calls;
+    private readonly long callsBefore = batches.Results.ReductionCount;
     private long localSamples;
     private bool hadDummy;
 
@@ -14,7 +14,7 @@ internal abstract class LoopBatchSource<TBatch>(LoopBatches batches) : LoopSourc
     public sealed override bool TryRead(LoopLevel level, out TBatch item)
     {
         (int start, BatchSizes sizes) = batches.Split(BeginBatch(level));
-        batches.Begin(level, sizes);
+        batches.SetCurrentBatch(level, sizes);
         localSamples += sizes.Local;
         bool hasIdleRanks = sizes.Global < Job.Generation.Group.WorldSize;
         bool skipsIdleRanks = hasIdleRanks && MaySkipIdleRanks(level);
@@ -26,8 +26,8 @@ internal abstract class LoopBatchSource<TBatch>(LoopBatches batches) : LoopSourc
 
     public override void Complete(LoopLevel level)
     {
-        bool combinesBatches = batches.Results.Calls > callsBefore;
-        bool isEvaluation = !level.HasTrained && level.HasIterated && level.Index != LoopPosition.Left;
+        bool combinesBatches = batches.Results.ReductionCount > callsBefore;
+        bool isEvaluation = !level.HasTrained && level.HasIterated && level.Index != LoopPosition.AfterBreak;
         batches.Results.EndPass(localSamples, hadDummy && isEvaluation && !combinesBatches, isEvaluation && !combinesBatches);
     }
 
@@ -41,6 +41,6 @@ internal abstract class LoopBatchSource<TBatch>(LoopBatches batches) : LoopSourc
     private bool MaySkipIdleRanks(LoopLevel level)
     {
         bool isEvaluation = !level.HasTrained && (level.Index > 0 || Job.Models.AreEvaluating);
-        return isEvaluation && batches.Results.Calls == callsBefore && !Job.Generation.Strategy.Layout.ForwardIsCollective;
+        return isEvaluation && batches.Results.ReductionCount == callsBefore && !Job.Generation.Strategy.Layout.ForwardIsCollective;
     }
 }

@@ -11,10 +11,10 @@ namespace Skein.Training;
 /// <summary>Splits the batches of a <see cref="DistributedLoop"/> among the ranks, and checks that they split the same ones.</summary>
 internal sealed class LoopBatches(LoopJob job, LoopNegotiator negotiator, LoopRecovery recovery, LoopIterations iterations, LoopResults results)
 {
-    private readonly ConditionalWeakTable<object, StrongBox<uint>> firstSamples = [];
+    private readonly ConditionalWeakTable<object, StrongBox<uint>> firstSampleChecksums = [];
     private int watchedDraws;
-    private long? restartedWith;
-    private bool hasNamedDimension;
+    private long? repeatedChecksum;
+    private bool hasReportedDimension;
 
     public LoopJob Job => job;
 
@@ -33,7 +33,7 @@ internal sealed class LoopBatches(LoopJob job, LoopNegotiator negotiator, LoopRe
     /// <inheritdoc cref="DistributedLoop.Batch"/>
     public TBatch Draw<TBatch>(Func<TBatch> draw, int? dimension)
     {
-        recovery.Prepare();
+        recovery.EnsureAttached();
         LoopLevel level = job.Position.Current;
         int number = ++level.Draws;
         job.Position.SeedCommon(number);
@@ -42,18 +42,18 @@ internal sealed class LoopBatches(LoopJob job, LoopNegotiator negotiator, LoopRe
         // A checksum makes the host wait for a GPU, so the comparisons thin out.
         if (IsCompared(level.Index) && IsCompared(number - 1)) CompareBatch(batch);
         if (watchedDraws < 2 && level is { Kind: LoopKind.Steps, Depth: 1 }) WatchForRepetition(BatchParts.ComputeChecksum(batch));
-        if (level.Index == 0 && dimension is null) NameAssumedDimension(batch);
+        if (level.Index == 0 && dimension is null) ReportAssumedDimension(batch);
 
         (int start, BatchSizes sizes) = Split(BatchParts.Count(batch, dimension ?? 0));
-        Begin(level, sizes);
+        SetCurrentBatch(level, sizes);
         return Slice(batch, dimension ?? 0, start, sizes);
     }
 
     /// <summary>Says once how a batch is split, if its shapes do not rule out that dimension 0 is the time.</summary>
-    public void NameAssumedDimension(object? batch)
+    public void ReportAssumedDimension(object? batch)
     {
-        if (hasNamedDimension || job.Generation.Group.WorldSize == 1 || BatchParts.FindAmbiguousShape(batch) is not { } shape) return;
-        hasNamedDimension = true;
+        if (hasReportedDimension || job.Generation.Group.WorldSize == 1 || BatchParts.FindAmbiguousShape(batch) is not { } shape) return;
+        hasReportedDimension = true;
         job.Inform($"a batch of the shape [{string.Join(", ", shape)}] is split as {shape[0]} samples: if it has {shape[1]} sequences "
             + "instead, pass dimension: 1, and otherwise dimension: 0");
     }
@@ -73,7 +73,7 @@ internal sealed class LoopBatches(LoopJob job, LoopNegotiator negotiator, LoopRe
     }
 
     /// <summary>Makes a batch the one that the next losses and metrics belong to.</summary>
-    public void Begin(LoopLevel level, BatchSizes sizes)
+    public void SetCurrentBatch(LoopLevel level, BatchSizes sizes)
     {
         level.BatchSizes = sizes;
         results.BeginBatch();
@@ -82,7 +82,7 @@ internal sealed class LoopBatches(LoopJob job, LoopNegotiator negotiator, LoopRe
     /// <summary>Ends the job if the ranks are about to split different batches. Collective.</summary>
     public void CompareBatch(object? batch)
     {
-        if (job.Generation.Group.WorldSize == 1 || Compare(BatchParts.ComputeChecksum(batch), 0).HasSameBatches) return;
+        if (job.Generation.Group.WorldSize == 1 || CompareChecksums(BatchParts.ComputeChecksum(batch), 0).HasSameBatches) return;
         // After this type of error, the supervisor saves the state.
         job.Fail(new InvalidDataException(
             "the ranks have different batches, so their parts would repeat some samples and miss others: call manual_seed before creating "
@@ -93,8 +93,8 @@ internal sealed class LoopBatches(LoopJob job, LoopNegotiator negotiator, LoopRe
     public void CompareLoaders<TSample>(utils.data.Dataset<TSample> dataset, uint layout, string description)
     {
         if (job.Generation.Group.WorldSize == 1) return;
-        uint sample = firstSamples.GetValue(dataset, _ => new(ReadFirstSample(dataset))).Value;
-        (bool hasSameBatches, bool hasSameSample) = Compare(layout, sample);
+        uint sample = firstSampleChecksums.GetValue(dataset, _ => new(ReadFirstSample(dataset))).Value;
+        (bool hasSameBatches, bool hasSameSample) = CompareChecksums(layout, sample);
         if (!hasSameBatches)
         {
             job.Fail(new InvalidOperationException(
@@ -113,9 +113,9 @@ internal sealed class LoopBatches(LoopJob job, LoopNegotiator negotiator, LoopRe
     /// <param name="checksum">Of a drawn batch, or of the first batch of a pass.</param>
     public void WatchForRepetition(long checksum)
     {
-        if (++watchedDraws == 1 && job.Position.FirstDraw == checksum) restartedWith = checksum;
-        if (job.Position.FirstDraw == 0) job.Position.FirstDraw = checksum;
-        if (watchedDraws != 2 || restartedWith is not { } first || first == checksum) return;
+        if (++watchedDraws == 1 && job.Position.FirstBatchChecksum == checksum) repeatedChecksum = checksum;
+        if (job.Position.FirstBatchChecksum == 0) job.Position.FirstBatchChecksum = checksum;
+        if (watchedDraws != 2 || repeatedChecksum is not { } first || first == checksum) return;
         job.Warn("the resumed program draws the run's first batches again: shuffle and draw with a DataLoader or torch's own generator, "
             + "compute the batches from the step, or register their Generator or counter in ExtraState");
     }
@@ -128,18 +128,18 @@ internal sealed class LoopBatches(LoopJob job, LoopNegotiator negotiator, LoopRe
         return BatchParts.ComputeChecksum(dataset.GetTensor(0));
     }
 
-    private (bool HasSameBatches, bool HasSameSample) Compare(uint batches, uint sample)
+    private (bool HasSameBatches, bool HasSameSample) CompareChecksums(uint batches, uint sample)
     {
         try
         {
-            if (job.Position.IsSeeking || !negotiator.CanNegotiate) return (true, true);
+            if (job.Position.IsFastForwarding || !negotiator.CanNegotiate) return (true, true);
             if (!negotiator.Negotiate(new LoopProposal(LoopOperation.Compare, Weight: sample, Value: batches))) return (true, true);
-            LoopProposal[] present = [.. negotiator.Proposals.ToArray().Where(rank => negotiator.IsParticipant(rank))];
-            return (Array.TrueForAll(present, rank => rank.Value == batches), Array.TrueForAll(present, rank => rank.Weight == sample));
+            LoopProposal[] participants = [.. negotiator.Proposals.ToArray().Where(rank => negotiator.IsParticipant(rank))];
+            return (Array.TrueForAll(participants, rank => rank.Value == batches), Array.TrueForAll(participants, rank => rank.Weight == sample));
         }
         catch (SkeinException error)
         {
-            job.Handle(error);
+            job.HandleFailure(error);
             return (true, true);
         }
     }

@@ -25,9 +25,9 @@ internal sealed class LoopGeneration : IFit
     private readonly TaskCompletionSource<bool> ended = new(TaskCreationOptions.RunContinuationsAsynchronously);
     private Supervision supervision = null!;
     private CancellationToken cancellationToken;
-    private TrainerState? core;
+    private TrainerState? trainerState;
     private TrainingCheckpoints? storage;
-    private Mark? mark;
+    private ResumePoint? resumePoint;
     private long savedSteps;
     private bool isLast = true;
 
@@ -43,8 +43,8 @@ internal sealed class LoopGeneration : IFit
         this.started = started;
         Group = group;
         Strategy = createStrategy(group);
-        bool isAlone = Strategy is SingleProcess && group.WorldSize == 1;
-        if (isAlone || Strategy is GroupStrategy and { Traits.StepsInLockstep: true }) return;
+        bool isSingleProcess = Strategy is SingleProcess && group.WorldSize == 1;
+        if (isSingleProcess || Strategy is GroupStrategy and { Traits.StepsInLockstep: true }) return;
         Strategy.Dispose();
         throw new NotSupportedException(
             $"{Strategy.GetType().Name} cannot serve a {nameof(DistributedLoop)}, whose ranks run the model themselves and have the same "
@@ -63,32 +63,32 @@ internal sealed class LoopGeneration : IFit
     public LoopRecords? Records { get; private set; }
 
     /// <summary>Keeps earlier states to return to; null unless the job is elastic.</summary>
-    public RecoveryPoints? Points { get; private set; }
+    public RollbackSnapshots? Snapshots { get; private set; }
 
     /// <summary>The position in the state that the ranks have brought to this generation; none if there is no such state.</summary>
     public long[] SurvivingPosition => supervision.State?.Numbers(PositionKind) ?? [];
 
     /// <summary>Whether the job has any use for a mark.</summary>
-    public bool KeepsState => job.IsElastic || job.Checkpoints is not null;
+    public bool IsRestorable => job.IsElastic || job.Checkpoints is not null;
 
     /// <summary>Whether the weights are still those of the mark.</summary>
-    public bool HasWeightsOfMark { get; set; }
+    public bool WeightsMatchResumePoint { get; set; }
 
     /// <summary>Whether the program has not run at all since the mark, so that its buffers and extra state belong to it too.</summary>
-    public bool IsAtMark { get; set; }
+    public bool IsAtResumePoint { get; set; }
 
     /// <summary>Whether the steps have reached another multiple of the checkpoints' interval.</summary>
     public bool IsSaveDue => job.Checkpoints?.EverySteps is { } every && Steps / every > savedSteps / every;
 
-    public long Steps => core?.Position.TotalSteps ?? 0;
+    public long Steps => trainerState?.Position.TotalSteps ?? 0;
 
-    public bool HasState => core is { HasState: true } && mark is not null;
+    public bool HasState => trainerState is { HasState: true } && resumePoint is not null;
 
     public bool ShardsState => Strategy.ShardsParameters;
 
     public TrainingCheckpoints? Checkpoints => storage;
 
-    public EmergencyCheckpoint? Emergency => core?.Checkpoints.Emergency;
+    public EmergencyCheckpoint? Emergency => trainerState?.Checkpoints.Emergency;
 
     public Task<bool> RunAsync(Supervision supervision, CancellationToken cancellationToken)
     {
@@ -104,55 +104,55 @@ internal sealed class LoopGeneration : IFit
         // The program may be inside a dispose scope, which must not free the strategies' tensors.
         using TorchSharp.DisposeScope scope = NewDisposeScope();
         using var detaching = new Core.OnDispose(() => scope.Detach(scope.DisposablesView));
-        core = CreateTrainerState();
-        job.Models.Attach(core, () => createStrategy(Group), job.Handle);
-        storage = core.Checkpoints.Open();
-        core.PrepareOptimizer();
+        trainerState = CreateTrainerState();
+        job.Models.Attach(trainerState, () => createStrategy(Group), job.HandleFailure);
+        storage = trainerState.Checkpoints.Open();
+        trainerState.PrepareOptimizer();
         job.Models.WatchOptimizers();
-        if (core.Resumed is { } saved) RestoreLoop(saved);
+        if (trainerState.Resumed is { } saved) RestoreLoop(saved);
         else StartWithoutState();
 
         var tally = new FitTally(Strategy, isSum: false);
-        State = new FitState(core, epochs: 1, default, tally, new StepClock(Strategy), cancellationToken)
+        State = new FitState(trainerState, epochs: 1, default, tally, new StepClock(Strategy), cancellationToken)
         {
             MayResize = job.IsElastic,
             Seed = job.Position.Seed,
-            Callbacks = core.Membership is { } membership ? [membership, core.Checkpoints] : [core.Checkpoints],
+            Callbacks = trainerState.Membership is { } membership ? [membership, trainerState.Checkpoints] : [trainerState.Checkpoints],
         };
         savedSteps = Steps;
-        if (core.Resumed is null) Start();
+        if (trainerState.Resumed is null) Start();
     }
 
     /// <summary>Restores the state again, which undoes whatever the program has done on its way to the saved place. Collective.</summary>
     public void RestoreAgain()
     {
-        core!.RestoreAgain();
-        RestoreLoop(core.Resumed!);
+        trainerState!.RestoreAgain();
+        RestoreLoop(trainerState.Resumed!);
     }
 
     /// <summary>Begins to train. Collective.</summary>
     public void Start()
     {
-        core!.StartFit(State!);
+        trainerState!.StartFit(State!);
         Records = new LoopRecords(State!, job.Position);
-        if (job.IsElastic) Points = new RecoveryPoints(core, supervision.Mirror);
+        if (job.IsElastic) Snapshots = new RollbackSnapshots(trainerState, supervision.Mirror);
     }
 
     /// <summary>Moves the mark to the boundary at which the program is.</summary>
-    public void SetMark()
+    public void UpdateResumePoint()
     {
-        mark = new Mark(job.Position.ToNumbers(), job.Models.SaveSchedules());
-        HasWeightsOfMark = true;
-        IsAtMark = true;
+        resumePoint = new ResumePoint(job.Position.ToNumbers(), job.Models.SaveSchedules());
+        WeightsMatchResumePoint = true;
+        IsAtResumePoint = true;
     }
 
     /// <summary>Saves the mark's state if that is due, and then does what any rank has requested. Collective.</summary>
     /// <param name="hasRequests">Whether any rank has a request.</param>
-    public void Rest(bool hasRequests)
+    public void SaveAndHandleRequests(bool hasRequests)
     {
         if (hasRequests) State!.SynchronizeRequests();
         State!.IsSaveDue |= IsSaveDue;
-        if (Steps > 0) core!.Checkpoints.OnStepBoundary(State);
+        if (Steps > 0) trainerState!.Checkpoints.OnStepBoundary(State);
         savedSteps = Steps;
         if (State.End == FitEnd.Cancellation) Cancel();
         if (!State.IsResizing) return;
@@ -163,7 +163,7 @@ internal sealed class LoopGeneration : IFit
     /// <summary>Saves the last step of an outermost loop if the job saves by steps, and waits for the storage. Collective.</summary>
     public void SaveFinal()
     {
-        if (Steps > 0) core!.Checkpoints.SaveFinal(State!);
+        if (Steps > 0) trainerState!.Checkpoints.SaveFinal(State!);
     }
 
     /// <summary>Returns the control to the supervisor.</summary>
@@ -181,17 +181,17 @@ internal sealed class LoopGeneration : IFit
 
     public FitSnapshot? Capture(Exception? cause)
     {
-        bool isLive = HasWeightsOfMark && job.Models.AreConsistent;
-        if (!(isLive && IsAtMark) && Points?.Latest is { } earlier) return earlier;
-        return isLive ? new(core!.Position, core.HasReplica, core.Snapshot) : null;
+        bool isLive = WeightsMatchResumePoint && job.Models.AreConsistent;
+        if (!(isLive && IsAtResumePoint) && Snapshots?.Latest is { } earlier) return earlier;
+        return isLive ? new(trainerState!.Position, trainerState.HasReplica, trainerState.Snapshot) : null;
     }
 
     public ValueTask DisposeAsync()
     {
         storage?.Dispose();
-        if (core is not null) supervision.Log?.Saved = core.Checkpoints.Total;
-        Points?.Dispose();
-        if (core is null) Strategy.Dispose();
+        if (trainerState is not null) supervision.Log?.Saved = trainerState.Checkpoints.Total;
+        Snapshots?.Dispose();
+        if (trainerState is null) Strategy.Dispose();
         else job.Models.Release(isLast);
         return default;
     }
@@ -210,9 +210,9 @@ internal sealed class LoopGeneration : IFit
         if (supervision.Log is not { } log) return state;
 
         // If no rank has survived, the job's own checkpoints are the next best state.
-        if (job.IsLate && job.Checkpoints is { Resumes: false } options) state.Checkpoints.Options = options with { Resume = true };
-        state.Membership = new ElasticCallback(state, log, supervision.Mirror, supervision.Resting);
-        state.Checkpoints.Earlier = log.Saved;
+        if (job.IsLateJoiner && job.Checkpoints is { Resumes: false } options) state.Checkpoints.Options = options with { Resume = true };
+        state.Membership = new ElasticCallback(state, log, supervision.Mirror, supervision.IdleState);
+        state.Checkpoints.EarlierTotal = log.Saved;
         state.Resume(supervision.State);
         return state;
     }
@@ -221,9 +221,9 @@ internal sealed class LoopGeneration : IFit
     private IEnumerable<StateTensor> ListAddedState(TrainingState? saved)
     {
         IEnumerable<StateTensor> learned = job.Models.ListAddedState(saved);
-        if (saved is not null || mark is null) return learned;
-        long[] schedules = Array.ConvertAll(mark.Schedules, BitConverter.DoubleToInt64Bits);
-        return [.. learned, StateTensor.OfNumbers(PositionKind, mark.Position), StateTensor.OfNumbers(SchedulesKind, schedules)];
+        if (saved is not null || resumePoint is null) return learned;
+        long[] schedules = Array.ConvertAll(resumePoint.Schedules, BitConverter.DoubleToInt64Bits);
+        return [.. learned, StateTensor.OfNumbers(PositionKind, resumePoint.Position), StateTensor.OfNumbers(SchedulesKind, schedules)];
     }
 
     private void RestoreLoop(TrainingState saved)
@@ -238,17 +238,17 @@ internal sealed class LoopGeneration : IFit
 
         double[] schedules = Array.ConvertAll(saved.Numbers(SchedulesKind), BitConverter.Int64BitsToDouble);
         job.Models.Restore(schedules, job.Warn);
-        job.Position.Seek(position);
-        mark = new Mark(position, schedules);
-        HasWeightsOfMark = true;
+        job.Position.SetTarget(position);
+        resumePoint = new ResumePoint(position, schedules);
+        WeightsMatchResumePoint = true;
     }
 
     private void StartWithoutState()
     {
         job.Models.CheckWeightsPresent();
-        job.Position.Seed = Strategy.Others.OfFirst(job.Position.Tick > 0 ? job.Position.Seed : random.initial_seed());
-        job.Position.Seek([]);
-        if (!job.IsElastic || !job.IsLate) return;
+        job.Position.Seed = Strategy.Others.BroadcastFromFirst(job.Position.LogicalTime > 0 ? job.Position.Seed : random.initial_seed());
+        job.Position.SetTarget([]);
+        if (!job.IsElastic || !job.IsLateJoiner) return;
         job.Warn("the trained state was lost and there is no checkpoint, so training starts from step 0: pass --checkpoint-every");
     }
 
@@ -258,8 +258,8 @@ internal sealed class LoopGeneration : IFit
         TrainingReport report = Records!.End(FitEnd.Cancellation);
         Records = null;
         job.Fail(new TrainingCanceledException(
-            $"training was cancelled after step {Steps}", report, core!.Checkpoints.SavedStep, cancellationToken));
+            $"training was cancelled after step {Steps}", report, trainerState!.Checkpoints.SavedStep, cancellationToken));
     }
 
-    private sealed record Mark(long[] Position, double[] Schedules);
+    private sealed record ResumePoint(long[] Position, double[] Schedules);
 }

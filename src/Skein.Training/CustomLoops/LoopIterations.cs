@@ -14,9 +14,9 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
 
     public IEnumerable<T> Run<T>(LoopKind kind, Func<LoopSource<T>> createSource)
     {
-        recovery.Prepare();
-        LoopLevel level = position.Open(kind);
-        if (!job.IsRecovering && position.IsTrained(level))
+        recovery.EnsureAttached();
+        LoopLevel level = position.EnterLoop(kind);
+        if (!job.IsRecovering && position.IsAlreadyTrained(level))
         {
             if (level is { Kind: LoopKind.Batches, Depth: 1 })
             {
@@ -33,9 +33,9 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
         bool isComplete = false;
         try
         {
-            while (PassBoundary(level, source))
+            while (CrossBoundary(level, source))
             {
-                if (Read(level, source, out T item)) yield return item;
+                if (BeginIteration(level, source, out T item)) yield return item;
                 level.Advance();
             }
 
@@ -43,14 +43,14 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
         }
         finally
         {
-            if (!isComplete && !job.HasEnded && !LoopJob.IsExceptionInFlight) Leave(level);
+            if (!isComplete && !job.HasEnded && !LoopJob.IsExceptionInFlight) BroadcastBreak(level);
             source.Complete(level);
             Close(level);
         }
     }
 
     /// <summary>Returns whether the loop has another iteration, which a recovery may have changed. Collective.</summary>
-    private bool PassBoundary<T>(LoopLevel level, LoopSource<T> source)
+    private bool CrossBoundary<T>(LoopLevel level, LoopSource<T> source)
     {
         if (position.Current != level)
         {
@@ -65,30 +65,30 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
             {
                 // One iteration, even of code that is going to be repeated, keeps the program's sums from being empty.
                 if (job.IsRecovering && !recovery.TryRewind(level)) return !level.HasIterated && source.MoveTo(level);
-                if (negotiator.PendingBreak is not null) return Follow(level);
+                if (negotiator.PendingBreak is not null) return ApplyBreak(level);
                 job.Generation.State!.Clock.Enter(StepPhase.Data);
-                bool hasNext = level.Index != LoopPosition.Left && source.MoveTo(level);
+                bool hasNext = level.Index != LoopPosition.AfterBreak && source.MoveTo(level);
                 job.Generation.State.Clock.Enter(StepPhase.Other);
-                if (!position.IsSeeking || recovery.TryArrive(level, hasNext)) NegotiateBoundary(level, hasNext);
-                if (negotiator.PendingBreak is not null) return Follow(level);
+                if (!position.IsFastForwarding || recovery.TryEndFastForward(level, hasNext)) NegotiateBoundary(level, hasNext);
+                if (negotiator.PendingBreak is not null) return ApplyBreak(level);
                 if (job.MustRegroup) continue;
 
-                position.Tick++;
+                position.LogicalTime++;
                 steps.BeginIteration();
                 return hasNext;
             }
             catch (SkeinException error)
             {
-                job.Handle(error);
+                job.HandleFailure(error);
             }
         }
     }
 
-    private bool Read<T>(LoopLevel level, LoopSource<T> source, out T item)
+    private bool BeginIteration<T>(LoopLevel level, LoopSource<T> source, out T item)
     {
         StepClock? clock = job.Generation.State?.Clock;
         level.HasIterated = true;
-        job.Generation.IsAtMark = false;
+        job.Generation.IsAtResumePoint = false;
         SeedGenerator(isLocal: level.Kind == LoopKind.Batches, key: 0);
         // The next step must not look stalled by the code between two loops.
         if (level.Index == 0 || level.Kind == LoopKind.Epochs) clock?.ReadAndReset();
@@ -102,16 +102,16 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
     private void NegotiateBoundary(LoopLevel level, bool hasNext)
     {
         LoopGeneration generation = job.Generation;
-        bool isEdge = level.Index == 0 || !hasNext || level.Kind == LoopKind.Epochs;
-        bool mayRest = generation.KeepsState && level.IsResumable && !position.IsSeeking;
-        bool compares = isEdge || replicas.IsDue(level);
-        if (level.Kind == LoopKind.Epochs && level.Index != LoopPosition.Left) generation.Records?.BeginEpoch((int)level.Index);
+        bool isMajorBoundary = level.Index == 0 || !hasNext || level.Kind == LoopKind.Epochs;
+        bool isResumable = generation.IsRestorable && level.IsResumable && !position.IsFastForwarding;
+        bool compares = isMajorBoundary || replicas.IsDue(level);
+        if (level.Kind == LoopKind.Epochs && level.Index != LoopPosition.AfterBreak) generation.Records?.BeginEpoch((int)level.Index);
         LoopProposal proposal;
         do
         {
-            bool hasWork = generation.KeepsState && (isEdge || HasWork(generation));
-            bool hasGradients = (hasWork || (mayRest && !steps.HasSteppedAll)) && job.Models.HaveGradients;
-            if (mayRest && !hasGradients) generation.SetMark();
+            bool hasWork = generation.IsRestorable && (isMajorBoundary || HasWork(generation));
+            bool hasGradients = (hasWork || (isResumable && !steps.HasSteppedAll)) && job.Models.HaveGradients;
+            if (isResumable && !hasGradients) generation.UpdateResumePoint();
             // A rank that has skipped a step always comes here, and the others meet it in that step.
             if (steps.HasSteppedAll && !compares && !hasWork) return;
             uint checksum = compares ? replicas.ComputeChecksum() : 0;
@@ -119,19 +119,19 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
         }
         while (!negotiator.NegotiateOnce(proposal) && negotiator.PendingBreak is null);
 
-        if (negotiator.PendingBreak is not null || !negotiator.IsUnanimous || position.IsSeeking) return;
-        replicas.Align(level, isEdge);
+        if (negotiator.PendingBreak is not null || !negotiator.IsUnanimous || position.IsFastForwarding) return;
+        replicas.Synchronize(level, isMajorBoundary);
         if (!hasNext) EndTraining(level);
-        if (!generation.KeepsState || AnyRankHasGradients()) return;
-        if (mayRest) Rest(level, hasNext, isEdge);
+        if (!generation.IsRestorable || AnyRankHasGradients()) return;
+        if (isResumable) SaveState(level, hasNext, isMajorBoundary);
         // An evaluation may outlast the grace period, and the mark before it is still valid.
-        else if (negotiator.Requests.HasFlag(ControlRequests.Cancel) && generation.HasWeightsOfMark) generation.Rest(hasRequests: true);
+        else if (negotiator.Requests.HasFlag(ControlRequests.Cancel) && generation.WeightsMatchResumePoint) generation.SaveAndHandleRequests(hasRequests: true);
     }
 
-    private bool HasWork(LoopGeneration generation) => negotiator.Requests != ControlRequests.None || generation.IsSaveDue || IsRecoveryPointDue(generation);
+    private bool HasWork(LoopGeneration generation) => negotiator.Requests != ControlRequests.None || generation.IsSaveDue || IsSnapshotDue(generation);
 
-    private bool IsRecoveryPointDue(LoopGeneration generation) =>
-        generation.Points is { } points && (points.IsEmpty || negotiator.IsSnapshotRequested || points.IsMirrorDue(position.Tick));
+    private bool IsSnapshotDue(LoopGeneration generation) =>
+        generation.Snapshots is { } snapshots && (snapshots.IsEmpty || negotiator.IsSnapshotRequested || snapshots.IsMirrorDue(position.LogicalTime));
 
     private bool AnyRankHasGradients()
     {
@@ -143,13 +143,13 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
         return false;
     }
 
-    private void Rest(LoopLevel level, bool hasNext, bool isEdge)
+    private void SaveState(LoopLevel level, bool hasNext, bool isMajorBoundary)
     {
         LoopGeneration generation = job.Generation;
         // The meeting may have aligned the schedules.
-        generation.SetMark();
+        generation.UpdateResumePoint();
         // With a point at every edge, a recovery seldom has to leave a loop.
-        if (isEdge || IsRecoveryPointDue(generation)) generation.Points?.Capture(position.Tick, waits: isEdge);
+        if (isMajorBoundary || IsSnapshotDue(generation)) generation.Snapshots?.Capture(position.LogicalTime, waits: isMajorBoundary);
         negotiator.IsSnapshotRequested = false;
 
         // A resume from the end of an inner loop would run that loop empty, and one from the start of an evaluation would skip it.
@@ -157,7 +157,7 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
         bool suitsCheckpoint = (level.HasTrained || level.Kind == LoopKind.Epochs) && (hasNext || isLast);
         bool isUrgent = (negotiator.Requests & ~ControlRequests.Save) != ControlRequests.None;
         if (!suitsCheckpoint && !isUrgent) return;
-        generation.Rest(hasRequests: negotiator.Requests != ControlRequests.None);
+        generation.SaveAndHandleRequests(hasRequests: negotiator.Requests != ControlRequests.None);
         negotiator.Requests = ControlRequests.None;
         if (isLast && suitsCheckpoint && !job.MustRegroup) generation.SaveFinal();
     }
@@ -174,27 +174,27 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
     }
 
     /// <summary>Takes the other ranks along after a <c>break</c>. Collective.</summary>
-    private void Leave(LoopLevel level)
+    private void BroadcastBreak(LoopLevel level)
     {
         // An outer loop recovers, and repeats this one.
         while (!job.IsRecovering || level.Depth == 1)
         {
             try
             {
-                if (job.IsRecovering) recovery.RecoverToLeave();
+                if (job.IsRecovering) recovery.RecoverDuringBreak();
                 if (negotiator.Negotiate(new LoopProposal(LoopOperation.Break, level.Depth))) negotiator.PendingBreak = negotiator.Selected;
-                Follow(level);
+                ApplyBreak(level);
                 return;
             }
             catch (SkeinException error)
             {
-                job.Handle(error);
+                job.HandleFailure(error);
             }
         }
     }
 
     /// <summary>Ends a loop because a rank has left it, or one around it. Returns false, for the lack of another iteration.</summary>
-    private bool Follow(LoopLevel level)
+    private bool ApplyBreak(LoopLevel level)
     {
         LoopProposal leaving = negotiator.PendingBreak!.Value;
         if (level.Depth > leaving.Subject) return false;
@@ -205,16 +205,16 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
         }
 
         negotiator.PendingBreak = null;
-        position.Tick = leaving.LogicalTime + 1;
-        level.MoveTo(LoopPosition.Left, 0);
-        if (position.IsSeeking && position.LeadsToTarget(level)) recovery.TryArrive(level, hasNext: false);
+        position.LogicalTime = leaving.LogicalTime + 1;
+        level.MoveTo(LoopPosition.AfterBreak, 0);
+        if (position.IsFastForwarding && position.LeadsToTarget(level)) recovery.TryEndFastForward(level, hasNext: false);
         negotiator.Negotiate(new LoopProposal(LoopOperation.EndLoop, level.Depth));
-        if (negotiator.IsUnanimous && !position.IsSeeking) EndTraining(level);
+        if (negotiator.IsUnanimous && !position.IsFastForwarding) EndTraining(level);
         // No checkpoint is written here: a resume repeats the last iterations, and then decides again whether to stop.
-        bool mayRest = job.Generation.KeepsState && level.HasTrained && level.Depth == 1 && negotiator.IsUnanimous;
-        if (mayRest) job.Generation.SetMark();
-        if (mayRest) job.Generation.Points?.Capture(position.Tick, waits: true);
-        position.Tick++;
+        bool isResumable = job.Generation.IsRestorable && level.HasTrained && level.Depth == 1 && negotiator.IsUnanimous;
+        if (isResumable) job.Generation.UpdateResumePoint();
+        if (isResumable) job.Generation.Snapshots?.Capture(position.LogicalTime, waits: true);
+        position.LogicalTime++;
         steps.BeginIteration();
         return false;
     }
@@ -222,8 +222,8 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
     private void Close(LoopLevel level)
     {
         if (job.HasEnded) return;
-        job.Generation.IsAtMark = false;
-        position.Close(level);
+        job.Generation.IsAtResumePoint = false;
+        position.ExitLoop(level);
         if (!level.HasTrained) job.Generation.State?.Clock.ReadAndReset();
         SeedGenerator(isLocal: false, key: -1 - level.Ordinal);
     }

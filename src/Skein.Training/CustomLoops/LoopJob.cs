@@ -17,13 +17,13 @@ namespace Skein.Training;
 internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
 {
     private readonly FitControl control = new();
-    private readonly HashSet<string> written = [];
-    private readonly ProcessGroupOptions place = options.Group ?? LauncherEnvironment.Read();
+    private readonly HashSet<string> printedLines = [];
+    private readonly ProcessGroupOptions groupOptions = options.Group ?? LauncherEnvironment.Read();
     private TaskCompletionSource<LoopGeneration> nextGeneration = new(TaskCreationOptions.RunContinuationsAsynchronously);
     private Supervisor? supervisor;
-    private Task running = Task.CompletedTask;
+    private Task supervisorTask = Task.CompletedTask;
     private LoopSignals? signals;
-    private PeerLostException? loss;
+    private PeerLostException? peerLoss;
     private LoopGeneration? current;
 
     /// <summary>Whether the caller runs in a <c>finally</c> block because of an exception, rather than after a <c>break</c>.</summary>
@@ -40,10 +40,10 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
     /// <summary>The current generation.</summary>
     public LoopGeneration Generation => current!;
 
-    public bool IsElastic => place.Elastic is not null;
+    public bool IsElastic => groupOptions.Elastic is not null;
 
     /// <summary>Whether this process replaces one that has failed, or joins a job that others have begun.</summary>
-    public bool IsLate => place.Restarts > 0 || Generation.Group.Generation > 0;
+    public bool IsLateJoiner => groupOptions.Restarts > 0 || Generation.Group.Generation > 0;
 
     /// <summary>Whether the generation is over, and <see cref="Regroup"/> must follow.</summary>
     public bool MustRegroup { get; private set; }
@@ -64,8 +64,8 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
         Checkpoints = options.Checkpoints ?? LauncherCheckpoints.ReadNext();
         if (Checkpoints is not null && HostProcess.HandlesSignals) signals = new LoopSignals(control.RequestCheckpoint);
         CancellationToken token = signals?.Token ?? default;
-        supervisor = new Supervisor(place, control, IsElastic ? new GenerationLog(ReportGeneration) : null) { Saving = Checkpoints };
-        running = Task.Run(() => supervisor.RunAsync(RunGenerationAsync, token), CancellationToken.None);
+        supervisor = new Supervisor(groupOptions, control, IsElastic ? new GenerationLog(ReportGeneration) : null) { CheckpointOptions = Checkpoints };
+        supervisorTask = Task.Run(() => supervisor.RunAsync(RunGenerationAsync, token), CancellationToken.None);
         try
         {
             WaitForGeneration();
@@ -97,7 +97,7 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
     public void Inform(string message) => WriteOnce($"note: {message}");
 
     /// <summary>Deals with the failure of a collective: an elastic job survives a lost rank, and anything else ends the job.</summary>
-    public void Handle(SkeinException error)
+    public void HandleFailure(SkeinException error)
     {
         if (MustRegroup) return;
         if (error is CollectiveMismatchException && Generation.Strategy.Layout.ForwardIsCollective)
@@ -107,17 +107,17 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
         }
 
         if (!IsElastic || error is not PeerLostException lost) Fail(error);
-        else Interrupt(lost);
+        else RequireRegroup(lost);
     }
 
     /// <summary>Ends the generation at a boundary that all ranks have reached, so that new ranks can join.</summary>
-    public void Pause() => Interrupt(null);
+    public void Pause() => RequireRegroup(null);
 
     /// <summary>Hands this rank's state to the supervisor, and waits for the next generation.</summary>
     public void Regroup()
     {
         nextGeneration = new(TaskCreationOptions.RunContinuationsAsynchronously);
-        Generation.End(loss, isLast: false);
+        Generation.End(peerLoss, isLast: false);
         WaitForGeneration();
         MustRegroup = false;
         IsUnwinding = true;
@@ -130,7 +130,7 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
         if (!HasEnded)
         {
             Generation.End(error, isLast: true);
-            WaitForEnd();
+            WaitForSupervisor();
         }
 
         ExceptionDispatchInfo.Throw(error);
@@ -139,9 +139,9 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
     /// <summary>Ends a job that has completed.</summary>
     public void Complete()
     {
-        supervisor!.MarkDelivered();
+        supervisor!.MarkModelStored();
         Generation.End(null, isLast: true);
-        WaitForEnd();
+        WaitForSupervisor();
     }
 
     public void Dispose()
@@ -151,7 +151,7 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
             // The program's own exception is the one to report.
             HasEnded = true;
             current.End(new InvalidOperationException("the program has failed"), isLast: true);
-            running.ContinueWith(static done => done.Exception, TaskScheduler.Default).Block();
+            supervisorTask.ContinueWith(static done => done.Exception, TaskScheduler.Default).Block();
         }
 
         supervisor?.DisposeAsync().AsTask().Block();
@@ -169,28 +169,28 @@ internal sealed class LoopJob(DistributedLoopOptions options) : IDisposable
 
     private void WriteOnce(string line)
     {
-        if (Generation.Group.Rank == 0 && written.Add(line)) HostProcess.WriteLine(line);
+        if (Generation.Group.Rank == 0 && printedLines.Add(line)) HostProcess.WriteLine(line);
     }
 
-    private void Interrupt(PeerLostException? cause)
+    private void RequireRegroup(PeerLostException? cause)
     {
         MustRegroup = true;
-        loss = cause;
+        peerLoss = cause;
         if (cause is not null) Models.AbandonShards();
     }
 
     private void WaitForGeneration()
     {
-        if (Task.WhenAny(nextGeneration.Task, running).Block() == running) WaitForEnd();
+        if (Task.WhenAny(nextGeneration.Task, supervisorTask).Block() == supervisorTask) WaitForSupervisor();
         current = nextGeneration.Task.Block();
     }
 
-    private void WaitForEnd()
+    private void WaitForSupervisor()
     {
         HasEnded = true;
         try
         {
-            running.Block();
+            supervisorTask.Block();
         }
         catch (OperationCanceledException stop)
         {

@@ -42,10 +42,10 @@ internal sealed class LoopLevel(LoopLevel? parent, LoopKind kind)
     public bool HasIterated { get; set; }
 
     /// <summary>The number of loops that the running iteration has begun.</summary>
-    public int InnerLoops { get; set; }
+    public int InnerLoopCount { get; set; }
 
     /// <summary>The ordinals of those that have trained and ended.</summary>
-    public List<int> TrainedLoops { get; } = [];
+    public List<int> TrainedInnerLoops { get; } = [];
 
     /// <summary>The number of batches that the running iteration has drawn.</summary>
     public int Draws { get; set; }
@@ -68,10 +68,10 @@ internal sealed class LoopLevel(LoopLevel? parent, LoopKind kind)
     {
         Index = index;
         Samples = samples;
-        InnerLoops = 0;
+        InnerLoopCount = 0;
         Draws = 0;
         BatchSizes = null;
-        TrainedLoops.Clear();
+        TrainedInnerLoops.Clear();
     }
 }
 

@@ -37,17 +37,17 @@ internal sealed class LoopModel(nn.Module module)
     /// </summary>
     public void MoveToRankDevice(optim.Optimizer optimizer)
     {
-        Tensor[] tensors = [.. module.parameters().Concat(module.buffers()).Where(static one => one.device_type == DeviceType.CUDA)];
+        Tensor[] tensors = [.. module.parameters().Concat(module.buffers()).Where(static tensor => tensor.device_type == DeviceType.CUDA)];
         if (tensors.Length == 0) return;
-        bool isOnFirstGpu = Array.TrueForAll(tensors, static one => one.device_index == 0);
+        bool isOnFirstGpu = Array.TrueForAll(tensors, static tensor => tensor.device_index == 0);
         if (isOnFirstGpu && RankDevice.Choose() is { index: > 0 } device)
         {
             using DisposeScope scope = NewDisposeScope();
-            ParameterData.Exchange(tensors, Array.ConvertAll(tensors, one => one.detach().to(device)));
+            ParameterData.Exchange(tensors, Array.ConvertAll(tensors, tensor => tensor.detach().to(device)));
         }
 
         int index = tensors[0].device_index;
-        if (Array.Exists(tensors, one => one.device_index != index)) return;
+        if (Array.Exists(tensors, tensor => tensor.device_index != index)) return;
         CudaRuntime.SetDevice(index);
         using DisposeScope moved = NewDisposeScope();
         (optimizer as OptimizerHelper)?.to(tensors[0].device);
@@ -61,13 +61,13 @@ internal sealed class LoopModel(nn.Module module)
         strategy.LoopCheck.IsOfDistributedLoop = true;
         foreach (LoopOptimizer optimizer in Optimizers) optimizer.Binding.PrepareToShard(strategy, module);
         strategy.Attach(module);
-        ListParameters();
+        CacheParameters();
         Failures = BackwardFailure.Of(module);
     }
 
     /// <summary>Attaches the model again if the program has unfrozen a parameter. Collective.</summary>
     /// <exception cref="NotSupportedException">The model is sharded.</exception>
-    public void FollowUnfreezing()
+    public void ReattachIfUnfrozen()
     {
         int unfrozen = Array.FindIndex(frozen, static entry => entry.Parameter.requires_grad);
         if (unfrozen < 0) return;
@@ -79,7 +79,7 @@ internal sealed class LoopModel(nn.Module module)
         }
 
         Strategy.Attach(module);
-        ListParameters();
+        CacheParameters();
     }
 
     /// <summary>Gives a model that ZeRO stage 3 has sharded zeros for its weights, so that it can be called without other ranks.</summary>
@@ -100,7 +100,7 @@ internal sealed class LoopModel(nn.Module module)
         Strategy = null;
     }
 
-    private void ListParameters()
+    private void CacheParameters()
     {
         IReadOnlyList<NamedParameter> all = ModelParameters.Of(module);
         Parameters = [.. all.Select(static entry => entry.Parameter)];

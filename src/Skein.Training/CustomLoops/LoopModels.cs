@@ -85,11 +85,11 @@ internal sealed class LoopModels
     /// <summary>Lists the state of all but the first model and optimizer. The names of the n-th model start with <c>model-n</c>.</summary>
     public IEnumerable<StateTensor> ListAddedState(TrainingState? saved) =>
     [
-        .. ListLaterOptimizers(models[0], saved),
+        .. ListAdditionalOptimizerState(models[0], saved),
         .. from entry in models.Index().Skip(1)
            let model = entry.Item
-           let learned = LearnedState.Of(model.Strategy!, model.Module, model.Optimizers[0].Optimizer, saved)
-           from part in learned.Concat(ListLaterOptimizers(model, saved))
+           let learned = LearnedState.ListParts(model.Strategy!, model.Module, model.Optimizers[0].Optimizer, saved)
+           from part in learned.Concat(ListAdditionalOptimizerState(model, saved))
            select part with { Parameter = $"model-{entry.Index + 1}.{part.Parameter}" },
     ];
 
@@ -118,7 +118,7 @@ internal sealed class LoopModels
     }
 
     /// <summary>Returns a number that is the same on ranks whose optimizers have the same learning rates.</summary>
-    public long HashRates()
+    public long HashLearningRates()
     {
         long hash = 0;
         foreach (LoopOptimizer optimizer in optimizers)
@@ -160,13 +160,13 @@ internal sealed class LoopModels
         BatchNorm.Release();
     }
 
-    private static IEnumerable<StateTensor> ListLaterOptimizers(LoopModel model, TrainingState? saved) =>
+    private static IEnumerable<StateTensor> ListAdditionalOptimizerState(LoopModel model, TrainingState? saved) =>
         model.Optimizers.Skip(1).SelectMany(
             optimizer => OptimizerState.Of(optimizer.Optimizer, model.Strategy!.LearnedHolders(model.Module), saved?.OptimizerFields));
 
     private LoopModel AddModel(nn.Module model)
     {
-        HashSet<Tensor> known = new(models.SelectMany(static other => other.Module.parameters()), ModelParameters.Identity);
+        HashSet<Tensor> known = new(models.SelectMany(static added => added.Module.parameters()), ModelParameters.Identity);
         if (model.named_parameters().FirstOrDefault(entry => known.Contains(entry.parameter)).name is { } shared)
         {
             throw new ArgumentException(

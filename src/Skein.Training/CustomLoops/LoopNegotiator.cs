@@ -126,12 +126,12 @@ internal sealed class LoopNegotiator(LoopJob job)
         LoopGeneration fit = job.Generation;
         local = local with
         {
-            LogicalTime = local.Operation == LoopOperation.AwaitFastForward ? long.MaxValue : job.Position.Tick,
-            LearningRatesHash = job.Models.HashRates(),
+            LogicalTime = local.Operation == LoopOperation.AwaitFastForward ? long.MaxValue : job.Position.LogicalTime,
+            LearningRatesHash = job.Models.HashLearningRates(),
             SkippedSteps = skippedSteps,
             Requests = fit.State!.ReadLocalRequests(),
-            WantsSnapshot = fit.Points?.IsCopyDue == true,
-            MayLag = MayLag || job.Position.IsSeeking,
+            WantsSnapshot = fit.Snapshots?.IsCopyDue == true,
+            MayLag = MayLag || job.Position.IsFastForwarding,
         };
         Exchange(fit, local);
         if (!IsUnanimous) CheckAbsentRanks();

@@ -8,9 +8,9 @@ namespace Skein.Training;
 /// <summary>One of a <see cref="DistributedLoop"/>'s optimizers, with its schedule.</summary>
 internal sealed class LoopOptimizer(LoopModel owner, optim.Optimizer optimizer, LRScheduler? scheduler)
 {
-    private Parameter[][] groups = [];
+    private Parameter[][] initialGroups = [];
     private Parameter[] updated = [];
-    private int updatedGroups = -1;
+    private int cachedGroupCount = -1;
 
     public LoopModel Owner => owner;
 
@@ -26,34 +26,34 @@ internal sealed class LoopOptimizer(LoopModel owner, optim.Optimizer optimizer, 
     public IReadOnlySet<Parameter> Parameters { get; private set; } = null!;
 
     /// <summary>The parameters or shards that it updates. The program may add a group at any time.</summary>
-    public IReadOnlyList<Parameter> Updated
+    public IReadOnlyList<Parameter> UpdatedParameters
     {
         get
         {
             int count = optimizer.ParamGroups.Count();
-            if (count != updatedGroups) updated = [.. OptimizerParameters.Distinct(optimizer)];
-            updatedGroups = count;
+            if (count != cachedGroupCount) updated = [.. OptimizerParameters.Distinct(optimizer)];
+            cachedGroupCount = count;
             return updated;
         }
     }
 
     /// <summary>Whether the program has added a group since training began, which a program that starts again would lack.</summary>
-    public bool HasNewGroup => optimizer.ParamGroups.Count() > groups.Length;
+    public bool HasNewGroup => optimizer.ParamGroups.Count() > initialGroups.Length;
 
     /// <summary>Begins a generation.</summary>
     public OptimizerBinding Bind()
     {
         if (Schedule is null)
         {
-            groups = [.. optimizer.ParamGroups.OfType<ParamGroup>().Select(static group => group.Parameters.ToArray())];
-            Parameters = groups.SelectMany(static group => group).ToHashSet<Parameter>(ModelParameters.Identity);
+            initialGroups = [.. optimizer.ParamGroups.OfType<ParamGroup>().Select(static group => group.Parameters.ToArray())];
+            Parameters = initialGroups.SelectMany(static group => group).ToHashSet<Parameter>(ModelParameters.Identity);
             Schedule = new LoopSchedule(optimizer, scheduler, owner.Module.parameters().Where(Parameters.Contains));
         }
 
-        updatedGroups = -1;
+        cachedGroupCount = -1;
         return Binding = new OptimizerBinding(optimizer, null);
     }
 
     /// <summary>Returns the optimizer to the model's own parameters, without any state, for the next generation to restore.</summary>
-    public void Reset() => OptimizerParameters.Reset(optimizer, groups);
+    public void Reset() => OptimizerParameters.Reset(optimizer, initialGroups);
 }

@@ -7,12 +7,12 @@ namespace Skein.Training;
 internal sealed class LoopPosition
 {
     /// <summary>The index of a loop that the program has left with <c>break</c>.</summary>
-    public const long Left = long.MaxValue;
+    public const long AfterBreak = long.MaxValue;
 
     private const int CommonStream = -1;
 
     private SavedLevel[]? target;
-    private long targetTick;
+    private long targetTime;
 
     /// <summary>The innermost running loop, or the program outside them.</summary>
     public LoopLevel Current { get; private set; } = new(null, LoopKind.Program);
@@ -21,19 +21,19 @@ internal sealed class LoopPosition
     public long Seed { get; set; }
 
     /// <summary>Counts the boundaries between iterations, so that the ranks can tell which of them is behind.</summary>
-    public long Tick { get; set; }
+    public long LogicalTime { get; set; }
 
     /// <summary>The number of loops over batches that have trained and ended. It is the epoch of a loader's order.</summary>
     public int TrainedPasses { get; private set; }
 
     /// <summary>The checksum of the first batch that the program has drawn or read itself in this run; 0 before that.</summary>
-    public long FirstDraw { get; set; }
+    public long FirstBatchChecksum { get; set; }
 
     /// <summary>Whether a state is restored, and the program has yet to reach the place where it was saved.</summary>
-    public bool IsSeeking => target is not null;
+    public bool IsFastForwarding => target is not null;
 
     /// <summary>Whether the saved place is in the program's first loop itself, so that no code runs on the way there.</summary>
-    public bool IsTargetFirst => target is [{ Ordinal: 0 }];
+    public bool IsTargetInFirstLoop => target is [{ Ordinal: 0 }];
 
     /// <summary>The <see cref="LoopLevel.Fingerprint"/> that the loop of the saved place had.</summary>
     public long TargetFingerprint => target![^1].Fingerprint;
@@ -50,19 +50,19 @@ internal sealed class LoopPosition
     }
 
     /// <summary>Begins a loop inside the running iteration.</summary>
-    public LoopLevel Open(LoopKind kind) => Current = new LoopLevel(Current, kind) { Ordinal = Current.InnerLoops++ };
+    public LoopLevel EnterLoop(LoopKind kind) => Current = new LoopLevel(Current, kind) { Ordinal = Current.InnerLoopCount++ };
 
     /// <summary>Ends a loop.</summary>
-    public void Close(LoopLevel level)
+    public void ExitLoop(LoopLevel level)
     {
         Current = level.Parent!;
         if (!level.HasTrained) return;
-        Current.TrainedLoops.Add(level.Ordinal);
-        if (level.Kind == LoopKind.Batches && !IsSeeking) TrainedPasses++;
+        Current.TrainedInnerLoops.Add(level.Ordinal);
+        if (level.Kind == LoopKind.Batches && !IsFastForwarding) TrainedPasses++;
     }
 
     /// <summary>Notes that the running iterations compute gradients.</summary>
-    public void MarkTrained()
+    public void RecordTraining()
     {
         for (LoopLevel? level = Current; level is { HasTrained: false }; level = level.Parent) level.HasTrained = true;
     }
@@ -80,7 +80,7 @@ internal sealed class LoopPosition
     /// <summary>Returns the position as checkpoints store it.</summary>
     public long[] ToNumbers()
     {
-        List<long> numbers = [Seed, Tick, TrainedPasses, FirstDraw];
+        List<long> numbers = [Seed, LogicalTime, TrainedPasses, FirstBatchChecksum];
         Append(Current);
         return [.. numbers];
 
@@ -89,20 +89,20 @@ internal sealed class LoopPosition
             if (level.Parent is not { } parent) return;
             Append(parent);
             numbers.AddRange(level.Ordinal, level.Index, level.Samples, level.Fingerprint, level.HasTrained ? 1 : 0);
-            numbers.Add(parent.TrainedLoops.Count);
-            foreach (int ordinal in parent.TrainedLoops) numbers.Add(ordinal);
+            numbers.Add(parent.TrainedInnerLoops.Count);
+            foreach (int ordinal in parent.TrainedInnerLoops) numbers.Add(ordinal);
         }
     }
 
     /// <summary>Begins to seek the place of <see cref="ToNumbers"/>; none ends the seeking.</summary>
-    public void Seek(ReadOnlySpan<long> numbers)
+    public void SetTarget(ReadOnlySpan<long> numbers)
     {
         target = null;
         if (numbers.IsEmpty) return;
         Seed = numbers[0];
-        targetTick = numbers[1];
+        targetTime = numbers[1];
         TrainedPasses = (int)numbers[2];
-        FirstDraw = numbers[3];
+        FirstBatchChecksum = numbers[3];
 
         var levels = new List<SavedLevel>();
         ReadOnlySpan<long> rest = numbers[4..];
@@ -116,33 +116,33 @@ internal sealed class LoopPosition
     }
 
     /// <summary>Ends the seeking.</summary>
-    /// <param name="takesTick">False for a rank that is already past the saved place.</param>
-    public void Arrive(bool takesTick)
+    /// <param name="restoresTime">False for a rank that is already past the saved place.</param>
+    public void EndFastForward(bool restoresTime)
     {
-        if (takesTick) Tick = targetTick;
+        if (restoresTime) LogicalTime = targetTime;
         target = null;
     }
 
     /// <summary>Returns whether the saved place is in some iteration of this loop.</summary>
-    public bool LeadsToTarget(LoopLevel level) => FindTarget(level)?.Ordinal == level.Ordinal;
+    public bool LeadsToTarget(LoopLevel level) => FindSavedSibling(level)?.Ordinal == level.Ordinal;
 
     /// <summary>Returns whether the saved place is between two iterations of this loop itself.</summary>
     public bool HoldsTarget(LoopLevel level) => LeadsToTarget(level) && level.Depth == target!.Length;
 
     /// <summary>Returns whether a loop comes before the one that leads to the saved place.</summary>
-    public bool PrecedesTarget(LoopLevel level) => level.Ordinal < FindTarget(level)?.Ordinal;
+    public bool PrecedesTarget(LoopLevel level) => level.Ordinal < FindSavedSibling(level)?.Ordinal;
 
     /// <summary>Returns whether the program has gone past the saved place.</summary>
     public bool HasMissedTarget(LoopLevel level) =>
-        FindTarget(level) is { } saved && (level.Ordinal > saved.Ordinal || (level.Ordinal == saved.Ordinal && level.Index != saved.Index));
+        FindSavedSibling(level) is { } saved && (level.Ordinal > saved.Ordinal || (level.Ordinal == saved.Ordinal && level.Index != saved.Index));
 
     /// <summary>Returns whether the saved state already contains all training of this loop.</summary>
-    public bool IsTrained(LoopLevel level) => FindTarget(level)?.TrainedBefore.Contains(level.Ordinal) == true;
+    public bool IsAlreadyTrained(LoopLevel level) => FindSavedSibling(level)?.TrainedBefore.Contains(level.Ordinal) == true;
 
     /// <summary>Moves a loop that <see cref="LeadsToTarget"/> to the iteration of the saved place.</summary>
     public void MoveToTarget(LoopLevel level)
     {
-        SavedLevel saved = FindTarget(level)!;
+        SavedLevel saved = FindSavedSibling(level)!;
         level.MoveTo(saved.Index, saved.Samples);
         level.HasTrained = saved.HasTrained;
     }
@@ -150,7 +150,7 @@ internal sealed class LoopPosition
     private static long Mix(long hash, long value) => (long)new SplitMix64(hash, value).State;
 
     /// <summary>Returns the saved loop among the siblings of this one; null if the saved place is not in its parent's iteration.</summary>
-    private SavedLevel? FindTarget(LoopLevel level)
+    private SavedLevel? FindSavedSibling(LoopLevel level)
     {
         if (target is null || level.Depth > target.Length) return null;
         LoopLevel parent = level.Parent!;

@@ -15,7 +15,7 @@ internal sealed class LoopRecovery(LoopJob job, LoopNegotiator negotiator)
     private readonly LoopPosition position = job.Position;
 
     /// <summary>Attaches the models at the program's first call that needs them, and recovers if no loop is running. Collective.</summary>
-    public void Prepare()
+    public void EnsureAttached()
     {
         if (job.HasEnded) throw new InvalidOperationException($"this {nameof(DistributedLoop)} has ended");
         while (position.Current.Depth == 0 && (job.IsRecovering || job.Generation.State is null))
@@ -23,13 +23,13 @@ internal sealed class LoopRecovery(LoopJob job, LoopNegotiator negotiator)
             try
             {
                 if (job.MustRegroup) Regroup();
-                if (job.IsUnwinding && position.Tick > 0) ContinueInPlace(takesTick: false);
+                if (job.IsUnwinding && position.LogicalTime > 0) RestoreWithoutRewinding(restoresTime: false);
                 else Attach();
                 job.IsUnwinding = false;
             }
             catch (SkeinException error)
             {
-                job.Handle(error);
+                job.HandleFailure(error);
             }
         }
     }
@@ -40,17 +40,17 @@ internal sealed class LoopRecovery(LoopJob job, LoopNegotiator negotiator)
     public bool TryRewind(LoopLevel level)
     {
         if (job.MustRegroup) Regroup();
-        if (!position.IsSeeking) Attach();
+        if (!position.IsFastForwarding) Attach();
         if (CanRewind(level)) Attach();
         // Attaching may have fallen back on an older checkpoint.
         if (CanRewind(level))
         {
             position.MoveToTarget(level);
         }
-        else if (position.IsSeeking)
+        else if (position.IsFastForwarding)
         {
             if (level.Depth > 1 || position.PrecedesTarget(level)) return false;
-            LeaveInPlace(level);
+            ContinueOutermostLoop(level);
         }
 
         job.IsUnwinding = false;
@@ -58,17 +58,17 @@ internal sealed class LoopRecovery(LoopJob job, LoopNegotiator negotiator)
     }
 
     /// <summary>Recovers in a program that is leaving its outermost loop, and so cannot repeat it. Collective.</summary>
-    public void RecoverToLeave()
+    public void RecoverDuringBreak()
     {
         if (job.MustRegroup) Regroup();
-        ContinueInPlace(takesTick: true);
+        RestoreWithoutRewinding(restoresTime: true);
         job.IsUnwinding = false;
         job.Warn($"the program has left its loop during a recovery, so training ends at step {job.Generation.Steps}");
     }
 
     /// <summary>Follows a seeking program through a boundary. Returns false if it must go on seeking inside the iteration.</summary>
     /// <exception cref="InvalidDataException">The program has other loops than the one that saved the state.</exception>
-    public bool TryArrive(LoopLevel level, bool hasNext)
+    public bool TryEndFastForward(LoopLevel level, bool hasNext)
     {
         if (position.HasMissedTarget(level))
         {
@@ -79,20 +79,20 @@ internal sealed class LoopRecovery(LoopJob job, LoopNegotiator negotiator)
 
         if (!position.LeadsToTarget(level)) return true;
         if (hasNext && !position.HoldsTarget(level)) return false;
-        bool isWithinPass = position.HoldsTarget(level) && level.Index is > 0 and < LoopPosition.Left;
+        bool isWithinPass = position.HoldsTarget(level) && level.Index is > 0 and < LoopPosition.AfterBreak;
         if (isWithinPass && position.TargetFingerprint != level.Fingerprint)
         {
             job.Warn("the data or its order differs from that of the saved pass, so the rest of it may repeat some samples and miss "
                 + "others: keep the data, and shuffle with a DataLoader, or shuffle a copy of the samples with torch's own generator");
         }
 
-        Arrive(takesTick: true);
-        if (hasNext) NameRestoredVariables();
+        EndFastForward(restoresTime: true);
+        if (hasNext) ReportUnrestoredVariables();
         return true;
     }
 
     // A forgotten counter that decides when to step or to stop would change the model, and nothing else can show that.
-    private void NameRestoredVariables()
+    private void ReportUnrestoredVariables()
     {
         string exceptions = job.Extra.Names.Count == 0 ? "" : $", except {string.Join(", ", job.Extra.Names)}";
         job.Inform($"the program's own variables are not restored{exceptions}: register every counter, sum or best value that "
@@ -107,7 +107,7 @@ internal sealed class LoopRecovery(LoopJob job, LoopNegotiator negotiator)
         job.Regroup();
         negotiator.PendingBreak = null;
         negotiator.Requests = ControlRequests.None;
-        position.Seek(job.Generation.SurvivingPosition);
+        position.SetTarget(job.Generation.SurvivingPosition);
     }
 
     private void Attach()
@@ -118,31 +118,31 @@ internal sealed class LoopRecovery(LoopJob job, LoopNegotiator negotiator)
     }
 
     // No loop surrounds this one, so the program cannot go back before it.
-    private void LeaveInPlace(LoopLevel level)
+    private void ContinueOutermostLoop(LoopLevel level)
     {
         if (level.HasTrained)
         {
             job.Fail(new InvalidOperationException("the surviving state is from an earlier loop, so this process must start again"));
         }
 
-        ContinueInPlace(takesTick: false);
+        RestoreWithoutRewinding(restoresTime: false);
         if (level.Index > 0) job.Warn("a rank was lost during an evaluation outside Epochs, so its metrics miss or repeat some samples");
     }
 
-    private void ContinueInPlace(bool takesTick)
+    private void RestoreWithoutRewinding(bool restoresTime)
     {
         // The program may have stepped its schedulers since the state was saved.
         double[][] schedules = [.. job.Models.Optimizers.Select(static optimizer => optimizer.Schedule.Read())];
         Attach();
-        if (position.IsSeeking) Arrive(takesTick);
+        if (position.IsFastForwarding) EndFastForward(restoresTime);
         foreach ((LoopOptimizer optimizer, double[] values) in job.Models.Optimizers.Zip(schedules)) optimizer.Schedule.Write(values);
     }
 
-    private void Arrive(bool takesTick)
+    private void EndFastForward(bool restoresTime)
     {
         negotiator.Negotiate(LoopOperation.AwaitFastForward);
-        if (!position.IsTargetFirst) job.Generation.RestoreAgain();
-        position.Arrive(takesTick);
+        if (!position.IsTargetInFirstLoop) job.Generation.RestoreAgain();
+        position.EndFastForward(restoresTime);
         job.Generation.Start();
     }
 }

@@ -12,8 +12,8 @@ internal sealed class LoopResults
     private readonly LoopRecovery recovery;
 
     // The latest pass over batches, until the program has another batch.
-    private (long Samples, bool HadDummy)? pass;
-    private bool isEvaluationUncombined;
+    private (long Samples, bool HadDummy)? completedPass;
+    private bool isEvaluationUnreduced;
 
     public LoopResults(LoopJob job, LoopNegotiator negotiator, LoopRecovery recovery)
     {
@@ -24,27 +24,27 @@ internal sealed class LoopResults
     }
 
     /// <summary>The number of the program's calls that have combined values.</summary>
-    public long Calls { get; private set; }
+    public long ReductionCount { get; private set; }
 
     /// <summary>Notes that the next values belong to a new batch.</summary>
-    public void BeginBatch() => pass = null;
+    public void BeginBatch() => completedPass = null;
 
     /// <summary>Notes that the next values belong to a whole pass.</summary>
     /// <param name="samples">This rank's samples in it.</param>
     /// <param name="hadDummy">Whether any rank was given a dummy sample.</param>
-    /// <param name="isUncombined">Whether it was an evaluation in which the program has combined no value.</param>
-    public void EndPass(long samples, bool hadDummy, bool isUncombined)
+    /// <param name="isUnreduced">Whether it was an evaluation in which the program has combined no value.</param>
+    public void EndPass(long samples, bool hadDummy, bool isUnreduced)
     {
-        CheckCombined();
-        pass = (samples, hadDummy);
-        isEvaluationUncombined = isUncombined && negotiator.CanNegotiate && job.Generation.Group.WorldSize > 1;
+        WarnIfEvaluationUnreduced();
+        completedPass = (samples, hadDummy);
+        isEvaluationUnreduced = isUnreduced && negotiator.CanNegotiate && job.Generation.Group.WorldSize > 1;
     }
 
     /// <inheritdoc cref="DistributedLoop.Mean"/>
     public double Mean(double value)
     {
-        double weight = pass?.Samples ?? job.Position.BatchSizes?.Local ?? 1;
-        if (!Combine(new LoopProposal(LoopOperation.Reduce, Weight: weight, Value: value))) return double.NaN;
+        double weight = completedPass?.Samples ?? job.Position.BatchSizes?.Local ?? 1;
+        if (!NegotiateReduction(new LoopProposal(LoopOperation.Reduce, Weight: weight, Value: value))) return double.NaN;
         double total = negotiator.SumWeights(), mean = 0;
         foreach (LoopProposal rank in negotiator.Proposals)
         {
@@ -57,7 +57,7 @@ internal sealed class LoopResults
     /// <inheritdoc cref="DistributedLoop.Sum"/>
     public double Sum(double value)
     {
-        if (!Combine(new LoopProposal(LoopOperation.Reduce, Value: IsDummy ? 0 : value))) return double.NaN;
+        if (!NegotiateReduction(new LoopProposal(LoopOperation.Reduce, Value: IsDummy ? 0 : value))) return double.NaN;
         double sum = 0;
         foreach (LoopProposal rank in negotiator.Proposals) sum += negotiator.IsParticipant(rank) ? rank.Value : 0;
         return sum;
@@ -71,11 +71,11 @@ internal sealed class LoopResults
         try
         {
             var proposal = new LoopProposal(LoopOperation.Gather, Weight: local.shape[0], Value: UnevenRows.CountRowBytes(rows));
-            if (Combine(proposal)) return GatherRows(local).MoveToOuterDisposeScope();
+            if (NegotiateReduction(proposal)) return GatherRows(local).MoveToOuterDisposeScope();
         }
         catch (SkeinException error)
         {
-            job.Handle(error);
+            job.HandleFailure(error);
         }
 
         return rows.detach().clone().MoveToOuterDisposeScope();
@@ -86,17 +86,17 @@ internal sealed class LoopResults
     {
         do
         {
-            recovery.Prepare();
+            recovery.EnsureAttached();
             if (!negotiator.CanNegotiate) return;
             try
             {
-                if (NeedsOtherRanks) SaveSharded(path, model);
+                if (AreParametersSharded) SaveSharded(path, model);
                 else SaveUnsharded(path, model);
                 return;
             }
             catch (SkeinException error)
             {
-                job.Handle(error);
+                job.HandleFailure(error);
             }
         }
         while (job.Position.Current.Depth == 0);
@@ -105,7 +105,7 @@ internal sealed class LoopResults
     /// <summary>Waits for the other ranks, which may still need this one to save the model, and completes the job.</summary>
     public void Finish()
     {
-        CheckCombined();
+        WarnIfEvaluationUnreduced();
         try
         {
             if (job.Generation.State is not null && !job.IsRecovering && negotiator.Negotiate(LoopOperation.Finish)) CompleteRecords();
@@ -119,9 +119,9 @@ internal sealed class LoopResults
         job.Complete();
     }
 
-    private bool IsDummy => pass is null && job.Position.BatchSizes is { Local: 0 };
+    private bool IsDummy => completedPass is null && job.Position.BatchSizes is { Local: 0 };
 
-    private bool NeedsOtherRanks => job.Generation.Strategy.Layout.ForwardIsCollective;
+    private bool AreParametersSharded => job.Generation.Strategy.Layout.ForwardIsCollective;
 
     // The main rank writes first, so that the file exists when any rank returns, and even if the others have left.
     private void SaveUnsharded(string path, int model)
@@ -129,13 +129,13 @@ internal sealed class LoopResults
         int rank = job.Generation.Group.Rank;
         if (rank == 0) LoopModelFile.Write(job.Models.All[model], path);
         if (!negotiator.Negotiate(new LoopProposal(LoopOperation.Save, model))) return;
-        if (rank > 0 && rank == FindFirstPresentRank()) LoopModelFile.Write(job.Models.All[model], path);
+        if (rank > 0 && rank == FindFirstParticipant()) LoopModelFile.Write(job.Models.All[model], path);
     }
 
     private void SaveSharded(string path, int model)
     {
         if (!negotiator.Negotiate(new LoopProposal(LoopOperation.Save, model))) return;
-        GatherModel(model, job.Generation.Group.Rank == FindFirstPresentRank() ? path : null);
+        GatherModel(model, job.Generation.Group.Rank == FindFirstParticipant() ? path : null);
     }
 
     private void GatherModel(int model, string? path)
@@ -145,14 +145,14 @@ internal sealed class LoopResults
     }
 
     /// <summary>Meets the other ranks with a value. Returns false if the result is going to be dropped.</summary>
-    private bool Combine(LoopProposal proposal)
+    private bool NegotiateReduction(LoopProposal proposal)
     {
-        Calls++;
-        isEvaluationUncombined = false;
+        ReductionCount++;
+        isEvaluationUnreduced = false;
         bool isOutsideLoops = job.Position.Current.Depth == 0;
         while (true)
         {
-            recovery.Prepare();
+            recovery.EnsureAttached();
             try
             {
                 if (!negotiator.CanNegotiate || !negotiator.Negotiate(proposal)) return false;
@@ -160,14 +160,14 @@ internal sealed class LoopResults
             }
             catch (SkeinException error)
             {
-                job.Handle(error);
+                job.HandleFailure(error);
                 if (isOutsideLoops) job.Warn("a rank was lost outside Epochs, so a metric misses its samples");
             }
         }
 
         // A restarted rank must not add its first metric to another's second.
-        if (isOutsideLoops) job.Position.Tick++;
-        if (pass is { HadDummy: true })
+        if (isOutsideLoops) job.Position.LogicalTime++;
+        if (completedPass is { HadDummy: true })
         {
             job.Warn("a batch had fewer samples than there are ranks, so sums over this pass count a sample twice: call Mean, Sum or "
                 + "Gather for each batch instead");
@@ -185,7 +185,7 @@ internal sealed class LoopResults
 
     private void ShadowOperation(LoopProposal selected)
     {
-        if (selected.Operation == LoopOperation.Save && NeedsOtherRanks) GatherModel(selected.Subject, null);
+        if (selected.Operation == LoopOperation.Save && AreParametersSharded) GatherModel(selected.Subject, null);
         if (selected.Operation == LoopOperation.Gather)
         {
             using Tensor none = empty([0, (long)selected.Value], uint8);
@@ -193,7 +193,7 @@ internal sealed class LoopResults
         }
 
         bool isCombined = selected.Operation is LoopOperation.Reduce or LoopOperation.Gather;
-        if (isCombined && job.Position.Current.Depth == 0 && selected.LogicalTime == job.Position.Tick) job.Position.Tick++;
+        if (isCombined && job.Position.Current.Depth == 0 && selected.LogicalTime == job.Position.LogicalTime) job.Position.LogicalTime++;
     }
 
     private Tensor GatherRows(Tensor local)
@@ -208,7 +208,7 @@ internal sealed class LoopResults
         return UnevenRows.Gather(job.Generation.Group, local, counts);
     }
 
-    private int FindFirstPresentRank() => Array.FindIndex(negotiator.Proposals.ToArray(), rank => negotiator.IsParticipant(rank));
+    private int FindFirstParticipant() => Array.FindIndex(negotiator.Proposals.ToArray(), rank => negotiator.IsParticipant(rank));
 
     private void CompleteRecords()
     {
@@ -217,9 +217,9 @@ internal sealed class LoopResults
         if (negotiator.IsUnanimous && !isModelDisposed) job.Generation.Records?.End(FitEnd.Epochs);
     }
 
-    private void CheckCombined()
+    private void WarnIfEvaluationUnreduced()
     {
-        if (!isEvaluationUncombined) return;
+        if (!isEvaluationUnreduced) return;
         job.Warn("a loop over Batches gave each rank only its part of the data, and the program has not combined their results: pass "
             + "each metric to loop.Mean, loop.Sum or loop.Gather");
     }

@@ -72,7 +72,7 @@ internal sealed class LoopSchedule
     }
 
     /// <summary>Before a step: warns if the first one after a restore shows that the program's own schedule has started again.</summary>
-    public void CheckRate(Action<string> warn)
+    public void WarnIfRestarted(Action<string> warn)
     {
         if (double.IsNaN(firstRate)) firstRate = Rate;
         if (restoredRate is not { } restored) return;
@@ -93,7 +93,7 @@ internal sealed class LoopSchedule
         if (!seen.Add(scheduler)) return;
         for (Type? type = scheduler.GetType(); type is not null; type = type.BaseType)
         {
-            foreach (FieldInfo field in type.GetFields(DeclaredFields).OrderBy(static one => one.Name, StringComparer.Ordinal))
+            foreach (FieldInfo field in type.GetFields(DeclaredFields).OrderBy(static field => field.Name, StringComparer.Ordinal))
             {
                 AddField(scheduler, field, seen);
             }

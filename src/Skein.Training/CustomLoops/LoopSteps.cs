@@ -52,7 +52,7 @@ internal sealed class LoopSteps
         if (!Begin(loss, weight)) return;
         try
         {
-            var proposal = new LoopProposal(LoopOperation.Backward, Weight: WeightOf(weight));
+            var proposal = new LoopProposal(LoopOperation.Backward, Weight: ComputeWeight(weight));
             if (!negotiator.Negotiate(proposal)) return;
             PrepareModels(loss);
             hasAccumulated = true;
@@ -77,7 +77,7 @@ internal sealed class LoopSteps
             if (Begin(loss, weight))
             {
                 InjectFaults();
-                var proposal = new LoopProposal(LoopOperation.Step, optimizer, loss is null ? 0 : WeightOf(weight), maxNorm ?? 0);
+                var proposal = new LoopProposal(LoopOperation.Step, optimizer, loss is null ? 0 : ComputeWeight(weight), maxNorm ?? 0);
                 if (negotiator.Negotiate(proposal)) return Update(loss, ComputeFraction(proposal));
             }
         }
@@ -103,9 +103,9 @@ internal sealed class LoopSteps
             throw new ArgumentOutOfRangeException(nameof(weight), weight, "the weight must be finite and at least 0");
         }
 
-        recovery.Prepare();
-        if (job.Position.IsSeeking) return false;
-        job.Position.MarkTrained();
+        recovery.EnsureAttached();
+        if (job.Position.IsFastForwarding) return false;
+        job.Position.RecordTraining();
         if (job.Position.Current is { Kind: LoopKind.Epochs } epoch && epoch.Draws > job.Checkpoints?.EverySteps)
         {
             job.Warn("checkpoints are saved only between epochs, because the steps are in a loop of the program's own: count them with "
@@ -119,20 +119,20 @@ internal sealed class LoopSteps
     {
         // Outside a loop, nothing could repeat the step.
         if (job.Position.Current.Depth == 0) job.Fail(error);
-        job.Handle(error);
+        job.HandleFailure(error);
     }
 
     private void ShadowOperation(LoopProposal selected)
     {
         if (selected.Operation is not (LoopOperation.Backward or LoopOperation.Step)) return;
-        job.Generation.IsAtMark = false;
-        job.Position.MarkTrained();
+        job.Generation.IsAtResumePoint = false;
+        job.Position.RecordTraining();
         if (selected.Operation == LoopOperation.Step) Update(null, 0);
         else PrepareModels(null);
         hasAccumulated = selected.Operation == LoopOperation.Backward;
     }
 
-    private double WeightOf(double? given) => job.Position.BatchSizes switch
+    private double ComputeWeight(double? given) => job.Position.BatchSizes switch
     {
         { Local: 0 } => 0,
         { Local: var samples } => given ?? samples,
@@ -181,26 +181,26 @@ internal sealed class LoopSteps
     {
         LoopGeneration fit = job.Generation;
         Strategy strategy = optimizer.Owner.Strategy!;
-        optimizer.Schedule.CheckRate(job.Warn);
-        if (optimizer.HasNewGroup && fit.KeepsState)
+        optimizer.Schedule.WarnIfRestarted(job.Warn);
+        if (optimizer.HasNewGroup && fit.IsRestorable)
         {
             job.Warn("a parameter group was added during training, and a resume would lack it: add it before the first loop, frozen");
         }
 
         // Without a pass on every rank, the reductions must wait for the end of the passes, where their order is fixed.
         LoopModel? synchronized = negotiator.IsUnanimous ? optimizer.Owner : null;
-        var step = new LossStep(optimizer.Optimizer, optimizer.Updated, loss, fraction)
+        var step = new LossStep(optimizer.Optimizer, optimizer.UpdatedParameters, loss, fraction)
         {
             Position = fit.State!.Position,
             MaxNorm = selected.Value > 0 ? selected.Value : null,
             MeasuresNorm = TrainingStep.IsNormDue(fit.State.Position, strategy),
             Norm = stepped.Count == 0 && !hasAccumulated && job.Models.Optimizers.Count == 1 ? localNorm : null,
-            Surround = backward => RunBackward(backward, synchronized),
+            WrapBackward = backward => RunBackward(backward, synchronized),
             BeforeUpdate = _ =>
             {
                 fit.State.Clock.Enter(StepPhase.Optimizer);
                 fit.State.Trainer.Membership?.BeforeUpdate();
-                fit.HasWeightsOfMark = false;
+                fit.WeightsMatchResumePoint = false;
             },
         };
         fit.State.Clock.Enter(StepPhase.Backward);
@@ -222,7 +222,7 @@ internal sealed class LoopSteps
         finally
         {
             foreach (IDisposable? pause in pauses) pause?.Dispose();
-            job.Models.BatchNorm.BeginBackward(isOfAllRanks: true);
+            job.Models.BatchNorm.BeginBackward(runsOnAllRanks: true);
         }
 
         foreach (LoopModel model in job.Models.All)
@@ -241,8 +241,8 @@ internal sealed class LoopSteps
                 + "every rank must run the backward pass: call Step with weight: 0 instead, or use --zero 2"));
         }
 
-        foreach (LoopModel model in job.Models.All) model.FollowUnfreezing();
-        if (job.Position.Current.Depth == 0 && job.Generation.KeepsState)
+        foreach (LoopModel model in job.Models.All) model.ReattachIfUnfrozen();
+        if (job.Position.Current.Depth == 0 && job.Generation.IsRestorable)
         {
             job.Warn("a step outside Epochs, Steps and Batches is neither saved nor recovered: count the steps with loop.Steps(count)");
         }

@@ -14,10 +14,10 @@ namespace Skein.Training;
 internal sealed class LossStep(optim.Optimizer optimizer, IReadOnlyList<Parameter> updated, Tensor? loss, double fraction)
     : TrainingStep(optimizer, updated, weight: 1, stop: false)
 {
-    private double factor;
+    private double lossScale;
 
     /// <summary>Runs a backward pass in the surroundings that it needs.</summary>
-    public required Action<Action> Surround { get; init; }
+    public required Action<Action> WrapBackward { get; init; }
 
     /// <summary>This rank's loss, once the step has run; null if it has no weight.</summary>
     public double? LocalLoss { get; private set; }
@@ -29,19 +29,19 @@ internal sealed class LossStep(optim.Optimizer optimizer, IReadOnlyList<Paramete
 
     /// <summary>Returns the gradient of this rank's mean loss; null if this step has not measured it.</summary>
     public LocalGradient? ConsumeLocalGradient() =>
-        Norm?.ReadAndReset(modelPart: 0) is { } scaled && LocalLoss is { } local ? scaled with { Norm = scaled.Norm / factor, Loss = local } : null;
+        Norm?.ReadAndReset(modelPart: 0) is { } scaled && LocalLoss is { } local ? scaled with { Norm = scaled.Norm / lossScale, Loss = local } : null;
 
     internal override StepOutcome Run(double scale, Action<Tensor, bool> backward, int passes)
     {
-        factor = scale * fraction;
+        lossScale = scale * fraction;
         if (loss is not null)
         {
-            using Tensor? scaled = factor == 1 ? null : loss * factor;
-            Surround(() => backward(scaled ?? loss, true));
+            using Tensor? scaled = lossScale == 1 ? null : loss * lossScale;
+            WrapBackward(() => backward(scaled ?? loss, true));
             if (fraction > 0) LocalLoss = loss.ReadNumber();
         }
 
         if (!Owner.KeepsSparseGradients) DenseGradients.Make(Owner.Trained);
-        return new StepOutcome((float)(factor * (LocalLoss ?? 0)), Stop: false);
+        return new StepOutcome((float)(lossScale * (LocalLoss ?? 0)), Stop: false);
     }
 }

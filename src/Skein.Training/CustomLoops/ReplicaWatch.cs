@@ -22,7 +22,7 @@ internal sealed class ReplicaWatch(LoopJob job, LoopNegotiator negotiator)
         HasReplicas ? BatchReader<Tensor[]>.ChecksumOf([.. job.Models.All.SelectMany(static model => model.Parameters)], 0) : 0;
 
     /// <summary>After a meeting of all ranks: gives them the main rank's weights, if their checksums differ. Collective.</summary>
-    public void Align(LoopLevel level, bool isEdge)
+    public void Synchronize(LoopLevel level, bool isMajorBoundary)
     {
         bool differ = false;
         foreach (LoopProposal rank in negotiator.Proposals) differ |= rank.Value != negotiator.Selected.Value;
@@ -37,7 +37,7 @@ internal sealed class ReplicaWatch(LoopJob job, LoopNegotiator negotiator)
         }
 
         foreach (LoopModel model in job.Models.All) Replicas.Unify(job.Generation.Group, [.. model.Parameters, .. model.Module.buffers()]);
-        if (!isAfterIteration && isEdge) return;
+        if (!isAfterIteration && isMajorBoundary) return;
         job.Warn("the ranks have trained with different weights, and now all take those of rank 0: between two steps, load or change "
             + "weights on every rank alike");
     }

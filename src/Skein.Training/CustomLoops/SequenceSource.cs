@@ -10,9 +10,9 @@ namespace Skein.Training;
 internal sealed class SequenceSource<TBatch>(LoopBatches batches, IEnumerable<TBatch> source, int? dimension)
     : LoopBatchSource<TBatch>(batches)
 {
-    private IEnumerator<TBatch>? reading;
+    private IEnumerator<TBatch>? enumerator;
     private IReadOnlyList<IDisposable> views = [];
-    private long current = -1;
+    private long currentIndex = -1;
     private bool hasCurrent;
     private bool isFromStart;
 
@@ -20,22 +20,22 @@ internal sealed class SequenceSource<TBatch>(LoopBatches batches, IEnumerable<TB
     {
         DisposeViews();
         // A recovery may return to the current batch, which the program's dispose scope has freed by then.
-        bool hasLostBatch = hasCurrent && level.Index == current && BatchParts.IsDisposed(reading!.Current);
-        if (reading is null || level.Index < current || hasLostBatch)
+        bool hasLostBatch = hasCurrent && level.Index == currentIndex && BatchParts.IsDisposed(enumerator!.Current);
+        if (enumerator is null || level.Index < currentIndex || hasLostBatch)
         {
-            reading?.Dispose();
+            enumerator?.Dispose();
             // A reader may shuffle as soon as it is enumerated.
             Job.Position.SeedCommonAt(-1);
-            reading = source.GetEnumerator();
-            current = -1;
+            enumerator = source.GetEnumerator();
+            currentIndex = -1;
             hasCurrent = true;
         }
 
-        while (hasCurrent && current < level.Index)
+        while (hasCurrent && currentIndex < level.Index)
         {
-            Job.Position.SeedCommonAt(++current);
-            hasCurrent = reading.MoveNext();
-            if (hasCurrent && current == 0 && Job.Generation.KeepsState) level.Fingerprint = BatchParts.ComputeChecksum(reading.Current);
+            Job.Position.SeedCommonAt(++currentIndex);
+            hasCurrent = enumerator.MoveNext();
+            if (hasCurrent && currentIndex == 0 && Job.Generation.IsRestorable) level.Fingerprint = BatchParts.ComputeChecksum(enumerator.Current);
         }
 
         if (source.TryGetNonEnumeratedCount(out int count)) level.Length = count;
@@ -44,28 +44,28 @@ internal sealed class SequenceSource<TBatch>(LoopBatches batches, IEnumerable<TB
 
     public override void Complete(LoopLevel level)
     {
-        if (level.HasTrained && isFromStart && Job.Generation.KeepsState) Batches.WatchForRepetition(level.Fingerprint);
+        if (level.HasTrained && isFromStart && Job.Generation.IsRestorable) Batches.WatchForRepetition(level.Fingerprint);
         base.Complete(level);
     }
 
     public override void Dispose()
     {
         DisposeViews();
-        reading?.Dispose();
+        enumerator?.Dispose();
         base.Dispose();
     }
 
     protected override int BeginBatch(LoopLevel level)
     {
         isFromStart |= level.Index == 0;
-        if (LoopBatches.IsCompared(level.Index)) Batches.CompareBatch(reading!.Current);
-        if (level.Index == 0 && dimension is null) Batches.NameAssumedDimension(reading!.Current);
-        return BatchParts.Count(reading!.Current, dimension ?? 0);
+        if (LoopBatches.IsCompared(level.Index)) Batches.CompareBatch(enumerator!.Current);
+        if (level.Index == 0 && dimension is null) Batches.ReportAssumedDimension(enumerator!.Current);
+        return BatchParts.Count(enumerator!.Current, dimension ?? 0);
     }
 
     protected override TBatch Read(int start, BatchSizes sizes)
     {
-        TBatch batch = reading!.Current;
+        TBatch batch = enumerator!.Current;
         using DisposeScope scope = NewDisposeScope();
         TBatch part = LoopBatches.Slice(batch, dimension ?? 0, start, sizes);
         views = scope.DisposablesView;

@@ -3,7 +3,7 @@ using Skein.Training.Checkpointing;
 namespace Skein.Training.Elastic;
 
 /// <summary>Records the progress of one generation's trainer, and keeps the state that the ranks return to after a failure.</summary>
-internal sealed class ElasticCallback(TrainerState state, GenerationLog log, StateMirror? mirror, RestingState resting)
+internal sealed class ElasticCallback(TrainerState state, GenerationLog log, StateMirror? mirror, IdleState idleState)
     : IMembershipCallback
 {
     public bool IsFirstGeneration => log.IsFirst;
@@ -17,17 +17,17 @@ internal sealed class ElasticCallback(TrainerState state, GenerationLog log, Sta
 
     public void OnFitStart(FitContext fit)
     {
-        resting.Release();
+        idleState.Release();
         log.Begin(fit.Position);
     }
 
     public void OnStepStart(FitContext fit)
     {
-        if (!state.Replicas.IsTrusted) return;
+        if (!state.Replicas.IsVerified) return;
         mirror?.SnapshotIfDue(fit.Position.TotalSteps, state.Snapshot);
         if (mirror is not null || state.Replicas.EverySteps is null) return;
         Verified?.Dispose();
-        Verified = LiveState.Of(state.Snapshot(), fit.Position.TotalSteps);
+        Verified = LiveState.CopyFrom(state.Snapshot(), fit.Position.TotalSteps);
     }
 
     public void BeforeUpdate() => mirror?.Wait();

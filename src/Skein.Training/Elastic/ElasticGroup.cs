@@ -31,7 +31,7 @@ public sealed class ElasticGroup : IAsyncDisposable
     private Schedules? schedules;
 
     // The steps of the job that this process's loop has run.
-    private long seenSteps;
+    private long localSteps;
     private bool hadDifferentRates;
 
     private ElasticGroup(
@@ -39,7 +39,7 @@ public sealed class ElasticGroup : IAsyncDisposable
     {
         (this.create, this.model, this.optimizer, this.options, this.group) = (create, model, optimizer, options, group);
         initialRates = [.. optimizer.ParamGroups.Select(static paramGroup => paramGroup.LearningRate)];
-        Strategy = StartGeneration([], before: long.MaxValue);
+        Strategy = StartGeneration([], stepsBefore: long.MaxValue);
     }
 
     /// <summary>
@@ -89,7 +89,7 @@ public sealed class ElasticGroup : IAsyncDisposable
         if (schedules is not null) throw new InvalidOperationException("the group already has a scheduler: chain several with ChainedLR");
         foreach ((optim.ILearningRateController paramGroup, double rate) in optimizer.ParamGroups.Zip(initialRates)) paramGroup.LearningRate = rate;
         schedules = new Schedules(createScheduler, null);
-        schedules.GoTo(optimizer, new TrainingPosition { TotalSteps = Steps });
+        schedules.AdvanceTo(optimizer, new TrainingPosition { TotalSteps = Steps });
     }
 
     /// <summary>
@@ -102,7 +102,7 @@ public sealed class ElasticGroup : IAsyncDisposable
     public void Step(double weight = 1)
     {
         InjectedFaults.OfThisProcess.BeforeStep(Steps + 1, draw => BitFlip.In(Strategy.Layout.Holders(model), draw));
-        long before = Steps;
+        long stepsBefore = Steps;
         bool hasNewcomers;
         try
         {
@@ -116,7 +116,7 @@ public sealed class ElasticGroup : IAsyncDisposable
         }
 
         // Once: a meeting that is broken off may have changed the model.
-        StateTensor[] learned = hasNewcomers ? [.. Learned().Select(static part => part.Copy())] : [];
+        StateTensor[] learned = hasNewcomers ? [.. ListLearnedParts().Select(static part => part.Copy())] : [];
         while (hasNewcomers)
         {
             try
@@ -125,9 +125,9 @@ public sealed class ElasticGroup : IAsyncDisposable
                 ProcessGroup next = ProcessGroup.InitializeAsync(options).Block();
                 Strategy.Dispose();
                 // The old group may still wait for failed ranks; the survivors need not.
-                _ = LeaveAsync(settings, group);
+                _ = DisposeGenerationAsync(settings, group);
                 (settings, group) = (null, next);
-                Strategy = StartGeneration(learned, before);
+                Strategy = StartGeneration(learned, stepsBefore);
                 schedules?.Invalidate();
                 hasNewcomers = false;
             }
@@ -137,19 +137,19 @@ public sealed class ElasticGroup : IAsyncDisposable
             }
         }
 
-        if (Steps > before) seenSteps++;
-        schedules?.GoTo(optimizer, new TrainingPosition { TotalSteps = Steps });
+        if (Steps > stepsBefore) localSteps++;
+        schedules?.AdvanceTo(optimizer, new TrainingPosition { TotalSteps = Steps });
     }
 
     /// <summary>Leaves the job normally.</summary>
     public async ValueTask DisposeAsync()
     {
-        await progress.Noting.ConfigureAwait(false);
+        await progress.PendingWrite.ConfigureAwait(false);
         await Strategy.DisposeAsync().ConfigureAwait(false);
-        await LeaveAsync(settings, group).ConfigureAwait(false);
+        await DisposeGenerationAsync(settings, group).ConfigureAwait(false);
     }
 
-    private static async Task LeaveAsync(OptimizerSettings? settings, ProcessGroup group)
+    private static async Task DisposeGenerationAsync(OptimizerSettings? settings, ProcessGroup group)
     {
         if (settings is not null) await settings.DisposeAsync().ConfigureAwait(false);
         await group.DisposeAsync().ConfigureAwait(false);
@@ -169,16 +169,16 @@ public sealed class ElasticGroup : IAsyncDisposable
         }
     }
 
-    private IEnumerable<StateTensor> Learned(TrainingState? saved = null) =>
+    private IEnumerable<StateTensor> ListLearnedParts(TrainingState? saved = null) =>
     [
-        .. LearnedState.Of(Strategy, model, optimizer, saved),
+        .. LearnedState.ListParts(Strategy, model, optimizer, saved),
         StateTensor.OfNumber("steps", "", Steps, Placement.Whole(), steps => Steps = steps),
     ];
 
     /// <summary>Makes the strategy of a new generation, and brings all its ranks to where the furthest are.</summary>
     /// <param name="learned">This rank's state; empty if it is new.</param>
-    /// <param name="before">The steps at the start of the running <see cref="Step"/>, of which the loop will see one more.</param>
-    private Strategy StartGeneration(IReadOnlyList<StateTensor> learned, long before)
+    /// <param name="stepsBefore">The steps at the start of the running <see cref="Step"/>, of which the loop will see one more.</param>
+    private Strategy StartGeneration(IReadOnlyList<StateTensor> learned, long stepsBefore)
     {
         TrainingState? state = SurvivingState.Exchange(group, learned, Steps);
         Strategy strategy = create(group);
@@ -192,8 +192,8 @@ public sealed class ElasticGroup : IAsyncDisposable
         Strategy = strategy;
         LoopProgress.CheckStart(group, strategy, hasState: state is not null);
         if (state is null) return strategy;
-        LearnedState.Restore(state, [.. Learned(state)], strategy, model);
-        long missed = Steps - seenSteps - (Steps > before ? 1 : 0);
+        LearnedState.Restore(state, [.. ListLearnedParts(state)], strategy, model);
+        long missed = Steps - localSteps - (Steps > stepsBefore ? 1 : 0);
         settings = new OptimizerSettings(group, optimizer, missed);
         settings.Synchronize();
         if (settings.IsLeader && hadDifferentRates && schedules is null)

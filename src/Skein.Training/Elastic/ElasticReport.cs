@@ -21,18 +21,18 @@ public sealed record ElasticReport(IReadOnlyList<TrainingGeneration> Generations
     {
         get
         {
-            var all = new List<TimeSpan>();
-            DateTime before = Generations.Count > 0 ? Generations[0].Time : default;
-            bool isLoss = false;
+            var recoveries = new List<TimeSpan>();
+            DateTime previousStepTime = Generations.Count > 0 ? Generations[0].Time : default;
+            bool hasLostRank = false;
             foreach (TrainingGeneration generation in Generations)
             {
-                isLoss |= generation.Lost > 0;
+                hasLostRank |= generation.Lost > 0;
                 if (generation is not { First: { } first, Last: { } last }) continue;
-                if (isLoss) all.Add(first.Time - before);
-                (before, isLoss) = (last.Time, false);
+                if (hasLostRank) recoveries.Add(first.Time - previousStepTime);
+                (previousStepTime, hasLostRank) = (last.Time, false);
             }
 
-            return all;
+            return recoveries;
         }
     }
 
@@ -47,13 +47,13 @@ public sealed record ElasticReport(IReadOnlyList<TrainingGeneration> Generations
             TrainingGeneration[] stepped = [.. Generations.Where(static generation => generation.First is not null)];
             if (stepped.Length == 0) return double.NaN;
             int max = stepped.Max(static generation => generation.WorldSize);
-            var whole = stepped.Where(generation => generation.WorldSize == max).Select(static generation =>
-                Rate(generation.First!, generation.Last!)).ToArray();
-            double undisturbed = whole.Sum(static part => part.Samples) / whole.Sum(static part => part.Seconds);
-            (double samples, double seconds) = Rate(stepped[0].First!, stepped[^1].Last!);
-            return samples / seconds / undisturbed;
+            var fullSizeSpans = stepped.Where(generation => generation.WorldSize == max).Select(static generation =>
+                MeasureSpan(generation.First!, generation.Last!)).ToArray();
+            double fullThroughput = fullSizeSpans.Sum(static span => span.Samples) / fullSizeSpans.Sum(static span => span.Seconds);
+            (double samples, double seconds) = MeasureSpan(stepped[0].First!, stepped[^1].Last!);
+            return samples / seconds / fullThroughput;
 
-            static (double Samples, double Seconds) Rate(StepMark from, StepMark to) =>
+            static (double Samples, double Seconds) MeasureSpan(StepMark from, StepMark to) =>
                 (to.Samples - from.Samples, (to.Time - from.Time).TotalSeconds);
         }
     }

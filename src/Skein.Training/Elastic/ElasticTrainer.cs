@@ -27,7 +27,7 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
     private readonly ProcessGroupOptions? options;
     private readonly FitControl control = new();
     private Supervisor? supervisor;
-    private CheckpointOptions? ofLauncher;
+    private CheckpointOptions? launcherCheckpoints;
 
     /// <summary>
     /// Creates an elastic trainer. The factory is called to build a new trainer at the start, and whenever ranks fail or join.
@@ -136,7 +136,7 @@ public sealed class ElasticTrainer<TBatch> : IAsyncDisposable
         ProcessGroup group = supervisor!.Group!;
         control.ReadPause = () => group.HasNewcomers ? ControlRequests.Resize : ControlRequests.None;
         Trainer<TBatch> trainer = Trainer = await create(group).ConfigureAwait(false);
-        trainer.Core.Checkpoints.Options ??= ofLauncher ??= LauncherCheckpoints.ForNextTrainer();
+        trainer.Core.Checkpoints.Options ??= launcherCheckpoints ??= LauncherCheckpoints.ForNextTrainer();
         var fit = new TrainerFit<TBatch>(trainer, data, epochs, () => ReleaseAsync(trainer));
         if (!await supervisor.FitAsync(fit, cancellationToken).ConfigureAwait(false)) return null;
         if (ended is null) return fit.Report;

@@ -7,16 +7,16 @@ namespace Skein.Training.Elastic;
 /// <summary>
 /// The history of an elastic job's generations. Survivors send it to new ranks, so that any rank can report all of it as the final rank 0.
 /// </summary>
-/// <param name="began">Called on rank 0 when a generation's first step is known.</param>
-internal sealed class GenerationLog(Action<TrainingGeneration>? began)
+/// <param name="onBegin">Called on rank 0 when a generation's first step is known.</param>
+internal sealed class GenerationLog(Action<TrainingGeneration>? onBegin)
 {
     private readonly List<TrainingGeneration> generations = [];
     private ProcessGroup? group;
-    private long trained = -1;
-    private long reached;
-    private long furthestEarlier;
+    private long trainedGeneration = -1;
+    private long reachedStep;
+    private long furthestEarlierStep;
     private bool hasFinished;
-    private TrainingReport? finished;
+    private TrainingReport? finalReport;
     private volatile TrainingGeneration? running;
     private (int Lost, int Joined, string Reason) change;
 
@@ -24,7 +24,7 @@ internal sealed class GenerationLog(Action<TrainingGeneration>? began)
     public ElasticReport Report => new([.. generations]);
 
     /// <summary>The checkpoints of the generations before the current one.</summary>
-    public CheckpointTally Saved { get; set; } = new(0, default, null);
+    public CheckpointTotals Saved { get; set; } = new(0, default, null);
 
     /// <summary>Whether no rank of the job has trained before.</summary>
     public bool IsFirst => generations.Count == 0;
@@ -33,43 +33,43 @@ internal sealed class GenerationLog(Action<TrainingGeneration>? began)
     public TrainingGeneration? Current => IsFirst ? null : generations[^1];
 
     /// <summary>The current generation once its fit has started, and the last step that it has completed. Thread-safe.</summary>
-    public (TrainingGeneration? Generation, long Step) Progress => (running, Volatile.Read(ref reached));
+    public (TrainingGeneration? Generation, long Step) Progress => (running, Volatile.Read(ref reachedStep));
 
     /// <summary>The last step that any generation has completed, even if the job has gone back since. Thread-safe.</summary>
-    public long FurthestStep => Math.Max(Volatile.Read(ref furthestEarlier), Volatile.Read(ref reached));
+    public long FurthestStep => Math.Max(Volatile.Read(ref furthestEarlierStep), Volatile.Read(ref reachedStep));
 
     /// <summary>Gives all ranks of a new generation the same history. Collective.</summary>
-    /// <param name="next">The ranks.</param>
-    /// <param name="loss">The error that ended this rank's last generation; null if the rank is new, or has paused for new ranks.</param>
-    public void Synchronize(ProcessGroup next, string? loss)
+    /// <param name="newGroup">The ranks.</param>
+    /// <param name="failure">The error that ended this rank's last generation; null if the rank is new, or has paused for new ranks.</param>
+    public void Synchronize(ProcessGroup newGroup, string? failure)
     {
-        Standing[] all = next.GatherObjects(
-            new Standing(IsFirst ? -1 : generations[^1].Generation, trained, reached, loss, Saved, hasFinished));
-        long latest = all.Max(static standing => standing.Last);
+        RankHistory[] histories = newGroup.GatherObjects(
+            new RankHistory(IsFirst ? -1 : generations[^1].Generation, trainedGeneration, reachedStep, failure, Saved, hasFinished));
+        long latest = histories.Max(static history => history.Last);
         // Some ranks may know the last generation only from an exchange after which they did not train.
-        Standing[] informed = [.. all.Where(standing => standing.Last == latest)];
-        int survivors = all.Count(standing => standing.Trained == latest);
-        group = next;
+        RankHistory[] informed = [.. histories.Where(history => history.Last == latest)];
+        int survivors = histories.Count(history => history.Trained == latest);
+        group = newGroup;
         running = null;
-        hasFinished = all.Any(static standing => standing.HasFinished);
+        hasFinished = histories.Any(static history => history.HasFinished);
         // Only the missing generations are sent, so that the exchange does not grow with the history.
-        long known = all.Min(static standing => standing.Last);
-        int teller = Array.IndexOf(all, informed[0]);
-        TrainingGeneration[] news = next.GatherObjects<TrainingGeneration[]>(
-            next.Rank == teller ? [.. generations.Where(generation => generation.Generation >= known)] : [])[teller];
-        generations.RemoveAll(generation => generation.Generation >= known);
-        generations.AddRange(news);
+        long oldestKnown = histories.Min(static history => history.Last);
+        int sender = Array.IndexOf(histories, informed[0]);
+        TrainingGeneration[] missing = newGroup.GatherObjects<TrainingGeneration[]>(
+            newGroup.Rank == sender ? [.. generations.Where(generation => generation.Generation >= oldestKnown)] : [])[sender];
+        generations.RemoveAll(generation => generation.Generation >= oldestKnown);
+        generations.AddRange(missing);
         Saved = informed[0].Saved;
-        reached = informed.Max(static standing => standing.Reached);
-        furthestEarlier = generations.Select(static generation => generation.Step + generation.StepsLost).Append(reached).Max();
+        reachedStep = informed.Max(static history => history.Reached);
+        furthestEarlierStep = generations.Select(static generation => generation.Step + generation.StepsLost).Append(reachedStep).Max();
         (int lost, int joined) =
-            latest < 0 ? (0, 0) : (generations[^1].WorldSize - survivors, next.WorldSize - survivors);
-        string? reason = informed.Select(static standing => standing.Loss).OfType<string>().FirstOrDefault();
+            latest < 0 ? (0, 0) : (generations[^1].WorldSize - survivors, newGroup.WorldSize - survivors);
+        string? reason = informed.Select(static history => history.Loss).OfType<string>().FirstOrDefault();
         change = (lost, joined, reason ?? (latest < 0 ? "all have come" : joined == 1 ? "a rank has come" : $"{joined} ranks have come"));
     }
 
     /// <summary>Records the last step of a job that has lost all ranks that knew it, so that the lost steps are still counted.</summary>
-    public void Recall(long step) => furthestEarlier = reached = step;
+    public void RestoreReachedStep(long step) => furthestEarlierStep = reachedStep = step;
 
     /// <summary>Records the position from which the generation trains.</summary>
     public void Begin(TrainingPosition position)
@@ -84,15 +84,15 @@ internal sealed class GenerationLog(Action<TrainingGeneration>? began)
             Transport = group.TransportName,
             Lost = change.Lost,
             Joined = change.Joined,
-            StepsLost = Math.Max(0, reached - position.TotalSteps),
+            StepsLost = Math.Max(0, reachedStep - position.TotalSteps),
             Reason = change.Reason,
             Time = TimeProvider.System.GetUtcNow().UtcDateTime,
         });
-        trained = group.Generation;
-        reached = position.TotalSteps;
+        trainedGeneration = group.Generation;
+        reachedStep = position.TotalSteps;
         running = generations[^1];
         TrainingInstruments.Record(generations[^1]);
-        if (group.Rank == 0) began?.Invoke(generations[^1]);
+        if (group.Rank == 0) onBegin?.Invoke(generations[^1]);
     }
 
     /// <summary>Records a completed step.</summary>
@@ -101,30 +101,30 @@ internal sealed class GenerationLog(Action<TrainingGeneration>? began)
         var mark = new StepMark(TimeProvider.System.GetUtcNow().UtcDateTime, position.TotalSamples);
         generations[^1] = generations[^1] with { First = generations[^1].First ?? mark, Last = mark };
         running = generations[^1];
-        reached = position.TotalSteps;
+        reachedStep = position.TotalSteps;
     }
 
     /// <summary>Copies the <see cref="Progress"/> of a rank that trains, on a rank that waits.</summary>
-    public void Follow(TrainingGeneration generation, long step)
+    public void CopyProgress(TrainingGeneration generation, long step)
     {
-        if (trained == generation.Generation) generations[^1] = generation;
+        if (trainedGeneration == generation.Generation) generations[^1] = generation;
         else generations.Add(generation);
-        trained = generation.Generation;
-        reached = step;
+        trainedGeneration = generation.Generation;
+        reachedStep = step;
     }
 
     /// <summary>Gives a report the throughput of the whole fit, if its generation only repeated the end after a failure.</summary>
     /// <param name="report">The last generation's report, which has the losses and evaluations of the whole fit.</param>
-    public TrainingReport Complete(TrainingReport report)
+    public TrainingReport CompleteReport(TrainingReport report)
     {
         bool isRepeated = hasFinished || generations is [_, .., { Last: null }];
         hasFinished = true;
-        if (!isRepeated || generations.FindLast(static one => one.Last is not null) is not { } last) return finished = report;
+        if (!isRepeated || generations.FindLast(static generation => generation.Last is not null) is not { } last) return finalReport = report;
 
         TrainingGeneration first = generations[0];
         TimeSpan wall = last.Last!.Time - first.Time;
-        long communication = Math.Min(wall.Ticks, finished?.CommunicationTime.Ticks ?? 0);
-        return finished = report with
+        long communication = Math.Min(wall.Ticks, finalReport?.CommunicationTime.Ticks ?? 0);
+        return finalReport = report with
         {
             Samples = last.Last.Samples - first.Samples,
             WallTime = wall,
@@ -139,5 +139,5 @@ internal sealed class GenerationLog(Action<TrainingGeneration>? began)
     /// <param name="Loss">The error that ended its last generation.</param>
     /// <param name="Saved">The checkpoints that it knows of.</param>
     /// <param name="HasFinished">Whether any rank has already finished the fit.</param>
-    private sealed record Standing(long Last, long Trained, long Reached, string? Loss, CheckpointTally Saved, bool HasFinished);
+    private sealed record RankHistory(long Last, long Trained, long Reached, string? Loss, CheckpointTotals Saved, bool HasFinished);
 }

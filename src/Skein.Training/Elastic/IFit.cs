@@ -33,8 +33,8 @@ internal interface IFit : IAsyncDisposable
 
 /// <summary>The parts of a supervised job that a fit works with.</summary>
 /// <param name="Control">The requests to cancel, save and pause.</param>
-/// <param name="Resting">Holds the earlier state, and must be released before the first step.</param>
-internal sealed record Supervision(FitControl Control, RestingState Resting)
+/// <param name="IdleState">Holds the earlier state, and must be released before the first step.</param>
+internal sealed record Supervision(FitControl Control, IdleState IdleState)
 {
     /// <summary>The generations of an elastic job; null in any other.</summary>
     public GenerationLog? Log { get; init; }
@@ -54,9 +54,9 @@ internal sealed record Supervision(FitControl Control, RestingState Resting)
 
 /// <summary>A rank's state after a whole step, which stays valid until the fit is disposed.</summary>
 /// <param name="Position">The step.</param>
-/// <param name="IsWhole">Whether it is the state of the whole job, so that this rank can save it alone.</param>
+/// <param name="IsFull">Whether it is the state of the whole job, so that this rank can save it alone.</param>
 /// <param name="Read">Returns the parts, which the caller disposes.</param>
-internal sealed record FitSnapshot(TrainingPosition Position, bool IsWhole, Func<IReadOnlyList<StateTensor>> Read)
+internal sealed record FitSnapshot(TrainingPosition Position, bool IsFull, Func<IReadOnlyList<StateTensor>> Read)
 {
     /// <summary>Returns the <see cref="SurvivingWeights"/>, if they are all that a failure would leave of the job; or null.</summary>
     public Func<IReadOnlyList<StateTensor>>? ReadWeights { get; init; }

@@ -9,7 +9,7 @@ namespace Skein.Training.Elastic;
 internal sealed record LiveState(IReadOnlyList<StateTensor> Parts, long Step, int? Ranks) : IDisposable
 {
     /// <summary>Copies a fit's tensors, and disposes the given views.</summary>
-    public static LiveState Of(IReadOnlyList<StateTensor> parts, long step, int? ranks = null)
+    public static LiveState CopyFrom(IReadOnlyList<StateTensor> parts, long step, int? ranks = null)
     {
         StateTensor[] copies = [.. parts.Select(static part => part.Copy())];
         foreach (StateTensor part in parts) part.Value.Dispose();

@@ -12,10 +12,10 @@ internal sealed class LoopProgress
     // A process that trains several models, one after another, rightly starts each from step 0.
     private static readonly ConcurrentDictionary<(string Job, int Process, int Restarts), bool> Joined = new();
 
-    private long notedGeneration = -1;
+    private long recordedGeneration = -1;
 
     /// <summary>The write to the store that may still be under way.</summary>
-    public Task Noting { get; private set; } = Task.CompletedTask;
+    public Task PendingWrite { get; private set; } = Task.CompletedTask;
 
     /// <summary>Warns if the job had trained, but no rank of a process's first generation has its state.</summary>
     public static void CheckStart(ProcessGroup group, Strategy strategy, bool hasState)
@@ -33,14 +33,14 @@ internal sealed class LoopProgress
     /// <summary>Notes a generation's first step, without waiting for the store.</summary>
     public void EndStep(ProcessGroup group)
     {
-        if (notedGeneration == group.Generation || group.Rank != 0) return;
-        notedGeneration = group.Generation;
-        Noting = NoteAsync(group);
+        if (recordedGeneration == group.Generation || group.Rank != 0) return;
+        recordedGeneration = group.Generation;
+        PendingWrite = RecordTrainedAsync(group);
     }
 
     private static string KeyOf(ProcessGroup group) => $"{group.Communicator.Options.JobId}/trained-generations";
 
-    private static async Task NoteAsync(ProcessGroup group)
+    private static async Task RecordTrainedAsync(ProcessGroup group)
     {
         if (group.Communicator is not { Options.Elastic: not null, Store: { } store }) return;
         try

@@ -14,20 +14,20 @@ internal sealed class MirrorLayout
     // Any element type may begin there.
     private const int Alignment = 64;
 
-    private readonly Place[][] ranks;
+    private readonly Slot[][] ranks;
 
     // Each rank's copy of per-rank state. Its places describe copy 0, so that ranks can share them.
     private readonly int[] copies;
 
-    private MirrorLayout(Place[][] ranks, int[] copies, int blocks)
+    private MirrorLayout(Slot[][] ranks, int[] copies, int blocks)
     {
         this.copies = copies;
         this.ranks = ranks;
-        BlockBytes = RoundUp((LongestOf(static place => place.IsMirrored) + blocks - 1) / blocks);
-        LocalBytes = Math.Max(BlockBytes * blocks, LongestOf(static _ => true));
+        BlockBytes = RoundUp((MaxEndOf(static slot => slot.IsMirrored) + blocks - 1) / blocks);
+        LocalBytes = Math.Max(BlockBytes * blocks, MaxEndOf(static _ => true));
 
-        long LongestOf(Func<Place, bool> which) =>
-            ranks.SelectMany(places => places.Where(which)).Select(static place => place.End).DefaultIfEmpty().Max();
+        long MaxEndOf(Func<Slot, bool> filter) =>
+            ranks.SelectMany(slots => slots.Where(filter)).Select(static slot => slot.End).DefaultIfEmpty().Max();
     }
 
     /// <summary>The number of ranks.</summary>
@@ -40,14 +40,14 @@ internal sealed class MirrorLayout
     public long LocalBytes { get; }
 
     /// <summary>Makes the layout for what the ranks have. Collective.</summary>
-    public static MirrorLayout Of(ProcessGroup group, IReadOnlyList<StateTensor> localParts, Stripes stripes)
+    public static MirrorLayout Create(ProcessGroup group, IReadOnlyList<StateTensor> localParts, Stripes stripes)
     {
         int copy = localParts.FirstOrDefault(static part => part.Placement.IsRankCopy)?.Placement.Index ?? 0;
         int[] copies = group.GatherObjects(copy);
-        PartDescription[][] all = RankLists.Gather([group], localParts.Select(part => PartDescription.Of(part).ShiftCopy(-copy)));
-        Dictionary<string, int> holders = all.SelectMany(static parts => parts).CountBy(static part => part.Held.Identity).ToDictionary();
-        var places = all.Distinct().ToDictionary(static parts => parts, parts => Arrange(parts, IsMirrored));
-        return new MirrorLayout(Array.ConvertAll(all, parts => places[parts]), copies, stripes.Blocks);
+        PartDescription[][] partsByRank = RankLists.AllGather([group], localParts.Select(part => PartDescription.Of(part).ShiftCopy(-copy)));
+        Dictionary<string, int> holders = partsByRank.SelectMany(static parts => parts).CountBy(static part => part.Held.Identity).ToDictionary();
+        var slots = partsByRank.Distinct().ToDictionary(static parts => parts, parts => Arrange(parts, IsMirrored));
+        return new MirrorLayout(Array.ConvertAll(partsByRank, parts => slots[parts]), copies, stripes.Blocks);
 
         bool IsMirrored(PartDescription part) => part.Held.IsRankCopy || holders[part.Held.Identity] <= stripes.Losses;
     }
@@ -62,41 +62,41 @@ internal sealed class MirrorLayout
     public void Write(int rank, IReadOnlyList<StateTensor> localParts, nint memory)
     {
         using var noGradient = no_grad();
-        foreach ((StateTensor part, Place place) in localParts.Zip(ranks[rank]))
+        foreach ((StateTensor part, Slot slot) in localParts.Zip(ranks[rank]))
         {
             using DisposeScope scope = NewDisposeScope();
-            using Tensor copy = place.In(memory);
+            using Tensor copy = slot.ViewIn(memory);
             HostStaging.Download(part.Value.detach().reshape(-1), copy);
         }
     }
 
     /// <summary>Reads a rank's state from such memory: all of it, or what others have parity of.</summary>
-    public IEnumerable<StateTensor> Read(int rank, nint memory, bool all) => ranks[rank].Where(place => all || place.IsMirrored)
-        .Select(place =>
+    public IEnumerable<StateTensor> Read(int rank, nint memory, bool includesUnmirrored) => ranks[rank].Where(slot => includesUnmirrored || slot.IsMirrored)
+        .Select(slot =>
     {
-        using Tensor there = place.In(memory);
-        return place.Part.ShiftCopy(copies[rank]).With(StateMemory.Copy(there)) with { Owner = rank };
+        using Tensor view = slot.ViewIn(memory);
+        return slot.Part.ShiftCopy(copies[rank]).With(StateMemory.Copy(view)) with { Owner = rank };
     });
 
-    private static Place[] Arrange(PartDescription[] parts, Func<PartDescription, bool> isMirrored)
+    private static Slot[] Arrange(PartDescription[] parts, Func<PartDescription, bool> isMirrored)
     {
-        var places = new Place[parts.Length];
+        var slots = new Slot[parts.Length];
         long end = 0;
         foreach ((int index, PartDescription part) in parts.Index().OrderBy(entry => !isMirrored(entry.Item)))
         {
-            places[index] = new Place(part, end, isMirrored(part));
-            end = RoundUp(places[index].End);
+            slots[index] = new Slot(part, end, isMirrored(part));
+            end = RoundUp(slots[index].End);
         }
 
-        return places;
+        return slots;
     }
 
     private static long RoundUp(long bytes) => (bytes + Alignment - 1) / Alignment * Alignment;
 
-    private sealed record Place(PartDescription Part, long Start, bool IsMirrored)
+    private sealed record Slot(PartDescription Part, long Start, bool IsMirrored)
     {
         public long End => Start + Part.Held.Bytes;
 
-        public Tensor In(nint memory) => BorrowedTensor.Create(memory + (nint)Start, Part.Held.Count, Part.Held.Type);
+        public Tensor ViewIn(nint memory) => BorrowedTensor.Create(memory + (nint)Start, Part.Held.Count, Part.Held.Type);
     }
 }

@@ -17,14 +17,14 @@ internal sealed unsafe class MirroredStep : IDisposable
     public long Step { get; private set; } = -1;
 
     /// <summary>The description that others get of it; null while it is not whole.</summary>
-    public Held? Description => Step < 0 ? null : new Held(Step, rank, layout!.Ranks);
+    public Summary? Description => Step < 0 ? null : new Summary(Step, rank, layout!.Ranks);
 
     private nint Parity => memory + (nint)layout!.LocalBytes;
 
     /// <summary>Takes this rank's state, in the place of what it was.</summary>
     public void CopyState(MirrorLayout layout, int rank, Stripes stripes, IReadOnlyList<StateTensor> localParts)
     {
-        Forget();
+        Invalidate();
         (this.layout, this.rank) = (layout, rank);
         long bytes = layout.LocalBytes + (stripes.Losses * layout.BlockBytes);
         if (bytes > capacity)
@@ -38,9 +38,9 @@ internal sealed unsafe class MirroredStep : IDisposable
     }
 
     /// <summary>Gives parity of it to others, and gets theirs. Collective.</summary>
-    public void Spread(ProcessGroup group, Stripes stripes, long step)
+    public void ExchangeParity(ProcessGroup group, Stripes stripes, long step)
     {
-        stripes.Spread(group, memory, Parity, layout!.BlockBytes);
+        stripes.ExchangeParity(group, memory, Parity, layout!.BlockBytes);
         Step = step;
     }
 
@@ -50,19 +50,19 @@ internal sealed unsafe class MirroredStep : IDisposable
     /// </summary>
     /// <param name="group">The ranks of today.</param>
     /// <param name="stripes">Those of the former ranks.</param>
-    /// <param name="places">Where in <paramref name="group"/> the former ranks are, in order of rank; -1 if lost.</param>
-    public IReadOnlyList<StateTensor> Recover(ProcessGroup group, Stripes stripes, int[] places)
+    /// <param name="newRanks">Where in <paramref name="group"/> the former ranks are, in order of rank; -1 if lost.</param>
+    public IReadOnlyList<StateTensor> Recover(ProcessGroup group, Stripes stripes, int[] newRanks)
     {
-        var parts = new List<StateTensor>(layout!.Read(rank, memory, all: true));
-        if (!stripes.CanRebuild(places)) return parts;
-        foreach (int lost in Enumerable.Range(0, places.Length).Where(former => places[former] < 0))
+        var parts = new List<StateTensor>(layout!.Read(rank, memory, includesUnmirrored: true));
+        if (!stripes.CanRebuild(newRanks)) return parts;
+        foreach (int lost in Enumerable.Range(0, newRanks.Length).Where(formerRank => newRanks[formerRank] < 0))
         {
-            bool builds = stripes.BuilderOf(lost, places) == rank;
-            nint rebuilt = builds ? (nint)NativePages.Allocate((nint)(stripes.Blocks * layout.BlockBytes)) : 0;
+            bool isBuilder = stripes.BuilderOf(lost, newRanks) == rank;
+            nint rebuilt = isBuilder ? (nint)NativePages.Allocate((nint)(stripes.Blocks * layout.BlockBytes)) : 0;
             try
             {
-                stripes.Rebuild(group, places, lost, memory, Parity, layout.BlockBytes, rebuilt);
-                if (builds) parts.AddRange(layout.Read(lost, rebuilt, all: false));
+                stripes.Rebuild(group, newRanks, lost, memory, Parity, layout.BlockBytes, rebuilt);
+                if (isBuilder) parts.AddRange(layout.Read(lost, rebuilt, includesUnmirrored: false));
             }
             finally
             {
@@ -74,7 +74,7 @@ internal sealed unsafe class MirroredStep : IDisposable
     }
 
     /// <summary>Frees no memory, for the next step to use.</summary>
-    public void Forget() => Step = -1;
+    public void Invalidate() => Step = -1;
 
     public void Dispose()
     {
@@ -86,5 +86,5 @@ internal sealed unsafe class MirroredStep : IDisposable
     /// <param name="Step">After which it was so.</param>
     /// <param name="Rank">The rank's number then.</param>
     /// <param name="Ranks">How many there were.</param>
-    public sealed record Held(long Step, int Rank, int Ranks);
+    public sealed record Summary(long Step, int Rank, int Ranks);
 }

@@ -5,8 +5,8 @@ namespace Skein.Training.Elastic;
 
 /// <summary>The training state that one rank carries from one generation of an elastic job to the next.</summary>
 /// <param name="redundancy">The backups in other ranks' memory; null for one backup if the state is divided, and otherwise none.</param>
-/// <param name="resting">Is given the state whenever this rank has all of it.</param>
-internal sealed class RetainedState(Redundancy? redundancy, RestingState resting) : IAsyncDisposable
+/// <param name="idleState">Is given the state whenever this rank has all of it.</param>
+internal sealed class RetainedState(Redundancy? redundancy, IdleState idleState) : IAsyncDisposable
 {
     private LiveState? live;
 
@@ -25,23 +25,23 @@ internal sealed class RetainedState(Redundancy? redundancy, RestingState resting
     /// <summary>Copies a fit's state, so that the fit can be disposed.</summary>
     /// <param name="snapshot">The state; null to rely on the mirror.</param>
     /// <param name="ranks">The number of ranks that together hold all of it; null if some are lost.</param>
-    public void Keep(FitSnapshot? snapshot, int? ranks)
+    public void Retain(FitSnapshot? snapshot, int? ranks)
     {
-        resting.Release();
+        idleState.Release();
         Exchanged = null;
         ExchangedStep = null;
         live?.Dispose();
-        StateTensor[] parts = [.. snapshot?.Read().Select(part => part with { Owner = resting.Rank }) ?? []];
-        live = snapshot is null ? null : LiveState.Of(parts, snapshot.Position.TotalSteps, ranks);
-        if (snapshot is { IsWhole: true } && Mirror is null) Rest(new TrainingState([live!.Parts]));
+        StateTensor[] parts = [.. snapshot?.Read().Select(part => part with { Owner = idleState.Rank }) ?? []];
+        live = snapshot is null ? null : LiveState.CopyFrom(parts, snapshot.Position.TotalSteps, ranks);
+        if (snapshot is { IsFull: true } && Mirror is null) HoldAsIdle(new TrainingState([live!.Parts]));
     }
 
     /// <summary>Gives every rank of a new generation the survivors' latest state. Collective.</summary>
     /// <param name="group">The new generation.</param>
-    /// <param name="saving">The checkpoint options with which a rank that has not trained yet would save; or null.</param>
-    public void Exchange(ProcessGroup group, CheckpointOptions? saving)
+    /// <param name="checkpointOptions">The checkpoint options with which a rank that has not trained yet would save; or null.</param>
+    public void Exchange(ProcessGroup group, CheckpointOptions? checkpointOptions)
     {
-        Emergency = EmergencyCheckpoint.Broadcast(group, Emergency, saving);
+        Emergency = EmergencyCheckpoint.Broadcast(group, Emergency, checkpointOptions);
         // A new rank has no strategy yet that would tell it to mirror by default.
         bool othersMirror = redundancy is null && !Agreement.All(group, Mirror is null);
         if (othersMirror) Mirror ??= new StateMirror(new Redundancy(1));
@@ -61,7 +61,7 @@ internal sealed class RetainedState(Redundancy? redundancy, RestingState resting
 
     public async ValueTask DisposeAsync()
     {
-        Keep(null, null);
+        Retain(null, null);
         if (Mirror is not null) await Mirror.DisposeAsync().ConfigureAwait(false);
     }
 
@@ -70,7 +70,7 @@ internal sealed class RetainedState(Redundancy? redundancy, RestingState resting
         IReadOnlyList<StateTensor> earlier = live?.Parts ?? [];
         Exchanged = SurvivingState.Exchange(group, earlier, live?.Step ?? -1);
         if (Exchanged is null) return;
-        Rest(Exchanged);
+        HoldAsIdle(Exchanged);
 
         // A new rank keeps the state too, because all the others may be lost before it has trained.
         live = new([.. Exchanged.InMemory], EmergencyCheckpoint.PositionOf(Exchanged).TotalSteps, null);
@@ -80,15 +80,15 @@ internal sealed class RetainedState(Redundancy? redundancy, RestingState resting
     private void RecoverFromMirror(ProcessGroup group, StateMirror mirror)
     {
         // The mirror frees the state that it held before, and takes over the tensors of the live one.
-        resting.Release();
+        idleState.Release();
         Exchanged = mirror.Recover(group, live);
         live = null;
-        if (Exchanged is not null) Rest(Exchanged);
+        if (Exchanged is not null) HoldAsIdle(Exchanged);
     }
 
-    private void Rest(TrainingState state)
+    private void HoldAsIdle(TrainingState state)
     {
         TrainingPosition position = EmergencyCheckpoint.PositionOf(state);
-        resting.Hold(position.TotalSteps > 0 ? Emergency : null, position, () => state);
+        idleState.Hold(position.TotalSteps > 0 ? Emergency : null, position, () => state);
     }
 }

@@ -23,29 +23,29 @@ internal sealed class StateMirror(Redundancy redundancy) : IAsyncDisposable
     private ProcessGroup? group;
     private Stripes? stripes;
     private MirrorLayout? layout;
-    private Task? spreading;
-    private int made;
-    private long due;
+    private Task? parityExchange;
+    private int snapshotCount;
+    private long dueStep;
     private long lastStart;
-    private TimeSpan cost;
+    private TimeSpan snapshotTime;
 
     // The state of all ranks that this generation has begun from, until a mirror of its own is whole.
-    private IReadOnlyList<StateTensor> beginning = [];
-    private long beginningStep;
+    private IReadOnlyList<StateTensor> initialState = [];
+    private long initialStep;
 
     // The per-rank state that this rank has brought to a recovery, until its new holders are known to have it.
-    private IReadOnlyList<StateTensor> brought = [];
-    private long broughtStep;
+    private IReadOnlyList<StateTensor> contributed = [];
+    private long contributedStep;
 
     /// <summary>The step after which the latest mirror was begun.</summary>
     public long LastStep { get; private set; }
 
     /// <summary>Begins to mirror the state of a generation's ranks. Collective.</summary>
-    public async Task StartGenerationAsync(ProcessGroup next)
+    public async Task StartGenerationAsync(ProcessGroup newGroup)
     {
-        group = await next.SplitAsync(0, next.Rank).ConfigureAwait(false);
-        stripes = new Stripes(next.WorldSize, redundancy);
-        (layout, made, due, cost) = (null, 0, 0, default);
+        group = await newGroup.SplitAsync(0, newGroup.Rank).ConfigureAwait(false);
+        stripes = new Stripes(newGroup.WorldSize, redundancy);
+        (layout, snapshotCount, dueStep, snapshotTime) = (null, 0, 0, default);
     }
 
     /// <summary>Before a step: if it is time, copies what the steps before have led to, and begins to give it to other ranks.</summary>
@@ -57,7 +57,7 @@ internal sealed class StateMirror(Redundancy redundancy) : IAsyncDisposable
     }
 
     /// <summary>Returns whether it is time for a mirror, which all ranks know alike.</summary>
-    public bool IsDue(long step) => step >= due;
+    public bool IsDue(long step) => step >= dueStep;
 
     /// <summary>Like <see cref="SnapshotIfDue"/>, but whether it is time or not. Collective.</summary>
     public void Snapshot(long step, Func<IReadOnlyList<StateTensor>> state)
@@ -67,16 +67,16 @@ internal sealed class StateMirror(Redundancy redundancy) : IAsyncDisposable
         IReadOnlyList<StateTensor> localParts = state();
         SynchronizeSchedule(step, localParts, Stopwatch.GetElapsedTime(lastStart, start) / Math.Max(1, step - LastStep));
         (LastStep, lastStart) = (step, start);
-        MirroredStep mirror = mirrors[made++ % 2];
+        MirroredStep mirror = mirrors[snapshotCount++ % 2];
         mirror.CopyState(layout!, group!.Rank, stripes!, localParts);
         foreach (StateTensor part in localParts) part.Value.Dispose();
-        spreading = Task.Factory.StartNew(
+        parityExchange = Task.Factory.StartNew(
             () =>
             {
-                mirror.Spread(group, stripes!, step);
+                mirror.ExchangeParity(group, stripes!, step);
                 // Whoever goes on takes the memory of the mirror before this one.
                 group.Barrier();
-                cost = Stopwatch.GetElapsedTime(start);
+                snapshotTime = Stopwatch.GetElapsedTime(start);
             },
             CancellationToken.None, TaskCreationOptions.LongRunning, TaskScheduler.Default);
     }
@@ -84,102 +84,102 @@ internal sealed class StateMirror(Redundancy redundancy) : IAsyncDisposable
     /// <summary>Before the state changes: returns when the mirror that is under way is whole.</summary>
     public void Wait()
     {
-        if (spreading is null) return;
-        spreading.Block();
-        spreading = null;
-        Begin([], -1);
+        if (parityExchange is null) return;
+        parityExchange.Block();
+        parityExchange = null;
+        ReplaceInitialState([], -1);
     }
 
     /// <summary>Leaves the present generation, before its group is disposed, and keeps what the next one may need.</summary>
-    public async Task LeaveAsync()
+    public async Task EndGenerationAsync()
     {
         // What has ended it is known from the training.
-        if (spreading is not null) await spreading.ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
-        spreading = null;
+        if (parityExchange is not null) await parityExchange.ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+        parityExchange = null;
         if (group is not null) await group.DisposeAsync().ConfigureAwait(false);
         group = null;
     }
 
     public async ValueTask DisposeAsync()
     {
-        await LeaveAsync().ConfigureAwait(false);
+        await EndGenerationAsync().ConfigureAwait(false);
         foreach (MirroredStep mirror in mirrors) mirror.Dispose();
-        Begin([], -1);
+        ReplaceInitialState([], -1);
     }
 
     /// <summary>Lets all ranks know the same: the layout, and when the next mirror is due.</summary>
     private void SynchronizeSchedule(long step, IReadOnlyList<StateTensor> localParts, TimeSpan stepTime)
     {
-        double[] slowest = [layout is not null && layout.Fits(group!.Rank, localParts) ? 0 : 1, cost.TotalSeconds / stepTime.TotalSeconds];
+        double[] slowest = [layout is not null && layout.Fits(group!.Rank, localParts) ? 0 : 1, snapshotTime.TotalSeconds / stepTime.TotalSeconds];
         group!.AllReduce<double>(slowest, ReduceOperation.Max);
-        if (slowest[0] > 0) (layout, made) = (MirrorLayout.Of(group, localParts, stripes!), made % 2);
+        if (slowest[0] > 0) (layout, snapshotCount) = (MirrorLayout.Create(group, localParts, stripes!), snapshotCount % 2);
         // The first ones touch their memory for the first time.
-        due = step + (redundancy.EverySteps ?? (made < 4 ? 1 : (int)Math.Clamp(Math.Ceiling(slowest[1] / MaxTime), 1, int.MaxValue)));
+        dueStep = step + (redundancy.EverySteps ?? (snapshotCount < 4 ? 1 : (int)Math.Clamp(Math.Ceiling(slowest[1] / MaxTime), 1, int.MaxValue)));
     }
 
     /// <summary>Brings what can be had back to all ranks of a new generation. Collective.</summary>
-    /// <param name="next">The ranks.</param>
+    /// <param name="newGroup">The ranks.</param>
     /// <param name="live">
     /// What this rank has if the last generation made way for others; it counts if all of its ranks are there. Not to be used afterwards.
     /// </param>
     /// <returns>The state to go on from, which is valid until the first step has been made; null if all begin.</returns>
-    public TrainingState? Recover(ProcessGroup next, LiveState? live)
+    public TrainingState? Recover(ProcessGroup newGroup, LiveState? live)
     {
-        Standing[] standings = next.GatherObjects(new Standing(
-            beginning.Count == 0 ? -1 : beginningStep,
-            [.. mirrors.Select(static mirror => mirror.Description).OfType<MirroredStep.Held>()],
+        RankInventory[] inventories = newGroup.GatherObjects(new RankInventory(
+            initialState.Count == 0 ? -1 : initialStep,
+            [.. mirrors.Select(static mirror => mirror.Description).OfType<MirroredStep.Summary>()],
             live?.Step ?? -1, live?.Ranks ?? 0));
-        Standing latest = standings.MaxBy(static standing => standing.Live)!;
-        bool isWhole = latest.Live >= 0 && standings.Count(standing => standing.Live == latest.Live) == latest.LiveRanks;
-        long step = isWhole ? latest.Live : standings.Max(static standing => standing.Beginning);
-        IReadOnlyList<StateTensor> parts = !isWhole ? beginning : live?.Step == step ? live.Parts : [];
+        RankInventory latest = inventories.MaxBy(static inventory => inventory.Live)!;
+        bool isLiveComplete = latest.Live >= 0 && inventories.Count(inventory => inventory.Live == latest.Live) == latest.LiveRanks;
+        long step = isLiveComplete ? latest.Live : inventories.Max(static inventory => inventory.Beginning);
+        IReadOnlyList<StateTensor> parts = !isLiveComplete ? initialState : live?.Step == step ? live.Parts : [];
         if (step < 0)
         {
             // Where too many are lost for any step, the latest tells by what is missing.
-            var held = standings.Index()
+            var held = inventories.Index()
                 .SelectMany(static rank => rank.Item.Mirrors, static (rank, held) => (Place: rank.Index, Held: held))
                 .GroupBy(static entry => entry.Held.Step, static (step, ranks) => (Step: step, Places: Places(ranks)))
                 .Select(step => (step.Step, step.Places, Stripes: new Stripes(step.Places.Length, redundancy)))
                 .OrderBy(static step => step.Stripes.CanRebuild(step.Places)).ThenBy(static step => step.Step)
                 .LastOrDefault((-1, [], null!));
             MirroredStep? mirror = mirrors.FirstOrDefault(mirror => mirror.Description?.Step == held.Step);
-            (step, parts) = (held.Step, mirror?.Recover(next, held.Stripes, held.Places) ?? []);
+            (step, parts) = (held.Step, mirror?.Recover(newGroup, held.Stripes, held.Places) ?? []);
         }
 
-        if (broughtStep == step) parts = [.. parts, .. brought];
-        brought = [.. parts.Where(static part => part.Placement.IsRankCopy)];
-        broughtStep = step;
-        TrainingState? state = SurvivingState.Exchange(next, parts, step, backups: redundancy.Losses);
+        if (contributedStep == step) parts = [.. parts, .. contributed];
+        contributed = [.. parts.Where(static part => part.Placement.IsRankCopy)];
+        contributedStep = step;
+        TrainingState? state = SurvivingState.Exchange(newGroup, parts, step, backups: redundancy.Losses);
         // After the exchange this rank has the whole state, so it no longer needs the older mirrors.
-        Begin([.. state?.InMemory ?? []], step);
-        foreach (MirroredStep mirror in mirrors) mirror.Forget();
+        ReplaceInitialState([.. state?.InMemory ?? []], step);
+        foreach (MirroredStep mirror in mirrors) mirror.Invalidate();
         return state;
 
-        static int[] Places(IEnumerable<(int Place, MirroredStep.Held Held)> ranks)
+        static int[] Places(IEnumerable<(int Place, MirroredStep.Summary Held)> ranks)
         {
             int[] places = [.. Enumerable.Repeat(-1, ranks.First().Held.Ranks)];
-            foreach ((int place, MirroredStep.Held held) in ranks) places[held.Rank] = place;
+            foreach ((int place, MirroredStep.Summary held) in ranks) places[held.Rank] = place;
             return places;
         }
     }
 
     /// <summary>Waits until all ranks have recovered, and frees the state that has moved to others. Collective.</summary>
-    public void ConfirmRecovery(ProcessGroup next)
+    public void ConfirmRecovery(ProcessGroup newGroup)
     {
-        next.Barrier();
-        StateMemory.Release(brought, beginning);
-        brought = [];
+        newGroup.Barrier();
+        StateMemory.Release(contributed, initialState);
+        contributed = [];
     }
 
-    private void Begin(IReadOnlyList<StateTensor> state, long step)
+    private void ReplaceInitialState(IReadOnlyList<StateTensor> state, long step)
     {
-        StateMemory.Release(beginning, [.. state, .. brought]);
-        (beginning, beginningStep) = (state, step);
+        StateMemory.Release(initialState, [.. state, .. contributed]);
+        (initialState, initialStep) = (state, step);
     }
 
     /// <param name="Beginning">The step from which the rank was to go on with all ranks' state; -1 if it has none.</param>
     /// <param name="Mirrors">What it has of former steps.</param>
     /// <param name="Live">The step after which the rank's generation made way for others; -1 if a loss has ended it.</param>
     /// <param name="LiveRanks">How many ranks it had.</param>
-    private sealed record Standing(long Beginning, MirroredStep.Held[] Mirrors, long Live, int LiveRanks);
+    private sealed record RankInventory(long Beginning, MirroredStep.Summary[] Mirrors, long Live, int LiveRanks);
 }

@@ -47,7 +47,7 @@ internal sealed unsafe class Stripes
     /// <param name="localBlocks">This rank's blocks.</param>
     /// <param name="parity">Becomes the parity that this rank keeps.</param>
     /// <param name="blockBytes">The length of a block, the same on all ranks.</param>
-    public void Spread(ProcessGroup group, nint localBlocks, nint parity, long blockBytes)
+    public void ExchangeParity(ProcessGroup group, nint localBlocks, nint parity, long blockBytes)
     {
         int[] data = [.. Enumerable.Range(0, Blocks)];
         for (int parityIndex = 0; parityIndex < Losses; parityIndex++)
@@ -57,11 +57,11 @@ internal sealed unsafe class Stripes
             {
                 int distance = Blocks - block + parityIndex;
                 int to = (group.Rank + distance) % ranks, from = (group.Rank + ranks - distance) % ranks;
-                foreach ((long start, int length) in Pieces(blockBytes))
+                foreach ((long start, int length) in ListPieces(blockBytes))
                 {
                     using var piece = new SharedBuffer<byte>(localBlocks + (nint)((block * blockBytes) + start), length, null);
                     CollectiveHandle sent = group.SendAsync<byte>(piece.Memory, to);
-                    Span<byte> sum = Bytes(parity + (nint)((parityIndex * blockBytes) + start), length);
+                    Span<byte> sum = AsSpan(parity + (nint)((parityIndex * blockBytes) + start), length);
                     // The factor of a stripe's first block is 1, so that the sum can begin in its place.
                     Span<byte> arrived = block == 0 ? sum : scratch.AsSpan(0, length);
                     group.Recv(arrived, from);
@@ -74,54 +74,54 @@ internal sealed unsafe class Stripes
 
     /// <summary>Makes a lost rank's blocks anew at the next one that is left. Collective over those that are left, by messages.</summary>
     /// <param name="group">The ranks of today.</param>
-    /// <param name="places">Where in <paramref name="group"/> the former ranks are, in order of rank; -1 if lost.</param>
+    /// <param name="newRanks">Where in <paramref name="group"/> the former ranks are, in order of rank; -1 if lost.</param>
     /// <param name="lost">The former rank.</param>
     /// <param name="localBlocks">This rank's blocks, as they were when the parity was computed.</param>
     /// <param name="parity">The parity that this rank keeps.</param>
     /// <param name="blockBytes">The length of a block.</param>
     /// <param name="rebuilt">Becomes the blocks, on the rank that <see cref="BuilderOf"/> names; unused on the others.</param>
-    public void Rebuild(ProcessGroup group, int[] places, int lost, nint localBlocks, nint parity, long blockBytes, nint rebuilt)
+    public void Rebuild(ProcessGroup group, int[] newRanks, int lost, nint localBlocks, nint parity, long blockBytes, nint rebuilt)
     {
-        int builder = BuilderOf(lost, places);
-        bool builds = places[builder] == group.Rank;
+        int builder = BuilderOf(lost, newRanks);
+        bool isBuilder = newRanks[builder] == group.Rank;
         for (int block = 0; block < Blocks; block++)
         {
             int first = (lost - block + ranks) % ranks;
-            int[] there =
+            int[] sources =
             [
-                .. Enumerable.Range(0, Blocks + Losses).Where(member => places[(first + member) % ranks] >= 0)
+                .. Enumerable.Range(0, Blocks + Losses).Where(member => newRanks[(first + member) % ranks] >= 0)
                     .OrderBy(member => (first + member) % ranks != builder).Take(Blocks),
             ];
-            foreach ((int member, byte factor) in there.Zip(code.Factors(block, there)))
+            foreach ((int member, byte factor) in sources.Zip(code.Factors(block, sources)))
             {
-                int place = places[(first + member) % ranks];
-                bool has = place == group.Rank;
-                if (!has && !builds) continue;
-                foreach ((long start, int length) in Pieces(blockBytes))
+                int holder = newRanks[(first + member) % ranks];
+                bool isHolder = holder == group.Rank;
+                if (!isHolder && !isBuilder) continue;
+                foreach ((long start, int length) in ListPieces(blockBytes))
                 {
-                    Span<byte> piece = !has ? scratch.AsSpan(0, length)
-                        : member < Blocks ? Bytes(localBlocks + (nint)((member * blockBytes) + start), length)
-                        : Bytes(parity + (nint)(((member - Blocks) * blockBytes) + start), length);
-                    if (!builds) group.Send<byte>(piece, places[builder]);
-                    else if (!has) group.Recv(piece, place);
-                    if (builds) ReedSolomon.Add(Bytes(rebuilt + (nint)((block * blockBytes) + start), length), piece, factor);
+                    Span<byte> piece = !isHolder ? scratch.AsSpan(0, length)
+                        : member < Blocks ? AsSpan(localBlocks + (nint)((member * blockBytes) + start), length)
+                        : AsSpan(parity + (nint)(((member - Blocks) * blockBytes) + start), length);
+                    if (!isBuilder) group.Send<byte>(piece, newRanks[builder]);
+                    else if (!isHolder) group.Recv(piece, holder);
+                    if (isBuilder) ReedSolomon.Add(AsSpan(rebuilt + (nint)((block * blockBytes) + start), length), piece, factor);
                 }
             }
         }
     }
 
     /// <summary>Tells whether no more are lost than there is parity for.</summary>
-    public bool CanRebuild(int[] places) => places.Count(static place => place < 0) <= Losses;
+    public bool CanRebuild(int[] newRanks) => newRanks.Count(static holder => holder < 0) <= Losses;
 
     /// <summary>
     /// The former rank that makes a lost one's blocks anew: the next that is left, which has a copy where there are copies.
     /// </summary>
-    public int BuilderOf(int lost, int[] places) =>
-        Enumerable.Range(1, ranks).Select(distance => (lost + distance) % ranks).First(rank => places[rank] >= 0);
+    public int BuilderOf(int lost, int[] newRanks) =>
+        Enumerable.Range(1, ranks).Select(distance => (lost + distance) % ranks).First(rank => newRanks[rank] >= 0);
 
-    private static Span<byte> Bytes(nint address, int length) => new((void*)address, length);
+    private static Span<byte> AsSpan(nint address, int length) => new((void*)address, length);
 
-    private static IEnumerable<(long Start, int Length)> Pieces(long bytes)
+    private static IEnumerable<(long Start, int Length)> ListPieces(long bytes)
     {
         for (long start = 0; start < bytes; start += PieceBytes) yield return (start, (int)Math.Min(PieceBytes, bytes - start));
     }

@@ -9,10 +9,10 @@ namespace Skein.Training.Elastic;
 internal sealed partial class Supervisor
 {
     // A loop that runs, or is about to, saves with all ranks, which is better.
-    private static readonly TimeSpan Patience = TimeSpan.FromSeconds(1);
+    private static readonly TimeSpan BlockedJobWait = TimeSpan.FromSeconds(1);
 
     private UnsavedSteps progress = new(0, 0, 0);
-    private volatile bool isDelivered;
+    private volatile bool isModelStored;
 
     /// <summary>
     /// Ends the fits that precede the main one, such as folds. It gets the error, and whether the running fits must save, and returns
@@ -29,13 +29,13 @@ internal sealed partial class Supervisor
     private EmergencyCheckpoint? Emergency => fit?.Emergency ?? retained.Emergency;
 
     /// <summary>Lets any thread save the finished fit, because scoring and storing its model may outlast a grace period.</summary>
-    public void HoldFinishedFit() => Control.IsStateHeld = Hold(null);
+    public void HoldFinishedFit() => Control.IsStateHeld = HoldFitState(null);
 
     /// <summary>Records that the model is stored, after which there is nothing to save.</summary>
-    public void MarkDelivered()
+    public void MarkModelStored()
     {
-        isDelivered = true;
-        resting.Release();
+        isModelStored = true;
+        idleState.Release();
     }
 
     /// <summary>Waits for the job. If it must save and stop but is blocked, as in a download, saves and leaves it running.</summary>
@@ -46,10 +46,10 @@ internal sealed partial class Supervisor
     {
         await job.WaitAsync(cancellationToken).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
         // The process ends after the grace period, and this loop with it.
-        while (Control.IsTerminated() && await Task.WhenAny(job, Task.Delay(Patience, CancellationToken.None)).ConfigureAwait(false) != job)
+        while (Control.IsTerminated() && await Task.WhenAny(job, Task.Delay(BlockedJobWait, CancellationToken.None)).ConfigureAwait(false) != job)
         {
-            if (resting.IsHeld) WorkerEvents.Report(WorkerEventKind.Saving);
-            if (resting.Save() is not { } step || isDelivered) continue;
+            if (idleState.IsHeld) WorkerEvents.Report(WorkerEventKind.Saving);
+            if (idleState.Save() is not { } step || isModelStored) continue;
             ReportRollback(step);
             throw new StateSavedException(step);
         }
@@ -59,7 +59,7 @@ internal sealed partial class Supervisor
     public void ReportUnsavedSteps()
     {
         if (Control.HasLeftJob) return;
-        if (!isDelivered && Emergency is { } emergency) progress.Add(fit).ReportCancellation(emergency.Options, Control.IsTerminated());
+        if (!isModelStored && Emergency is { } emergency) progress.Add(fit).ReportCancellation(emergency.Options, Control.IsTerminated());
     }
 
     private static bool IsSaved(Exception error) => FindSavedStep(error) is not null;
@@ -68,17 +68,17 @@ internal sealed partial class Supervisor
         error is StateSavedException saved ? saved.Step : (error as TrainingCanceledException)?.SavedStep;
 
     /// <summary>Returns what this rank could save of a running fit without the others; null for nothing. Thread-safe.</summary>
-    private LoneSave? FindLoneSave()
+    private SoloSave? FindLoneSave()
     {
-        if (isDelivered || resting.IsHeld || retained.Mirror is not null || Group is not { } group) return null;
+        if (isModelStored || idleState.IsHeld || retained.Mirror is not null || Group is not { } group) return null;
         FitSnapshot? snapshot = fit is { HasState: true, Emergency: not null } running ? running.Capture(null) : null;
-        return snapshot is { IsWhole: true } or { ReadWeights: not null } ? new(group.Communicator, snapshot.IsWhole) : null;
+        return snapshot is { IsFull: true } or { ReadWeights: not null } ? new(group.Communicator, snapshot.IsFull) : null;
     }
 
     /// <summary>Says so if the saved step is behind the furthest one, because a failure has sent the job back to a mirror.</summary>
     private void ReportRollback(long savedStep)
     {
-        if (Log is not null && resting.Rank == 0 && Emergency is { } emergency)
+        if (Log is not null && idleState.Rank == 0 && Emergency is { } emergency)
         {
             UnsavedSteps.ReportRollback(emergency.Options, Log.FurthestStep, savedStep);
         }
@@ -91,13 +91,13 @@ internal sealed partial class Supervisor
         // If a peer has diverged, this rank's weights are suspect too, unless the job would have continued with them.
         bool hasDiverged = error is DivergenceException or ReplicaMismatchException or ParameterServerException { IsDivergence: true }
             || (Log is null && Group?.HasDivergedRank == true);
-        if (isDelivered || hasDiverged || Control.HasLeftJob) return null;
+        if (isModelStored || hasDiverged || Control.HasLeftJob) return null;
 
         // The peers were signalled too, so losing them is a part of the stop.
         bool isStop = error is OperationCanceledException || (error is SkeinException && cancellationToken.IsCancellationRequested);
         bool saves = isStop
             ? IsSaved(error) || Control.SavesOnStop(cancellationToken)
-            : resting.IsHeld || RestingState.IsSoundAfter(error);
+            : idleState.IsHeld || IdleState.IsSoundAfter(error);
         RecordProgress();
         bool hasSavedEarlierFits = progress.Reached == 0 && EndEarlierFits?.Invoke(error, saves) == true;
         if (IsSaved(error)) return null;
@@ -108,7 +108,7 @@ internal sealed partial class Supervisor
         {
             SavedAlone?.Invoke();
             if (IsRewound(step) && !IsQuiet) Emergency?.Options.Warn($"step {step} is saved; {progress.DescribeRewind()}");
-            return DescribeStop(resting.Read(), step, cancellationToken);
+            return DescribeStop(idleState.Read(), step, cancellationToken);
         }
 
         ReportFailedStop(error);
@@ -121,8 +121,8 @@ internal sealed partial class Supervisor
     private void ReportFailedStop(Exception error)
     {
         // Rank 0 may be the one that is lost.
-        bool speaks = resting.Rank == 0 || error is PeerLostException;
-        if (speaks && !IsQuiet && Emergency is { } emergency) progress.ReportFailure(emergency.Options, progress.Stored);
+        bool reports = idleState.Rank == 0 || error is PeerLostException;
+        if (reports && !IsQuiet && Emergency is { } emergency) progress.ReportFailure(emergency.Options, progress.Stored);
     }
 
     private async Task SaveAfterFailureAsync(Exception error, bool isSound)
@@ -130,15 +130,15 @@ internal sealed partial class Supervisor
         if (Emergency is not { Options: var options } || !progress.HasTrained) return;
         // The other ranks of an elastic job continue after this rank's own failure, and may have turned it away.
         bool isLocalFailure = !isSound || error is PeerLostException || (progress.IsInherited && error is not SkeinException);
-        if (Log is not null && isLocalFailure && !(resting.IsHeld && Group!.WorldSize == 1)) return;
+        if (Log is not null && isLocalFailure && !(idleState.IsHeld && Group!.WorldSize == 1)) return;
 
         WorkerEvents.Report(WorkerEventKind.Saving);
         fit?.Checkpoints?.Wait();
         long? stored = UnsavedSteps.FindStoredStep(options);
         // One rank lacks the others' generators and residuals, so only the checkpoints that the user has asked for resume bit for bit.
-        bool keepsToSchedule = Log is null && options.EverySteps is not null && stored is not null;
+        bool prefersScheduledCheckpoint = Log is null && options.EverySteps is not null && stored is not null;
         long? saved = null;
-        if (isSound && !keepsToSchedule) saved = SaveAlone(error) ?? await SaveWithSurvivorsAsync(error).ConfigureAwait(false);
+        if (isSound && !prefersScheduledCheckpoint) saved = SaveAlone(error) ?? await SaveWithSurvivorsAsync(error).ConfigureAwait(false);
         stored = saved ?? stored;
         if (!IsQuiet) progress.ReportFailure(options, stored, IsRewound(saved));
         if (stored >= progress.Reached) ReportRollback(stored.Value);
@@ -147,24 +147,24 @@ internal sealed partial class Supervisor
     /// <summary>Saves the state if this rank has all of it. Every survivor tries, and most find the work done.</summary>
     private long? SaveAlone(Exception cause)
     {
-        if (!resting.IsHeld && !Hold(cause)) return null;
+        if (!idleState.IsHeld && !HoldFitState(cause)) return null;
         WorkerEvents.Report(WorkerEventKind.Saving);
         fit?.Checkpoints?.Wait();
-        return resting.Save();
+        return idleState.Save();
     }
 
-    private bool Hold(Exception? cause)
+    private bool HoldFitState(Exception? cause)
     {
         if (isCaptured || fit is not { HasState: true, Steps: > 0 } || fit.Capture(cause) is not { } snapshot) return false;
-        if (snapshot.IsWhole) resting.Hold(Emergency, snapshot.Position, () => new([snapshot.Read()]));
+        if (snapshot.IsFull) idleState.Hold(Emergency, snapshot.Position, () => new([snapshot.Read()]));
         else if (cause is SkeinException && snapshot.ReadWeights is { } read) HoldWeights(snapshot.Position, read);
-        return resting.IsHeld;
+        return idleState.IsHeld;
     }
 
     private void HoldWeights(TrainingPosition position, Func<IReadOnlyList<StateTensor>> read)
     {
-        resting.Hold(Emergency, position, () => new([read()]));
-        if (!resting.IsHeld) return;
+        idleState.Hold(Emergency, position, () => new([read()]));
+        if (!idleState.IsHeld) return;
         Emergency!.Options.Warn(
             "a shard of the optimizer's state is lost, so only the weights can be saved: a resume starts the optimizer and the choice of "
             + "the best epoch again; --elastic keeps both");
@@ -173,7 +173,7 @@ internal sealed partial class Supervisor
     /// <summary>Combines divided state after a vain wait for replacements, which all survivors give up at the same time.</summary>
     private async Task<long?> SaveWithSurvivorsAsync(Exception error)
     {
-        if (Log is null || resting.IsHeld || error is not RendezvousException { InnerException: CollectiveTimeoutException }) return null;
+        if (Log is null || idleState.IsHeld || error is not RendezvousException { InnerException: CollectiveTimeoutException }) return null;
         Control.IsSavingToStop = true;
         try
         {
@@ -187,7 +187,7 @@ internal sealed partial class Supervisor
         catch (Exception second) when (second is SkeinException or InvalidDataException)
         {
             // The first error is the one to report. The writer depends on its peers, but after the exchange any rank can save alone.
-            return resting.Save();
+            return idleState.Save();
         }
     }
 
@@ -196,7 +196,7 @@ internal sealed partial class Supervisor
     {
         Control.IsSavingToStop = true;
         long? step = SurvivorsSave.Run(Group!, retained.Exchanged, retained.Emergency);
-        resting.Release();
+        idleState.Release();
         return DescribeStop(retained.Exchanged, step, cancellationToken);
     }
 

@@ -9,24 +9,24 @@ namespace Skein.Training.Elastic;
 /// </summary>
 internal sealed partial class Supervisor : IAsyncDisposable
 {
-    private readonly ProcessGroupOptions? place;
-    private readonly RestingState resting = new();
+    private readonly ProcessGroupOptions? groupOptions;
+    private readonly IdleState idleState = new();
     private readonly RetainedState retained;
     private readonly Stack<IAsyncDisposable> resources = [];
-    private Task leaving = Task.CompletedTask;
+    private Task groupDisposals = Task.CompletedTask;
     private IFit? fit;
     private bool isCaptured;
 
-    /// <param name="place">How to join the other ranks; null if there is no group, or <see cref="Group"/> is given.</param>
+    /// <param name="groupOptions">How to join the other ranks; null if there is no group, or <see cref="Group"/> is given.</param>
     /// <param name="control">The requests to cancel, save and pause.</param>
     /// <param name="log">Records the generations of an elastic job; null for any other.</param>
     /// <param name="redundancy">The backups of an elastic job's state; null for the default.</param>
-    public Supervisor(ProcessGroupOptions? place, FitControl control, GenerationLog? log = null, Redundancy? redundancy = null)
+    public Supervisor(ProcessGroupOptions? groupOptions, FitControl control, GenerationLog? log = null, Redundancy? redundancy = null)
     {
-        this.place = place;
+        this.groupOptions = groupOptions;
         Control = control;
         Log = log;
-        retained = new(redundancy, resting);
+        retained = new(redundancy, idleState);
         control.IsSupervised = true;
     }
 
@@ -39,7 +39,7 @@ internal sealed partial class Supervisor : IAsyncDisposable
     public ProcessGroup? Group { get; set; }
 
     /// <summary>The checkpoint options with which a new rank saves the state that it has received, before it has a fit.</summary>
-    public CheckpointOptions? Saving { get; init; }
+    public CheckpointOptions? CheckpointOptions { get; init; }
 
     /// <summary>The step of the state from which this generation continues; null if there is none.</summary>
     public long? SurvivingStep => retained.ExchangedStep;
@@ -57,7 +57,7 @@ internal sealed partial class Supervisor : IAsyncDisposable
         {
             await RunGenerationsAsync(runGeneration, cancellationToken).ConfigureAwait(false);
         }
-        catch (SkeinException) when (isDelivered)
+        catch (SkeinException) when (isModelStored)
         {
             // The model is stored, so it does not matter that the ranks could not regroup to confirm that.
         }
@@ -76,9 +76,9 @@ internal sealed partial class Supervisor : IAsyncDisposable
     {
         fit = DisposeWithGeneration(created);
         isCaptured = false;
-        isDelivered = false;
+        isModelStored = false;
         if (Log is not null && fit.ShardsState) await retained.MirrorByDefaultAsync(Group!).ConfigureAwait(false);
-        var supervision = new Supervision(Control, resting)
+        var supervision = new Supervision(Control, idleState)
         {
             Log = Log,
             State = retained.Exchanged,
@@ -98,35 +98,35 @@ internal sealed partial class Supervisor : IAsyncDisposable
     }
 
     /// <summary>Drops the surviving state, because this generation resumes from a later checkpoint.</summary>
-    public void DropSurvivingState() => retained.Keep(null, null);
+    public void DropSurvivingState() => retained.Retain(null, null);
 
     /// <summary>Leaves the job.</summary>
     public async ValueTask DisposeAsync()
     {
-        resting.Release();
+        idleState.Release();
         await ReleaseGenerationAsync().ConfigureAwait(false);
         await retained.DisposeAsync().ConfigureAwait(false);
-        if (place is not null && Group is not null) await Group.DisposeAsync().ConfigureAwait(false);
-        await leaving.ConfigureAwait(false);
+        if (groupOptions is not null && Group is not null) await Group.DisposeAsync().ConfigureAwait(false);
+        await groupDisposals.ConfigureAwait(false);
     }
 
     private async Task RunGenerationsAsync(Func<Task<bool>> runGeneration, CancellationToken cancellationToken)
     {
-        SkeinException? loss = null;
+        SkeinException? failure = null;
         while (true)
         {
             try
             {
-                await JoinAsync(loss, cancellationToken).ConfigureAwait(false);
+                await JoinAsync(failure, cancellationToken).ConfigureAwait(false);
                 if (await runGeneration().ConfigureAwait(false)) return;
-                loss = null;
-                Capture(null);
+                failure = null;
+                TryCaptureState(null);
             }
             catch (Exception error) when (Log is not null && RegroupsAfter(error, cancellationToken))
             {
-                loss = error as SkeinException;
+                failure = error as SkeinException;
                 // Once restarted, this process receives the other ranks' state.
-                if (!Capture(error)) throw;
+                if (!TryCaptureState(error)) throw;
             }
         }
     }
@@ -135,12 +135,12 @@ internal sealed partial class Supervisor : IAsyncDisposable
     {
         if (error is PeerLostException or ReplicaMismatchException) return true;
         // A rank failed during the save, or the cancellation hit code that cannot save: the survivors combine their state and save it.
-        bool hasUnsavedState = !IsSaved(error) && !resting.IsHeld && fit is { HasState: true, Emergency: not null };
+        bool hasUnsavedState = !IsSaved(error) && !idleState.IsHeld && fit is { HasState: true, Emergency: not null };
         return error is OperationCanceledException && hasUnsavedState && Control.SavesOnStop(cancellationToken);
     }
 
     /// <summary>Keeps this rank's state for the next generation. Returns false if it is unsound.</summary>
-    private bool Capture(Exception? cause)
+    private bool TryCaptureState(Exception? cause)
     {
         if (isCaptured || fit is not { HasState: true }) return true;
         FitSnapshot? snapshot = fit.Capture(cause);
@@ -148,46 +148,46 @@ internal sealed partial class Supervisor : IAsyncDisposable
         bool usesMirror = cause is not null && retained.Mirror is not null;
         if (snapshot is null && (!usesMirror || cause is ReplicaMismatchException)) return false;
         retained.Emergency = fit.Emergency ?? retained.Emergency;
-        retained.Keep(usesMirror ? null : snapshot, cause is null ? Group!.WorldSize : null);
-        if (isDelivered) resting.Release();
+        retained.Retain(usesMirror ? null : snapshot, cause is null ? Group!.WorldSize : null);
+        if (isModelStored) idleState.Release();
         isCaptured = true;
         return true;
     }
 
-    private async Task JoinAsync(SkeinException? loss, CancellationToken cancellationToken)
+    private async Task JoinAsync(SkeinException? failure, CancellationToken cancellationToken)
     {
         if (Log is null)
         {
-            if (place is not null) Group = await ProcessGroup.InitializeAsync(place, cancellationToken).ConfigureAwait(false);
-            resting.Rank = Group?.Rank ?? 0;
+            if (groupOptions is not null) Group = await ProcessGroup.InitializeAsync(groupOptions, cancellationToken).ConfigureAwait(false);
+            idleState.Rank = Group?.Rank ?? 0;
             return;
         }
 
         if (Group is not null) await Group.Communicator.ReleasePortAsync().ConfigureAwait(false);
-        ProcessGroup next = await RendezvousAsync(loss, cancellationToken).ConfigureAwait(false);
+        ProcessGroup newGroup = await RendezvousAsync(failure, cancellationToken).ConfigureAwait(false);
         // The failed group ends only now, so that no rank takes this one for lost as well.
         await ReleaseGenerationAsync().ConfigureAwait(false);
         // Its disposal may still wait for ranks that are gone.
-        if (Group is not null) leaving = Task.WhenAll(leaving, Group.DisposeAsync().AsTask());
+        if (Group is not null) groupDisposals = Task.WhenAll(groupDisposals, Group.DisposeAsync().AsTask());
         bool isNew = Group is null;
-        Group = next;
-        resting.Rank = next.Rank;
+        Group = newGroup;
+        idleState.Rank = newGroup.Rank;
 
-        if (isNew && next.Generation > 0) await next.ReportStateAsync(isHeld: false).ConfigureAwait(false);
-        bool stops = await TrainingThread.Run($"skein-meet-{next.Rank}", Exchange).ConfigureAwait(false);
+        if (isNew && newGroup.Generation > 0) await newGroup.ReportStateAsync(isHeld: false).ConfigureAwait(false);
+        bool stops = await TrainingThread.Run($"skein-meet-{newGroup.Rank}", Exchange).ConfigureAwait(false);
         if (stops) throw SaveAndStop(cancellationToken);
-        await next.ReportStateAsync(isHeld: true).ConfigureAwait(false);
-        if (retained.Mirror is { } mirror) await mirror.StartGenerationAsync(next).ConfigureAwait(false);
+        await newGroup.ReportStateAsync(isHeld: true).ConfigureAwait(false);
+        if (retained.Mirror is { } mirror) await mirror.StartGenerationAsync(newGroup).ConfigureAwait(false);
 
         bool Exchange()
         {
-            Log.Synchronize(next, loss?.Message);
-            retained.Exchange(next, Saving);
-            return !Agreement.All(next, !Control.SavesOnStop(cancellationToken));
+            Log.Synchronize(newGroup, failure?.Message);
+            retained.Exchange(newGroup, CheckpointOptions);
+            return !Agreement.All(newGroup, !Control.SavesOnStop(cancellationToken));
         }
     }
 
-    private async Task<ProcessGroup> RendezvousAsync(SkeinException? loss, CancellationToken cancellationToken)
+    private async Task<ProcessGroup> RendezvousAsync(SkeinException? failure, CancellationToken cancellationToken)
     {
         using CancellationTokenSource givingUp = new(), stopping = new();
         if (MustSave()) await stopping.CancelAsync().ConfigureAwait(false);
@@ -195,12 +195,12 @@ internal sealed partial class Supervisor : IAsyncDisposable
         using CancellationTokenRegistration cancelled = cancellationToken.Register(() => (MustSave() ? stopping : givingUp).Cancel());
         try
         {
-            Task<ProcessGroup> joining = ProcessGroup.InitializeAsync(place! with { AcceptFewerRanks = stopping.Token }, givingUp.Token);
-            return await resting.SaveWhileWaitingAsync(joining).ConfigureAwait(false);
+            Task<ProcessGroup> joining = ProcessGroup.InitializeAsync(groupOptions! with { AcceptFewerRanks = stopping.Token }, givingUp.Token);
+            return await idleState.SaveWhileWaitingAsync(joining).ConfigureAwait(false);
         }
-        catch (SkeinException error) when (loss is not null)
+        catch (SkeinException error) when (failure is not null)
         {
-            throw new RendezvousException($"{error.Message} Training was interrupted by: {loss.Message}", error);
+            throw new RendezvousException($"{error.Message} Training was interrupted by: {failure.Message}", error);
         }
 
         bool MustSave() => Group is not null && Control.SavesOnStop(cancellationToken);
@@ -213,6 +213,6 @@ internal sealed partial class Supervisor : IAsyncDisposable
         fit = null;
         Control.IsStateHeld = false;
         while (resources.TryPop(out IAsyncDisposable? resource)) await resource.DisposeAsync().ConfigureAwait(false);
-        if (retained.Mirror is { } mirror) await mirror.LeaveAsync().ConfigureAwait(false);
+        if (retained.Mirror is { } mirror) await mirror.EndGenerationAsync().ConfigureAwait(false);
     }
 }

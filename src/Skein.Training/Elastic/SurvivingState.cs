@@ -23,37 +23,37 @@ internal static class SurvivingState
         long latest = stepsOfRanks.Max();
         if (latest < 0) return null;
 
-        StateTensor[] local = [.. localParts.Where(static part => !part.Placement.IsRankCopy)];
-        List<StateTensor> common = ExchangeCommonParts(group, local, rank => stepsOfRanks[rank] == latest);
-        var copies = RankCopies.Gather(group, steps == latest ? localParts : []);
+        StateTensor[] commonParts = [.. localParts.Where(static part => !part.Placement.IsRankCopy)];
+        List<StateTensor> common = ExchangeCommonParts(group, commonParts, rank => stepsOfRanks[rank] == latest);
+        var copies = RankCopies.AllGather(group, steps == latest ? localParts : []);
         // The reduction of an earlier recovery includes the ranks that were lost since.
         List<StateTensor> reduced = copies.Reduce(except: [.. common.Select(static part => part.Name)]);
-        List<StateTensor> localCopies = copies.Deal(backups);
+        List<StateTensor> localCopies = copies.Redistribute(backups);
         return new TrainingState([common, reduced, localCopies]);
     }
 
-    private static List<StateTensor> ExchangeCommonParts(ProcessGroup group, StateTensor[] local, Func<int, bool> isLatest)
+    private static List<StateTensor> ExchangeCommonParts(ProcessGroup group, StateTensor[] commonParts, Func<int, bool> isLatest)
     {
-        IEnumerable<Offer> offered = local.Select(static part => new Offer(PartDescription.Of(part), Replicas.Hash(part.Value)));
-        Offer[][] offers = RankLists.Gather([group], offered);
+        IEnumerable<Offer> offered = commonParts.Select(static part => new Offer(PartDescription.Of(part), Replicas.Hash(part.Value)));
+        Offer[][] offers = RankLists.AllGather([group], offered);
         Dictionary<Offer[], HashSet<Offer>> sets = offers.Distinct().ToDictionary(static list => list, static list => list.ToHashSet());
         Dictionary<Offer, Tensor> values = [];
-        foreach ((Offer offer, StateTensor part) in offers[group.Rank].Zip(local)) values.TryAdd(offer, part.Value);
+        foreach ((Offer offer, StateTensor part) in offers[group.Rank].Zip(commonParts)) values.TryAdd(offer, part.Value);
 
         List<StateTensor> parts = [];
         HashSet<string> seen = [];
-        var pace = new TransferPace(group);
+        var barrier = new PeriodicBarrier(group);
         foreach (int sender in Enumerable.Range(0, offers.Length).Where(isLatest).DistinctBy(rank => offers[rank]))
         {
             foreach (Offer offer in offers[sender])
             {
-                HeldPart held = offer.Part.Held;
-                if (!seen.Add(held.Identity)) continue;
-                Tensor value = values.GetValueOrDefault(offer) ?? StateMemory.Empty([held.Count], held.Type);
+                PartMetadata metadata = offer.Part.Held;
+                if (!seen.Add(metadata.Identity)) continue;
+                Tensor value = values.GetValueOrDefault(offer) ?? StateMemory.Empty([metadata.Count], metadata.Type);
                 parts.Add(offer.Part.With(value));
                 if (sets.Values.All(set => set.Contains(offer))) continue;
-                StateMessages.Spread(group, value, sender, lacks: rank => !sets[offers[rank]].Contains(offer));
-                pace.Add(held.Bytes);
+                StateMessages.RingBroadcast(group, value, sender, lacks: rank => !sets[offers[rank]].Contains(offer));
+                barrier.Add(metadata.Bytes);
             }
         }
 

@@ -27,8 +27,8 @@ internal sealed class SurvivorsSave
     private readonly int writer;
     private readonly RankCopies.Bundle[][] files;
     private readonly List<StateTensor> fetched = [];
-    private readonly Dictionary<HeldPart, Tensor> values = [];
-    private int current = NoFile;
+    private readonly Dictionary<PartMetadata, Tensor> values = [];
+    private int currentFile = NoFile;
 
     private SurvivorsSave(ProcessGroup group, RankCopies copies, int writer)
     {
@@ -51,7 +51,7 @@ internal sealed class SurvivorsSave
     {
         int writer = Array.IndexOf(group.GatherObjects(emergency is not null), true);
         if (writer < 0 || state is null) return null;
-        var copies = RankCopies.Gather(group, state.InMemory);
+        var copies = RankCopies.AllGather(group, state.InMemory);
         var save = new SurvivorsSave(group, copies, writer);
         long? written = null;
         if (group.Rank == writer) written = save.Write(state, emergency!);
@@ -60,7 +60,7 @@ internal sealed class SurvivorsSave
         return group.GatherObjects(written).Max();
     }
 
-    private static HeldPart[] Describe(RankCopies.Bundle[] file) =>
+    private static PartMetadata[] Describe(RankCopies.Bundle[] file) =>
         [.. file.SelectMany(static bundle => bundle.Parts, static (bundle, part) => part.Held.ShiftCopy(bundle.Label.Copy))];
 
     private long? Write(TrainingState state, EmergencyCheckpoint emergency)
@@ -80,7 +80,7 @@ internal sealed class SurvivorsSave
         }
 
         ReleaseFile();
-        Request(NoFile);
+        BroadcastRequest(NoFile);
         return step;
     }
 
@@ -92,7 +92,7 @@ internal sealed class SurvivorsSave
         {
             while (!ended.Wait(HeartbeatInterval) && Stopwatch.GetElapsedTime(start) < LongestSave)
             {
-                lock (gate) Request(StillWriting);
+                lock (gate) BroadcastRequest(StillWriting);
             }
         }
         catch (Exception error) when (error is SkeinException or ObjectDisposedException)
@@ -103,23 +103,23 @@ internal sealed class SurvivorsSave
 
     private void Serve()
     {
-        for (int file = Request(NoFile); file != NoFile; file = Request(NoFile))
+        for (int file = BroadcastRequest(NoFile); file != NoFile; file = BroadcastRequest(NoFile))
         {
             if (file != StillWriting) MoveToWriter(file);
         }
     }
 
-    private Tensor Fetch(int file, HeldPart wanted)
+    private Tensor Fetch(int file, PartMetadata wanted)
     {
-        if (file == current) return values[wanted];
+        if (file == currentFile) return values[wanted];
         ReleaseFile();
         lock (gate)
         {
-            current = Request(file);
+            currentFile = BroadcastRequest(file);
             fetched.AddRange(MoveToWriter(file));
         }
 
-        foreach (StateTensor part in fetched) values[HeldPart.Of(part.Name, part.Type, part.Placement)] = part.Value;
+        foreach (StateTensor part in fetched) values[PartMetadata.Of(part.Name, part.Type, part.Placement)] = part.Value;
         return values[wanted];
     }
 
@@ -133,7 +133,7 @@ internal sealed class SurvivorsSave
     }
 
     /// <summary>Returns the file that the writer asks for. Collective.</summary>
-    private int Request(int file)
+    private int BroadcastRequest(int file)
     {
         Span<int> number = [file];
         group.Broadcast(number, writer);

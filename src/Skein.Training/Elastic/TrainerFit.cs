@@ -33,13 +33,13 @@ internal sealed class TrainerFit<TBatch>(Trainer<TBatch> trainer, Dataset<TBatch
         log = supervision.Log;
         if (log is not null)
         {
-            core.Membership = new ElasticCallback(core, log, supervision.Mirror, supervision.Resting);
-            core.Checkpoints.Earlier = log.Saved;
+            core.Membership = new ElasticCallback(core, log, supervision.Mirror, supervision.IdleState);
+            core.Checkpoints.EarlierTotal = log.Saved;
             core.Resume(supervision.State);
         }
 
         if (await trainer.FitUntilResizeAsync(data, epochs, cancellationToken).ConfigureAwait(false) is not { } report) return false;
-        Report = log?.Complete(report) ?? report;
+        Report = log?.CompleteReport(report) ?? report;
         return true;
     }
 
@@ -49,16 +49,16 @@ internal sealed class TrainerFit<TBatch>(Trainer<TBatch> trainer, Dataset<TBatch
         if (cause is not null) core.Salvage(cause);
         bool isConsistent = trainer.Strategy.IsConsistent || core.HasReplica;
         // A wrong value may have spread to all ranks since the replicas were last compared.
-        bool isSuspect = cause is not null && !(isConsistent && core.Replicas.IsTrusted);
+        bool isSuspect = cause is not null && !(isConsistent && core.Replicas.IsVerified);
         if (isSuspect && core.Membership is ElasticCallback { Verified: { } verified })
         {
-            return new(EmergencyCheckpoint.PositionOf(new([verified.Parts])), IsWhole: true, () => verified.Parts);
+            return new(EmergencyCheckpoint.PositionOf(new([verified.Parts])), IsFull: true, () => verified.Parts);
         }
 
         if (!isConsistent) return null;
         // A mirror or an earlier checkpoint continues the run exactly, which the weights alone do not.
-        bool hasNoFallback = log is null && Checkpoints is { Stored: null, ResumedFrom: null };
-        bool offersWeights = hasNoFallback && trainer.Strategy.Traits.KeepsParametersGathered && core.Replicas.IsTrusted;
+        bool hasNoFallback = log is null && Checkpoints is { StoredStep: null, ResumedFrom: null };
+        bool offersWeights = hasNoFallback && trainer.Strategy.Traits.KeepsParametersGathered && core.Replicas.IsVerified;
         return new(core.Position, core.HasReplica, core.Snapshot) { ReadWeights = offersWeights ? ReadWeights : null };
 
         IReadOnlyList<StateTensor> ReadWeights() => SurvivingWeights.Read(core);
@@ -67,7 +67,7 @@ internal sealed class TrainerFit<TBatch>(Trainer<TBatch> trainer, Dataset<TBatch
     public ValueTask DisposeAsync()
     {
         log?.Saved = core.Checkpoints.Total;
-        core.Fit?.CommonModel?.Dispose();
+        core.Fit?.ConsensusModel?.Dispose();
         return release();
     }
 }

@@ -22,7 +22,7 @@ internal sealed record UnsavedSteps(long Reached, long Resumed, long Stored)
     {
         try
         {
-            return new CheckpointFolder(options.Storage).Latest(static _ => { })?.Step;
+            return new CheckpointFolder(options.Storage).FindLatestIntact(static _ => { })?.Step;
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException or InvalidDataException)
         {
@@ -45,7 +45,7 @@ internal sealed record UnsavedSteps(long Reached, long Resumed, long Stored)
     /// <summary>Adds the progress of a fit.</summary>
     public UnsavedSteps Add(IFit? fit) => fit is not { HasState: true }
         ? this
-        : new(fit.Steps, fit.Checkpoints?.ResumedFrom ?? Resumed, fit.Checkpoints?.Stored ?? Stored) { IsInherited = false };
+        : new(fit.Steps, fit.Checkpoints?.ResumedFrom ?? Resumed, fit.Checkpoints?.StoredStep ?? Stored) { IsInherited = false };
 
     /// <summary>Says that a job which cannot continue is saved, or how many steps are lost.</summary>
     /// <param name="options">The job's checkpoints.</param>

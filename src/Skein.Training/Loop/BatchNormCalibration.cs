@@ -25,7 +25,7 @@ internal sealed class BatchNormCalibration<TBatch>(TrainerState state, BatchSour
     private const int MaxMissedBatches = 8;
 
     // A single sample may have no variance.
-    private const int SmallestBatch = 2;
+    private const int MinBatchSize = 2;
 
     private bool hasWarned;
 
@@ -44,28 +44,28 @@ internal sealed class BatchNormCalibration<TBatch>(TrainerState state, BatchSour
         // A layer in evaluation mode is frozen.
         IEnumerable<nn.Module> training = ListModules().Where(static module => module.training);
         BatchNormView[] layers = [.. training.Select(SyncBatchNorm.FindStatistics).OfType<BatchNormView>()];
-        BatchNormView[] local = Array.FindAll(layers, static layer => !layer.IsSynchronized);
+        BatchNormView[] unsynchronized = Array.FindAll(layers, static layer => !layer.IsSynchronized);
         bool isStale = Strategy.Traits.StepsIndependently;
         // While all passes have had equal weights, a synchronized layer holds the statistics that one process would.
         bool hadEqualWeights = Strategy.Traits.AveragesEveryStep || fitSteps <= 1;
-        bool measuresTogether = isStale && !hadEqualWeights && local.Length < layers.Length;
-        if (measuresTogether && TryMeasureTogether(layers, smallestBatch: local is [] ? 1 : SmallestBatch)) return;
-        if (local is []) return;
-        if (isStale && TryMeasure(local, worker => ListBatches(worker, SmallestBatch))) return;
-        if (!source.MixesSamples) PoolIfDifferent(local);
+        bool measuresInLockstep = isStale && !hadEqualWeights && unsynchronized.Length < layers.Length;
+        if (measuresInLockstep && TryMeasureInLockstep(layers, minBatchSize: unsynchronized is [] ? 1 : MinBatchSize)) return;
+        if (unsynchronized is []) return;
+        if (isStale && TryMeasure(unsynchronized, worker => ListBatches(worker, MinBatchSize))) return;
+        if (!source.MixesSamples) PoolIfDifferent(unsynchronized);
     }
 
     private IEnumerable<nn.Module> ListModules() => ModuleTree.All(state.Model).Select(ModuleTree.Unwrap);
 
-    private IEnumerable<StepSamples<TBatch>> ListBatches(int worker, int smallest) =>
-        source.ListCalibrationBatches(worker).Where(samples => samples.Count >= smallest);
+    private IEnumerable<StepSamples<TBatch>> ListBatches(int worker, int minBatchSize) =>
+        source.ListCalibrationBatches(worker).Where(samples => samples.Count >= minBatchSize);
 
     /// <summary>Measures with as many passes on every rank, which synchronized layers need; false if a rank has no batch.</summary>
-    private bool TryMeasureTogether(BatchNormView[] layers, int smallestBatch)
+    private bool TryMeasureInLockstep(BatchNormView[] layers, int minBatchSize)
     {
-        double[][] counts = Strategy.Gather([ListBatches(Strategy.Rank, smallestBatch).Count()]);
+        double[][] counts = Strategy.Gather([ListBatches(Strategy.Rank, minBatchSize).Count()]);
         int passes = (int)counts.Min(static row => row[0]);
-        return TryMeasure(layers, worker => ListBatches(worker, smallestBatch).Take(passes));
+        return TryMeasure(layers, worker => ListBatches(worker, minBatchSize).Take(passes));
     }
 
     /// <summary>Measures the statistics again, and returns false if no rank has a batch for that.</summary>
@@ -90,7 +90,7 @@ internal sealed class BatchNormCalibration<TBatch>(TrainerState state, BatchSour
         }
 
         foreach ((Tensor counter, Tensor count) in counters.Zip(counts)) counter.copy_(count);
-        pooled.SumOverRanks(Strategy);
+        pooled.AllReduce(Strategy);
         if (pooled.IsEmpty) return false;
         pooled.Apply();
         return true;
@@ -122,7 +122,7 @@ internal sealed class BatchNormCalibration<TBatch>(TrainerState state, BatchSour
 
         var pooled = new BatchNormPool(layers);
         if (tracked >= minCurrent) pooled.Add(Strategy.RelativeBatchSize);
-        pooled.SumOverRanks(Strategy);
+        pooled.AllReduce(Strategy);
         if (pooled.IsEmpty) return;
         bool ranksDiffer = pooled.MeasureDisagreement() > MaxDisagreement;
         if (ranksDiffer || isMainStale) pooled.Apply();

@@ -34,7 +34,7 @@ internal sealed class BatchNormPool(BatchNormView[] layers)
     }
 
     /// <summary>Adds what the other ranks have added. Collective.</summary>
-    public void SumOverRanks(Strategy strategy) => strategy.Sum(sums);
+    public void AllReduce(Strategy strategy) => strategy.Sum(sums);
 
     /// <summary>
     /// Returns the pooled variance over the geometric mean of the workers' variances, for the median channel of the layer where that is

@@ -10,7 +10,7 @@ namespace Skein.Training;
 internal sealed class DatasetPredictor(TrainerState state, InferenceBatches batches, int prefetch, double padding)
 {
     private const int MaxDimensions = 8;
-    private const int PieceElements = 1 << 20;
+    private const int ChunkElements = 1 << 20;
 
     private Strategy Strategy => state.Strategy;
 
@@ -79,14 +79,14 @@ internal sealed class DatasetPredictor(TrainerState state, InferenceBatches batc
         foreach ((int start, Tensor part) in local)
         {
             using DisposeScope scope = NewDisposeScope();
-            Tensor place = rows.narrow(0, start, part.shape[0]);
-            if (place.numel() > part.numel()) place.fill_(padding);
-            for (int dimension = 1; dimension < part.dim(); dimension++) place = place.narrow(dimension, 0, part.shape[dimension]);
-            place.copy_(part);
+            Tensor target = rows.narrow(0, start, part.shape[0]);
+            if (target.numel() > part.numel()) target.fill_(padding);
+            for (int dimension = 1; dimension < part.dim(); dimension++) target = target.narrow(dimension, 0, part.shape[dimension]);
+            target.copy_(part);
         }
 
         using Tensor flat = ViewForSum(rows);
-        AddUp(flat);
+        AllReduceInChunks(flat);
         return rows;
     }
 
@@ -128,15 +128,15 @@ internal sealed class DatasetPredictor(TrainerState state, InferenceBatches batc
     }
 
     // Each row is on one of the ranks that count, and zero on the others.
-    private void AddUp(Tensor flat)
+    private void AllReduceInChunks(Tensor flat)
     {
         if (Strategy.Others.Groups.All(static group => group.WorldSize == 1) && Strategy.WorldSize == 1) return;
-        for (long start = 0; start < flat.numel(); start += PieceElements)
+        for (long start = 0; start < flat.numel(); start += ChunkElements)
         {
             using DisposeScope scope = NewDisposeScope();
-            Tensor piece = flat.narrow(0, start, Math.Min(PieceElements, flat.numel() - start)), wide = piece.to(float64, copy: true);
+            Tensor chunk = flat.narrow(0, start, Math.Min(ChunkElements, flat.numel() - start)), wide = chunk.to(float64, copy: true);
             Strategy.Sum(MemoryMarshal.Cast<byte, double>(wide.bytes));
-            piece.copy_(wide);
+            chunk.copy_(wide);
         }
     }
 }

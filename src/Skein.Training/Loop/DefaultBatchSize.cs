@@ -10,33 +10,33 @@ namespace Skein.Training;
 /// </remarks>
 internal sealed class DefaultBatchSize(TrainerState state)
 {
-    private const int Usual = 64;
+    private const int Fallback = 64;
 
     private static readonly Version FirstWithLoaderSize = new(0, 5, 0);
-    private static readonly Func<IEnumerable<StateTensor>> Mark = static () => [StateTensor.OfNumbers(StateKinds.BatchSize, [Usual])];
+    private static readonly Func<IEnumerable<StateTensor>> LegacyMarker = static () => [StateTensor.OfNumbers(StateKinds.BatchSize, [Fallback])];
 
-    private bool isEarlierRun;
+    private bool isLegacyRun;
     private bool hasWarned;
 
     /// <summary>The size in the running fit, or in the last one.</summary>
-    public int Value { get; private set; } = Usual;
+    public int Value { get; private set; } = Fallback;
 
     /// <summary>Chooses the size for a fit, once any checkpoint to resume from has been found.</summary>
     public void Choose<TBatch>(Dataset<TBatch> data)
     {
-        isEarlierRun |= ResumesEarlierRun();
-        if (isEarlierRun && !state.Strategy.AddedState.Contains(Mark)) state.Strategy.AddedState.Add(Mark);
-        Value = Usual;
+        isLegacyRun |= ResumesLegacyRun();
+        if (isLegacyRun && !state.Strategy.AddedState.Contains(LegacyMarker)) state.Strategy.AddedState.Add(LegacyMarker);
+        Value = Fallback;
         if (data.LoaderBatchSize is not { } size) return;
         int loaders = data.IsOfThisRank ? state.Strategy.WorldSize : 1;
-        if ((long)size * loaders == Usual) return;
-        if (isEarlierRun) Warn($"a release before 0.5.0 began this run, so it keeps the batch size {Usual} instead of the loader's {size}");
+        if ((long)size * loaders == Fallback) return;
+        if (isLegacyRun) Warn($"a release before 0.5.0 began this run, so it keeps the batch size {Fallback} instead of the loader's {size}");
         // The ranks' loaders may differ, and each may or may not state the global size.
-        else if (loaders > 1) Warn($"each rank has its own loader, so the global batch size is {Usual}, not the loader's {size}");
+        else if (loaders > 1) Warn($"each rank has its own loader, so the global batch size is {Fallback}, not the loader's {size}");
         else Value = size;
     }
 
-    private bool ResumesEarlierRun()
+    private bool ResumesLegacyRun()
     {
         if (state.Resumed?.Numbers(StateKinds.BatchSize).Length > 0) return true;
         if (state.Checkpoints.ResumedIndex is not { } index) return false;

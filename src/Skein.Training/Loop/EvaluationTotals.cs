@@ -14,7 +14,7 @@ internal sealed class EvaluationTotals
     private double weight;
     private double correct;
     private double labelled;
-    private bool hasOthers;
+    private bool hasNonClassLabels;
 
     /// <summary>The samples so far.</summary>
     public double Samples { get; private set; }
@@ -65,7 +65,7 @@ internal sealed class EvaluationTotals
         // The largest of one output would always be class 0.
         if (labels.dtype != ScalarType.Int64 || labels.dim() != 1 || output.shape is not [_, > 1])
         {
-            hasOthers = true;
+            hasNonClassLabels = true;
             return;
         }
 
@@ -83,34 +83,34 @@ internal sealed class EvaluationTotals
     /// <summary>Adds up over all ranks. Collective.</summary>
     /// <param name="strategy">The ranks'.</param>
     /// <param name="isCancelled">Whether this rank was; true afterwards if any was.</param>
-    public void AddUp(Strategy strategy, ref bool isCancelled)
+    public void AllReduce(Strategy strategy, ref bool isCancelled)
     {
         string names = string.Join('\0', metrics.Keys);
         Span<double> sums =
         [
-            loss, weight, correct, labelled, Samples, hasOthers ? 1 : 0, isCancelled ? 1 : 0, metrics.Count > 0 ? 1 : 0, names.Length,
+            loss, weight, correct, labelled, Samples, hasNonClassLabels ? 1 : 0, isCancelled ? 1 : 0, metrics.Count > 0 ? 1 : 0, names.Length,
             terms.Count,
         ];
         strategy.Sum(sums);
         (loss, weight, correct, labelled, Samples) = (sums[0], sums[1], sums[2], sums[3], sums[4]);
-        (hasOthers, isCancelled) = (sums[5] > 0, sums[6] > 0);
-        if (sums[7] > 0 && !isCancelled) AddUpMetrics(strategy, names, (int)sums[7], sums[8]);
-        if (sums[9] > 0 && !isCancelled) AddUpTerms(strategy);
+        (hasNonClassLabels, isCancelled) = (sums[5] > 0, sums[6] > 0);
+        if (sums[7] > 0 && !isCancelled) AllReduceMetrics(strategy, names, (int)sums[7], sums[8]);
+        if (sums[9] > 0 && !isCancelled) AllReduceTerms(strategy);
     }
 
     /// <summary>Returns the result, once all is added up.</summary>
     public EvaluationReport Report()
     {
         double mean = terms.Count == 0 ? loss / weight : terms.Values.Sum(static term => term.Weight > 0 ? term.Scaled / term.Weight : 0);
-        var report = new EvaluationReport(mean, hasOthers || labelled == 0 ? null : correct / labelled, (long)Samples);
-        Dictionary<string, double> means = metrics.ToDictionary(static one => one.Key, static one => one.Value.Sum / one.Value.Weight);
+        var report = new EvaluationReport(mean, hasNonClassLabels || labelled == 0 ? null : correct / labelled, (long)Samples);
+        Dictionary<string, double> means = metrics.ToDictionary(static metric => metric.Key, static metric => metric.Value.Sum / metric.Value.Weight);
         foreach ((string name, (double sum, _, double itsWeight)) in terms) means[name] = sum / itsWeight;
         return means.Count == 0 ? report : report with { Metrics = means };
     }
 
-    private void AddUpTerms(Strategy strategy)
+    private void AllReduceTerms(Strategy strategy)
     {
-        foreach (string name in TermNames.Unite(strategy, terms.Keys))
+        foreach (string name in TermNames.AllGather(strategy, terms.Keys))
         {
             (double sum, double scaled, double itsWeight) = terms.GetValueOrDefault(name);
             double[] sums = [sum, scaled, itsWeight];
@@ -131,12 +131,12 @@ internal sealed class EvaluationTotals
     }
 
     // Ranks that had no output do not know what is measured: those that do tell them the names, letter by letter.
-    private void AddUpMetrics(Strategy strategy, string names, int owners, double length)
+    private void AllReduceMetrics(Strategy strategy, string names, int owners, double length)
     {
-        double[] letters = new double[(int)(length / owners)];
-        if (metrics.Count > 0 && names.Length == letters.Length) names.Select(static letter => (double)letter).ToArray().CopyTo(letters, 0);
-        strategy.Sum(letters);
-        string common = string.Concat(letters.Select(letter => (char)(letter / owners)));
+        double[] characters = new double[(int)(length / owners)];
+        if (metrics.Count > 0 && names.Length == characters.Length) names.Select(static character => (double)character).ToArray().CopyTo(characters, 0);
+        strategy.Sum(characters);
+        string common = string.Concat(characters.Select(character => (char)(character / owners)));
         string[] all = common.Split('\0');
         double[] values = new double[(2 * all.Length) + 1];
         // Ranks that differ say so to all, or some would go on.

@@ -23,7 +23,7 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
     }
 
     /// <summary>Evaluates the attached model; null if any rank was cancelled. Collective.</summary>
-    public EvaluationReport? Measure(Dataset<TBatch> data, CancellationToken cancellationToken, IValidationJudge? judge = null)
+    public EvaluationReport? Measure(Dataset<TBatch> data, CancellationToken cancellationToken, IValidationMetric? metric = null)
     {
         Strategy.SynchronizeBuffers();
         using var modes = TrainingModes.Evaluate(state.Model);
@@ -32,32 +32,32 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
         using var locking = new Core.OnDispose(() => Strategy.Layout.ReadMissingAsNaN(false));
         objective.Begin(Strategy);
         Device device = state.Device;
-        int[] counts = TrainingSetupCheck.CountsOfRanks(Strategy, data);
+        int[] counts = TrainingSetupCheck.AllGatherSampleCounts(Strategy, data);
         bool isReplicated = data is { IsOfThisRank: false, Division: null };
         (int First, int Count)? bySpeed = isReplicated ? state.SharedWork?.PartitionBySpeed(data.Count) : null;
-        IEnumerable<SampleRange> ranges = bySpeed is { } range ? batches.Cut(Strategy, range, range.Count) : Shares(data, counts.Max());
+        IEnumerable<SampleRange> ranges = bySpeed is { } range ? batches.SplitLocalRange(Strategy, range, range.Count) : Shares(data, counts.Max());
         int ranks = Strategy.WorldSize;
         var totals = new EvaluationTotals();
         bool canJoin = Strategy.JointRanks > 1 && data.Division is null;
         var collectives = new PassCollectives { AreCalled = canJoin ? state.CallsCollectives : false };
         bool mayNeedDummies = NeedsAllRanks();
-        judge?.Begin();
+        metric?.Begin();
         foreach (SharedSamples<TBatch> step in ReadAhead.Of(Steps(), data.IsInMemory ? 0 : prefetch))
         {
             // Where a forward pass needs other ranks, they would wait for this one.
             if (cancellationToken.IsCancellationRequested && !NeedsAllRanks()) break;
             if (step.Count == 0 && !NeedsAllRanks()) continue;
-            if (judge is not null) totals.OutputsComputed = (outputs, labels) => judge.Add(step.Indices, outputs, labels);
+            if (metric is not null) totals.OutputsComputed = (outputs, labels) => metric.Add(step.Indices, outputs, labels);
             Measure(step, totals);
             Strategy.Others.ReportProgress();
         }
 
         // A rank that was cancelled says so here, or the others would wait for it.
         bool isCancelled = cancellationToken.IsCancellationRequested;
-        totals.AddUp(Strategy, ref isCancelled);
+        totals.AllReduce(Strategy, ref isCancelled);
         if (isCancelled) return null;
         // The strategy has survived the loss of a rank, whose samples the others must now cover.
-        if (Strategy.WorldSize < ranks) return this.Measure(data, cancellationToken, judge);
+        if (Strategy.WorldSize < ranks) return this.Measure(data, cancellationToken, metric);
         if (totals.Samples < counts.Sum())
         {
             throw new InvalidOperationException(
@@ -94,5 +94,5 @@ internal sealed class Evaluator<TBatch>(TrainerState state, Objective<TBatch> ob
     }
 
     private IEnumerable<SampleRange> Shares(Dataset<TBatch> data, int max) =>
-        data is { IsOfThisRank: false, Division: null } ? batches.ListLocalRanges(Strategy, data.Count) : batches.Cut(Strategy, data.Owned, max);
+        data is { IsOfThisRank: false, Division: null } ? batches.ListLocalRanges(Strategy, data.Count) : batches.SplitLocalRange(Strategy, data.Owned, max);
 }

@@ -20,7 +20,7 @@ internal sealed class FitBudget(long? samples, long? lastStep = null)
     public long? EndStep => samples is null && lastStep is null ? null : LastStep;
 
     /// <summary>Counts the steps that are left after a position.</summary>
-    public void Locate(TrainingPosition position, int epochs, int epochLength, int batchSize)
+    public void Recalculate(TrainingPosition position, int epochs, int epochLength, int batchSize)
     {
         long end = Math.Min((long)epochs * epochLength, samples ?? long.MaxValue);
         long stepsLeft = new StepPositions(position, epochLength, batchSize).CountStepsTo(end);

@@ -76,7 +76,7 @@ internal sealed class FitControl
         if (saves) IsCheckpointRequested = false;
         try
         {
-            ControlRequests combined = others.OfAny(local);
+            ControlRequests combined = others.AllReduceRequests(local);
             if (combined.HasFlag(ControlRequests.Cancel | ControlRequests.Save)) IsSavingToStop = true;
             return combined;
         }

@@ -12,34 +12,34 @@ internal sealed class FitHistory
     /// <summary>The kind of state that it is.</summary>
     public const string Kind = StateKinds.Fits;
 
-    private const int Numbers = 2 + TrainingPosition.Numbers;
+    private const int NumbersPerFit = 2 + TrainingPosition.Numbers;
 
     private readonly List<EndedFit> fits = [];
 
     // Those after them are of the run that this one resumes.
-    private int called;
+    private int calledFits;
 
     // A state saved between two fits resumes the first of them with no steps left, which rebuilds its report.
     private bool isLastOpen;
 
     /// <summary>True if the resumed run had ended more fits than this one has called.</summary>
-    public bool IsAhead => called < fits.Count;
+    public bool HasFitsToSkip => calledFits < fits.Count;
 
     /// <summary>Counts a fit that has ended.</summary>
     public void Add(EndedFit fit)
     {
         fits.Add(fit);
-        called++;
+        calledFits++;
         isLastOpen = true;
     }
 
     /// <summary>Counts a fit that the resumed run had ended already, and returns it; null if it is to be made.</summary>
     /// <param name="epochs">What it is called for. With another number it is another program, whose fits go by the position.</param>
-    public EndedFit? PassOver(int epochs)
+    public EndedFit? TrySkip(int epochs)
     {
         isLastOpen = false;
-        if (IsAhead && fits[called].Epochs == epochs) return fits[called++];
-        fits.RemoveRange(called, fits.Count - called);
+        if (HasFitsToSkip && fits[calledFits].Epochs == epochs) return fits[calledFits++];
+        fits.RemoveRange(calledFits, fits.Count - calledFits);
         return null;
     }
 
@@ -48,21 +48,21 @@ internal sealed class FitHistory
     {
         int count = fits.Count - (isLastOpen ? 1 : 0);
         if (count == 0) yield break;
-        long[] rows = [.. fits.Take(count).SelectMany(static fit => (long[])[fit.Epochs, (long)fit.Why, .. fit.End.ToNumbers()])];
-        yield return StateTensor.Whole(Kind, tensor(rows, [count, Numbers]));
+        long[] rows = [.. fits.Take(count).SelectMany(static fit => (long[])[fit.Epochs, (long)fit.Reason, .. fit.End.ToNumbers()])];
+        yield return StateTensor.Whole(Kind, tensor(rows, [count, NumbersPerFit]));
     }
 
     /// <summary>Takes what <see cref="State"/> told, unless a fit has been called before.</summary>
     public void Restore(TrainingState saved)
     {
-        if (called > 0) return;
-        fits.AddRange(saved.Numbers(Kind).Chunk(Numbers).Select(static row =>
+        if (calledFits > 0) return;
+        fits.AddRange(saved.Numbers(Kind).Chunk(NumbersPerFit).Select(static row =>
             new EndedFit(checked((int)row[0]), (FitEnd)row[1], TrainingPosition.OfNumbers(row.AsSpan(2)))));
     }
 }
 
 /// <summary>A fit that has ended as it was to.</summary>
 /// <param name="Epochs">What it was called for.</param>
-/// <param name="Why">What ended it.</param>
+/// <param name="Reason">What ended it.</param>
 /// <param name="End">Where the next one begins.</param>
-internal readonly record struct EndedFit(int Epochs, FitEnd Why, TrainingPosition End);
+internal readonly record struct EndedFit(int Epochs, FitEnd Reason, TrainingPosition End);

@@ -54,12 +54,12 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         ValidationCallback<TBatch>? validation =
             trainer.Validation is { } settings ? new(settings, trainer.Evaluator, state) { Calibration = calibration } : null;
         FitProgress progress = source.Start(epochs);
-        state.Schedules.GoTo(state.Optimizer.Current!, source.JobPosition);
+        state.Schedules.AdvanceTo(state.Optimizer.Current!, source.JobPosition);
         state.Strategy.ObstacleToLocalSteps = FindObstacleToLocalSteps();
         var fit = new FitState(state, epochs, progress, new FitTally(state.Strategy, trainer.Objective.IsSum), clock, cancellationToken)
         {
             Evaluations = validation?.Evaluations,
-            CommonModel = validation?.CommonModel,
+            ConsensusModel = validation?.CommonModel,
             PlannedStepTime = trainer.PlannedStep,
             MayResize = mayResize,
             BatchSize = trainer.BatchSize,
@@ -86,7 +86,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
     {
         if (!source.MixesSamples) return "local steps need ranks that draw from one shuffled dataset, or equal shards of shuffled images";
         // During local steps each rank has its own loss, and would lower its learning rate at another time.
-        bool followsLoss = state.Schedules.FollowsTrainingLoss(validates: trainer.Validation is not null);
+        bool followsLoss = state.Schedules.DependsOnTrainingLoss(validates: trainer.Validation is not null);
         return followsLoss ? "local steps need a learning rate that does not follow the training loss" : null;
     }
 
@@ -106,7 +106,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         {
             state.StartFit(fit);
             validation?.ValidateStart();
-            validation?.CatchUp();
+            validation?.RepeatInterruptedValidation();
             new TrainingLoop<TBatch>(fit, source, step).Run();
             report = fit.IsResizing ? PrepareResize() : Complete(fit, validation);
         }
@@ -114,7 +114,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         {
             source.Rewind(fit, error);
             foreach (ITrainerCallback callback in fit.Callbacks) callback.OnFitInterrupted(fit, error);
-            if (error is Core.DivergenceException diverged && state.Checkpoints.AddWayBack(diverged) is { } explained) throw explained;
+            if (error is Core.DivergenceException diverged && state.Checkpoints.AddRollbackAdvice(diverged) is { } explained) throw explained;
             throw;
         }
 
@@ -160,7 +160,7 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
         state.Strategy.CompleteFit(calibrates ? () => calibration.Run(fit.Steps) : null);
         // After a failed save, the supervisor tries again, and needs the last step's weights instead of the best ones.
         bool savesAgain = state.Control is { IsSupervised: true, IsSavingToStop: true } && state.Checkpoints.SavedStep is null;
-        if (!savesAgain) fit.CommonModel?.Restore();
+        if (!savesAgain) fit.ConsensusModel?.RestoreBest();
         if (fit.End != FitEnd.Cancellation && state.DivergenceRemedy is { } remedy) state.Strategy.CheckFinite(remedy);
         bool isAtLimit = fit.Steps == trainer.MaxSteps || fit.Position.TotalSteps >= state.Budget?.EndStep;
         FitEnd end = fit.End ?? (isAtLimit && fit.CompletedEpochs < epochs ? FitEnd.MaxSteps : FitEnd.Epochs);
@@ -170,9 +170,9 @@ internal sealed class FitRunner<TBatch>(Trainer<TBatch> trainer, BatchSource<TBa
     /// <summary>Returns whether the fit has kept a model, which a rank that has joined late may not know. Collective.</summary>
     private bool HasBestModel(FitState fit)
     {
-        if (fit.CommonModel is not { } model) return false;
+        if (fit.ConsensusModel is not { } model) return false;
         if (state.Strategy.Queue?.Elastic is null) return model.HasBest;
-        return state.LargestOfRanks(model.HasBest ? 1 : 0) > 0;
+        return state.AllReduceMax(model.HasBest ? 1 : 0) > 0;
     }
 
     private OptimizerStep<TBatch> CreateStep(StepBatch<TBatch> batch)

@@ -35,7 +35,7 @@ internal sealed class FitState(
     public FitEvaluations? Evaluations { get; init; }
 
     /// <summary>Holds the best model; null without validation.</summary>
-    public CommonModel? CommonModel { get; init; }
+    public ConsensusModel? ConsensusModel { get; init; }
 
     public TimeSpan? PlannedStepTime { get; init; }
 
@@ -142,8 +142,8 @@ internal sealed class FitState(
         if (!mustFail) return;
         trainer.Checkpoints.Current?.Wait();
         IReadOnlyList<string> messages = Agreement.Gather(Strategy.Others.Groups, DeferredError?.Message ?? "").All;
-        string ofOther = messages.FirstOrDefault(static message => message != "") ?? "another rank has met a damaged sample";
-        throw DeferredError ?? BadSample.CreateError(ofOther);
+        string remoteMessage = messages.FirstOrDefault(static message => message != "") ?? "another rank has met a damaged sample";
+        throw DeferredError ?? BadSample.CreateError(remoteMessage);
     }
 
     public TrainingReport Report(long steps, int completedEpochs, FitEnd end) =>
@@ -153,7 +153,7 @@ internal sealed class FitState(
     public IEnumerable<StateTensor> State() =>
     [
         .. tally.State(),
-        .. Evaluations is null ? [] : (IEnumerable<StateTensor>)[Evaluations.State(), .. CommonModel!.State()],
+        .. Evaluations is null ? [] : (IEnumerable<StateTensor>)[Evaluations.State(), .. ConsensusModel!.State()],
         .. End == FitEnd.Requested ? [StateTensor.OfNumbers(StateKinds.Stopped, [Epochs])] : (StateTensor[])[],
     ];
 

@@ -7,21 +7,21 @@ namespace Skein.Training;
 /// <summary>Adds up what the steps of a fit have found.</summary>
 internal sealed class FitTally(Strategy strategy, bool isSum)
 {
-    private const string Losses = StateKinds.Losses;
-    private const string Sums = StateKinds.EpochLoss;
+    private const string LossesKind = StateKinds.Losses;
+    private const string SumsKind = StateKinds.EpochLoss;
 
     private readonly Queue<float> history = new();
     private TimeSpan communicationAtStart = strategy.CommunicationTime;
     private long started = Stopwatch.GetTimestamp();
-    private double epochLoss;
+    private double epochLossSum;
     private double epochWeight;
-    private double trainLoss = double.NaN;
+    private double previousEpochLoss = double.NaN;
     private long samples;
 
     /// <summary>
     /// The mean loss of the epoch that goes on or has just ended; that of the one before where nothing in it had a weight.
     /// </summary>
-    public double EpochLoss => epochWeight > 0 ? epochLoss / epochWeight : trainLoss;
+    public double EpochLoss => epochWeight > 0 ? epochLossSum / epochWeight : previousEpochLoss;
 
     /// <summary>Leaves the work before the first step out of the report's times.</summary>
     public void RestartClock()
@@ -35,8 +35,8 @@ internal sealed class FitTally(Strategy strategy, bool isSum)
     public void BeginEpoch(int step)
     {
         if (step > 0) return;
-        trainLoss = EpochLoss;
-        (epochLoss, epochWeight) = (0, 0);
+        previousEpochLoss = EpochLoss;
+        (epochLossSum, epochWeight) = (0, 0);
     }
 
     /// <summary>Counts a step over so many samples.</summary>
@@ -45,7 +45,7 @@ internal sealed class FitTally(Strategy strategy, bool isSum)
         // Without a sample so far there is no loss to tell.
         if (outcome.Weight > 0 || isSum) history.Enqueue(outcome.Loss);
         if (history.Count > TrainingReport.LossHistoryLimit) history.Dequeue();
-        epochLoss += (double)outcome.Loss * outcome.Weight * globalSize;
+        epochLossSum += (double)outcome.Loss * outcome.Weight * globalSize;
         epochWeight += outcome.Weight * globalSize;
         samples += globalSize;
     }
@@ -57,18 +57,18 @@ internal sealed class FitTally(Strategy strategy, bool isSum)
     {
         float[] losses = history.ToArray(), padded = new float[TrainingReport.LossHistoryLimit];
         losses.CopyTo(padded, 0);
-        yield return StateTensor.Whole(Losses, tensor(padded));
-        yield return StateTensor.Whole(Sums, tensor((double[])[losses.Length, epochLoss, epochWeight, trainLoss]));
+        yield return StateTensor.Whole(LossesKind, tensor(padded));
+        yield return StateTensor.Whole(SumsKind, tensor((double[])[losses.Length, epochLossSum, epochWeight, previousEpochLoss]));
     }
 
     /// <summary>Goes on with what <see cref="State"/> told.</summary>
     public void Restore(TrainingState saved)
     {
-        if (saved[StateTensor.NameOf(Sums)] is not [var sums] || saved[StateTensor.NameOf(Losses)] is not [var losses]) return;
+        if (saved[StateTensor.NameOf(SumsKind)] is not [var sums] || saved[StateTensor.NameOf(LossesKind)] is not [var losses]) return;
         using Tensor numbers = sums.Read(), values = losses.Read();
         double[] four = [.. numbers.data<double>()];
         foreach (float loss in values.data<float>().Take((int)four[0])) history.Enqueue(loss);
-        (epochLoss, epochWeight, trainLoss) = (four[1], four[2], four[3]);
+        (epochLossSum, epochWeight, previousEpochLoss) = (four[1], four[2], four[3]);
     }
 
     /// <summary>Tells what was done.</summary>

@@ -22,7 +22,7 @@ internal readonly record struct InferenceBatches(int BatchSize, int Accumulation
     }
 
     /// <summary>Lists the passes over this rank's range of samples, given the longest range of any rank.</summary>
-    public IEnumerable<SampleRange> Cut(Strategy strategy, (int First, int Count) range, int longest)
+    public IEnumerable<SampleRange> SplitLocalRange(Strategy strategy, (int First, int Count) range, int longest)
     {
         int microBatch = CountLargestPart(Math.Max(1, BatchSize / strategy.Workers), Accumulation);
         return Split(new SampleRange(range.First, range.Count, microBatch), longest, microBatch);
@@ -32,9 +32,9 @@ internal readonly record struct InferenceBatches(int BatchSize, int Accumulation
 
     private static IEnumerable<SampleRange> Split(SampleRange range, int longest, int size)
     {
-        for (int at = 0; at < longest; at += size)
+        for (int offset = 0; offset < longest; offset += size)
         {
-            yield return range with { Start = range.Start + Math.Min(at, range.Count), Count = Math.Clamp(range.Count - at, 0, size) };
+            yield return range with { Start = range.Start + Math.Min(offset, range.Count), Count = Math.Clamp(range.Count - offset, 0, size) };
         }
     }
 }

@@ -13,9 +13,9 @@ internal static class LauncherCheckpoints
 {
     private static readonly Lock Gate = new();
     private static readonly CancellationTokenSource Stopping = new();
-    private static readonly List<Action> Savers = [];
+    private static readonly List<Action> CheckpointRequesters = [];
     private static LoopSignals? signals;
-    private static int trainers;
+    private static int trainerCount;
 
     /// <summary>Whether the launcher was given checkpoint options.</summary>
     public static bool AreRequested => Environment.GetEnvironmentVariable("SKEIN_CHECKPOINT_DIR") is { Length: > 0 };
@@ -41,12 +41,12 @@ internal static class LauncherCheckpoints
     public static CheckpointOptions? ReadNext()
     {
         if (Environment.GetEnvironmentVariable("SKEIN_CHECKPOINT_DIR") is not { Length: > 0 } directory) return null;
-        int number = Interlocked.Increment(ref trainers);
+        int number = Interlocked.Increment(ref trainerCount);
         return new CheckpointOptions(Open(number == 1 ? directory : $"{directory}/trainer-{number}"))
         {
-            EverySteps = Positive("SKEIN_CHECKPOINT_EVERY"),
+            EverySteps = ReadPositiveInteger("SKEIN_CHECKPOINT_EVERY"),
             Interval = ReadInterval(),
-            Keep = Positive("SKEIN_CHECKPOINT_KEEP"),
+            Keep = ReadPositiveInteger("SKEIN_CHECKPOINT_KEEP"),
             Resume = Environment.GetEnvironmentVariable("SKEIN_RESUME") == "1",
         };
     }
@@ -61,21 +61,21 @@ internal static class LauncherCheckpoints
             requestCheckpoint();
             linked.Cancel();
         });
-        lock (Gate) Savers.Add(requestCheckpoint);
+        lock (Gate) CheckpointRequesters.Add(requestCheckpoint);
         try
         {
             return await call(linked.Token).ConfigureAwait(false);
         }
         // On several nodes, the signal may have reached only other ranks.
         catch (OperationCanceledException error) when (Stopping.IsCancellationRequested
-            || (trainers > 0 && error is TrainingCanceledException { SavedStep: not null } && !cancellationToken.IsCancellationRequested))
+            || (trainerCount > 0 && error is TrainingCanceledException { SavedStep: not null } && !cancellationToken.IsCancellationRequested))
         {
             StopExit.Report(error, isMain(), isInterrupt: signals?.IsInterrupted == true);
             throw;
         }
         finally
         {
-            lock (Gate) Savers.Remove(requestCheckpoint);
+            lock (Gate) CheckpointRequesters.Remove(requestCheckpoint);
         }
     }
 
@@ -85,13 +85,13 @@ internal static class LauncherCheckpoints
 
     private static void RequestCheckpoints()
     {
-        lock (Gate) Savers.ForEach(static save => save());
+        lock (Gate) CheckpointRequesters.ForEach(static save => save());
     }
 
     private static TimeSpan? ReadInterval() =>
         Environment.GetEnvironmentVariable("SKEIN_CHECKPOINT_INTERVAL") is { Length: > 0 } text ? CheckpointInterval.Parse(text) : null;
 
-    private static int? Positive(string variable) => Environment.GetEnvironmentVariable(variable) switch
+    private static int? ReadPositiveInteger(string variable) => Environment.GetEnvironmentVariable(variable) switch
     {
         null or "" => null,
         var text when int.TryParse(text, NumberStyles.None, CultureInfo.InvariantCulture, out int value) && value > 0 => value,

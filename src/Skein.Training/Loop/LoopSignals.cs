@@ -7,34 +7,34 @@ namespace Skein.Training;
 internal sealed class LoopSignals : IDisposable
 {
     // Never disposed, because a signal may arrive at any time.
-    private readonly TaskCompletionSource<ProcessSignal> first = new();
+    private readonly TaskCompletionSource<ProcessSignal> firstSignal = new();
     private readonly CancellationTokenSource stopping = new();
     private readonly Action requestCheckpoint;
-    private readonly StopSignals stops;
-    private readonly IDisposable saves;
+    private readonly StopSignals stopHandlers;
+    private readonly IDisposable saveHandler;
 
     public LoopSignals(Action requestCheckpoint)
     {
         this.requestCheckpoint = requestCheckpoint;
-        stops = new StopSignals(Stop, static () => SystemProcesses.Current.ExitDuringWork(StopExit.InterruptedCode));
-        saves = SystemProcesses.Current.Handle(ProcessSignal.Save, requestCheckpoint);
+        stopHandlers = new StopSignals(Stop, static () => SystemProcesses.Current.ExitDuringWork(StopExit.InterruptedCode));
+        saveHandler = SystemProcesses.Current.Handle(ProcessSignal.Save, requestCheckpoint);
     }
 
     public CancellationToken Token => stopping.Token;
 
     /// <summary>Whether the first signal was Ctrl-C.</summary>
-    public bool IsInterrupted => first.Task is { IsCompleted: true, Result: ProcessSignal.Interrupt };
+    public bool IsInterrupted => firstSignal.Task is { IsCompleted: true, Result: ProcessSignal.Interrupt };
 
     public void Dispose()
     {
-        saves.Dispose();
-        stops.Dispose();
-        first.TrySetResult(ProcessSignal.Terminate);
+        saveHandler.Dispose();
+        stopHandlers.Dispose();
+        firstSignal.TrySetResult(ProcessSignal.Terminate);
     }
 
     private void Stop(ProcessSignal signal)
     {
-        if ((signal == ProcessSignal.Terminate && StopPermit.IsWithheld) || !first.TrySetResult(signal)) return;
+        if ((signal == ProcessSignal.Terminate && StopPermit.IsWithheld) || !firstSignal.TrySetResult(signal)) return;
         requestCheckpoint();
         stopping.Cancel();
     }

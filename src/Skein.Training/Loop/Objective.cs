@@ -31,7 +31,7 @@ internal abstract class Objective<TBatch>
     public abstract (Tensor Features, Tensor Labels) Split(TBatch batch);
 
     /// <summary>The loss of outputs that such a strategy has computed.</summary>
-    public abstract LossTerm Of(Tensor output, Tensor labels);
+    public abstract LossTerm ComputeLoss(Tensor output, Tensor labels);
 }
 
 /// <summary>A loss that is computed of the whole batch, by a function that calls the model.</summary>
@@ -47,7 +47,7 @@ internal abstract class BatchObjective<TBatch> : Objective<TBatch>
 
     public override (Tensor Features, Tensor Labels) Split(TBatch batch) => throw new NotSupportedException();
 
-    public override LossTerm Of(Tensor output, Tensor labels) => throw new NotSupportedException();
+    public override LossTerm ComputeLoss(Tensor output, Tensor labels) => throw new NotSupportedException();
 }
 
 /// <summary>Such a loss of one term: a mean, or a sum with its weight. One of the two functions is null.</summary>

@@ -10,7 +10,7 @@ namespace Skein.Training;
 internal sealed class OptimizerBinding(optim.Optimizer? optimizer, Func<OptimizedParameters, optim.Optimizer>? factory)
 {
     private readonly HashSet<Parameter> known = new(ModelParameters.Identity);
-    private Func<OptimizedParameters, optim.Optimizer>? redirect;
+    private Func<OptimizedParameters, optim.Optimizer>? shardingFactory;
 
     /// <summary>The optimizer; with a factory, null until <see cref="Bind"/>.</summary>
     public optim.Optimizer? Current { get; private set; } = optimizer;
@@ -27,14 +27,14 @@ internal sealed class OptimizerBinding(optim.Optimizer? optimizer, Func<Optimize
         if (factory is not null || !strategy.ShardsParameters) return;
         optim.Optimizer given = Current!;
         strategy.RepeatedParameters.Run(given, model);
-        redirect ??= ReferenceEquals(given, strategy.AttachedOptimizer) ? _ => given : OptimizerParameters.Move(given, model);
+        shardingFactory ??= ReferenceEquals(given, strategy.AttachedOptimizer) ? _ => given : OptimizerParameters.Move(given, model);
     }
 
     /// <summary>Creates the optimizer or adds newly unfrozen parameters to it, and checks that it fits the attached model.</summary>
     public void Bind(Strategy strategy, nn.Module model)
     {
-        bool isRedirected = redirect is not null;
-        if (isRedirected) (factory, Current, redirect) = (redirect, null, null);
+        bool isRedirected = shardingFactory is not null;
+        if (isRedirected) (factory, Current, shardingFactory) = (shardingFactory, null, null);
         Parameter[] trained = ModelParameters.Trainable(model);
         if (trained.Length == 0 && !ModuleTree.OfType<RemoteEmbedding>(model).Any())
         {
@@ -45,8 +45,8 @@ internal sealed class OptimizerBinding(optim.Optimizer? optimizer, Func<Optimize
         bool isNew = Current is null;
         Current ??= factory!(offered!);
         strategy.RepeatedParameters.Run(Current, model);
-        IReadOnlyList<Parameter> now = offered is null ? trained : [.. offered];
-        if (offered is not null && !isNew) OptimizerParameters.Add(Current, [.. now.Where(one => !known.Contains(one))], offered);
+        IReadOnlyList<Parameter> optimized = offered is null ? trained : [.. offered];
+        if (offered is not null && !isNew) OptimizerParameters.Add(Current, [.. optimized.Where(parameter => !known.Contains(parameter))], offered);
         if (factory is null && OptimizerParameters.HasDisposed(Current))
         {
             throw new InvalidOperationException(
@@ -54,8 +54,8 @@ internal sealed class OptimizerBinding(optim.Optimizer? optimizer, Func<Optimize
                 + "Trainer, or pass the Trainer an optimizer factory");
         }
 
-        Optimized = now;
-        known.UnionWith(factory is null ? model.parameters() : now);
+        Optimized = optimized;
+        known.UnionWith(factory is null ? model.parameters() : optimized);
         IReadOnlySet<Parameter> updated = OptimizerParameters.Distinct(Current);
         if (updated.FirstOrDefault(parameter => !known.Contains(parameter)) is { } foreign)
         {
@@ -69,6 +69,6 @@ internal sealed class OptimizerBinding(optim.Optimizer? optimizer, Func<Optimize
 
         // Otherwise the stale gradient of a parameter frozen since the last fit would be applied in every step.
         foreach (Parameter parameter in updated.Concat(model.parameters())) parameter.grad = null;
-        WithGradients = [.. trained.Concat(now).Distinct(ModelParameters.Identity).Cast<Parameter>()];
+        WithGradients = [.. trained.Concat(optimized).Distinct(ModelParameters.Identity).Cast<Parameter>()];
     }
 }

@@ -17,7 +17,7 @@ public sealed class OptimizerStep<TBatch>
     private readonly Strategy strategy;
     private readonly IReadOnlyList<Parameter> optimized;
     private readonly GivenBatch<TBatch> given = new();
-    private Action<StepOutcome>? check;
+    private Action<StepOutcome>? checkBeforeUpdate;
 
     /// <summary>Creates a step for a model in this process. The caller keeps ownership of both, and sets the training mode.</summary>
     /// <param name="model">The model; its trainable parameters must not change afterwards.</param>
@@ -91,7 +91,7 @@ public sealed class OptimizerStep<TBatch>
             MaxNorm = MaxGradientNorm,
             MaxValue = MaxGradientValue,
             MeasuresNorm = TrainingStep.IsNormDue(position, strategy),
-            BeforeUpdate = check ??= Check,
+            BeforeUpdate = checkBeforeUpdate ??= CheckBeforeUpdate,
             AdjustGradients = AdjustGradients,
         };
         using OneDnnMatmul.Scope? products = OneDnn?.TurnOn();
@@ -105,7 +105,7 @@ public sealed class OptimizerStep<TBatch>
             : outcome with { Weight = outcome.Weight > 0 ? 1 : 0 };
     }
 
-    private void Check(StepOutcome reduced)
+    private void CheckBeforeUpdate(StepOutcome reduced)
     {
         foreach (BackwardFailure failure in Failures) failure.ThrowIfAny();
         if (!float.IsFinite(reduced.Loss)) strategy.Layout.ExplainNonFinite(() => Batch.HasFiniteLoss(strategy));

@@ -7,13 +7,13 @@ internal static class Preemption
 {
     /// <summary>Saves the last fit if any rank asked for that, once all ranks know of a cancellation. Collective.</summary>
     /// <returns>The exception to throw.</returns>
-    public static OperationCanceledException SaveTogether(TrainerState state, string what, CancellationToken cancellationToken)
+    public static OperationCanceledException SaveTogether(TrainerState state, string operation, CancellationToken cancellationToken)
     {
-        string message = $"{what} was cancelled";
+        string message = $"{operation} was cancelled";
         CheckpointCallback checkpoints = state.Checkpoints;
         FitControl control = state.Control;
         bool isRequested = control.Read(cancellationToken).HasFlag(ControlRequests.Save);
-        if (checkpoints.Emergency is null || !state.HasState || state.LargestOfRanks(isRequested ? 1 : 0) == 0)
+        if (checkpoints.Emergency is null || !state.HasState || state.AllReduceMax(isRequested ? 1 : 0) == 0)
         {
             return new(message, cancellationToken);
         }
@@ -25,8 +25,8 @@ internal static class Preemption
         checkpoints.SaveBetweenFits();
         // Without a process group only the first rank writes, and the others must not exit before it is done.
         long steps = state.Position.TotalSteps;
-        return state.LargestOfRanks(state.Strategy.IsMain && checkpoints.SavedStep == steps ? steps : -1) is >= 0 and long saved
-            ? Saved(state, message, saved, cancellationToken)
+        return state.AllReduceMax(state.Strategy.IsMain && checkpoints.SavedStep == steps ? steps : -1) is >= 0 and long saved
+            ? CreateSavedException(state, message, saved, cancellationToken)
             : new OperationCanceledException(message, cancellationToken);
     }
 
@@ -41,24 +41,24 @@ internal static class Preemption
         if (!isRequested || !state.HasReplica || checkpoints.Emergency is not { } emergency) return null;
         checkpoints.Current!.Wait();
         // The lock chooses among several survivors.
-        using IDisposable? held = emergency.Options.Storage.TryLock();
-        return held is not null && emergency.Write(new TrainingState([state.Snapshot()])) is { } step
-            ? Saved(state, "training was cancelled, and a rank failed", step, cancellationToken)
+        using IDisposable? storageLock = emergency.Options.Storage.TryLock();
+        return storageLock is not null && emergency.Write(new TrainingState([state.Snapshot()])) is { } step
+            ? CreateSavedException(state, "training was cancelled, and a rank failed", step, cancellationToken)
             : null;
     }
 
     /// <summary>Limits the wait for other ranks after a cancellation. Returns null if a supervisor does that.</summary>
     public static IDisposable? StartDeadline(TrainerState state, CancellationToken cancellationToken)
     {
-        return state.Control.IsSupervised ? null : new StopDeadline(state.Control, FindLoneSave, cancellationToken);
+        return state.Control.IsSupervised ? null : new StopDeadline(state.Control, FindSoloSave, cancellationToken);
 
-        LoneSave? FindLoneSave() =>
+        SoloSave? FindSoloSave() =>
             state is { HasReplica: true, Checkpoints.Emergency: not null, Strategy.Others.Groups: [var group, ..] }
                 ? new(group.Communicator, HasFullState: true)
                 : null;
     }
 
-    private static TrainingCanceledException Saved(TrainerState state, string message, long step, CancellationToken cancellationToken)
+    private static TrainingCanceledException CreateSavedException(TrainerState state, string message, long step, CancellationToken cancellationToken)
     {
         TrainingReport report = state.Fit!.Report(state.Position.TotalSteps, state.Position.Epoch, FitEnd.Cancellation);
         return new($"{message}; step {step} is saved", report, step, cancellationToken);

@@ -42,9 +42,9 @@ internal sealed class StepBatch<TBatch>(Objective<TBatch> objective) : StepBatch
         return totals.IsFinite;
     }
 
-    internal override ReadOnlySpan<long> SamplesAtWork => samples!.PlacesOf(AtWork);
+    internal override ReadOnlySpan<long> CurrentSamples => samples!.PlacesOf(CurrentMicroBatch);
 
-    internal override IReadOnlyList<(Tensor Now, Tensor Next)> WithNext()
+    internal override IReadOnlyList<(Tensor Now, Tensor Next)> PairWithNextBatch()
     {
         StepPhase before = Clock?.Enter(StepPhase.Data) ?? default;
         StepSamples<TBatch>? next = samples!.Next;
@@ -78,5 +78,5 @@ internal sealed class StepBatch<TBatch>(Objective<TBatch> objective) : StepBatch
 
     private protected override LossTerm Run(int index) => objective.Run(Read(index));
 
-    private protected override LossTerm LossOf(Tensor output, Tensor labels) => objective.Of(output, labels);
+    private protected override LossTerm LossOf(Tensor output, Tensor labels) => objective.ComputeLoss(output, labels);
 }

@@ -18,12 +18,12 @@ internal sealed class StopDeadline : IDisposable
     private readonly CancellationTokenSource ended = new();
     private readonly CancellationTokenRegistration registration;
     private readonly FitControl control;
-    private readonly Func<LoneSave?> findSave;
+    private readonly Func<SoloSave?> findSave;
 
     /// <param name="control">Has the grace period, and says whether a cancellation saves.</param>
     /// <param name="findSave">Returns what this rank could save without the others; null for nothing. Thread-safe.</param>
     /// <param name="cancellationToken">Starts the grace period.</param>
-    public StopDeadline(FitControl control, Func<LoneSave?> findSave, CancellationToken cancellationToken)
+    public StopDeadline(FitControl control, Func<SoloSave?> findSave, CancellationToken cancellationToken)
     {
         this.control = control;
         this.findSave = findSave;
@@ -50,7 +50,7 @@ internal sealed class StopDeadline : IDisposable
         for (int quarter = 1; quarter < Quarters; quarter++)
         {
             Communicator? communicator = findSave()?.Communicator;
-            Action? dropSilentRanks = communicator?.CallRoll();
+            Action? dropSilentRanks = communicator?.PingPeers();
             await Task.Delay(grace / Quarters, cancellationToken).ConfigureAwait(false);
             // Outside a process group there is no roll call, so a joint save gets one more quarter instead.
             bool isOverdue = quarter >= (Quarters / 2) + (control.IsSavingToStop ? 1 : 0);
@@ -68,4 +68,4 @@ internal sealed class StopDeadline : IDisposable
 /// <summary>A save that one rank could make without the others.</summary>
 /// <param name="Communicator">The ranks that it would stop waiting for.</param>
 /// <param name="HasFullState">Whether it has the whole state. Otherwise the rank waits for every process that still answers.</param>
-internal sealed record LoneSave(Communicator Communicator, bool HasFullState);
+internal sealed record SoloSave(Communicator Communicator, bool HasFullState);

@@ -40,15 +40,15 @@ internal sealed class TermsObjective<TBatch>(nn.Module model, Func<TBatch, LossT
         }
 
         if (IsGlobal) step.Collectives.AreCalled = true;
-        if (step.CountPasses() > 1) weights = AddUpOverRanks(CountInAdvance());
+        if (step.CountPasses() > 1) weights = AllReduceWeights(MeasureWeights());
     }
 
     public override LossTerm Run(TBatch batch)
     {
         LossTerms terms = Compute(batch);
-        weights ??= AddUpOverRanks(AddWeights(terms, []));
+        weights ??= AllReduceWeights(AddWeights(terms, []));
         // The step multiplies a mean loss by the micro-batch's share of the samples.
-        double scale = (double)(IsGlobal ? step.GlobalSize : step.LocalSize) / step.SizeOf(step.AtWork);
+        double scale = (double)(IsGlobal ? step.GlobalSize : step.LocalSize) / step.SizeOf(step.CurrentMicroBatch);
         IEnumerable<Tensor> parts = terms.All.Select(term =>
         {
             double weight = FindWeight(term.Name);
@@ -75,7 +75,7 @@ internal sealed class TermsObjective<TBatch>(nn.Module model, Func<TBatch, LossT
 
     private Dictionary<string, double> AddWeights(LossTerms terms, Dictionary<string, double> sums)
     {
-        bool isDummy = step.AtWork >= step.MicroBatches;
+        bool isDummy = step.CurrentMicroBatch >= step.MicroBatches;
         foreach ((string name, LossSum sum, _) in terms.All)
         {
             sums[name] = sums.GetValueOrDefault(name) + (isDummy ? 0 : LossTerm.Of(sum).Weight!.Value);
@@ -85,19 +85,19 @@ internal sealed class TermsObjective<TBatch>(nn.Module model, Func<TBatch, LossT
     }
 
     // One sum in most steps. Its last value counts the ranks that have a new term.
-    private Dictionary<string, double> AddUpOverRanks(Dictionary<string, double> local)
+    private Dictionary<string, double> AllReduceWeights(Dictionary<string, double> local)
     {
         if (strategy.UpdatesLocally) strategy.GlobalBatch.EstimateTermWeights(local, new(step.LocalSize, step.GlobalSize));
         if (!IsGlobal) return local;
         double[] sums = [.. names.Select(name => local.GetValueOrDefault(name)), local.Keys.All(names.Contains) ? 0 : 1];
         strategy.Sum(sums);
         if (sums[^1] == 0) return names.Zip(sums).ToDictionary();
-        names = TermNames.Unite(strategy, names.Union(local.Keys));
-        return AddUpOverRanks(local);
+        names = TermNames.AllGather(strategy, names.Union(local.Keys));
+        return AllReduceWeights(local);
     }
 
     /// <summary>Runs all micro-batches for their weights. The passes that follow find the same buffers and random numbers.</summary>
-    private Dictionary<string, double> CountInAdvance()
+    private Dictionary<string, double> MeasureWeights()
     {
         using DisposeScope scope = NewDisposeScope();
         using var noGradient = no_grad();
@@ -109,7 +109,7 @@ internal sealed class TermsObjective<TBatch>(nn.Module model, Func<TBatch, LossT
         try
         {
             Dictionary<string, double> sums = [];
-            for (int index = 0; index < step.CountPasses(); index++) CountPass(index, sums);
+            for (int index = 0; index < step.CountPasses(); index++) MeasurePassWeights(index, sums);
             return sums;
         }
         finally
@@ -119,7 +119,7 @@ internal sealed class TermsObjective<TBatch>(nn.Module model, Func<TBatch, LossT
         }
     }
 
-    private void CountPass(int index, Dictionary<string, double> sums)
+    private void MeasurePassWeights(int index, Dictionary<string, double> sums)
     {
         using DisposeScope scope = NewDisposeScope();
         using PassCollectives.Scope pass = step.BeginPass(index);

@@ -7,7 +7,7 @@ namespace Skein.Training;
 /// <summary>Runs a trainer's calls on a training thread, under the launcher's signals, and explains failures to the other ranks.</summary>
 internal sealed class TrainerCalls(TrainerState state)
 {
-    private bool hasExplained;
+    private bool hasReportedFailure;
     private bool usesLauncher;
 
     /// <summary>Runs a fit. Without checkpoint settings it takes the launcher's, unless an elastic job has seen to that.</summary>
@@ -28,13 +28,13 @@ internal sealed class TrainerCalls(TrainerState state)
                 Start, () => state.Control.RequestCheckpoint(), () => state.Strategy.IsMain, cancellationToken)
             : Start(cancellationToken);
 
-        Task<T> Start(CancellationToken token) => TrainingThread.Run($"skein-{name}-{state.Strategy.Rank}", () => Guard(body, token));
+        Task<T> Start(CancellationToken token) => TrainingThread.Run($"skein-{name}-{state.Strategy.Rank}", () => RunGuarded(body, token));
     }
 
-    private T Guard<T>(Func<CancellationToken, T> body, CancellationToken cancellationToken)
+    private T RunGuarded<T>(Func<CancellationToken, T> body, CancellationToken cancellationToken)
     {
-        if (hasExplained) state.Strategy.Others.ExplainLeaving(null);
-        hasExplained = false;
+        if (hasReportedFailure) state.Strategy.Others.ExplainLeaving(null);
+        hasReportedFailure = false;
         // Afterwards the program may shuffle or split its data, which needs the same numbers on all ranks.
         using IDisposable? generator = state.RandomPerRank ? DeviceGenerator.Preserve() : null;
         using IDisposable? deadline = Preemption.StartDeadline(state, cancellationToken);
@@ -54,11 +54,11 @@ internal sealed class TrainerCalls(TrainerState state)
         }
         catch (Exception error) when (error is not (SkeinException or OperationCanceledException))
         {
-            var full = error is ExternalException ? DeviceOutOfMemoryException.From(error, $"{state.Device}", state.MemoryRemedy) : null;
+            var outOfMemory = error is ExternalException ? DeviceOutOfMemoryException.From(error, $"{state.Device}", state.MemoryRemedy) : null;
             // Otherwise the other ranks would only see that this one is gone.
-            state.Strategy.Others.ExplainLeaving(full ?? error);
-            hasExplained = true;
-            if (full is not null) throw full;
+            state.Strategy.Others.ExplainLeaving(outOfMemory ?? error);
+            hasReportedFailure = true;
+            if (outOfMemory is not null) throw outOfMemory;
             throw;
         }
     }

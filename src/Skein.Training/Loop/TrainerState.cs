@@ -9,7 +9,7 @@ internal sealed class TrainerState
 {
     private TrainingState? pending;
     private bool isPrepared;
-    private long inferences;
+    private long inferenceCount;
 
     public TrainerState(nn.Module model, OptimizerBinding optimizer)
     {
@@ -110,12 +110,12 @@ internal sealed class TrainerState
     /// <summary>Whether <see cref="Snapshot"/> is the whole state after a whole step, so that this rank can save it alone.</summary>
     public bool HasReplica => Strategy is IServedModel served
         ? served.IsSalvaged
-        : HasState && Replicas.IsTrusted && Strategy is { IsConsistent: true, ShardsParameters: false };
+        : HasState && Replicas.IsVerified && Strategy is { IsConsistent: true, ShardsParameters: false };
 
     /// <summary>After a failure, fetches the state that servers hold, if it is worth saving. See <see cref="HasReplica"/>.</summary>
     public void Salvage(Exception cause)
     {
-        if (!HasState || !RestingState.IsSoundAfter(cause) || Checkpoints.Emergency is not { } emergency) return;
+        if (!HasState || !IdleState.IsSoundAfter(cause) || Checkpoints.Emergency is not { } emergency) return;
         (Strategy as IServedModel)?.Salvage(cause, emergency.Options.Warn);
     }
 
@@ -127,7 +127,7 @@ internal sealed class TrainerState
 
     /// <summary>Returns views of this rank's model, optimizer, strategy and schedule state, and the position.</summary>
     public IReadOnlyList<StateTensor> State() =>
-        [.. Parts(), .. Schedules.State(), .. Strategy.TrainedAhead.State(), .. StreamCursor?.State(Position) ?? []];
+        [.. ListRestorableState(), .. Schedules.State(), .. Strategy.TrainedAhead.State(), .. StreamCursor?.State(Position) ?? []];
 
     /// <summary>Returns <see cref="State"/>, plus what a fit needs to continue exactly as if it had not been interrupted.</summary>
     public IReadOnlyList<StateTensor> Snapshot() => [.. State(), .. Fit?.State() ?? [], .. History.State(), RankGenerator.State(Strategy)];
@@ -156,7 +156,7 @@ internal sealed class TrainerState
     }
 
     /// <summary>Applies <see cref="Resumed"/> a second time, before the fit has started. Collective.</summary>
-    public void RestoreAgain() => LearnedState.Restore(Resumed!, Parts(Resumed), Strategy, Model);
+    public void RestoreAgain() => LearnedState.Restore(Resumed!, ListRestorableState(Resumed), Strategy, Model);
 
     /// <summary>Attaches the model for evaluation or prediction, which need an optimizer only to apply a restore. Collective.</summary>
     public void PrepareForInference<TInput>(Dataset<TInput> data, int batchSize)
@@ -164,22 +164,22 @@ internal sealed class TrainerState
         Attach();
         TrainingSetupCheck.Check(Strategy, data, ("the batch size", batchSize));
         if (pending is not null) PrepareOptimizer();
-        inferences++;
+        inferenceCount++;
         // Training steps have the streams from 0 up.
-        if (RandomPerRank) RankGenerator.Seed(Strategy, (long)new SplitMix64(Seed, -inferences).State);
+        if (RandomPerRank) RankGenerator.Seed(Strategy, (long)new SplitMix64(Seed, -inferenceCount).State);
     }
 
     /// <summary>Returns the report of a fit that the resumed run had already completed; null if the fit has to run.</summary>
     public TrainingReport? SkipCompletedFit(int epochs)
     {
         if (Resumed is not null) History.Restore(Resumed);
-        if (History.PassOver(epochs) is not { } fit) return null;
+        if (History.TrySkip(epochs) is not { } fit) return null;
         // Restored again for the fit that continues: its optimizer may have more parameters, and the program may change the model first.
-        if (!History.IsAhead) pending = Resumed;
+        if (!History.HasFitsToSkip) pending = Resumed;
         Checkpoints.Current?.Complete();
         (TrainingPosition start, NextFitStart) = (NextFitStart, fit.End);
         var empty = new FitTally(Strategy, isSum: false);
-        return empty.Report(fit.End.TotalSteps - start.TotalSteps, fit.End.Epoch - start.Epoch) with { End = fit.Why };
+        return empty.Report(fit.End.TotalSteps - start.TotalSteps, fit.End.Epoch - start.Epoch) with { End = fit.Reason };
     }
 
     /// <summary>Starts a fit's callbacks, and hands it the resumed state. Collective.</summary>
@@ -190,20 +190,20 @@ internal sealed class TrainerState
         foreach (ITrainerCallback callback in fit.Callbacks) callback.OnFitStart(fit);
         Resumed = null;
         Extra.Restored = null;
-        Checkpoints.Current?.ReleaseFound();
+        Checkpoints.Current?.ReleaseResumedCheckpoint();
     }
 
     /// <summary>Returns the largest of the ranks' values. Collective.</summary>
-    public long LargestOfRanks(long local) => (long)Strategy.Gather([local]).Max(static rank => rank[0]);
+    public long AllReduceMax(long local) => (long)Strategy.Gather([local]).Max(static rank => rank[0]);
 
-    private IReadOnlyList<StateTensor> Parts(TrainingState? saved = null)
+    private IReadOnlyList<StateTensor> ListRestorableState(TrainingState? saved = null)
     {
         if (!isPrepared) throw new InvalidOperationException("the trainer has no state yet: call FitAsync first");
-        IReadOnlyList<StateTensor> learned = LearnedState.Of(Strategy, Model, Optimizer.Current!, saved);
-        return [.. learned, PositionTensor(), .. Extra.State(), .. Scaler?.State() ?? [], .. ListAddedState?.Invoke(saved) ?? []];
+        IReadOnlyList<StateTensor> learned = LearnedState.ListParts(Strategy, Model, Optimizer.Current!, saved);
+        return [.. learned, CreatePositionTensor(), .. Extra.State(), .. Scaler?.State() ?? [], .. ListAddedState?.Invoke(saved) ?? []];
     }
 
-    private StateTensor PositionTensor()
+    private StateTensor CreatePositionTensor()
     {
         StateTensor part = StateTensor.OfNumbers("position", Position.ToNumbers());
         return part with { Restored = () => Position = TrainingPosition.OfNumbers(part.Value.data<long>().ToArray()) };
@@ -213,14 +213,14 @@ internal sealed class TrainerState
     /// <returns>The parts that receive the pending state.</returns>
     private IReadOnlyList<StateTensor> ChooseStateToRestore(TrainingState state)
     {
-        IReadOnlyList<StateTensor> parts = Parts(state);
+        IReadOnlyList<StateTensor> parts = ListRestorableState(state);
         if (Membership is null) return parts;
         bool isComplete = Strategy.Others.Groups.Aggregate(parts.All(state.Covers), static (all, group) => Agreement.All(group, all));
         if (isComplete) return parts;
 
         if (Checkpoints.Current is not null) Checkpoints.ResumeFromLatest();
-        if (pending != state) return Parts(pending);
-        if (Strategy.ShardsParameters) LearnedState.RequireWholeModel(state.WithTiedNames(Model), parts, Strategy);
+        if (pending != state) return ListRestorableState(pending);
+        if (Strategy.ShardsParameters) LearnedState.RequireFullModel(state.WithTiedNames(Model), parts, Strategy);
         return parts;
     }
 }

@@ -57,7 +57,7 @@ internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> sou
 
         source.Advance(samples);
         fit.Tally.Add(outcome, samples.GlobalCount);
-        StepInfo info = Describe(outcome, localSamples, Stopwatch.GetElapsedTime(start), state.Strategy.CommunicationTime - waitedBefore);
+        StepInfo info = CreateStepInfo(outcome, localSamples, Stopwatch.GetElapsedTime(start), state.Strategy.CommunicationTime - waitedBefore);
         if (!samples.IsComparable) info = info with { OwnLoss = null };
         try
         {
@@ -91,10 +91,10 @@ internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> sou
         state.Position = state.Position.AtEpoch(epoch.Epoch + 1);
         state.Strategy.TrainedAhead.Forget(epoch.Epoch);
         state.Schedules.EndEpoch(source.JobPosition);
-        if (state.Schedules.FollowsTrainingLoss(validates: fit.Evaluations is not null))
+        if (state.Schedules.DependsOnTrainingLoss(validates: fit.Evaluations is not null))
         {
             double loss = state.SharedWork?.AverageLoss(epoch.Loss) ?? epoch.Loss;
-            state.Schedules.Measured(loss);
+            state.Schedules.ReportMetric(loss);
         }
 
         foreach (ITrainerCallback callback in fit.Callbacks) callback.OnEpochEnd(fit, epoch);
@@ -106,7 +106,7 @@ internal sealed class TrainingLoop<TBatch>(FitState fit, BatchSource<TBatch> sou
         fit.ThrowDeferredError();
     }
 
-    private StepInfo Describe(StepOutcome outcome, int localSamples, TimeSpan elapsed, TimeSpan waited)
+    private StepInfo CreateStepInfo(StepOutcome outcome, int localSamples, TimeSpan elapsed, TimeSpan waited)
     {
         StepPhases phases = fit.Clock.ReadAndReset();
         LocalGradient? gradient = step.Batch.LocalNorm.ReadAndReset(state.Strategy.ModelPart);

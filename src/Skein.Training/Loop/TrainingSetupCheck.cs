@@ -21,13 +21,13 @@ internal static class TrainingSetupCheck
     {
         string[] facts = [.. settings.Select(
             static setting => string.Create(CultureInfo.InvariantCulture, $"{setting.What}\t{setting.Value ?? "none"}"))];
-        if (strategy.Others.Difference(facts) is not { } difference) return;
+        if (strategy.Others.FindDifference(facts) is not { } difference) return;
         throw new InvalidOperationException(
             $"the ranks' training setups differ: {difference}; use the same data and settings on every rank");
     }
 
     /// <summary>Returns each rank's number of samples, or a single number if all ranks have the same dataset. Collective.</summary>
-    public static int[] CountsOfRanks<TBatch>(Strategy strategy, Dataset<TBatch> data)
+    public static int[] AllGatherSampleCounts<TBatch>(Strategy strategy, Dataset<TBatch> data)
     {
         if (data.Division is { } division)
         {

@@ -59,5 +59,5 @@ public sealed record Validation<TBatch>(Dataset<TBatch> Data)
     internal bool IncludesEnds { get; init; }
 
     /// <summary>Sees the outputs of one trainer's validations, or null.</summary>
-    internal IValidationJudge? Judge { get; init; }
+    internal IValidationMetric? Metric { get; init; }
 }

@@ -117,7 +117,7 @@ internal sealed class ProgramResults(RunWriter run, int worldSize)
         using var hash = IncrementalHash.CreateHash(HashAlgorithmName.SHA256);
         HashSet<string> parameters = [.. model.named_parameters().Select(static entry => entry.name)];
         long count = 0;
-        IEnumerable<(string Name, Tensor Value)> measured = ParameterChecksum.Read(state, parameters, hash).Select(entry =>
+        IEnumerable<(string Name, Tensor Value)> measured = ParameterChecksum.HashWhileEnumerating(state, parameters, hash).Select(entry =>
         {
             if (parameters.Contains(entry.Name)) count += entry.Value.numel();
             return entry;
@@ -186,7 +186,7 @@ internal sealed class ProgramResults(RunWriter run, int worldSize)
     private void SaveModel(nn.Module model, IEnumerable<(string Name, Tensor Value)> state, bool mayPostpone)
     {
         // Parameter servers may be gone when the process exits.
-        if (!IsDue && mayPostpone && RemoteEmbedding.In(model).Length == 0)
+        if (!IsDue && mayPostpone && RemoteEmbedding.FindAll(model).Length == 0)
         {
             // The program may change or dispose the model before it exits.
             KeepState([.. state.Select(static entry => (entry.Name, CopyOf(entry.Value)))]);

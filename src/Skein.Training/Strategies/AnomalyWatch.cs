@@ -13,7 +13,7 @@ internal sealed class AnomalyWatch : IDisposable
     private readonly int rank;
     private readonly Action? unhook;
     private readonly Stack<object?[]> calls = [];
-    private NonFiniteValueException? first;
+    private NonFiniteValueException? firstAnomaly;
     private long step;
 
     /// <summary>Follows a model.</summary>
@@ -23,7 +23,7 @@ internal sealed class AnomalyWatch : IDisposable
     public AnomalyWatch(nn.Module model, StepBatch batch, int rank)
     {
         (this.batch, this.rank) = (batch, rank);
-        unhook = ModuleCalls.HookAll(model, "", Before, After);
+        unhook = ModuleCalls.HookAll(model, "", BeforeForward, AfterForward);
     }
 
     /// <summary>The anomaly that was found in a backward pass, where nothing may throw.</summary>
@@ -32,53 +32,53 @@ internal sealed class AnomalyWatch : IDisposable
     /// <summary>Begins with a step, counted from 1.</summary>
     public void Begin(long number)
     {
-        (step, first) = (number, null);
+        (step, firstAnomaly) = (number, null);
         calls.Clear();
     }
 
     /// <summary>The loss of a micro-batch is no number.</summary>
     /// <exception cref="NonFiniteValueException">Always.</exception>
-    public void EndByLoss() => throw first ?? Found(null, "the loss, although the model's outputs were finite", null);
+    public void ThrowForNonFiniteLoss() => throw firstAnomaly ?? CreateError(null, "the loss, although the model's outputs were finite", null);
 
     /// <inheritdoc/>
     public void Dispose() => unhook?.Invoke();
 
-    private void Before(object?[] inputs, string name, bool isLeaf)
+    private void BeforeForward(object?[] inputs, string name, bool isLeaf)
     {
         if (!is_grad_enabled()) return;
-        if (name.Length == 0 && first is null && ModuleCalls.TensorsOf(inputs).FirstOrDefault(HasOther) is { } bad)
+        if (name.Length == 0 && firstAnomaly is null && ModuleCalls.TensorsOf(inputs).FirstOrDefault(HasNonFinite) is { } bad)
         {
-            first = Found(null, "the input samples", bad);
+            firstAnomaly = CreateError(null, "the input samples", bad);
         }
 
         // A module with children may change its input in place, which what tells of a backward pass does not allow.
         int input = isLeaf ? Array.FindIndex(inputs, static input => input is Tensor { requires_grad: true }) : -1;
-        if (input >= 0) inputs[input] = BackwardNotice.At((Tensor)inputs[input]!, gradient => Failure.Run(() => Look(gradient, name)));
+        if (input >= 0) inputs[input] = BackwardNotice.At((Tensor)inputs[input]!, gradient => Failure.Run(() => CheckGradient(gradient, name)));
         calls.Push([.. inputs]);
     }
 
-    private void After(object? output, string name, nn.Module module)
+    private void AfterForward(object? output, string name, nn.Module module)
     {
-        if (!is_grad_enabled() || !calls.TryPop(out object?[]? inputs) || first is not null) return;
-        if (ModuleCalls.TensorsOf(output).FirstOrDefault(HasOther) is not { } bad) return;
+        if (!is_grad_enabled() || !calls.TryPop(out object?[]? inputs) || firstAnomaly is not null) return;
+        if (ModuleCalls.TensorsOf(output).FirstOrDefault(HasNonFinite) is not { } bad) return;
         string what = name.Length == 0 ? "the model" : $"module '{name}'";
-        string? parameter = module.named_parameters(recurse: false).FirstOrDefault(static entry => HasOther(entry.parameter)).name;
-        first = Found(name, parameter is not null ? $"the parameter '{parameter}' of {what}, which the last update made non-finite"
-            : ModuleCalls.TensorsOf(inputs).Any(HasOther) ? $"the computation before {what}"
+        string? parameter = module.named_parameters(recurse: false).FirstOrDefault(static entry => HasNonFinite(entry.parameter)).name;
+        firstAnomaly = CreateError(name, parameter is not null ? $"the parameter '{parameter}' of {what}, which the last update made non-finite"
+            : ModuleCalls.TensorsOf(inputs).Any(HasNonFinite) ? $"the computation before {what}"
             : $"the output of {what} ({module.GetType().Name}), whose inputs and parameters were finite", bad);
     }
 
-    private void Look(Tensor gradient, string name)
+    private void CheckGradient(Tensor gradient, string name)
     {
-        if (HasOther(gradient)) throw first ?? Found(name, $"the backward pass of module '{name}', whose outputs were finite", gradient);
+        if (HasNonFinite(gradient)) throw firstAnomaly ?? CreateError(name, $"the backward pass of module '{name}', whose outputs were finite", gradient);
     }
 
-    private NonFiniteValueException Found(string? layer, string place, Tensor? value) => new(rank, step, layer, place, SamplesOf(value));
+    private NonFiniteValueException CreateError(string? layer, string place, Tensor? value) => new(rank, step, layer, place, FindNonFiniteSamples(value));
 
     /// <summary>The samples whose rows are no numbers.</summary>
-    private long[] SamplesOf(Tensor? value)
+    private long[] FindNonFiniteSamples(Tensor? value)
     {
-        ReadOnlySpan<long> samples = batch.SamplesAtWork;
+        ReadOnlySpan<long> samples = batch.CurrentSamples;
         if (value is null || value.dim() == 0 || samples.IsEmpty || value.shape[0] % samples.Length != 0) return [];
         using var scope = NewDisposeScope();
         using var noGradient = no_grad();
@@ -87,7 +87,7 @@ internal sealed class AnomalyWatch : IDisposable
         return [.. samples.ToArray().Where((_, i) => !rows[i])];
     }
 
-    private static bool HasOther(Tensor tensor)
+    private static bool HasNonFinite(Tensor tensor)
     {
         if (!tensor.is_floating_point()) return false;
         using var scope = NewDisposeScope();

@@ -65,7 +65,7 @@ internal sealed class CustomLoopCheck(Strategy strategy)
     public bool IsEqualOnAllRanks(ulong hash)
     {
         double[][] hashes = strategy.Gather([hash >> 32, hash & uint.MaxValue]);
-        return hashes.All(other => other.SequenceEqual(hashes[0]));
+        return hashes.All(rankHash => rankHash.SequenceEqual(hashes[0]));
     }
 
     /// <summary>Warns about a loop that seems to have trained without the strategy. It needs no other rank.</summary>

@@ -58,7 +58,7 @@ internal static class DeclaredTraits
     public static StrategyTraits ParameterServers => Independent with
     {
         HasServers = true,
-        LeavesOutNonFinite = true,
+        SkipsNonFiniteSteps = true,
         AcceptsUnfreezing = true,
         ObstacleToMuon = "parameter servers, which split the matrices",
     };
@@ -87,7 +87,7 @@ internal static class DeclaredTraits
     {
         IsExact = !compresses,
         CompressesGradients = compresses,
-        LeavesOutNonFinite = compresses,
+        SkipsNonFiniteSteps = compresses,
         ExchangesOnlyGradients = true,
         AcceptsUnequalBatches = true,
         AcceptsSparseGradients = !compresses,
@@ -113,7 +113,7 @@ internal static class DeclaredTraits
     public static StrategyTraits ForModelParallel(StrategyTraits inner, int ranks) => Collective with
     {
         IsExact = inner.IsExact,
-        LeavesOutNonFinite = inner.LeavesOutNonFinite,
+        SkipsNonFiniteSteps = inner.SkipsNonFiniteSteps,
         ShardsState = inner.ShardsState || ranks > 1,
         ShardsModel = inner.ShardsModel || ranks > 1,
         AcceptsNccl = true,

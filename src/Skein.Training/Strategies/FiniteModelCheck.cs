@@ -15,19 +15,19 @@ internal sealed class FiniteModelCheck(Strategy strategy, nn.Module model)
     /// <summary>The advice to a program whose training has diverged.</summary>
     public const string DefaultRemedy = "lower the learning rate, clip the gradients, or set Trainer.DetectAnomaly to find the source";
 
-    private readonly HashSet<string> unbounded =
+    private readonly HashSet<string> unboundedBuffers =
         [.. model.named_buffers().Where(static entry => double.IsInfinity(FindRange(entry.buffer).Max)).Select(static entry => entry.name)];
 
-    private readonly HashSet<string> masked =
+    private readonly HashSet<string> maskedParameters =
         [.. model.named_parameters().Where(static entry => IsMasked(entry.parameter)).Select(static entry => entry.name)];
 
     /// <summary>Runs the check, after the strategy has completed the model. Collective if the ranks divide the model.</summary>
     /// <exception cref="InvalidOperationException">A tensor is NaN or infinite; the same on every rank.</exception>
-    public void Run(string remedy) => ThrowIfAny(FindParameter(remedy) ?? FindBuffer(remedy));
+    public void Run(string remedy) => ThrowIfAny(FindNonFiniteParameter(remedy) ?? FindNonFiniteBuffer(remedy));
 
     /// <summary>Checks the parameters between two steps, because of a symptom that the error names. Collective like a whole run.</summary>
     public void CheckParameters(string symptom, string remedy) =>
-        ThrowIfAny(FindParameter(remedy) is { } fault ? $"{symptom}, and {fault}" : null);
+        ThrowIfAny(FindNonFiniteParameter(remedy) is { } fault ? $"{symptom}, and {fault}" : null);
 
     /// <summary>Returns the names under which this rank saves the trained parameters that are not masks.</summary>
     public HashSet<string> ListFiniteTensors() =>
@@ -35,7 +35,7 @@ internal sealed class FiniteModelCheck(Strategy strategy, nn.Module model)
         .. from holder in strategy.Layout.Holders(model)
            where holder.IsTrained
            from piece in holder.Pieces
-           where !masked.Contains(piece.Name)
+           where !maskedParameters.Contains(piece.Name)
            select StateTensor.NameOf("model", piece.Name),
     ];
 
@@ -59,7 +59,7 @@ internal sealed class FiniteModelCheck(Strategy strategy, nn.Module model)
         return hasValues ? (values.min().ReadNumber(), values.max().ReadNumber()) : (0, 0);
     }
 
-    private string? FindParameter(string remedy)
+    private string? FindNonFiniteParameter(string remedy)
     {
         foreach (ParameterHolder holder in strategy.Layout.Holders(model).Where(static holder => holder.IsTrained))
         {
@@ -67,7 +67,7 @@ internal sealed class FiniteModelCheck(Strategy strategy, nn.Module model)
             {
                 using Tensor values = part.Value;
                 (double min, double max) = FindRange(values);
-                bool isSound = max < double.PositiveInfinity && (double.IsFinite(min) || masked.Contains(part.Parameter));
+                bool isSound = max < double.PositiveInfinity && (double.IsFinite(min) || maskedParameters.Contains(part.Parameter));
                 if (!isSound) return $"the parameter '{part.Parameter}' has NaN or infinite values; {remedy}";
             }
         }
@@ -75,12 +75,12 @@ internal sealed class FiniteModelCheck(Strategy strategy, nn.Module model)
         return null;
     }
 
-    private string? FindBuffer(string remedy)
+    private string? FindNonFiniteBuffer(string remedy)
     {
         foreach ((string name, Tensor buffer) in model.named_buffers())
         {
             double max = FindRange(buffer).Max;
-            bool hasOverflowed = double.IsPositiveInfinity(max) && !unbounded.Contains(name);
+            bool hasOverflowed = double.IsPositiveInfinity(max) && !unboundedBuffers.Contains(name);
             if (!double.IsNaN(max) && !hasOverflowed) continue;
             string advice = name.EndsWith("running_var", StringComparison.Ordinal)
                 ? $"if a batch norm layer gets one row at a time, run it with call(), not forward(); otherwise {remedy}"

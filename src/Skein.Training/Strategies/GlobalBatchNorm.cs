@@ -40,34 +40,34 @@ internal sealed class GlobalBatchNorm(ProcessGroup group) : IBatchNormalizer, ID
         long channels = input.shape[1];
         long[] dimensions = [0, .. Enumerable.Range(2, (int)input.dim() - 2).Select(static dimension => (long)dimension)];
         long[] shape = [1, channels, .. Enumerable.Repeat(1L, (int)input.dim() - 2)];
-        Tensor wide = input.to(float32);
+        Tensor input32 = input.to(float32);
         Tensor localCount = full(1, (float)(input.numel() / channels), device: input.device);
-        Tensor sums = Total(Counted(cat([wide.sum(dimensions), localCount])));                                 // [channels + 1]
+        Tensor sums = SumUnlessAlone(ZeroIfDummy(cat([input32.sum(dimensions), localCount])));                                 // [channels + 1]
         Tensor count = sums[channels].detach().clamp_min(1);
         Tensor mean = sums.narrow(0, 0, channels) / count;
         // A single value has no variance, so the running statistics stand in, as in BatchNormHooks. The host need not wait for the count.
         Tensor hasVariance = count.gt(1);
         if (layer.RunningMean is not null) mean = where(hasVariance, mean, layer.RunningMean.to(float32));
         // From the mean, and not from the sum of squares, whose digits it would take.
-        Tensor centred = Counted(wide - mean.view(shape));
-        Tensor variance = Total(centred.square().sum(dimensions)) / count;
+        Tensor centred = ZeroIfDummy(input32 - mean.view(shape));
+        Tensor variance = SumUnlessAlone(centred.square().sum(dimensions)) / count;
         if (layer.RunningVariance is not null) variance = where(hasVariance, variance, layer.RunningVariance.to(float32));
-        if (isTraining && layer.RunningMean is not null) Track(layer, mean, variance, count);
+        if (isTraining && layer.RunningMean is not null) UpdateRunningStatistics(layer, mean, variance, count);
         Tensor output = centred * (variance + layer.Epsilon).rsqrt().view(shape);
         if (layer.Weight is not null) output = output * layer.Weight.to(float32).view(shape);
         if (layer.Bias is not null) output = output + layer.Bias.to(float32).view(shape);
         return output.to(input.dtype).MoveToOuterDisposeScope();
 
         // Multiplied, not replaced, so that a dummy pass still reaches the collectives of the backward pass.
-        Tensor Counted(Tensor values) => isDummy ? values * 0 : values;
+        Tensor ZeroIfDummy(Tensor values) => isDummy ? values * 0 : values;
 
-        Tensor Total(Tensor part) => isAlone ? part : Sum(part);
+        Tensor SumUnlessAlone(Tensor part) => isAlone ? part : Sum(part);
     }
 
     public void Dispose() => collectives.Dispose();
 
     // Without a variance, the given statistics are the running ones, which therefore stay.
-    private static void Track(BatchNormValues layer, Tensor mean, Tensor variance, Tensor count)
+    private static void UpdateRunningStatistics(BatchNormValues layer, Tensor mean, Tensor variance, Tensor count)
     {
         using var noGradient = no_grad();
         layer.Batches!.add_(count.gt(1).to(layer.Batches.dtype));

@@ -11,7 +11,7 @@ namespace Skein.Training;
 public abstract partial class GroupStrategy : IDeclaresTraits
 {
     private nn.Module? model;
-    private SkeinException? loss;
+    private SkeinException? deferredFailure;
 
     /// <summary>Creates the strategy for the ranks of <paramref name="group"/>. The caller disposes the group after the strategy.</summary>
     protected GroupStrategy(ProcessGroup group)
@@ -51,7 +51,7 @@ public abstract partial class GroupStrategy : IDeclaresTraits
         }
         catch (SkeinException error) when (error is PeerLostException or CollectiveTimeoutException)
         {
-            loss = error;
+            deferredFailure = error;
         }
     }
 
@@ -59,8 +59,8 @@ public abstract partial class GroupStrategy : IDeclaresTraits
     /// <exception cref="CollectiveTimeoutException">A rank did not come to that meeting.</exception>
     private protected void ThrowIfLost()
     {
-        if (loss is CollectiveTimeoutException) throw new CollectiveTimeoutException(loss.Message, loss);
-        if (loss is not null) throw new PeerLostException(loss.Message, loss);
+        if (deferredFailure is CollectiveTimeoutException) throw new CollectiveTimeoutException(deferredFailure.Message, deferredFailure);
+        if (deferredFailure is not null) throw new PeerLostException(deferredFailure.Message, deferredFailure);
     }
 
     /// <summary>

@@ -24,11 +24,11 @@ internal interface IStepQueue
 
     /// <summary>
     /// Called first in a fit, which uses the queue only if all ranks have the same setup. By default they have, because
-    /// <see cref="IOtherRanks.Difference"/> has compared it. Collective.
+    /// <see cref="IOtherRanks.FindDifference"/> has compared it. Collective.
     /// </summary>
     bool IsSetupEqualOnAllRanks(string setup) => true;
 
-    /// <summary>Starts a new queue for a fit. Until the fit ends, <see cref="IOtherRanks.OfAny"/> must be a collective.</summary>
+    /// <summary>Starts a new queue for a fit. Until the fit ends, <see cref="IOtherRanks.AllReduceRequests"/> must be a collective.</summary>
     void Begin(bool isPinned);
 
     /// <inheritdoc cref="ChunkQueue.Take"/>

@@ -15,7 +15,7 @@ internal sealed class LocalGradientNorm
 
     private bool isMeasuring;
     private double lossScale;
-    private double squares;
+    private double squaredNorm;
     private StepOutcome local;
 
     /// <summary>Decides whether a step is measured, before its backward passes.</summary>
@@ -23,7 +23,7 @@ internal sealed class LocalGradientNorm
     {
         isMeasuring = IsDue(step);
         lossScale = step.Batch?.LossFactor ?? 1;
-        squares = 0;
+        squaredNorm = 0;
         local = default;
     }
 
@@ -43,7 +43,7 @@ internal sealed class LocalGradientNorm
     {
         bool hasValue = isMeasuring && local.Weight > 0;
         isMeasuring = false;
-        return hasValue ? new(Math.Sqrt(squares) / (local.Weight * lossScale), local.Loss / local.Weight, modelPart) : null;
+        return hasValue ? new(Math.Sqrt(squaredNorm) / (local.Weight * lossScale), local.Loss / local.Weight, modelPart) : null;
     }
 
     /// <summary>Adds the dense gradients that are about to be reduced.</summary>
@@ -55,7 +55,7 @@ internal sealed class LocalGradientNorm
     private void AddDense(IEnumerable<Tensor?> gradients)
     {
         IEnumerable<Tensor?> dense = gradients.Where(static gradient => gradient is { is_sparse: false });
-        squares += Gradients.SquaredNorm(dense.Select(static gradient => (gradient, 1.0)));
+        squaredNorm += Gradients.SquaredNorm(dense.Select(static gradient => (gradient, 1.0)));
     }
 
     private static bool IsDue(TrainingStep step)

@@ -12,10 +12,10 @@ namespace Skein.Training;
 /// </remarks>
 internal sealed class LossScaler(MixedPrecision options)
 {
-    public const double LargestScale = 18446744073709551616d;
+    public const double MaxScale = 18446744073709551616d;
 
     // Gradients that still overflow at this scale would be useless in float32 too.
-    private const double SmallestScale = 1.0 / 65536;
+    private const double MinScale = 1.0 / 65536;
 
     // For the first step: about a context's tokens. If samples weigh 1, the gradients of a new model are still large enough.
     private const double AssumedSampleWeight = 1024;
@@ -61,11 +61,11 @@ internal sealed class LossScaler(MixedPrecision options)
         if (sampleWeight == 0 && weight > 0) sampleWeight = Math.ScaleB(1, (int)Math.Round(Math.Log2(weight)));
         if (isFinite)
         {
-            if (++stepsSinceChange >= options.GrowthInterval) (Scale, stepsSinceChange) = (Math.Min(2 * Scale, LargestScale), 0);
+            if (++stepsSinceChange >= options.GrowthInterval) (Scale, stepsSinceChange) = (Math.Min(2 * Scale, MaxScale), 0);
             return true;
         }
 
-        if (Scale <= SmallestScale)
+        if (Scale <= MinScale)
         {
             throw new Core.DivergenceException(
                 $"the gradients are NaN or infinite even at a loss scale of {Scale:G3}; use bfloat16, whose range is wider, or a lower "
@@ -91,7 +91,7 @@ internal sealed class LossScaler(MixedPrecision options)
 
     private void Restore(long[] saved)
     {
-        Scale = Math.Clamp(BitConverter.Int64BitsToDouble(saved[0]), SmallestScale, LargestScale);
+        Scale = Math.Clamp(BitConverter.Int64BitsToDouble(saved[0]), MinScale, MaxScale);
         stepsSinceChange = saved[1];
         SkippedSteps = saved[2];
         // Checkpoints up to version 0.4.0 have no weight, and their scale is that of the sum.

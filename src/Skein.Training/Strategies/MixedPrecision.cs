@@ -31,7 +31,7 @@ public sealed record MixedPrecision
     public double InitialScale
     {
         get;
-        init => field = value is >= 1 and <= LossScaler.LargestScale
+        init => field = value is >= 1 and <= LossScaler.MaxScale
             ? value
             : throw new ArgumentOutOfRangeException(nameof(InitialScale), value, "the loss scale must be between 1 and 2^64");
     } = 65536;

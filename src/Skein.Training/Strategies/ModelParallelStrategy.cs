@@ -18,7 +18,7 @@ public abstract partial class ModelParallelStrategy : IDeclaresTraits
         Group = group;
         Inner = inner ?? new SingleProcess();
         NestedStrategy = Inner;
-        Inner.CompleteGradients = Complete;
+        Inner.CompleteGradients = TryCompleteGradients;
         Choices = Inner.Choices;
         Others = new RanksOfGroups([group, .. Inner.Others.Groups]);
         if (Inner.Traits.CanBeNested) return;
@@ -49,7 +49,7 @@ public abstract partial class ModelParallelStrategy : IDeclaresTraits
     StrategyTraits IDeclaresTraits.Traits => AddState(DeclaredTraits.ForModelParallel(Inner.Traits, Group.WorldSize));
 
     /// <summary>See <see cref="Strategy.CompleteGradients"/>.</summary>
-    private protected virtual bool Complete(IEnumerable<Parameter> parameters) => CompleteGradients?.Invoke(parameters) ?? true;
+    private protected virtual bool TryCompleteGradients(IEnumerable<Parameter> parameters) => CompleteGradients?.Invoke(parameters) ?? true;
 
     /// <inheritdoc/>
     protected internal override void Finish() => Inner.Finish();
@@ -62,7 +62,7 @@ public abstract partial class ModelParallelStrategy : IDeclaresTraits
     }
 
     /// <summary>The step as the strategy inside makes it: each part of it that concerns the whole model goes on to the outer one.</summary>
-    private protected abstract class PartStep(TrainingStep outer) : TrainingStep(outer)
+    private protected abstract class PartitionStep(TrainingStep outer) : TrainingStep(outer)
     {
         protected TrainingStep Outer { get; } = outer;
 
@@ -74,7 +74,7 @@ public abstract partial class ModelParallelStrategy : IDeclaresTraits
 
         internal override StepOutcome Run(double scale, Action<Tensor, bool> backward, int passes) => Outer.Run(scale, backward, passes);
 
-        internal override bool CanAll(bool canStep) => Outer.CanAll(canStep);
+        internal override bool CanAllPartitionsStep(bool canStep) => Outer.CanAllPartitionsStep(canStep);
 
         internal override StepOutcome Apply(StepOutcome outcome)
         {

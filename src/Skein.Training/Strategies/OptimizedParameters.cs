@@ -13,20 +13,20 @@ public sealed class OptimizedParameters : IReadOnlyList<Parameter>
 {
     private readonly Strategy strategy;
     private readonly nn.Module model;
-    private IReadOnlyList<Parameter> all;
+    private IReadOnlyList<Parameter> parameters;
 
     internal OptimizedParameters(Strategy strategy, nn.Module model)
     {
         this.strategy = strategy;
         this.model = model;
-        all = strategy.Layout.GetOptimizedParameters(byName: false);
+        parameters = strategy.Layout.GetOptimizedParameters(byName: false);
     }
 
     /// <inheritdoc/>
-    public int Count => all.Count;
+    public int Count => parameters.Count;
 
     /// <inheritdoc/>
-    public Parameter this[int index] => all[index];
+    public Parameter this[int index] => parameters[index];
 
     /// <summary>
     /// Returns the parameters with their names in the full model, for building optimizer parameter groups (such as no weight decay for
@@ -34,7 +34,7 @@ public sealed class OptimizedParameters : IReadOnlyList<Parameter>
     /// </summary>
     public IReadOnlyList<OptimizedParameter> ByName()
     {
-        all = strategy.Layout.GetOptimizedParameters(byName: true);
+        parameters = strategy.Layout.GetOptimizedParameters(byName: true);
         return
         [
             .. strategy.Layout.Holders(model).Where(static holder => holder.IsTrained)
@@ -43,7 +43,7 @@ public sealed class OptimizedParameters : IReadOnlyList<Parameter>
     }
 
     /// <inheritdoc/>
-    public IEnumerator<Parameter> GetEnumerator() => all.GetEnumerator();
+    public IEnumerator<Parameter> GetEnumerator() => parameters.GetEnumerator();
 
     IEnumerator IEnumerable.GetEnumerator() => GetEnumerator();
 

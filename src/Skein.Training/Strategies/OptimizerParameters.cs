@@ -124,10 +124,10 @@ internal static class OptimizerParameters
     {
         // TorchSharp makes state for new groups only; the options, which are shared, would begin anew with one.
         double initial = group.InitialLearningRate;
-        var other = (ParamGroup)Activator.CreateInstance(group.GetType())!;
-        (other.Parameters, other.Options) = (added, group.Options);
-        optimizer.add_param_group(other);
-        groups.Remove(other);
+        var temporary = (ParamGroup)Activator.CreateInstance(group.GetType())!;
+        (temporary.Parameters, temporary.Options) = (added, group.Options);
+        optimizer.add_param_group(temporary);
+        groups.Remove(temporary);
         group.InitialLearningRate = initial;
     }
 }

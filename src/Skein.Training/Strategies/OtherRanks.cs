@@ -35,16 +35,16 @@ internal interface IOtherRanks
     /// <summary>Compares what ranks that train together have to have in common. Every rank calls it.</summary>
     /// <param name="facts">As many on every rank: what each is about and its value, with a tab between.</param>
     /// <returns>The first that differs, with the ranks' values; null where none does, as far as this rank is to know.</returns>
-    string? Difference(string[] facts);
+    string? FindDifference(string[] facts);
 
     /// <summary>Tells the others why this rank may leave them, after an error of its own; null takes it back.</summary>
     void ExplainLeaving(Exception? error);
 
     /// <summary>The first rank's value, on all ranks. Collective.</summary>
-    long OfFirst(long local);
+    long BroadcastFromFirst(long local);
 
     /// <summary>The requests of all ranks together, after a step in which one had any. Collective.</summary>
-    ControlRequests OfAny(ControlRequests local);
+    ControlRequests AllReduceRequests(ControlRequests local);
 
     /// <summary>Tells the ranks that may be waiting for this one that it is still at work. Does not block.</summary>
     void ReportProgress() { }
@@ -60,7 +60,7 @@ internal sealed class RanksOfGroups(IReadOnlyList<ProcessGroup> groups, IOtherRa
 {
     public IReadOnlyList<ProcessGroup> Groups => groups;
 
-    public string? Difference(string[] facts)
+    public string? FindDifference(string[] facts)
     {
         // All groups first: ranks of the others wait for this one in theirs.
         string?[] differences =
@@ -76,9 +76,9 @@ internal sealed class RanksOfGroups(IReadOnlyList<ProcessGroup> groups, IOtherRa
 
     public void Abandon(string reason) => outside?.Abandon(reason);
 
-    public long OfFirst(long local) =>
+    public long BroadcastFromFirst(long local) =>
         Agreement.Gather(groups, groups.All(static group => group.Rank == 0) ? local : long.MinValue).All.Max();
 
-    public ControlRequests OfAny(ControlRequests local) =>
-        Agreement.Gather(groups, (long)local).All.Aggregate(local, static (all, one) => all | (ControlRequests)one);
+    public ControlRequests AllReduceRequests(ControlRequests local) =>
+        Agreement.Gather(groups, (long)local).All.Aggregate(local, static (all, requests) => all | (ControlRequests)requests);
 }

@@ -12,7 +12,7 @@ namespace Skein.Training;
 [EditorBrowsable(EditorBrowsableState.Never)]
 public abstract class StepBatch
 {
-    private readonly List<(LossTerm Term, double Factor, double Count)> unread = [];
+    private readonly List<(LossTerm Term, double Factor, double Count)> unreadLosses = [];
     private double localLossSum;
     private double localWeight;
 
@@ -37,7 +37,7 @@ public abstract class StepBatch
     internal IReadOnlyList<Parameter> Trained { get; init; } = [];
 
     /// <summary>The micro-batch that is being run.</summary>
-    internal int AtWork { get; private set; }
+    internal int CurrentMicroBatch { get; private set; }
 
     /// <summary>The number of ranks whose passes can call collectives together.</summary>
     internal int JointRanks { get; init; } = 1;
@@ -52,7 +52,7 @@ public abstract class StepBatch
     internal bool KeepsSparseGradients { get; init; }
 
     /// <summary>The places of its samples in the data; none where these have no places.</summary>
-    internal abstract ReadOnlySpan<long> SamplesAtWork { get; }
+    internal abstract ReadOnlySpan<long> CurrentSamples { get; }
 
     /// <summary>The watch for values that are no numbers; null: nothing.</summary>
     internal AnomalyWatch? Anomalies { get; set; }
@@ -106,7 +106,7 @@ public abstract class StepBatch
     /// <summary>
     /// The tensors of this step's micro-batches, each with the one in its place in the next step's; none where that is not known.
     /// </summary>
-    internal abstract IReadOnlyList<(Tensor Now, Tensor Next)> WithNext();
+    internal abstract IReadOnlyList<(Tensor Now, Tensor Next)> PairWithNextBatch();
 
     /// <summary>Lets the loss prepare a step, for the strategy's current method. Collective.</summary>
     internal abstract void BeginStep(Strategy strategy);
@@ -149,7 +149,7 @@ public abstract class StepBatch
 
         double value = 0, scaled = factor * LossFactor;
         // Anomaly detection needs the loss while it still knows the micro-batch.
-        if (factor > 0 && term.Loss.device_type == DeviceType.CUDA && Anomalies is null) unread.Add((term.Keep(), factor, counts));
+        if (factor > 0 && term.Loss.device_type == DeviceType.CUDA && Anomalies is null) unreadLosses.Add((term.Keep(), factor, counts));
         else if (factor > 0) value = Record(term, counts);
         return (scaled == 1 ? term.Loss : term.Loss * scaled, factor * value);
     }
@@ -158,30 +158,30 @@ public abstract class StepBatch
     /// <exception cref="InvalidOperationException">A loss is a mean over labels of which none counts.</exception>
     internal double ReadLosses()
     {
-        if (unread.Count == 0) return 0;
+        if (unreadLosses.Count == 0) return 0;
         using DisposeScope scope = NewDisposeScope();
-        Tensor losses = stack(unread.Select(static part => part.Term.Loss)).cpu();
-        double sum = unread.Select((part, at) => part.Factor * Record(part.Term with { Loss = losses[at] }, part.Count)).Sum();
+        Tensor losses = stack(unreadLosses.Select(static part => part.Term.Loss)).cpu();
+        double sum = unreadLosses.Select((part, at) => part.Factor * Record(part.Term with { Loss = losses[at] }, part.Count)).Sum();
         DropLosses();
         return sum;
     }
 
     private void DropLosses()
     {
-        foreach ((LossTerm term, _, _) in unread)
+        foreach ((LossTerm term, _, _) in unreadLosses)
         {
             term.Loss.Dispose();
             term.Labels?.Dispose();
         }
 
-        unread.Clear();
+        unreadLosses.Clear();
     }
 
     private double Record(LossTerm term, double counts)
     {
         double value = term.Value;
         LossRead?.Invoke(value);
-        if (!double.IsFinite(value)) Anomalies?.EndByLoss();
+        if (!double.IsFinite(value)) Anomalies?.ThrowForNonFiniteLoss();
         LocalLossIsFinite &= double.IsFinite(value);
         localLossSum += term.Weight is null ? value * counts : value;
         localWeight += counts;
@@ -192,7 +192,7 @@ public abstract class StepBatch
     internal PassCollectives.Scope BeginPass(int index)
     {
         ScalarSweep.BeginPass();
-        AtWork = index;
+        CurrentMicroBatch = index;
         return Collectives.Begin(isDummy: index >= MicroBatches);
     }
 

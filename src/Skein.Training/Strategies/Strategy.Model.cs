@@ -152,7 +152,7 @@ public abstract partial class Strategy
     }
 
     /// <summary>The model takes what the optimizer, or other ranks, have made of its parameters.</summary>
-    internal void GiveParameters()
+    internal void CopyMastersToModel()
     {
         masters?.Give();
         changeCheck?.AcceptWrites();
@@ -231,7 +231,7 @@ public abstract partial class Strategy
     /// </summary>
     /// <param name="model">The attached model.</param>
     /// <param name="names">The names of the restored tensors (<see cref="StateTensor.Name"/>); none if only the best model was.</param>
-    protected internal virtual void OnRestored(nn.Module model, IReadOnlySet<string> names) => GiveParameters();
+    protected internal virtual void OnRestored(nn.Module model, IReadOnlySet<string> names) => CopyMastersToModel();
 
     /// <summary>Implements <see cref="SynchronizeBuffers"/>. The default uses <see cref="Sum"/>.</summary>
     protected virtual void BroadcastBuffers()

@@ -7,7 +7,7 @@ namespace Skein.Training;
 public abstract partial class Strategy
 {
     // A forward pass updates running statistics, perhaps from an aborted collective, and an elastic job would resume with them.
-    private Tensor[] statistics = [], savedStatistics = [];
+    private Tensor[] runningStatistics = [], savedStatistics = [];
 
     /// <inheritdoc cref="NcclBackend.Confirm(IReadOnlyList{ProcessGroup})"/>
     internal void ConfirmCollectives() => NcclBackend.Confirm(Others.Groups);
@@ -26,12 +26,12 @@ public abstract partial class Strategy
         ModelParameters.CheckOneDevice(model, "NCCL");
         _ = TensorBackend.Of(group, model.parameters().FirstOrDefault()?.device ?? CPU);
         if (group.Communicator.Options.Elastic is null || NestedStrategy is not null) return;
-        statistics =
+        runningStatistics =
         [
             .. model.named_buffers()
                 .Where(static entry => entry.name.Split('.')[^1] is "running_mean" or "running_var" or "num_batches_tracked")
                 .Select(static entry => entry.buffer),
         ];
-        savedStatistics = Array.ConvertAll(statistics, static buffer => empty_like(buffer).DetachFromDisposeScope());
+        savedStatistics = Array.ConvertAll(runningStatistics, static buffer => empty_like(buffer).DetachFromDisposeScope());
     }
 }

@@ -30,10 +30,10 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
 {
     private nn.Module? model;
     private MasterWeights? masters;
-    private OptimizedParameters? offered;
-    private ProcessGroup? joined;
-    private ModuleSpans? modules;
-    private AdapterProbe? probe;
+    private OptimizedParameters? optimizedParameters;
+    private ProcessGroup? ownedGroup;
+    private ModuleSpans? moduleSpans;
+    private AdapterProbe? adapterProbe;
 
     /// <summary>
     /// Joins the job started by the launcher and creates a strategy that owns the process group and disposes it. Without a launcher, the
@@ -49,7 +49,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         try
         {
             T strategy = create(group);
-            strategy.joined = group;
+            strategy.ownedGroup = group;
             return strategy;
         }
         catch
@@ -69,9 +69,9 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     /// <param name="cancellationToken">Ends the wait for the other ranks.</param>
     public static async Task<T> JoinAsync<T>(
         Func<ProcessGroup, T> create, nn.Module model, optim.Optimizer optimizer, CancellationToken cancellationToken = default)
-        where T : Strategy => await JoinedAsync(JoinAsync(create, cancellationToken), model, optimizer).ConfigureAwait(false);
+        where T : Strategy => await AttachWhenJoinedAsync(JoinAsync(create, cancellationToken), model, optimizer).ConfigureAwait(false);
 
-    private protected static async Task<T> JoinedAsync<T>(Task<T> joining, nn.Module model, optim.Optimizer optimizer)
+    private protected static async Task<T> AttachWhenJoinedAsync<T>(Task<T> joining, nn.Module model, optim.Optimizer optimizer)
         where T : Strategy
     {
         T strategy = await joining.ConfigureAwait(false);
@@ -142,7 +142,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         DeviceGenerator.FollowCpu();
         changeCheck = new ModelChangeCheck(model, isServed: this is IServedModel);
         FrozenBase = FrozenBase.Of(model, () => Layout.Holders(model), Others.Groups, FrozenBase);
-        probe = FrozenBase is null ? null : new AdapterProbe(model);
+        adapterProbe = FrozenBase is null ? null : new AdapterProbe(model);
         StepCheck.OnAttach();
     }
 
@@ -213,7 +213,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
     {
         ArgumentNullException.ThrowIfNull(model);
         if (this.model is null) Attach(model);
-        return offered = new OptimizedParameters(this, model);
+        return optimizedParameters = new OptimizedParameters(this, model);
     }
 
     /// <summary>
@@ -254,7 +254,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
                 + "ShardedOptions.Units, or give it a strategy of its own");
         }
 
-        if (Trained.Count > 0 && !(offered ?? (ShardsParameters ? Enumerable.Empty<Parameter>() : Trained)).Any(updated.Contains))
+        if (Trained.Count > 0 && !(optimizedParameters ?? (ShardsParameters ? Enumerable.Empty<Parameter>() : Trained)).Any(updated.Contains))
         {
             throw new InvalidOperationException(
                 "the optimizer has none of the parameters that this rank updates: create it from "
@@ -264,18 +264,18 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         LoopCheck.OnStep(isCustom: true);
         OptimizerCheck.Run(optimizer, model, isRedirected: false);
         Layout.BeginCustomStep();
-        if (weight > 0) probe?.CheckAnyCalled();
+        if (weight > 0) adapterProbe?.CheckAnyCalled();
         if (!KeepsSparseGradients) DenseGradients.Make(Trained);
         StepCheck.BeforeStep(model, optimizer);
         long began = Stopwatch.GetTimestamp();
-        modules?.EndBackward(began);
-        bool ends = Run(new TrainingStep(optimizer, [.. updated], (float)weight, stop) { MaxNorm = maxNorm, MaxValue = maxValue }).Stop;
+        moduleSpans?.EndBackward(began);
+        bool stopRequested = Run(new TrainingStep(optimizer, [.. updated], (float)weight, stop) { MaxNorm = maxNorm, MaxValue = maxValue }).Stop;
         TraceLog.OfThisProcess.Add(TraceKind.Optimizer, "optimizer", began);
         // A trainer has its own.
-        modules ??= ModuleSpans.Of(model);
-        modules?.EndStep();
+        moduleSpans ??= ModuleSpans.Of(model);
+        moduleSpans?.EndStep();
         StepCheck.AfterStep();
-        return ends;
+        return stopRequested;
     }
 
     /// <summary>
@@ -325,16 +325,16 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         masters?.TakeWrites();
         BackwardFailure.Cause = null;
         // The passes of a custom training loop have already run.
-        step.Probe = step.Batch is null ? null : probe;
+        step.Probe = step.Batch is null ? null : adapterProbe;
         step.Probe?.Begin();
-        if (statistics.Length > 0) Foreach.Copy(savedStatistics, statistics);
+        if (runningStatistics.Length > 0) Foreach.Copy(savedStatistics, runningStatistics);
         try
         {
             return Step(step);
         }
         catch (Exception error)
         {
-            if (statistics.Length > 0 && !step.HasChanged) Foreach.Copy(statistics, savedStatistics);
+            if (runningStatistics.Length > 0 && !step.HasChanged) Foreach.Copy(runningStatistics, savedStatistics);
             IsConsistent &= !step.HasChanged;
             if (error is ExternalException) BackwardFailure.Cause?.Throw();
             throw;
@@ -379,7 +379,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         LoopCheck.WarnIfNeverStepped();
         await OnLeaveAsync().ConfigureAwait(false);
         Dispose(true);
-        if (joined is not null) await joined.DisposeAsync().ConfigureAwait(false);
+        if (ownedGroup is not null) await ownedGroup.DisposeAsync().ConfigureAwait(false);
         GC.SuppressFinalize(this);
     }
 
@@ -389,7 +389,7 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
         LoopCheck.WarnIfNeverStepped();
         OnLeaveAsync().AsTask().Block();
         Dispose(true);
-        joined?.DisposeAsync().AsTask().Block();
+        ownedGroup?.DisposeAsync().AsTask().Block();
         GC.SuppressFinalize(this);
     }
 

@@ -24,7 +24,7 @@ internal readonly record struct StrategyTraits
     public bool SharesLosses { get; init; }
 
     /// <summary>Whether a step with a non-finite gradient is skipped.</summary>
-    public bool LeavesOutNonFinite { get; init; }
+    public bool SkipsNonFiniteSteps { get; init; }
 
     /// <summary>The reason why no other run ends with the same bits, to follow the strategy's name; null where one does.</summary>
     public string? WhyNotRepeatable { get; init; }

@@ -65,12 +65,12 @@ public sealed class SyncBatchNorm : nn.Module<Tensor, Tensor>, IRunsInBackward
     {
         ArgumentNullException.ThrowIfNull(model);
         ArgumentNullException.ThrowIfNull(group);
-        GlobalBatchNorm? ofHooks = null;
+        GlobalBatchNorm? hookNormalizer = null;
         foreach ((string name, nn.Module module) in ModuleTree.Named(model).ToArray())
         {
             if (module is not BatchNorm norm) continue;
             if (ModuleTree.CanReplace(model, name)) ModuleTree.Replace(model, name, new SyncBatchNorm(group, norm));
-            else BatchNormHooks.Install(norm).Normalizer = ofHooks ??= new GlobalBatchNorm(group);
+            else BatchNormHooks.Install(norm).Normalizer = hookNormalizer ??= new GlobalBatchNorm(group);
         }
     }
 

@@ -15,38 +15,38 @@ internal sealed record TimedChoice(long Step, string? Name, string? Value)
 /// follows them. Every rank has its own instance, and makes the same calls. Not thread-safe.
 /// </summary>
 /// <remarks>
-/// Before a step, the owner of a setting calls <see cref="Find"/> if <see cref="IsFollowing"/>, and otherwise times and chooses. In both
+/// Before a step, the owner of a setting calls <see cref="Find"/> if <see cref="IsReplaying"/>, and otherwise times and chooses. In both
 /// cases it then calls <see cref="Record"/>. A value that it restores from a checkpoint must be recorded again.
 /// </remarks>
 internal sealed class TimedChoices
 {
     private readonly OrderedDictionary<string, string> current = [];
-    private List<TimedChoice>? followed;
+    private List<TimedChoice>? replayed;
     private Action<TimedChoice>? write;
 
     /// <summary>Whether the choices are those of an earlier run, so that nothing may be timed.</summary>
-    public bool IsFollowing => followed is not null;
+    public bool IsReplaying => replayed is not null;
 
     /// <summary>A value that its owner takes without timing, wherever timing could have chosen it. Checks set it.</summary>
     public TimedChoice? Proposal { get; set; }
 
     /// <summary>Follows the log of an earlier run. Of steps that the run repeated, only the last attempt counts.</summary>
-    public void Follow(IEnumerable<TimedChoice> log)
+    public void Replay(IEnumerable<TimedChoice> log)
     {
-        followed = [];
+        replayed = [];
         foreach (TimedChoice choice in log)
         {
-            if (choice.Name is null) followed.RemoveAll(earlier => earlier.Step >= choice.Step);
-            followed.Add(choice);
+            if (choice.Name is null) replayed.RemoveAll(earlier => earlier.Step >= choice.Step);
+            replayed.Add(choice);
         }
     }
 
     /// <summary>Returns the followed run's value after <paramref name="step"/> complete steps; null if it used the default.</summary>
     public string? Find(long step, string name)
     {
-        for (int i = followed!.Count - 1; i >= 0; i--)
+        for (int i = replayed!.Count - 1; i >= 0; i--)
         {
-            TimedChoice choice = followed[i];
+            TimedChoice choice = replayed[i];
             if (choice.Step <= step && (choice.Name is null || choice.Name == name)) return choice.Value;
         }
 
@@ -54,7 +54,7 @@ internal sealed class TimedChoices
     }
 
     /// <summary>Returns the followed run's first value of a setting that does not change; null if it has none.</summary>
-    public string? FindFirst(string name) => followed!.Find(choice => choice.Name == name)?.Value;
+    public string? FindFirst(string name) => replayed!.Find(choice => choice.Name == name)?.Value;
 
     /// <summary>Returns a setting's last recorded value; null if it has none.</summary>
     public string? FindLatest(string name) => current.GetValueOrDefault(name);

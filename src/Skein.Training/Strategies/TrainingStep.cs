@@ -128,9 +128,9 @@ public class TrainingStep
 
     /// <inheritdoc cref="Backward(double)"/>
     /// <param name="scale">Of the loss.</param>
-    /// <param name="lastBegins">Told before the only backward pass that leaves whole gradients behind, which may be sent during it.</param>
+    /// <param name="beforeLastBackward">Told before the only backward pass that leaves whole gradients behind, which may be sent during it.</param>
     /// <param name="passes">As of <see cref="Run"/>.</param>
-    internal StepOutcome Backward(double scale, Action? lastBegins, int passes = 0)
+    internal StepOutcome Backward(double scale, Action? beforeLastBackward, int passes = 0)
     {
         using var sums = new GradientSums();
         return Run(scale, Accumulate, passes);
@@ -139,7 +139,7 @@ public class TrainingStep
         {
             if (last && !sums.HasAny)
             {
-                lastBegins?.Invoke();
+                beforeLastBackward?.Invoke();
                 loss.backward();
                 return;
             }
@@ -186,7 +186,7 @@ public class TrainingStep
     /// Tells whether all ranks that hold parts of the same copy of the model can make the step, asked by one that may have to leave it out.
     /// Collective over these.
     /// </summary>
-    internal virtual bool CanAll(bool canStep) => canStep;
+    internal virtual bool CanAllPartitionsStep(bool canStep) => canStep;
 
     /// <summary>Normalizes the gradients by the loss weight, clips them, and runs the optimizer step.</summary>
     /// <param name="agreed">The outcome that matches the current gradients: averaged across ranks, or this rank's own.</param>
@@ -195,7 +195,7 @@ public class TrainingStep
     {
         Owner.MoveGradientsToMasters();
         agreed = Apply(agreed);
-        Owner.GiveParameters();
+        Owner.CopyMastersToModel();
         return agreed;
     }
 

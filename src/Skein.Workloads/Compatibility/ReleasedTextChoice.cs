@@ -41,7 +41,7 @@ internal static class ReleasedTextChoice
             }
 
             var checkpoints = new CheckpointFolder(new FolderStorage(Path.Combine(run, RunFiles.CheckpointFolder)));
-            return checkpoints.Latest(static _ => { }) is { } index ? InferChoice(index) : null;
+            return checkpoints.FindLatestIntact(static _ => { }) is { } index ? InferChoice(index) : null;
         }
         catch (Exception error) when (error is IOException or InvalidDataException or ArgumentException or UnauthorizedAccessException)
         {

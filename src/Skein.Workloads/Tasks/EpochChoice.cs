@@ -11,7 +11,7 @@ namespace Skein.Workloads.Tasks;
 /// Judges a network's epochs by <c>--metric</c>. If the validation rows are also scored, it keeps for each part of a
 /// <see cref="CrossFit"/> the outputs of the epoch that the other parts prefer. No further rows need to be held out.
 /// </summary>
-internal sealed class EpochChoice : IValidationJudge
+internal sealed class EpochChoice : IValidationMetric
 {
     // The outputs go into every checkpoint. More rows than this hardly favor the epoch that they choose.
     private const int MaxRows = 10_000, MaxOutputs = 1 << 17;
@@ -79,7 +79,7 @@ internal sealed class EpochChoice : IValidationJudge
 
     public void Add(ReadOnlySpan<long> samples, Tensor outputs, Tensor labels) => sample.Set(samples, outputs, labels);
 
-    public double? Conclude(Strategy strategy)
+    public double? Compute(Strategy strategy)
     {
         strategy.Sum(sample.Values);
         double[] current = IsCrossFitted && latestMoments.Length > 0 ? Standardize(sample.Values[..outputs.Length]) : sample.Values;
@@ -97,7 +97,7 @@ internal sealed class EpochChoice : IValidationJudge
         return target.Metric is null ? null : sample.Error();
     }
 
-    public void MarkBest()
+    public void RecordBest()
     {
         latest.CopyTo(ofKept, 0);
         latestMoments.CopyTo(keptMoments, 0);

@@ -59,7 +59,7 @@ internal static class ReadingVote
             }
             catch (CollectiveTimeoutException error)
             {
-                throw member.DidNotJoin(rank, error);
+                throw member.CreateJoinTimeoutError(rank, error);
             }
         }
 

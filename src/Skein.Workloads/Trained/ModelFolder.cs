@@ -96,7 +96,7 @@ public static class ModelFolder
 
         if (CheckpointModel.IsAt(path)) return CheckpointModel.Find(new CheckpointSource(path));
         string expected = Path.Exists(path) ? Path.Combine(path, Name) : Path.TrimEndingDirectorySeparator(path);
-        if (ModelFiles.FindSetAside(expected) is { } aside) return aside;
+        if (ModelFiles.FindBackup(expected) is { } aside) return aside;
         string problem = File.Exists(path) ? "is a file, but a run directory or its model folder is expected"
             : !Directory.Exists(path) ? "does not exist: pass the run directory that skein train printed"
             : File.Exists(Path.Combine(path, Pretrained.AdapterWriter.ConfigFile))
@@ -117,7 +117,7 @@ public static class ModelFolder
     private static string SuggestCheckpoint(string run)
     {
         string checkpoints = Path.Combine(run, RunFiles.CheckpointFolder);
-        CheckpointIndex? latest = new CheckpointFolder(new FolderStorage(checkpoints)).Latest(static _ => { });
+        CheckpointIndex? latest = new CheckpointFolder(new FolderStorage(checkpoints)).FindLatestIntact(static _ => { });
         if (latest?.ModelOutline is null) return "";
         return $"; to try it now, pass {Path.Combine(checkpoints, CheckpointFolder.NameOf(latest.Step))}";
     }

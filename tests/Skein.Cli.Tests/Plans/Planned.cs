@@ -14,7 +14,7 @@ internal static class Planned
     public static Func<long, double> CreateSchedule(this PreparedJob job)
     {
         var budget = new Training.FitBudget(job.Plan.SampleBudget);
-        budget.Locate(default, job.Plan.EpochLimit, (int)job.Size.Samples, job.Plan.BatchSize);
+        budget.Recalculate(default, job.Plan.EpochLimit, (int)job.Size.Samples, job.Plan.BatchSize);
         return new RateSchedule(job.Plan, job.Spec, budget).ComputeRate;
     }
 

@@ -89,7 +89,7 @@ public sealed class GenerationTests(RedisServer redis) : IClassFixture<RedisServ
             Assert.All(all, one => Assert.Equal([200, 201, 202], one.Addresses.Select(address => address.Port)));
         }
 
-        Assert.Equal(3, await Generation.CurrentAsync(await open(), job, CancellationToken.None));
+        Assert.Equal(3, await Generation.ReadCurrentNumberAsync(await open(), job, CancellationToken.None));
     }
 
     [Theory]
@@ -326,7 +326,7 @@ public sealed class GenerationTests(RedisServer redis) : IClassFixture<RedisServ
         using var limit = new CancellationTokenSource(Patience);
         while (true)
         {
-            long number = await Generation.CurrentAsync(store, job, limit.Token);
+            long number = await Generation.ReadCurrentNumberAsync(store, job, limit.Token);
             string? entry = await store.TryReadAsync($"{job}/{number}/rank/{rank}", limit.Token);
             if (entry is not null && System.Text.Encoding.UTF8.GetBytes(entry).AsSpan().SequenceEqual(expected)) return;
             await Task.Yield();

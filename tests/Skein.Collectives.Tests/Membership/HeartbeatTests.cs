@@ -15,7 +15,7 @@ public sealed class HeartbeatTests
         await using (Heartbeat lost = Of(3)) Assert.True(await HearsAsync(first));
 
         Assert.True(await HearsAsync(second));
-        for (TimeSpan silent = default; silent < first.Silence; silent += first.Interval)
+        for (TimeSpan silent = default; silent < first.SilenceTimeout; silent += first.Interval)
         {
             clock.Advance(first.Interval);
             await HearsAsync(first);
@@ -29,7 +29,7 @@ public sealed class HeartbeatTests
 
         Heartbeat Of(int process) => new(store, "job", process, TimeSpan.FromSeconds(1), clock);
         static async Task<bool> HearsAsync(Heartbeat pulse) =>
-            await pulse.ListenAsync([(3, 0)], CancellationToken.None) is [Liveness.Heard];
+            await pulse.ReadLivenessAsync([(3, 0)], CancellationToken.None) is [Liveness.Alive];
     }
 
     [Fact]
@@ -40,9 +40,9 @@ public sealed class HeartbeatTests
         await store.SetAsync("job/pulse/1", "17 1"u8.ToArray());
         await Roster.ReportEndedAsync(store, "job", 2, restarts: 0);
         (int, int)[] others = [(1, 0), (2, 0), (2, 1)];
-        Assert.Equal([Liveness.Heard, Liveness.Ended, Liveness.Heard], await pulse.ListenAsync(others, CancellationToken.None));
+        Assert.Equal([Liveness.Alive, Liveness.Ended, Liveness.Alive], await pulse.ReadLivenessAsync(others, CancellationToken.None));
         clock.Advance(pulse.Interval);
-        Assert.Equal([Liveness.Overdue, Liveness.Ended, Liveness.Heard], await pulse.ListenAsync(others, CancellationToken.None));
+        Assert.Equal([Liveness.Overdue, Liveness.Ended, Liveness.Alive], await pulse.ReadLivenessAsync(others, CancellationToken.None));
     }
 
     [Fact]
@@ -55,15 +55,15 @@ public sealed class HeartbeatTests
             await using var brief = new Heartbeat(store, "job", 1, TimeSpan.FromHours(1), clock);
         }
 
-        Assert.Equal([Liveness.Heard], await listener.ListenAsync([(1, 0)], CancellationToken.None));
+        Assert.Equal([Liveness.Alive], await listener.ReadLivenessAsync([(1, 0)], CancellationToken.None));
         clock.Advance(listener.Interval);
-        Assert.Equal([Liveness.Heard], await listener.ListenAsync([(1, 0)], CancellationToken.None));
+        Assert.Equal([Liveness.Alive], await listener.ReadLivenessAsync([(1, 0)], CancellationToken.None));
     }
 
     [Fact]
     public void Who_has_been_late_is_given_more_time_for_a_while()
     {
-        var punctuality = new Punctuality();
+        var punctuality = new AdaptiveTimeout();
         Assert.Equal(2, After(49, 0.1));
         Assert.Equal(0.4, After(1, 0.1), 0.01);
         Assert.Equal(0.4, After(1, 4), 0.01);
@@ -72,6 +72,6 @@ public sealed class HeartbeatTests
         Assert.Equal(0.4, After(600, 0.1), 0.01);
 
         double After(int signs, double gap) => Enumerable.Repeat(TimeSpan.FromSeconds(gap), signs)
-            .Select(one => punctuality.Promise(one, TimeSpan.FromSeconds(2))).ToArray()[^1].TotalSeconds;
+            .Select(one => punctuality.RecordHeartbeat(one, TimeSpan.FromSeconds(2))).ToArray()[^1].TotalSeconds;
     }
 }

@@ -75,10 +75,10 @@ public sealed class OwnStoreTests
     public async Task A_launcher_reads_the_rosters_of_released_and_current_workers(string roster)
     {
         await using var store = new OwnStore(new InProcessStore());
-        await Generation.EndAsync(store, "job/0", roster, default);
+        await Generation.TrySetOutcomeAsync(store, "job/0", roster, default);
 
         Assert.Equal([(0, 0), (2, 1), (3, 0)], await Roster.ProcessesAsync(store, "job"));
-        Assert.Equal(new RankAddress("a", "10.0.0.1", 8), Entrant.ReadAll(roster)[1].Address);
+        Assert.Equal(new RankAddress("a", "10.0.0.1", 8), Entrant.ParseRoster(roster)[1].Address);
     }
 
     /// <summary>Forms a group in which each process contributes its number plus one to a sum.</summary>

@@ -275,7 +275,7 @@ public sealed class FailureDetectorTests : IAsyncLifetime
     {
         FailureDetector[] ranks = await StartAsync(2, except: 1);
         await using FrameConnection other = await ConnectByHandAsync();
-        Action dropSilentRanks = ranks[0].CallRoll();
+        Action dropSilentRanks = ranks[0].PingPeers();
         Assert.IsType<FailureDetectorMessage.Ping>(FailureDetectorMessage.Decode((await other.ReceiveAsync())!, 2));
         if (answers) await other.SendAsync(new FailureDetectorMessage.Pong().Encode());
         // The hub's own answer shows that it has read everything before.
@@ -292,7 +292,7 @@ public sealed class FailureDetectorTests : IAsyncLifetime
     public async Task A_roll_call_keeps_a_hub_that_answers()
     {
         FailureDetector[] ranks = await StartAsync(2);
-        Action dropSilentRanks = ranks[1].CallRoll();
+        Action dropSilentRanks = ranks[1].PingPeers();
         // The hub echoes this after its answer.
         ranks[1].ReportLeaving("echo", hasDiverged: false);
         await UntilAsync(ranks[1], () => ranks[1].ReasonOf(1) == "echo");

@@ -48,7 +48,7 @@ public sealed class WireFuzzTests
     public void Rank_addresses_in_the_store() => Fuzz.Run(
         ["3 1 host|127.0.0.1|29500\n4 0 ||29501"u8.ToArray()], Mutants,
         static bytes => Assert.All(
-            Entrant.ReadAll(Encoding.UTF8.GetString(bytes)), static entrant => Assert.InRange(entrant.Address.Port, 0, 65_535)),
+            Entrant.ParseRoster(Encoding.UTF8.GetString(bytes)), static entrant => Assert.InRange(entrant.Address.Port, 0, 65_535)),
         static error => error is RendezvousException);
 
     [Fact]

@@ -48,7 +48,7 @@ public sealed class AllGatherHopTests
                 call.Count = buffer.Length;
                 call.SendCounts = counts;
                 links.Begin(CallSignature.Of(0, 0, call));
-                Rounds.AllGather(links, call, members, new HostLayout([members], rank));
+                BasicCollectives.AllGather(links, call, members, new HostLayout([members], rank));
             }
         });
         return (int)members.Max(rank => time[rank]);

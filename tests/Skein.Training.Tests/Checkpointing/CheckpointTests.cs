@@ -112,7 +112,7 @@ public sealed class CheckpointTests : IDisposable
             // The same step once more, with other files, and one that takes the place of all.
             Save(new CutStorage(new FolderStorage(place), operations), 2, 3);
             var folder = new CheckpointFolder(new FolderStorage(place));
-            CheckpointIndex latest = folder.Latest(static warning => Assert.Fail(warning))!;
+            CheckpointIndex latest = folder.FindLatestIntact(static warning => Assert.Fail(warning))!;
             found.Add(latest.Step);
             var reader = new CheckpointReader(new FolderStorage(place), latest);
             foreach (SavedTensor tensor in latest.Tensors)
@@ -196,7 +196,7 @@ public sealed class CheckpointTests : IDisposable
 
         if (damage is "outside" or "shape" or "offset" or "null" or "version") File.WriteAllText(index, json.ToJsonString());
         var warnings = new List<string>();
-        CheckpointIndex? found = new CheckpointFolder(new FolderStorage(directory)).Latest(warnings.Add);
+        CheckpointIndex? found = new CheckpointFolder(new FolderStorage(directory)).FindLatestIntact(warnings.Add);
         Assert.Equal(4, found?.Step);
         Assert.Contains(reason, Assert.Single(warnings), StringComparison.Ordinal);
     }
@@ -259,7 +259,7 @@ public sealed class CheckpointTests : IDisposable
             using nn.Module<Tensor, Tensor> model = Small();
             using var strategy = new DataParallel(group);
             using var optimizer = optim.SGD(strategy.OptimizedParameters(model), 0.1);
-            using var checkpoints = TrainingCheckpoints.Begin(options, strategy, isSuccessor: true, isNew: false);
+            using var checkpoints = TrainingCheckpoints.OpenForFit(options, strategy, isSuccessor: true, isNew: false);
             checkpoints.Save(model, optimizer, new TrainingPosition { TotalSteps = 4 });
             return checkpoints.Latest;
         });

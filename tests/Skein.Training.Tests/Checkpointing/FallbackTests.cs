@@ -50,7 +50,7 @@ public sealed class FallbackTests : IDisposable
             throw new IOException("the disk is gone");
         }
 
-        long FindLatest() => folder.Latest(warnings.Enqueue)!.Step;
+        long FindLatest() => folder.FindLatestIntact(warnings.Enqueue)!.Step;
     }
 
     private Task<(string Checksum, long? ResumedFrom)[]> TrainAsync(int ranks, int epochs = 3, Action? stepped = null) =>

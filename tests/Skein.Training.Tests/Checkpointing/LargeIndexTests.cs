@@ -21,13 +21,13 @@ public sealed class LargeIndexTests : IDisposable
     [Trait("Duration", "Long")]
     public void The_index_of_1024_ranks_and_300_parameters_with_moments_is_under_8_MB(StateRule rule)
     {
-        HeldPart[] copies = ListCopies(0, World);
+        PartMetadata[] copies = ListCopies(0, World);
         CheckpointPlan.RankParts[] ranks =
             [.. Enumerable.Range(0, World).Select(rank => new CheckpointPlan.RankParts(ListParts(rank), rank))];
         WrittenFile[] files = [.. Enumerable.Range(0, World).Select(CreateFile)];
 
-        CheckpointPlan plan = Time("plan", () => new CheckpointPlan(0, "tag", ranks, isSpread: true));
-        CheckpointIndex index = Time("describe", () => plan.Describe(CheckpointIndex.Empty(default, "any"), files));
+        CheckpointPlan plan = Time("plan", () => new CheckpointPlan(0, "tag", ranks, balancesLoad: true));
+        CheckpointIndex index = Time("describe", () => plan.BuildIndex(CheckpointIndex.Empty(default, "any"), files));
         byte[] stored = Time("write", index.Write);
         CheckpointIndex read = Time($"read {stored.Length} bytes", () => CheckpointIndex.Read(stored, "index"));
 
@@ -37,7 +37,7 @@ public sealed class LargeIndexTests : IDisposable
         long elements = read.Tensors[0].Slices.Sum(static slice => slice.Shape[0] * slice.Shape[1]);
         Assert.Equal((rule == StateRule.Placed ? 1L : World) * Width * Width, elements);
 
-        HeldPart[] ListParts(int rank) => rule == StateRule.Placed ? ListShards(rank) : copies;
+        PartMetadata[] ListParts(int rank) => rule == StateRule.Placed ? ListShards(rank) : copies;
 
         static WrittenFile CreateFile(int rank) => new(1L << 32, [.. Enumerable.Range(rank << 20, 900).Select(static sum => (uint)sum)]);
 
@@ -48,7 +48,7 @@ public sealed class LargeIndexTests : IDisposable
     [Fact]
     public void Ranks_with_the_same_tensors_describe_them_once() => Ranks.Run(16, TransportKind.Tcp, static group =>
     {
-        var plan = CheckpointPlan.Make([group], ListCopies(group.Rank, group.WorldSize));
+        var plan = CheckpointPlan.Create([group], ListCopies(group.Rank, group.WorldSize));
 
         Assert.Equal(Enumerable.Repeat(5, 900), plan.ListSlices(5).Select(static slice => slice.Copy));
         Assert.InRange(group.BytesSent, 0, (group.Rank == 0 ? 5000 : 500) * group.WorldSize);
@@ -73,11 +73,11 @@ public sealed class LargeIndexTests : IDisposable
         var whole = TensorSlice.Whole([Files, 9000]);
         using Tensor values = arange(whole.Count, float32);
         var folder = new CheckpointFolder(new FolderStorage(directory));
-        HeldPart[][] parts = [.. Enumerable.Range(0, Files).Select(ListParts)];
+        PartMetadata[][] parts = [.. Enumerable.Range(0, Files).Select(ListParts)];
         CheckpointIndex plain = folder.WriteAll(
             CheckpointIndex.Empty(default, "any"), parts, (rank, part) => part == 0 ? values : values.view(Files, -1)[rank]);
         Assert.Equal(1, plain.Version);
-        folder.Write(plain with { Version = CheckpointIndex.PackedVersion });
+        folder.Commit(plain with { Version = CheckpointIndex.PackedVersion });
 
         var checkpoint = Checkpoint.Open(folder.Storage);
 
@@ -93,32 +93,32 @@ public sealed class LargeIndexTests : IDisposable
             Assert.Throws<InvalidDataException>(() => CheckpointIndex.Read(changed, "index"));
         }
 
-        HeldPart[] ListParts(int rank) =>
+        PartMetadata[] ListParts(int rank) =>
         [
-            HeldPart.Of("replicated", float32, new(whole)),
-            HeldPart.Of("sharded", float32, new(whole.Along(0, rank, 1))),
-            HeldPart.Of("copies", float32, new(TensorSlice.Whole([9000]), StateRule.Averaged, rank, Files)),
+            PartMetadata.Of("replicated", float32, new(whole)),
+            PartMetadata.Of("sharded", float32, new(whole.Along(0, rank, 1))),
+            PartMetadata.Of("copies", float32, new(TensorSlice.Whole([9000]), StateRule.Averaged, rank, Files)),
         ];
     }
 
-    private static HeldPart[] ListCopies(int rank, int ranks)
+    private static PartMetadata[] ListCopies(int rank, int ranks)
     {
         var placement = new Placement(TensorSlice.Whole([Width, Width]), StateRule.Averaged, rank, ranks);
-        return [.. Enumerable.Range(0, 900).Select(tensor => HeldPart.Of($"model.layers.{tensor}.weight", float32, placement))];
+        return [.. Enumerable.Range(0, 900).Select(tensor => PartMetadata.Of($"model.layers.{tensor}.weight", float32, placement))];
     }
 
     // As in ZeRO, ten tensors form a unit, and the ranks' shards of a unit end within rows.
-    private static HeldPart[] ListShards(int rank)
+    private static PartMetadata[] ListShards(int rank)
     {
         const long Size = Width * Width;
-        List<HeldPart> parts = [];
+        List<PartMetadata> parts = [];
         for (int tensor = 0; tensor < 900; tensor++)
         {
             long first = Math.Max(0, (10 * Size * rank / World) - (tensor % 10 * Size));
             long end = Math.Min(Size, (10 * Size * (rank + 1) / World) - (tensor % 10 * Size));
             if (end <= first) continue;
             TensorSlice slice = TensorSlice.Whole([Width, Width]).Range(first, end - first);
-            parts.Add(HeldPart.Of($"model.layers.{tensor}.weight", float32, new(slice)));
+            parts.Add(PartMetadata.Of($"model.layers.{tensor}.weight", float32, new(slice)));
         }
 
         return [.. parts];

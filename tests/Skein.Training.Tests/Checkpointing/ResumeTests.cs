@@ -85,7 +85,7 @@ public sealed class ResumeTests : IDisposable
         Tensor whole = arange(12 * 50_001, float32).reshape(12, 50_001);
         var storage = new FolderStorage(directory);
         Checkpoint.Create(storage, [("w", whole.clone())]);
-        TrainingState state = new CheckpointReader(storage, new CheckpointFolder(storage).Read(0)).State();
+        TrainingState state = new CheckpointReader(storage, new CheckpointFolder(storage).Read(0)).OpenState();
         var random = new Random(1);
         for (int round = 0; round < 60; round++)
         {

@@ -134,7 +134,7 @@ public sealed class RetentionTests
         SaveSteps(3, 4, 5, 6);
 
         Assert.Equal([6, 5, 3, 2], folder.Steps());
-        Assert.Equal(3, folder.Latest(warnings.Add)!.Step);
+        Assert.Equal(3, folder.FindLatestIntact(warnings.Add)!.Step);
         Assert.Empty(Checkpoint.Open(storage, 3).Verify());
 
         void SaveSteps(params int[] steps)
@@ -154,8 +154,8 @@ public sealed class RetentionTests
     private void Add(CheckpointOptions options, CheckpointIndex index)
     {
         folder.WritePart(index.Step, "part", new MemoryStream(new byte[PartBytes]));
-        folder.Write(index);
-        folder.Finish(index, options);
+        folder.Commit(index);
+        folder.RotateAndReport(index, options);
     }
 
     private sealed class MemoryStorage : CheckpointStorage

@@ -41,7 +41,7 @@ public sealed class RivalSaveTests : IDisposable
         var options = new CheckpointOptions(directory);
         using var strategy = new SingleProcess();
         using var checkpoints = new TrainingCheckpoints(options, strategy);
-        var emergency = new EmergencyCheckpoint(options, checkpoints.Describe, []);
+        var emergency = new EmergencyCheckpoint(options, checkpoints.CreateIndex, []);
         StateTensor momentum = StateTensor.Whole("optimizer.momentum_buffer", ones(1), "a");
         StateTensor[] earlier = [StateTensor.Whole("model", ones(1), "a"), momentum];
         StateTensor ranges = StateTensor.OfNumbers(StateKinds.TrainedRanges, [100, 0, 10, 20]);
@@ -66,7 +66,7 @@ public sealed class RivalSaveTests : IDisposable
         var options = new CheckpointOptions(directory) { IsSynchronous = true };
         using var strategy = new SingleProcess();
         using var checkpoints = new TrainingCheckpoints(options, strategy) { IsStopping = true };
-        var emergency = new EmergencyCheckpoint(options, checkpoints.Describe, []);
+        var emergency = new EmergencyCheckpoint(options, checkpoints.CreateIndex, []);
         string index = Path.Combine(directory, CheckpointFolder.NameOf(0), CheckpointIndex.FileName);
         emergency.WriteAlone(new TrainingState([parts]), default);
         byte[] lateIndex = File.ReadAllBytes(index);

@@ -196,7 +196,7 @@ public sealed class SeparateDiskTests : IDisposable
         var joining = new TaskCompletionSource<ProcessGroup>();
         var options = new CheckpointOptions(directory) { Interval = TimeSpan.FromMilliseconds(1), Warned = _ => joining.SetResult(null!) };
         var emergency = new EmergencyCheckpoint(options, static position => CheckpointIndex.Empty(position, "ddp"), []);
-        var resting = new RestingState();
+        var resting = new IdleState();
         resting.Hold(emergency, new() { TotalSteps = 7 }, static () => new([[StateTensor.OfNumbers("counts", [1, 2])]]));
 
         await resting.SaveWhileWaitingAsync(joining.Task).WaitAsync(TimeSpan.FromMinutes(1), TestContext.Current.CancellationToken);

@@ -7,10 +7,10 @@ namespace Skein.Training.Tests.Compression;
 [Trait("Tier", "Full")]
 public class CompressedAverageTests
 {
-    private static readonly ParameterPlace[] Places =
+    private static readonly ParameterSlot[] Places =
     [
-        ParameterPlace.Of("first", 0, [40, 30]), ParameterPlace.Of("second", 1200, [37]), ParameterPlace.Of("third", 1237, [5, 3]),
-        ParameterPlace.Of("empty", 1252, [1, 0]), ParameterPlace.Of("last", 1252, [1]),
+        ParameterSlot.Of("first", 0, [40, 30]), ParameterSlot.Of("second", 1200, [37]), ParameterSlot.Of("third", 1237, [5, 3]),
+        ParameterSlot.Of("empty", 1252, [1, 0]), ParameterSlot.Of("last", 1252, [1]),
     ];
 
 
@@ -60,7 +60,7 @@ public class CompressedAverageTests
             {
                 values = Gradients(group.Rank, step);
                 Assert.True(average.Average(values));
-                average.Settle(true);
+                average.FinishStep(true);
             }
 
             return values;
@@ -90,7 +90,7 @@ public class CompressedAverageTests
             {
                 float[] values = Gradients(group.Rank, 0);
                 average.Average(values);
-                average.Settle(true);
+                average.FinishStep(true);
                 for (int i = 0; i < Length; i++) sum[i] += values[i] / steps;
             }
 
@@ -108,13 +108,13 @@ public class CompressedAverageTests
         var options = new CompressionOptions { Rules = CompressionRules.Parse("qsgd:4"), CorrectsQsgd = true };
         float[][] sums = await RankThreads.Run(Ranks, group =>
         {
-            var average = new CompressedAverage(group, options.Rules.Common, options, places: [], Length, index: 0);
+            var average = new CompressedAverage(group, options.Rules.Common, options, slots: [], Length, index: 0);
             var sum = new float[Length];
             for (int step = 0; step < Steps; step++)
             {
                 float[] values = Gradients(group.Rank, 0);
                 average.Average(values);
-                average.Settle(true);
+                average.FinishStep(true);
                 for (int i = 0; i < Length; i++) sum[i] += values[i];
             }
 
@@ -138,7 +138,7 @@ public class CompressedAverageTests
             float[] values = Gradients(group.Rank, 0);
             average.Average(values);
             float[] kept = [.. average.NextResidual];
-            average.Settle(true);
+            average.FinishStep(true);
             return (values, kept, average.Statistics.RelativeError);
         });
         if (method is "topk:0.05" or "randomk:0.05" or "powersgd:2" or "none")
@@ -238,7 +238,7 @@ public class CompressedAverageTests
                 }
 
                 average.Average(values);
-                average.Settle(true);
+                average.FinishStep(true);
                 for (int i = 0; i < Length; i++)
                 {
                     if (values[i] == 0) continue;
@@ -268,19 +268,19 @@ public class CompressedAverageTests
             {
                 expected = Gradients(group.Rank, step);
                 without.Average(expected);
-                without.Settle(true);
+                without.FinishStep(true);
                 if (step == 3)
                 {
                     float[] bad = Gradients(group.Rank, 50);
                     if (group.Rank == 1) bad[7] = float.NaN;
                     Assert.Equal(group.Rank == 0, with.Average(bad));
                     Assert.All(bad, value => Assert.True(float.IsFinite(value)));
-                    with.Settle(false);
+                    with.FinishStep(false);
                 }
 
                 actual = Gradients(group.Rank, step);
                 with.Average(actual);
-                with.Settle(true);
+                with.FinishStep(true);
                 // PowerSGD starts from a better Q after one more average, so only what it keeps is comparable.
                 if (!method.StartsWith("powersgd", StringComparison.Ordinal)) Assert.Equal(expected, actual);
             }
@@ -299,9 +299,9 @@ public class CompressedAverageTests
         {
             float[] expected = Gradients(group.Rank, step), actual = Gradients(group.Rank, step);
             whole.Average(expected);
-            whole.Settle(true);
+            whole.FinishStep(true);
             first.Average(actual);
-            first.Settle(true);
+            first.FinishStep(true);
             Assert.Equal(expected, actual);
             CompressedAverage second = Make(group, method, momentum: 0.5, warmup: 4);
             foreach ((StateTensor target, StateTensor saved) in second.State()
@@ -350,7 +350,7 @@ public class CompressedAverageTests
     {
         var average = new CompressedAverage(
             group, CompressionSpec.Parse(method), new CompressionOptions { Rules = CompressionRules.Parse(method) },
-            [ParameterPlace.Of("weight", 0, [100, 400])], 40_000, 0);
+            [ParameterSlot.Of("weight", 0, [100, 400])], 40_000, 0);
         average.Average(Gradient.Of(40_000, group.Rank));
         CompressionStatistics statistics = average.Statistics;
         Assert.Equal(2 * 3 * 40_000, statistics.UncompressedBytes);
@@ -365,7 +365,7 @@ public class CompressedAverageTests
         float[] values = [.. Enumerable.Range(0, 40_960).Select(static index => index % 512 == 0 ? 7f : (index % 5) - 2)];
         var average = new CompressedAverage(
             group, CompressionSpec.Parse("qsgd:4"), new CompressionOptions { Rules = CompressionRules.Parse("qsgd:4") },
-            [ParameterPlace.Of("weight", 0, [values.Length])], values.Length, 0);
+            [ParameterSlot.Of("weight", 0, [values.Length])], values.Length, 0);
         average.Average(values);
         Assert.Equal(32 / 2.86, average.Statistics.Ratio, tolerance: 0.3);
         return true;
@@ -386,10 +386,10 @@ public class CompressedAverageTests
         double[] sent = new double[Length], expected = new double[Length];
         foreach ((int step, string method) in new[] { "topk:0.05", "int8", "signsgd", "powersgd:2", "none", "none" }.Index())
         {
-            average.Use(CompressionSpec.Parse(method));
+            average.SwitchMethod(CompressionSpec.Parse(method));
             float[] values = Gradients(group.Rank, step);
             average.Average(values);
-            average.Settle(true);
+            average.FinishStep(true);
             float[][] all = [.. Enumerable.Range(0, 3).Select(rank => Gradients(rank, step))];
             for (int i = 0; i < Length; i++)
             {

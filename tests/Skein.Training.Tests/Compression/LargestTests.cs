@@ -30,7 +30,7 @@ public class LargestTests
             {
                 int[] expected = [.. Enumerable.Range(0, count).Where(i => some[i] != 0).OrderByDescending(i => MathF.Abs(some[i]))
                     .ThenBy(static i => i).Take(wanted).Order()];
-                using var largest = new Largest(some, wanted);
+                using var largest = new TopKSelection(some, wanted);
                 Assert.Equal(expected, largest.Indices.ToArray());
                 Assert.Equal(expected.Select(i => some[i]), largest.Values.ToArray());
             }

@@ -10,15 +10,15 @@ public sealed class GenerationLogTests
     {
         ElasticReport[] reports = await RankThreads.Run(2, async world =>
         {
-            var log = new GenerationLog(began: null);
+            var log = new GenerationLog(onBegin: null);
             ProcessGroup alone = (await world.SplitAsync(world.Rank, 0))!;
             if (world.Rank == 0)
             {
-                log.Synchronize(alone, loss: null);
+                log.Synchronize(alone, failure: null);
                 log.Begin(new TrainingPosition());
             }
 
-            log.Synchronize(world, loss: null);
+            log.Synchronize(world, failure: null);
             log.Synchronize(world, "a rank was lost");
             log.Begin(new TrainingPosition());
             return log.Report;

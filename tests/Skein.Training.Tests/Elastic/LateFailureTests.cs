@@ -159,8 +159,8 @@ public sealed class LateFailureTests : IDisposable
         var warnings = new List<string>();
         var options = new CheckpointOptions(directory) { Warned = warnings.Add };
         using var checkpoints = new TrainingCheckpoints(options, new SingleProcess());
-        Assert.Null(new EmergencyCheckpoint(options, checkpoints.Describe, ["a"]).Write(new TrainingState([[position, half]])));
-        Assert.Null(new EmergencyCheckpoint(options, checkpoints.Describe, ["a", "b"]).Write(new TrainingState([[position, whole]])));
+        Assert.Null(new EmergencyCheckpoint(options, checkpoints.CreateIndex, ["a"]).Write(new TrainingState([[position, half]])));
+        Assert.Null(new EmergencyCheckpoint(options, checkpoints.CreateIndex, ["a", "b"]).Write(new TrainingState([[position, whole]])));
         Assert.Equal(["model.a", "model.b"], warnings.Select(static warning => warning.Split('\'')[1]));
         Assert.Empty(Checkpoint.Steps(options.Storage));
     }

@@ -21,7 +21,7 @@ public sealed class StripesTests
     {
         var stripes = new Stripes(ranks, Redundancy.Parse(redundancy));
         byte[] own = MemoryOf(group.Rank, stripes), parity = Zeros(stripes.Losses), rebuilt = Zeros(stripes.Blocks);
-        stripes.Spread(group, AddressOf(own), AddressOf(parity), BlockBytes);
+        stripes.ExchangeParity(group, AddressOf(own), AddressOf(parity), BlockBytes);
         for (int losses = 1; losses < 1 << ranks; losses++)
         {
             int[] places = [.. Enumerable.Range(0, ranks).Select(rank => (losses >> rank & 1) == 1 ? -1 : rank)];
@@ -55,7 +55,7 @@ public sealed class StripesTests
         const int Length = 100;
         var stripes = new Stripes(group.WorldSize, new Redundancy(2, useParity: true));
         byte[] own = MemoryOf(group.Rank, stripes, Length), parity = Zeros(stripes.Losses, Length);
-        stripes.Spread(group, AddressOf(own), AddressOf(parity), Length);
+        stripes.ExchangeParity(group, AddressOf(own), AddressOf(parity), Length);
         int[] places = [-1, .. Enumerable.Range(1, 19), -1];
         foreach (int lost in places[group.Rank] < 0 ? [] : (int[])[0, 20])
         {

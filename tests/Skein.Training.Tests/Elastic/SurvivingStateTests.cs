@@ -100,15 +100,15 @@ public sealed class SurvivingStateTests : IDisposable
     [Trait("Tier", "Full")]
     public void An_idle_rank_meets_the_others_after_each_stretch_of_a_long_transfer() => Ranks.Run(3, TransportKind.Tcp, static group =>
     {
-        long[] lengths = group.Rank == 0 ? [TransferPace.StretchBytes / sizeof(float), 5, 7] : [];
+        long[] lengths = group.Rank == 0 ? [PeriodicBarrier.IntervalBytes / sizeof(float), 5, 7] : [];
         StateTensor[] held = Array.ConvertAll(lengths, static length =>
             new StateTensor("model", $"w{length}", ones(length), new(TensorSlice.Whole([length]), StateRule.Averaged, 1, 3)));
-        var copies = RankCopies.Gather(group, held);
+        var copies = RankCopies.AllGather(group, held);
         long start = group.BytesSent;
         group.Barrier();
         long barrierBytes = group.BytesSent - start;
 
-        List<StateTensor> dealt = copies.Deal(backups: 0);
+        List<StateTensor> dealt = copies.Redistribute(backups: 0);
 
         if (group.Rank == 1) Assert.Equal([1 << 24, 5, 7], dealt.Select(static part => part.Value.sum().item<float>()));
         if (group.Rank == 2) Assert.Equal(2 * barrierBytes, group.BytesSent - start);

@@ -155,7 +155,7 @@ public sealed class BalanceTests : IDisposable
         Fit[] followed = await RankThreads.Run(3, group =>
         {
             var strategy = new DataParallel(group);
-            strategy.Choices.Follow(timed[0].Choices);
+            strategy.Choices.Replay(timed[0].Choices);
             return TrainAsync(strategy, new() { Prefetches = true });
         });
 

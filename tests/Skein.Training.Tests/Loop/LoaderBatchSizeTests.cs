@@ -56,7 +56,7 @@ public sealed class LoaderBatchSizeTests : IDisposable
         if (isReleased)
         {
             var folder = new CheckpointFolder(new FolderStorage(directory));
-            folder.Write(folder.Read(folder.FindLatestStep()!.Value) with { SkeinVersion = "0.4.0" });
+            folder.Commit(folder.Read(folder.FindLatestStep()!.Value) with { SkeinVersion = "0.4.0" });
         }
 
         await FitAsync(new SingleProcess(), epochs: 2, saves: true);

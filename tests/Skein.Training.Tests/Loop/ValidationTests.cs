@@ -188,7 +188,7 @@ public sealed class ValidationTests
         foreach ((double value, bool isBest, bool isOver) in course)
         {
             Assert.Equal(isBest, evaluations.Add(0, 0, new EvaluationReport(0, null, 1), value).IsBest);
-            Assert.Equal(isOver, evaluations.IsOver);
+            Assert.Equal(isOver, evaluations.IsPatienceExhausted);
         }
     }
 

@@ -77,7 +77,7 @@ public sealed class LargeTensorTests : IDisposable
         bucket.MoveGradientsIn();
         bucket.AllReduce(inBackground: false);
         bucket.Wait();
-        bucket.Give();
+        bucket.AssignGradients();
 
         Assert.Equal(mean, weight.grad!.amin([1], keepdim: true));
         Assert.Equal(mean, weight.grad!.amax([1], keepdim: true));

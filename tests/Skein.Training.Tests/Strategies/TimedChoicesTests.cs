@@ -28,7 +28,7 @@ public sealed class TimedChoicesTests
     {
         var choices = new TimedChoices();
 
-        choices.Follow([new(10, "x", "a"), new(12, "y", "other"), new(30, "x", "b"), TimedChoice.RestartAt(20), new(35, "x", "c")]);
+        choices.Replay([new(10, "x", "a"), new(12, "y", "other"), new(30, "x", "b"), TimedChoice.RestartAt(20), new(35, "x", "c")]);
 
         Assert.Equal(expected, choices.Find(step, "x"));
     }

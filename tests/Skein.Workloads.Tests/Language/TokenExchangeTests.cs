@@ -60,7 +60,7 @@ public sealed class TokenExchangeTests
         List<string> batches = [];
         using var model = nn.Linear(1, 1);
         using Strategy strategy = takesLocalSteps ? new LocalSgd(group) : new DataParallel(group);
-        strategy.Choices.Follow([new(takesLocalSteps ? 5 : 0, "batch_shares", "1,5,3")]);
+        strategy.Choices.Replay([new(takesLocalSteps ? 5 : 0, "batch_shares", "1,5,3")]);
         ReadingGroup peers = SharedReading.Of(group);
         var trainer = new Trainer<(Tensor Features, Tensor Labels)>(model, static parameters => optim.SGD(parameters, 0.01), batch =>
         {

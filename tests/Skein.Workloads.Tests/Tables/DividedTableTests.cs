@@ -176,7 +176,7 @@ public sealed class DividedTableTests : IDisposable
             using nn.Module<Tensor, Tensor> model = nn.Linear(ValuesOf(data.Train, (data.Train.Owned.First, 1)).Length - 1, 2);
             using (no_grad()) model.parameters().ToList().ForEach(static values => values.zero_());
             using Strategy strategy = group is null ? new SingleProcess() : CreateStrategy(group);
-            strategy.Choices.Follow(choices);
+            strategy.Choices.Replay(choices);
             using var loans = new RowLoans(data.Train, peers, Cache);
             List<StepInfo> steps = [];
             var trainer = new Trainer(model, static parameters => optim.SGD(parameters, 0.05), ComputeLoss)

@@ -95,7 +95,7 @@ public sealed class MixedRowsTests : IDisposable
                 "gossip" => new Gossip(group),
                 _ => new LocalSgd(group),
             };
-            strategy.Choices.Follow(choices);
+            strategy.Choices.Replay(choices);
             var trainer = new Trainer<(Tensor Features, Tensor Labels)>(model, static parameters => optim.SGD(parameters, 1e-9), batch =>
             {
                 Assert.Equal(batch.Labels.data<long>(), batch.Features.to(int64).data<long>());

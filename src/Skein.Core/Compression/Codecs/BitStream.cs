@@ -26,20 +26,20 @@ internal ref struct BitWriter(Span<byte> target)
     }
 
     /// <summary>
-    /// Appends a number in Rice's code (1979): as many zeros as its high part says, a one, its <paramref name="low"/> lowest bits, 0 to 31.
+    /// Appends a number in Rice's code (1979): as many zeros as its high part says, a one, its <paramref name="lowBits"/> lowest bits, 0 to 31.
     /// </summary>
-    public void WriteRice(uint number, int low)
+    public void WriteRice(uint number, int lowBits)
     {
-        uint zeros = number >> low, rest = number & ((1u << low) - 1);
-        if (zeros + low < 32)
+        uint zeros = number >> lowBits, remainder = number & ((1u << lowBits) - 1);
+        if (zeros + lowBits < 32)
         {
-            Write((1u << (int)zeros) | (uint)((ulong)rest << ((int)zeros + 1)), (int)zeros + 1 + low);
+            Write((1u << (int)zeros) | (uint)((ulong)remainder << ((int)zeros + 1)), (int)zeros + 1 + lowBits);
             return;
         }
 
         for (; zeros >= 31; zeros -= 31) Write(0, 31);
         Write(1u << (int)zeros, (int)zeros + 1);
-        Write(rest, low);
+        Write(remainder, lowBits);
     }
 
     /// <summary>Writes what is left of the last byte as zeros.</summary>
@@ -69,7 +69,7 @@ internal ref struct BitReader(ReadOnlySpan<byte> source)
 
     /// <summary>Reads the next number in Rice's code.</summary>
     /// <exception cref="InvalidDataException">The bytes end within it.</exception>
-    public long ReadRice(int low) => ((long)ReadUnary() << low) + Read(low);
+    public long ReadRice(int lowBits) => ((long)ReadUnary() << lowBits) + Read(lowBits);
 
     private int ReadUnary()
     {

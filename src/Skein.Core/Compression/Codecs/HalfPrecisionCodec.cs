@@ -15,19 +15,19 @@ internal abstract class HalfPrecisionCodec : Codec
     /// <summary>The bits of the largest magnitude that a payload may hold.</summary>
     private protected abstract ushort LargestBits { get; }
 
-    public override int MaxEncodedLength(int count) => checked(HeadLength(count) + (count * sizeof(ushort)));
+    public override int MaxEncodedLength(int count) => checked(HeaderLength(count) + (count * sizeof(ushort)));
 
     public override void Add(ReadOnlySpan<byte> payload, Span<float> sum)
     {
         CheckLength(payload, sum.Length);
-        ReadOnlySpan<ushort> narrow = MemoryMarshal.Cast<byte, ushort>(payload[HeadLength(sum.Length)..]);
+        ReadOnlySpan<ushort> narrow = MemoryMarshal.Cast<byte, ushort>(payload[HeaderLength(sum.Length)..]);
         for (int start = 0, index = 0; start < narrow.Length; start += BlockSize, index++)
         {
             int count = Math.Min(BlockSize, narrow.Length - start);
             ReadOnlySpan<ushort> block = narrow.Slice(start, count);
             if (LargestMagnitude(block) > LargestBits)
             {
-                throw Bad($"has a value beyond {LargestValue}, in element {start} or one of the next {count - 1}");
+                throw InvalidPayload($"has a value beyond {LargestValue}, in element {start} or one of the next {count - 1}");
             }
 
             AddBlock(payload, index, block, sum.Slice(start, count));
@@ -35,7 +35,7 @@ internal abstract class HalfPrecisionCodec : Codec
     }
 
     /// <summary>Returns the number of bytes of a payload before the values.</summary>
-    private protected abstract int HeadLength(int count);
+    private protected abstract int HeaderLength(int count);
 
     private protected abstract void AddBlock(ReadOnlySpan<byte> payload, int index, ReadOnlySpan<ushort> bits, Span<float> sum);
 
@@ -74,11 +74,11 @@ internal sealed class Float16Codec : HalfPrecisionCodec
     private protected override ushort LargestBits => BitConverter.HalfToUInt16Bits(Half.MaxValue);
 
     /// <summary>Returns the scales at the head of a payload for <paramref name="count"/> values.</summary>
-    public static Span<float> Scales(Span<byte> payload, int count) => MemoryMarshal.Cast<byte, float>(payload)[..Blocks(count, BlockSize)];
+    public static Span<float> Scales(Span<byte> payload, int count) => MemoryMarshal.Cast<byte, float>(payload)[..CountBlocks(count, BlockSize)];
 
     /// <summary>Returns the values in a payload for <paramref name="count"/> of them.</summary>
     public static Span<Half> Values(Span<byte> payload, int count) =>
-        MemoryMarshal.Cast<byte, Half>(payload[(Blocks(count, BlockSize) * sizeof(float))..]);
+        MemoryMarshal.Cast<byte, Half>(payload[(CountBlocks(count, BlockSize) * sizeof(float))..]);
 
     /// <summary>Writes the smallest scales with which these values can be encoded. Larger ones lose some of the small ones.</summary>
     public static void Measure(ReadOnlySpan<float> values, Span<float> scales)
@@ -94,7 +94,7 @@ internal sealed class Float16Codec : HalfPrecisionCodec
 
     public override string ToString() => "fp16";
 
-    private protected override int HeadLength(int count) => Blocks(count, BlockSize) * sizeof(float);
+    private protected override int HeaderLength(int count) => CountBlocks(count, BlockSize) * sizeof(float);
 
     protected override int EncodeValues(ReadOnlySpan<float> values, Span<byte> payload)
     {
@@ -112,8 +112,8 @@ internal sealed class Float16Codec : HalfPrecisionCodec
     private protected override void AddBlock(ReadOnlySpan<byte> payload, int index, ReadOnlySpan<ushort> bits, Span<float> sum)
     {
         float scale = MemoryMarshal.Read<float>(payload[(index * sizeof(float))..]);
-        bool possible = scale > 0 && scale <= Power(LargestScaleExponent);
-        if (!possible) throw Bad($"has scale {scale} for block {index}; a scale must be positive and at most 2^{LargestScaleExponent}");
+        bool isValid = scale > 0 && scale <= PowerOfTwo(LargestScaleExponent);
+        if (!isValid) throw InvalidPayload($"has scale {scale} for block {index}; a scale must be positive and at most 2^{LargestScaleExponent}");
         ReducedPrecision.Add(MemoryMarshal.Cast<ushort, Half>(bits), sum, scale);
     }
 
@@ -126,10 +126,10 @@ internal sealed class Float16Codec : HalfPrecisionCodec
     private static float ScaleFor(ReadOnlySpan<float> block)
     {
         int exponent = (int)(BitConverter.SingleToUInt32Bits(TensorPrimitives.MaxMagnitude(block)) >> 23 & 0xFF) - 127;
-        return Power(Math.Clamp(exponent - LargestExponent, SmallestScaleExponent, LargestScaleExponent));
+        return PowerOfTwo(Math.Clamp(exponent - LargestExponent, SmallestScaleExponent, LargestScaleExponent));
     }
 
-    private static float Power(int exponent) => BitConverter.Int32BitsToSingle((exponent + 127) << 23);
+    private static float PowerOfTwo(int exponent) => BitConverter.Int32BitsToSingle((exponent + 127) << 23);
 }
 
 /// <summary>Encodes the upper half of a single: its range, with 8 bits of precision.</summary>
@@ -140,7 +140,7 @@ internal sealed class BFloat16Codec : HalfPrecisionCodec
 
     public override string ToString() => "bf16";
 
-    private protected override int HeadLength(int count) => 0;
+    private protected override int HeaderLength(int count) => 0;
 
     protected override int EncodeValues(ReadOnlySpan<float> values, Span<byte> payload)
     {

@@ -24,22 +24,22 @@ internal sealed class Int8Codec : LevelCodec
 
     protected override int EncodeValues(ReadOnlySpan<float> values, Span<byte> payload)
     {
-        Span<float> scales = MemoryMarshal.Cast<byte, float>(payload)[..Blocks(values.Length, BlockSize)];
+        Span<float> scales = MemoryMarshal.Cast<byte, float>(payload)[..CountBlocks(values.Length, BlockSize)];
         Span<sbyte> levels = MemoryMarshal.Cast<byte, sbyte>(payload[(scales.Length * sizeof(float))..]);
         for (int start = 0, block = 0; start < values.Length; start += BlockSize, block++)
         {
             int count = Math.Min(BlockSize, values.Length - start);
-            scales[block] = Round(values.Slice(start, count), levels.Slice(start, count));
+            scales[block] = Quantize(values.Slice(start, count), levels.Slice(start, count));
         }
 
         return payload.Length;
     }
 
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
-    private static float Round(ReadOnlySpan<float> values, Span<sbyte> levels)
+    private static float Quantize(ReadOnlySpan<float> values, Span<sbyte> levels)
     {
         float largest = Magnitude.FindLargest(values);
-        if (largest < Smallest)
+        if (largest < MinMagnitude)
         {
             levels.Clear();
             return 0;
@@ -49,8 +49,8 @@ internal sealed class Int8Codec : LevelCodec
         int i = 0;
         for (; i <= values.Length - Vector512<sbyte>.Count; i += Vector512<sbyte>.Count)
         {
-            Vector512<short> low = Vector512.Narrow(At(values, i), At(values, i + 16));
-            Vector512<short> high = Vector512.Narrow(At(values, i + 32), At(values, i + 48));
+            Vector512<short> low = Vector512.Narrow(QuantizeAt(values, i), QuantizeAt(values, i + 16));
+            Vector512<short> high = Vector512.Narrow(QuantizeAt(values, i + 32), QuantizeAt(values, i + 48));
             Vector512.Narrow(low, high).CopyTo(levels[i..]);
         }
 
@@ -58,7 +58,7 @@ internal sealed class Int8Codec : LevelCodec
         return largest / Levels;
 
         [MethodImpl(MethodImplOptions.AggressiveInlining)]
-        Vector512<int> At(ReadOnlySpan<float> from, int index) =>
+        Vector512<int> QuantizeAt(ReadOnlySpan<float> from, int index) =>
             Vector512.ConvertToInt32Native(Vector512.Round(Vector512.Create(from[index..]) * toLevel));
     }
 }

@@ -13,10 +13,10 @@ internal abstract class LevelCodec : Codec
     private protected const int BlockSize = 512;
 
     /// <summary>The magnitude below which all values of a block are taken as zero: the reciprocal of their scale would overflow.</summary>
-    public const float Smallest = 1e-35f;
+    public const float MinMagnitude = 1e-35f;
 
     /// <summary>Returns the number of bytes that the scales of <paramref name="count"/> values take.</summary>
-    private protected static int ScaleBytes(int count) => Blocks(count, BlockSize) * sizeof(float);
+    private protected static int ScaleBytes(int count) => CountBlocks(count, BlockSize) * sizeof(float);
 
     /// <summary>Adds every level times its block's scale to the sum.</summary>
     private protected void AddLevels(ReadOnlySpan<byte> scales, ReadOnlySpan<sbyte> levels, Span<float> sum)

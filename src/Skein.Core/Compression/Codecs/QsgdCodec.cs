@@ -37,13 +37,13 @@ internal sealed class QsgdCodec(int bits, long seed) : LevelCodec
 
     public override void Add(ReadOnlySpan<byte> payload, Span<float> sum)
     {
-        int head = 1 + ScaleBytes(sum.Length);
-        if (payload.Length < head) throw Bad($"has {payload.Length} bytes, but {sum.Length} values need at least {head}");
+        int headerLength = 1 + ScaleBytes(sum.Length);
+        if (payload.Length < headerLength) throw InvalidPayload($"has {payload.Length} bytes, but {sum.Length} values need at least {headerLength}");
         byte[] rented = ArrayPool<byte>.Shared.Rent(sum.Length);
         try
         {
             Span<sbyte> levels = MemoryMarshal.Cast<byte, sbyte>(rented.AsSpan(0, sum.Length));
-            ReadLevels(payload[0], payload[head..], levels);
+            ReadLevels(payload[0], payload[headerLength..], levels);
             AddLevels(payload[1..], levels, sum);
         }
         finally
@@ -54,7 +54,7 @@ internal sealed class QsgdCodec(int bits, long seed) : LevelCodec
 
     protected override int EncodeValues(ReadOnlySpan<float> values, Span<byte> payload)
     {
-        Span<float> scales = MemoryMarshal.Cast<byte, float>(payload[1..])[..Blocks(values.Length, BlockSize)];
+        Span<float> scales = MemoryMarshal.Cast<byte, float>(payload[1..])[..CountBlocks(values.Length, BlockSize)];
         Span<byte> body = payload[(1 + (scales.Length * sizeof(float)))..];
         byte[] rented = ArrayPool<byte>.Shared.Rent(values.Length);
         try
@@ -64,7 +64,7 @@ internal sealed class QsgdCodec(int bits, long seed) : LevelCodec
             for (int start = 0, block = 0; start < values.Length; start += BlockSize, block++)
             {
                 int count = Math.Min(BlockSize, values.Length - start);
-                scales[block] = Round(values.Slice(start, count), levels.Slice(start, count), ref random);
+                scales[block] = Quantize(values.Slice(start, count), levels.Slice(start, count), ref random);
             }
 
             payload[0] = ChooseCode(levels);
@@ -77,10 +77,10 @@ internal sealed class QsgdCodec(int bits, long seed) : LevelCodec
     }
 
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
-    private float Round(ReadOnlySpan<float> values, Span<sbyte> levels, ref VectorRandom random)
+    private float Quantize(ReadOnlySpan<float> values, Span<sbyte> levels, ref VectorRandom random)
     {
         float largest = Magnitude.FindLargest(values);
-        if (largest < Smallest)
+        if (largest < MinMagnitude)
         {
             levels.Clear();
             return 0;
@@ -90,8 +90,8 @@ internal sealed class QsgdCodec(int bits, long seed) : LevelCodec
         int i = 0;
         for (; i <= values.Length - Vector512<sbyte>.Count; i += Vector512<sbyte>.Count)
         {
-            Vector512<short> low = Vector512.Narrow(Draw(values[i..], ref random), Draw(values[(i + 16)..], ref random));
-            Vector512<short> high = Vector512.Narrow(Draw(values[(i + 32)..], ref random), Draw(values[(i + 48)..], ref random));
+            Vector512<short> low = Vector512.Narrow(RoundStochastically(values[i..], ref random), RoundStochastically(values[(i + 16)..], ref random));
+            Vector512<short> high = Vector512.Narrow(RoundStochastically(values[(i + 32)..], ref random), RoundStochastically(values[(i + 48)..], ref random));
             Vector512.Narrow(low, high).CopyTo(levels[i..]);
         }
 
@@ -101,14 +101,14 @@ internal sealed class QsgdCodec(int bits, long seed) : LevelCodec
             int count = Math.Min(tail.Length, values.Length - i);
             tail.Clear();
             values.Slice(i, count).CopyTo(tail);
-            Vector512<int> drawn = Draw(tail, ref random);
+            Vector512<int> drawn = RoundStochastically(tail, ref random);
             for (int lane = 0; lane < count; lane++) levels[i + lane] = (sbyte)drawn[lane];
         }
 
         return largest / largestLevel;
 
         [MethodImpl(MethodImplOptions.AggressiveInlining)]
-        Vector512<int> Draw(ReadOnlySpan<float> from, ref VectorRandom source)
+        Vector512<int> RoundStochastically(ReadOnlySpan<float> from, ref VectorRandom source)
         {
             Vector512<int> level = Vector512.ConvertToInt32Native(Vector512.Floor((Vector512.Create(from) * toLevel) + source.Next()));
             // Rounding may have made the sum the next whole number.
@@ -140,7 +140,7 @@ internal sealed class QsgdCodec(int bits, long seed) : LevelCodec
                 int length = PackedBits.Length(levels.Length, bits);
                 if (body.Length != length)
                 {
-                    throw Bad($"has {body.Length} bytes of quantization levels, but {levels.Length} levels need {length}");
+                    throw InvalidPayload($"has {body.Length} bytes of quantization levels, but {levels.Length} levels need {length}");
                 }
 
                 PackedBits.Read(body, bits, largestLevel, levels);
@@ -152,14 +152,14 @@ internal sealed class QsgdCodec(int bits, long seed) : LevelCodec
                 PrefixCode.Rice.Read(body, levels);
                 break;
             default:
-                throw Bad($"uses the unknown level encoding {code}; check that all ranks run the same version of Skein");
+                throw InvalidPayload($"uses the unknown level encoding {code}; check that all ranks run the same version of Skein");
         }
 
         if (levels.IsEmpty) return;
         (sbyte min, sbyte max) = (TensorPrimitives.Min<sbyte>(levels), TensorPrimitives.Max<sbyte>(levels));
         if (min < -largestLevel || max > largestLevel)
         {
-            throw Bad($"has levels from {min} to {max}, but the maximum magnitude is {largestLevel}");
+            throw InvalidPayload($"has levels from {min} to {max}, but the maximum magnitude is {largestLevel}");
         }
     }
 }

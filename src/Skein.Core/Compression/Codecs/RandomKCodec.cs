@@ -12,9 +12,9 @@ namespace Skein.Training.Compression.Codecs;
 internal sealed class RandomKCodec(double ratio, long seed) : Codec
 {
     /// <summary>The number of bytes before the values, which say from where in the sequence of random numbers the places come.</summary>
-    public const int Head = 2 * sizeof(long);
+    public const int HeaderLength = 2 * sizeof(long);
 
-    public override int MaxEncodedLength(int count) => checked(Head + (TopKCodec.CountSelected(count, ratio) * sizeof(float)));
+    public override int MaxEncodedLength(int count) => checked(HeaderLength + (TopKCodec.CountSelected(count, ratio) * sizeof(float)));
 
     public override string ToString() => $"randomk:{ratio}";
 
@@ -23,11 +23,11 @@ internal sealed class RandomKCodec(double ratio, long seed) : Codec
         CheckLength(payload, sum.Length);
         var random = new SplitMix64(
             BinaryPrimitives.ReadInt64LittleEndian(payload), BinaryPrimitives.ReadInt64LittleEndian(payload[sizeof(long)..]));
-        ReadOnlySpan<float> values = MemoryMarshal.Cast<byte, float>(payload[Head..]);
+        ReadOnlySpan<float> values = MemoryMarshal.Cast<byte, float>(payload[HeaderLength..]);
         for (int i = 0; i < values.Length; i++)
         {
-            int index = Place(i, values.Length, sum.Length, ref random);
-            if (!(MathF.Abs(values[i]) <= LargestValue)) throw Bad($"has value {values[i]} at index {index}");
+            int index = DrawIndex(i, values.Length, sum.Length, ref random);
+            if (!(MathF.Abs(values[i]) <= LargestValue)) throw InvalidPayload($"has value {values[i]} at index {index}");
             sum[index] += values[i];
         }
     }
@@ -37,15 +37,15 @@ internal sealed class RandomKCodec(double ratio, long seed) : Codec
         BinaryPrimitives.WriteInt64LittleEndian(payload, seed);
         BinaryPrimitives.WriteInt64LittleEndian(payload[sizeof(long)..], Position);
         var random = new SplitMix64(seed, Position);
-        Span<float> selected = MemoryMarshal.Cast<byte, float>(payload[Head..]);
-        for (int i = 0; i < selected.Length; i++) selected[i] = values[Place(i, selected.Length, values.Length, ref random)];
+        Span<float> selected = MemoryMarshal.Cast<byte, float>(payload[HeaderLength..]);
+        for (int i = 0; i < selected.Length; i++) selected[i] = values[DrawIndex(i, selected.Length, values.Length, ref random)];
         return payload.Length;
     }
 
-    private static int Place(int stretch, int stretches, int count, ref SplitMix64 random)
+    private static int DrawIndex(int stratum, int strata, int count, ref SplitMix64 random)
     {
-        int start = (int)((long)stretch * count / stretches);
-        int end = (int)((long)(stretch + 1) * count / stretches);
+        int start = (int)((long)stratum * count / strata);
+        int end = (int)((long)(stratum + 1) * count / strata);
         return start + random.Next(end - start);
     }
 }

@@ -15,7 +15,7 @@ internal sealed class SignCodec(bool scaled) : Codec
     private const int BlockSize = 1024;
     private const int Group = 16;
 
-    public override int MaxEncodedLength(int count) => checked(ScaleBytes(count) + (Blocks(count, Group) * sizeof(ushort)));
+    public override int MaxEncodedLength(int count) => checked(ScaleBytes(count) + (CountBlocks(count, Group) * sizeof(ushort)));
 
     public override string ToString() => scaled ? "signsgd" : "signsgd:majority";
 
@@ -35,22 +35,22 @@ internal sealed class SignCodec(bool scaled) : Codec
         Span<byte> signs = payload[ScaleBytes(values.Length)..];
         for (int start = 0, block = 0; start < values.Length; start += BlockSize, block++)
         {
-            ReadOnlySpan<float> those = values.Slice(start, Math.Min(BlockSize, values.Length - start));
+            ReadOnlySpan<float> blockValues = values.Slice(start, Math.Min(BlockSize, values.Length - start));
             if (scaled)
             {
-                float mean = TensorPrimitives.SumOfMagnitudes(those) / those.Length;
+                float mean = TensorPrimitives.SumOfMagnitudes(blockValues) / blockValues.Length;
                 // Rounding can lift the mean above every value, and so above the largest scale that a receiver accepts.
-                if (mean > LargestValue) mean = MathF.Abs(TensorPrimitives.MaxMagnitude(those));
+                if (mean > LargestValue) mean = MathF.Abs(TensorPrimitives.MaxMagnitude(blockValues));
                 BinaryPrimitives.WriteSingleLittleEndian(payload[(block * sizeof(float))..], mean);
             }
 
-            WriteSigns(those, signs[(start / 8)..]);
+            WriteSigns(blockValues, signs[(start / 8)..]);
         }
 
         return payload.Length;
     }
 
-    private int ScaleBytes(int count) => scaled ? Blocks(count, BlockSize) * sizeof(float) : 0;
+    private int ScaleBytes(int count) => scaled ? CountBlocks(count, BlockSize) * sizeof(float) : 0;
 
     private void WriteSigns(ReadOnlySpan<float> values, Span<byte> signs)
     {

@@ -17,51 +17,51 @@ namespace Skein.Training.Compression.Codecs;
 internal sealed class TopKCodec(double ratio, int warmupSteps = 0) : Codec
 {
     private const double WarmupRatio = 0.25;
-    private const int Head = sizeof(int) + sizeof(float);
+    private const int HeaderLength = sizeof(int) + sizeof(float);
 
     public override bool HasFixedLength => false;
 
     public override int MaxEncodedLength(int count)
     {
         int selected = CountSelected(count, warmupSteps > 0 ? Math.Max(ratio, WarmupRatio) : ratio);
-        return checked((int)(Head + ((long)selected * sizeof(ushort)) + ((MaxGapBits(count, selected) + 7) / 8)));
+        return checked((int)(HeaderLength + ((long)selected * sizeof(ushort)) + ((MaxGapBits(count, selected) + 7) / 8)));
     }
 
     public override string ToString() => $"topk:{ratio}";
 
     public override void Add(ReadOnlySpan<byte> payload, Span<float> sum)
     {
-        if (payload.Length < Head) throw Bad($"has {payload.Length} bytes; at least {Head} are needed");
+        if (payload.Length < HeaderLength) throw InvalidPayload($"has {payload.Length} bytes; at least {HeaderLength} are needed");
         int selected = BinaryPrimitives.ReadInt32LittleEndian(payload);
-        if (selected < 0 || selected > sum.Length || payload.Length - Head < (long)selected * sizeof(ushort))
+        if (selected < 0 || selected > sum.Length || payload.Length - HeaderLength < (long)selected * sizeof(ushort))
         {
-            throw Bad($"has {payload.Length} bytes and claims to keep {selected} of {sum.Length} values, which is inconsistent");
+            throw InvalidPayload($"has {payload.Length} bytes and claims to keep {selected} of {sum.Length} values, which is inconsistent");
         }
 
         float scale = ReadScale(payload[sizeof(int)..], 0);
-        ReadOnlySpan<Half> values = MemoryMarshal.Cast<byte, Half>(payload.Slice(Head, selected * sizeof(ushort)));
-        var gaps = new BitReader(payload[(Head + (selected * sizeof(ushort)))..]);
-        int low = LowBits(sum.Length, selected);
+        ReadOnlySpan<Half> values = MemoryMarshal.Cast<byte, Half>(payload.Slice(HeaderLength, selected * sizeof(ushort)));
+        var gaps = new BitReader(payload[(HeaderLength + (selected * sizeof(ushort)))..]);
+        int lowBits = LowBits(sum.Length, selected);
         long index = -1;
         foreach (Half value in values)
         {
-            index += 1 + gaps.ReadRice(low);
-            if (index >= sum.Length) throw Bad($"has index {index}, but there are only {sum.Length} values");
-            if (!Half.IsFinite(value)) throw Bad($"has value {value} at index {index}");
+            index += 1 + gaps.ReadRice(lowBits);
+            if (index >= sum.Length) throw InvalidPayload($"has index {index}, but there are only {sum.Length} values");
+            if (!Half.IsFinite(value)) throw InvalidPayload($"has value {value} at index {index}");
             sum[(int)index] += (float)value * scale;
         }
     }
 
     protected override int EncodeValues(ReadOnlySpan<float> values, Span<byte> payload)
     {
-        double present = Position < warmupSteps
+        double currentRatio = Position < warmupSteps
             ? Math.Max(ratio, WarmupRatio * Math.Pow(ratio / WarmupRatio, (double)Position / warmupSteps))
             : ratio;
-        using var largest = new Largest(values, CountSelected(values.Length, present));
+        using var largest = new TopKSelection(values, CountSelected(values.Length, currentRatio));
         ReadOnlySpan<int> indices = largest.Indices;
         Span<float> selected = largest.Values;
         float scale = selected.IsEmpty ? 0 : MathF.Abs(TensorPrimitives.MaxMagnitude<float>(selected));
-        if (scale < LevelCodec.Smallest)
+        if (scale < LevelCodec.MinMagnitude)
         {
             // So small a scale has no reciprocal; what it would carry stays behind.
             indices = [];
@@ -71,21 +71,21 @@ internal sealed class TopKCodec(double ratio, int warmupSteps = 0) : Codec
 
         BinaryPrimitives.WriteInt32LittleEndian(payload, selected.Length);
         BinaryPrimitives.WriteSingleLittleEndian(payload[sizeof(int)..], scale);
-        Span<byte> halves = payload.Slice(Head, selected.Length * sizeof(ushort));
+        Span<byte> halves = payload.Slice(HeaderLength, selected.Length * sizeof(ushort));
         TensorPrimitives.Multiply(selected, 1 / scale, selected);
         ReducedPrecision.Narrow(selected, MemoryMarshal.Cast<byte, Half>(halves));
 
-        var gaps = new BitWriter(payload[(Head + halves.Length)..]);
-        int low = LowBits(values.Length, selected.Length);
-        int before = -1;
+        var gaps = new BitWriter(payload[(HeaderLength + halves.Length)..]);
+        int lowBits = LowBits(values.Length, selected.Length);
+        int previousIndex = -1;
         foreach (int index in indices)
         {
-            gaps.WriteRice((uint)(index - before - 1), low);
-            before = index;
+            gaps.WriteRice((uint)(index - previousIndex - 1), lowBits);
+            previousIndex = index;
         }
 
         gaps.Complete();
-        return Head + halves.Length + gaps.Length;
+        return HeaderLength + halves.Length + gaps.Length;
     }
 
     public static int CountSelected(int count, double ratio) => count == 0 ? 0 : Math.Clamp((int)Math.Round(count * ratio), 1, count);
@@ -99,8 +99,8 @@ internal sealed class TopKCodec(double ratio, int warmupSteps = 0) : Codec
     /// </summary>
     private static long MaxGapBits(int count, int selected)
     {
-        int low = LowBits(count, selected);
+        int lowBits = LowBits(count, selected);
         // Fewer values than may be kept have more low bits each, but then not more in all.
-        return (selected * (low + 2L)) + (count >> low) + 32;
+        return (selected * (lowBits + 2L)) + (count >> lowBits) + 32;
     }
 }

@@ -17,7 +17,7 @@ internal abstract partial class Bucket
         BucketListing? first = TryListFirstPage(start);
         IEnumerable<BucketFile> files = first is null
             ? FilterFolder(start)
-            : Pages(start, null, Timeouts, isInput: true, first).SelectMany(static page => page.Files);
+            : ListPages(start, null, Timeouts, isInput: true, first).SelectMany(static page => page.Files);
         foreach (BucketFile file in files) yield return file;
     }
 
@@ -36,7 +36,7 @@ internal abstract partial class Bucket
             // Directory buckets refuse the parameter, so they list the whole folder.
         }
 
-        return Pages(folder, "/", Timeouts, isInput: true, first).SelectMany(static page => page.Files)
+        return ListPages(folder, "/", Timeouts, isInput: true, first).SelectMany(static page => page.Files)
             .Where(file => string.CompareOrdinal(file.Key, after) > 0);
     }
 
@@ -44,13 +44,13 @@ internal abstract partial class Bucket
     /// <exception cref="FileNotFoundException">The bucket does not exist.</exception>
     public BucketListing ListFolder(string folder)
     {
-        BucketListing[] pages = [.. Pages(folder, "/", Timeouts, isInput: true)];
+        BucketListing[] pages = [.. ListPages(folder, "/", Timeouts, isInput: true)];
         return new([.. pages.SelectMany(static page => page.Files)], [.. pages.SelectMany(static page => page.Folders)]);
     }
 
     /// <summary>Lists the objects below a path that is empty or ends with a slash; with a delimiter, only one level.</summary>
-    public IEnumerable<BucketFile> Objects(string folder, string? delimiter, BucketTimeouts limits) =>
-        Pages(folder, delimiter, limits).SelectMany(static page => page.Files);
+    public IEnumerable<BucketFile> ListBelow(string folder, string? delimiter, BucketTimeouts limits) =>
+        ListPages(folder, delimiter, limits).SelectMany(static page => page.Files);
 
     // Returns null if the service refuses a prefix that ends within a name.
     private BucketListing? TryListFirstPage(string start)
@@ -67,14 +67,14 @@ internal abstract partial class Bucket
 
     private IEnumerable<BucketFile> FilterFolder(string start)
     {
-        BucketListing around = ListFolder(start[..(start.LastIndexOf('/') + 1)]);
-        IEnumerable<BucketFile> below = around.Folders.Where(Matches).SelectMany(ListObjects);
-        return around.Files.Where(file => Matches(file.Key)).Concat(below).OrderBy(static file => file.Key, StringComparer.Ordinal);
+        BucketListing parent = ListFolder(start[..(start.LastIndexOf('/') + 1)]);
+        IEnumerable<BucketFile> below = parent.Folders.Where(Matches).SelectMany(ListObjects);
+        return parent.Files.Where(file => Matches(file.Key)).Concat(below).OrderBy(static file => file.Key, StringComparer.Ordinal);
 
         bool Matches(string key) => key.StartsWith(start, StringComparison.Ordinal);
     }
 
-    private IEnumerable<BucketListing> Pages(
+    private IEnumerable<BucketListing> ListPages(
         string start, string? delimiter, BucketTimeouts limits, bool isInput = false, BucketListing? first = null)
     {
         BucketListing page = first ?? ListPage(new(start, delimiter), limits, isInput);

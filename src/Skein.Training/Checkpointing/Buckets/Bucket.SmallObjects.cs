@@ -7,12 +7,12 @@ namespace Skein.Training.Checkpointing;
 /// <content>Small objects at the top level, such as locks. These calls take their own time limits, and do not check the lock.</content>
 internal abstract partial class Bucket
 {
-    private const int LargestSmallObject = 16 << 20;
+    private const int MaxSmallObjectBytes = 16 << 20;
 
     private volatile bool lacksConditions;
 
     /// <summary>Returns an object's current version; null if it does not exist.</summary>
-    public BucketFile? Find(string file, BucketTimeouts limits) => Objects("", "/", limits).FirstOrDefault(found => found.Key == file);
+    public BucketFile? Find(string file, BucketTimeouts limits) => ListBelow("", "/", limits).FirstOrDefault(listed => listed.Key == file);
 
     /// <summary>Returns the current content of a listed object, up to 16 MiB.</summary>
     public byte[] Get(BucketFile file, BucketTimeouts limits)
@@ -23,7 +23,7 @@ internal abstract partial class Bucket
         async Task<byte[]> ReadAsync(BucketRetry.Attempt attempt)
         {
             using BucketDownload.Connection download =
-                await GetAsync(file.Key, 0, LargestSmallObject, null, attempt.Token).ConfigureAwait(false);
+                await GetAsync(file.Key, 0, MaxSmallObjectBytes, null, attempt.Token).ConfigureAwait(false);
             using var content = new MemoryStream();
             await download.Content.CopyToAsync(content, attempt.Token).ConfigureAwait(false);
             return content.ToArray();

@@ -21,10 +21,10 @@ internal abstract partial class Bucket(string url, string prefix, BucketTimeouts
     private const int DeletesAtOnce = 16, PartsAtOnce = 4, MaxParts = 10_000;
 
     // Small tensors are read one after another, so one request prefetches many.
-    private const int Ahead = 1 << 20;
+    private const int PrefetchBytes = 1 << 20;
     private const int MaxAhead = 64;
-    private readonly ConcurrentDictionary<string, (long Offset, byte[] Bytes)> ahead = new();
-    private BucketLock? held;
+    private readonly ConcurrentDictionary<string, (long Offset, byte[] Bytes)> prefetched = new();
+    private BucketLock? heldLock;
 
     public override string Name => $"{url}/{Root}".TrimEnd('/');
 
@@ -54,47 +54,47 @@ internal abstract partial class Bucket(string url, string prefix, BucketTimeouts
     {
         var sent = new ConcurrentDictionary<int, T>();
         await Parallel.ForEachAsync(
-            Parts(), new ParallelOptions { MaxDegreeOfParallelism = PartsAtOnce },
+            ReadParts(), new ParallelOptions { MaxDegreeOfParallelism = PartsAtOnce },
             async (part, _) => sent[part.Number] = await send(part.Number, part.Bytes).ConfigureAwait(false)).ConfigureAwait(false);
         return [.. sent.OrderBy(static part => part.Key).Select(static part => part.Value)];
 
-        IEnumerable<(int Number, byte[] Bytes)> Parts()
+        IEnumerable<(int Number, byte[] Bytes)> ReadParts()
         {
             // The length is read once: if a file grew after a short part, S3 would refuse that part for not being the last.
             long end = content.Length;
             long size = Math.Max(SmallestPart, (end / MaxParts) + 1);
             for (int number = 1; content.Position < end; number++)
             {
-                yield return (number, Next(content, Math.Min(size, end - content.Position)));
+                yield return (number, ReadBytes(content, Math.Min(size, end - content.Position)));
             }
         }
     }
 
     public override IReadOnlyList<string> Folders() =>
-        [.. Pages("", "/", timeouts).SelectMany(static page => page.Folders).Select(static key => key.TrimEnd('/'))];
+        [.. ListPages("", "/", timeouts).SelectMany(static page => page.Folders).Select(static key => key.TrimEnd('/'))];
 
     public override IReadOnlyDictionary<string, long> Files(string folder)
     {
         string start = PathOf(folder, "");
         // Some programs make an object for the folder itself.
-        return Objects(start, "/", timeouts).Where(found => found.Key.Length > start.Length)
-            .ToDictionary(found => found.Key[start.Length..], static found => found.Length);
+        return ListBelow(start, "/", timeouts).Where(listed => listed.Key.Length > start.Length)
+            .ToDictionary(listed => listed.Key[start.Length..], static listed => listed.Length);
     }
 
     public override void Write(string folder, string file, Stream content)
     {
         ArgumentNullException.ThrowIfNull(content);
-        held?.Confirm();
+        heldLock?.Confirm();
         long length = content.Length - content.Position;
         if (length > SmallestPart) WriteInPartsAsync(PathOf(folder, file), content).Block();
-        else PutAsync(PathOf(folder, file), Next(content, length), null, timeouts).Block();
+        else PutAsync(PathOf(folder, file), ReadBytes(content, length), null, timeouts).Block();
     }
 
     /// <summary>Replaces a listed object with its own bytes followed by the rest of a stream, and uploads only the stream.</summary>
     /// <returns>False if the object is too small for that or has changed, or if the service cannot do it.</returns>
     public bool TryAppend(BucketFile file, Stream content)
     {
-        held?.Confirm();
+        heldLock?.Confirm();
         try
         {
             return TryAppendAsync(file, content).Block();
@@ -112,20 +112,20 @@ internal abstract partial class Bucket(string url, string prefix, BucketTimeouts
         if (length == 0) return Stream.Null;
         string key = PathOf(folder, file);
         // A read from the start bypasses the cache, because the object may have been replaced.
-        if (offset > 0 && ahead.TryGetValue(key, out var known)
-            && offset >= known.Offset && offset + length <= known.Offset + known.Bytes.Length)
+        if (offset > 0 && prefetched.TryGetValue(key, out var cached)
+            && offset >= cached.Offset && offset + length <= cached.Offset + cached.Bytes.Length)
         {
-            return new MemoryStream(known.Bytes, (int)(offset - known.Offset), (int)length);
+            return new MemoryStream(cached.Bytes, (int)(offset - cached.Offset), (int)length);
         }
 
-        var content = new BucketDownload(this, key, offset, Math.Max(length, Ahead));
-        if (length >= Ahead) return content;
+        var content = new BucketDownload(this, key, offset, Math.Max(length, PrefetchBytes));
+        if (length >= PrefetchBytes) return content;
         using (content)
         {
-            var bytes = new MemoryStream(Ahead);
+            var bytes = new MemoryStream(PrefetchBytes);
             content.CopyTo(bytes);
-            if (ahead.Count >= MaxAhead) ahead.Clear();
-            ahead[key] = (offset, bytes.ToArray());
+            if (prefetched.Count >= MaxAhead) prefetched.Clear();
+            prefetched[key] = (offset, bytes.ToArray());
             bytes.Position = 0;
             return bytes;
         }
@@ -136,17 +136,17 @@ internal abstract partial class Bucket(string url, string prefix, BucketTimeouts
         ArgumentNullException.ThrowIfNull(files);
         Delete(folder, files, Timeouts);
         // Services with real directories, such as SeaweedFS and Azure Data Lake, would keep listing the empty folder.
-        if (folder.Length > 0 && !Objects($"{folder}/", null, Timeouts).Any(found => found.Key != PathOf(folder, "")))
+        if (folder.Length > 0 && !ListBelow($"{folder}/", null, Timeouts).Any(listed => listed.Key != PathOf(folder, "")))
         {
             Delete(folder, [""], Timeouts);
         }
     }
 
-    public override IDisposable? TryLock() => BucketLock.TryAcquire(this, LockBeat, null) is { } acquired ? held = acquired : null;
+    public override IDisposable? TryLock() => BucketLock.TryAcquire(this, LockBeat, null) is { } acquired ? heldLock = acquired : null;
 
     /// <summary>Takes the lock together with the other processes of a job. It is held as long as any of them lives.</summary>
     /// <returns>Null if another job holds the lock.</returns>
-    public IDisposable? TryShareLock(string job) => BucketLock.TryAcquire(this, LockBeat, job) is { } acquired ? held = acquired : null;
+    public IDisposable? TryShareLock(string job) => BucketLock.TryAcquire(this, LockBeat, job) is { } acquired ? heldLock = acquired : null;
 
     // One request per file, since not every service supports bulk deletion.
     public void Delete(string folder, IReadOnlyCollection<string> files, BucketTimeouts limits) => Parallel.ForEachAsync(
@@ -199,7 +199,7 @@ internal abstract partial class Bucket(string url, string prefix, BucketTimeouts
     private static string PathOf(string folder, string file) => folder.Length == 0 ? file : $"{folder}/{file}";
 
     // A copy, because an abandoned attempt may still read it after the caller has freed the content.
-    private static byte[] Next(Stream content, long length)
+    private static byte[] ReadBytes(Stream content, long length)
     {
         byte[] bytes = GC.AllocateUninitializedArray<byte>((int)length);
         content.ReadExactly(bytes);

@@ -18,7 +18,7 @@ internal sealed class BucketDownload : ReadOnlyStream
     private readonly string key;
     private readonly string? version;
     private readonly long end;
-    private long received;
+    private long position;
     private Connection? connection;
     private Memory<byte> unread;
 
@@ -27,7 +27,7 @@ internal sealed class BucketDownload : ReadOnlyStream
     public BucketDownload(Bucket bucket, string key, long offset, long length, string? version = null)
     {
         (this.bucket, this.key, retry) = (bucket, key, new BucketRetry(bucket, bucket.Timeouts));
-        (received, end, this.version) = (offset, offset + length, version);
+        (position, end, this.version) = (offset, offset + length, version);
         connection = retry.SendAsync(attempt => ConnectAsync(attempt.Token)).Block();
         this.version ??= connection.Version;
         // A chunked response states its length only in Content-Range: "bytes FIRST-LAST/SIZE".
@@ -43,10 +43,10 @@ internal sealed class BucketDownload : ReadOnlyStream
 
     public override int Read(Span<byte> buffer)
     {
-        if (unread.IsEmpty && received < end)
+        if (unread.IsEmpty && position < end)
         {
             (connection, unread) = retry.SendAsync(attempt => ReceiveAsync(attempt.Token)).Block();
-            received += unread.Length;
+            position += unread.Length;
         }
 
         int count = Math.Min(buffer.Length, unread.Length);
@@ -62,7 +62,7 @@ internal sealed class BucketDownload : ReadOnlyStream
         base.Dispose(disposing);
     }
 
-    private Task<Connection> ConnectAsync(CancellationToken token) => bucket.GetAsync(key, received, end, version, token);
+    private Task<Connection> ConnectAsync(CancellationToken token) => bucket.GetAsync(key, position, end, version, token);
 
     // The attempt owns the connection and hands it back only with data, so an abandoned attempt cannot disturb its successor.
     private async Task<(Connection, Memory<byte>)> ReceiveAsync(CancellationToken token)

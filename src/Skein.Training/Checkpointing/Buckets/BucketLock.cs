@@ -15,54 +15,54 @@ namespace Skein.Training.Checkpointing;
 /// </remarks>
 internal sealed class BucketLock : IDisposable
 {
-    private const string Beginning = "checkpoints.lock.";
+    private const string KeyPrefix = "checkpoints.lock.";
     // A job that misses this many heartbeats counts as dead.
-    private const int BeatsToDeath = 4;
+    private const int MaxMissedHeartbeats = 4;
 
     private readonly Bucket storage;
-    private readonly TimeSpan beat;
+    private readonly TimeSpan heartbeatInterval;
     private readonly string? job;
     private readonly string file;
-    private readonly byte[] holder = Encoding.UTF8.GetBytes($"{Environment.MachineName} {Environment.ProcessId}");
+    private readonly byte[] holderName = Encoding.UTF8.GetBytes($"{Environment.MachineName} {Environment.ProcessId}");
     private readonly Lock gate = new();
     private Timer? timer;
-    private long lastSign;
-    private bool isDone;
+    private long lastHeartbeat;
+    private bool isDisposed;
 
-    private BucketLock(Bucket storage, TimeSpan beat, string? job)
+    private BucketLock(Bucket storage, TimeSpan heartbeatInterval, string? job)
     {
         this.storage = storage;
-        this.beat = beat;
+        this.heartbeatInterval = heartbeatInterval;
         this.job = job;
-        file = job is null ? $"{Beginning}{Guid.NewGuid():N}" : $"{Beginning}{job}.{Guid.NewGuid():N}";
+        file = job is null ? $"{KeyPrefix}{Guid.NewGuid():N}" : $"{KeyPrefix}{job}.{Guid.NewGuid():N}";
     }
 
     /// <summary>Takes the lock. If another job holds it, first waits to see whether that job still sends heartbeats.</summary>
     /// <param name="storage">The prefix.</param>
-    /// <param name="beat">The interval between heartbeats.</param>
+    /// <param name="heartbeatInterval">The interval between heartbeats.</param>
     /// <param name="job">The job whose other processes may hold the lock too; null for none.</param>
     /// <returns>Null if a live job holds the lock.</returns>
-    public static BucketLock? TryAcquire(Bucket storage, TimeSpan beat, string? job)
+    public static BucketLock? TryAcquire(Bucket storage, TimeSpan heartbeatInterval, string? job)
     {
-        var candidate = new BucketLock(storage, beat, job) { lastSign = Stopwatch.GetTimestamp() };
-        storage.TryReplace(candidate.file, candidate.holder, null, storage.Timeouts);
-        Dictionary<string, DateTime> others = candidate.Others();
-        while (others.Count > 0)
+        var candidate = new BucketLock(storage, heartbeatInterval, job) { lastHeartbeat = Stopwatch.GetTimestamp() };
+        storage.TryReplace(candidate.file, candidate.holderName, null, storage.Timeouts);
+        Dictionary<string, DateTime> rivals = candidate.ListLiveRivals();
+        while (rivals.Count > 0)
         {
             // Random, so that two waiting jobs do not act in lockstep.
-            Thread.Sleep(beat * (0.5 + Random.Shared.NextDouble()));
-            Dictionary<string, DateTime> now = candidate.Others();
-            bool isHeld = now.Any(other => !others.TryGetValue(other.Key, out DateTime before) || other.Value > before);
+            Thread.Sleep(heartbeatInterval * (0.5 + Random.Shared.NextDouble()));
+            Dictionary<string, DateTime> now = candidate.ListLiveRivals();
+            bool isHeld = now.Any(rival => !rivals.TryGetValue(rival.Key, out DateTime before) || rival.Value > before);
             if (isHeld || !candidate.TryRenew(storage.Timeouts))
             {
                 candidate.Dispose();
                 return null;
             }
 
-            others = now;
+            rivals = now;
         }
 
-        candidate.timer = new Timer(static state => ((BucketLock)state!).Beat(), candidate, beat, Timeout.InfiniteTimeSpan);
+        candidate.timer = new Timer(static state => ((BucketLock)state!).SendHeartbeat(), candidate, heartbeatInterval, Timeout.InfiniteTimeSpan);
         return candidate;
     }
 
@@ -72,9 +72,9 @@ internal sealed class BucketLock : IDisposable
     {
         lock (gate)
         {
-            if (isDone || Stopwatch.GetElapsedTime(lastSign) < beat * 2) return;
+            if (isDisposed || Stopwatch.GetElapsedTime(lastHeartbeat) < heartbeatInterval * 2) return;
             if (TryRenew(storage.Timeouts)) return;
-            double silence = Stopwatch.GetElapsedTime(lastSign).TotalSeconds;
+            double silence = Stopwatch.GetElapsedTime(lastHeartbeat).TotalSeconds;
             throw new IOException(string.Create(
                 CultureInfo.InvariantCulture,
                 $"this job lost its lock on {storage.Name} after {silence:0} s without a heartbeat; another job writes there now"));
@@ -86,54 +86,54 @@ internal sealed class BucketLock : IDisposable
     {
         lock (gate)
         {
-            if (isDone) return;
-            isDone = true;
+            if (isDisposed) return;
+            isDisposed = true;
             timer?.Dispose();
         }
 
-        Quietly(() => storage.Delete("", [file], storage.Timeouts.Brief));
+        IgnoreErrors(() => storage.Delete("", [file], storage.Timeouts.Brief));
     }
 
-    private void Beat()
+    private void SendHeartbeat()
     {
         lock (gate)
         {
-            if (isDone) return;
+            if (isDisposed) return;
             // The next write reports a failure.
-            Quietly(() => TryRenew(storage.Timeouts.Brief));
+            IgnoreErrors(() => TryRenew(storage.Timeouts.Brief));
             // One at a time: beats that waited for a slow one would take the threads by which its answer comes.
-            timer!.Change(beat, Timeout.InfiniteTimeSpan);
+            timer!.Change(heartbeatInterval, Timeout.InfiniteTimeSpan);
         }
     }
 
     /// <summary>Sends a heartbeat. Returns false if another job has taken this one for dead, and deleted its object.</summary>
     private bool TryRenew(BucketTimeouts limits)
     {
-        if (storage.Find(file, limits) is not { } signed) return false;
+        if (storage.Find(file, limits) is not { } listed) return false;
         long now = Stopwatch.GetTimestamp();
         // Briefly: without conditional writes, a heartbeat that arrives much later could revive a lock that has been taken over.
-        bool isRenewed = storage.TryReplace(file, holder, signed.Version, limits.Brief) || storage.Find(file, limits) is not null;
-        if (isRenewed) lastSign = now;
+        bool isRenewed = storage.TryReplace(file, holderName, listed.Version, limits.Brief) || storage.Find(file, limits) is not null;
+        if (isRenewed) lastHeartbeat = now;
         return isRenewed;
     }
 
     /// <summary>Returns the locks of other live jobs with their last heartbeats, and deletes those of dead jobs.</summary>
-    private Dictionary<string, DateTime> Others()
+    private Dictionary<string, DateTime> ListLiveRivals()
     {
-        Dictionary<string, DateTime> all = storage.Objects("", "/", storage.Timeouts)
-            .Where(found => found.Key == file || IsOfOtherJob(found.Key))
-            .ToDictionary(static found => found.Key, static found => found.Modified);
+        Dictionary<string, DateTime> all = storage.ListBelow("", "/", storage.Timeouts)
+            .Where(listed => listed.Key == file || IsOfOtherJob(listed.Key))
+            .ToDictionary(static listed => listed.Key, static listed => listed.Modified);
         all.Remove(file, out DateTime now);
-        string[] dead = [.. all.Where(other => now - other.Value > beat * BeatsToDeath).Select(static other => other.Key)];
+        string[] dead = [.. all.Where(rival => now - rival.Value > heartbeatInterval * MaxMissedHeartbeats).Select(static rival => rival.Key)];
         if (dead.Length > 0) storage.Delete("", dead);
-        foreach (string other in dead) all.Remove(other);
+        foreach (string rival in dead) all.Remove(rival);
         return all;
     }
 
     private bool IsOfOtherJob(string key) =>
-        key.StartsWith(Beginning, StringComparison.Ordinal) && (job is null || key[..key.LastIndexOf('.')] != Beginning + job);
+        key.StartsWith(KeyPrefix, StringComparison.Ordinal) && (job is null || key[..key.LastIndexOf('.')] != KeyPrefix + job);
 
-    private static void Quietly(Action action)
+    private static void IgnoreErrors(Action action)
     {
         try
         {

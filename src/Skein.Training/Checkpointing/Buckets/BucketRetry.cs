@@ -17,12 +17,12 @@ namespace Skein.Training.Checkpointing;
 /// </remarks>
 internal sealed class BucketRetry(Bucket bucket, BucketTimeouts timeouts)
 {
-    private static readonly TimeSpan LongestPause = TimeSpan.FromSeconds(10);
+    private static readonly TimeSpan MaxPause = TimeSpan.FromSeconds(10);
 
     // Shorter outages are not worth a warning, and an endpoint that has been unreachable from the start for this long is probably mistyped.
-    private static readonly TimeSpan Hiccup = TimeSpan.FromSeconds(5);
+    private static readonly TimeSpan ShortOutage = TimeSpan.FromSeconds(5);
 
-    private TimeSpan lost;
+    private TimeSpan failedTime;
     private bool hasWarned;
 
     /// <summary>Sends a request until it succeeds.</summary>
@@ -30,15 +30,15 @@ internal sealed class BucketRetry(Bucket bucket, BucketTimeouts timeouts)
     /// <exception cref="IOException">The failure is permanent, or the time limit is used up.</exception>
     public async Task<T> SendAsync<T>(Func<Attempt, Task<T>> request)
     {
-        TimeSpan before = lost;
+        TimeSpan earlierFailedTime = failedTime;
         long start = Stopwatch.GetTimestamp();
         bool hasFailed = false, hasStalled = false;
-        var retry = new Retry(timeouts.FirstPause, LongestPause) { LastAttemptAfter = timeouts.Total - lost };
+        var retry = new Retry(timeouts.FirstPause, MaxPause) { LastAttemptAfter = timeouts.Total - failedTime };
         return await retry.RunAsync(AttemptAsync, ShouldRetry, CancellationToken.None).ConfigureAwait(false);
 
         async Task<T> AttemptAsync()
         {
-            if (hasFailed) lost = before + Stopwatch.GetElapsedTime(start);
+            if (hasFailed) failedTime = earlierFailedTime + Stopwatch.GetElapsedTime(start);
             using var attempt = new Attempt(timeouts.Stall);
             try
             {
@@ -55,7 +55,7 @@ internal sealed class BucketRetry(Bucket bucket, BucketTimeouts timeouts)
 
         bool ShouldRetry(Exception error, int attempts)
         {
-            lost = before + Stopwatch.GetElapsedTime(start);
+            failedTime = earlierFailedTime + Stopwatch.GetElapsedTime(start);
             ThrowIfFinal(error, hasStalled);
             hasFailed = true;
             return true;
@@ -86,15 +86,15 @@ internal sealed class BucketRetry(Bucket bucket, BucketTimeouts timeouts)
             : answer is var (status, _) ? $"HTTP {(int)status}, {message}"
             : message;
         if (!hasStalled && !bucket.IsTransient(error)) throw new IOException($"a request to {bucket.Name} failed: {reason}", error);
-        if (lost >= timeouts.Total || (lost >= Hiccup && !bucket.HasAnswered && IsUnreachable(error)))
+        if (failedTime >= timeouts.Total || (failedTime >= ShortOutage && !bucket.HasAnswered && IsUnreachable(error)))
         {
             throw new IOException(
-                $"{bucket.Name} is still unavailable after {lost.TotalSeconds:0.#} s of retries ({reason}): "
+                $"{bucket.Name} is still unavailable after {failedTime.TotalSeconds:0.#} s of retries ({reason}): "
                 + "check the endpoint and the network",
                 error);
         }
 
-        if (lost < Hiccup || hasWarned || timeouts != bucket.Timeouts) return;
+        if (failedTime < ShortOutage || hasWarned || timeouts != bucket.Timeouts) return;
         hasWarned = true;
         bucket.Logger.LogWarning(
             "{Address} is unavailable ({Reason}); retrying for up to {Seconds:0} s", bucket.Name, reason, timeouts.Total.TotalSeconds);

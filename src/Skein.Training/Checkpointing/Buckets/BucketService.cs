@@ -23,24 +23,24 @@ internal sealed partial record BucketService(
     ];
 
     /// <summary>Returns the service of a URL; null for a local path or another scheme.</summary>
-    public static BucketService? Of(string? place) =>
-        LocalPath.SchemeOf(Normalize(place ?? "")) is { } scheme ? All.FirstOrDefault(service => service.Schemes.Contains(scheme)) : null;
+    public static BucketService? Of(string? location) =>
+        LocalPath.SchemeOf(Normalize(location ?? "")) is { } scheme ? All.FirstOrDefault(service => service.Schemes.Contains(scheme)) : null;
 
     /// <summary>Rewrites Azure's <c>https://HOST/CONTAINER/PATH</c> so that, as in all other URLs, its path is an unescaped key.</summary>
-    public static string Normalize(string place) => AzureWebAddress().Match(place) is { Success: true, Groups: var parts }
+    public static string Normalize(string location) => AzureWebAddress().Match(location) is { Success: true, Groups: var parts }
         ? $"wasbs://{parts["container"].Value}@{parts["host"].Value}{Uri.UnescapeDataString(parts["path"].Value)}"
-        : place;
+        : location;
 
-    public static bool UsesEndpoint(string? place) => Of(place)?.HasEndpoint == true;
+    public static bool UsesEndpoint(string? location) => Of(location)?.HasEndpoint == true;
 
     /// <exception cref="ArgumentException">The URL or the service's configuration is invalid.</exception>
     /// <exception cref="InvalidOperationException">The program lacks the package.</exception>
     public CheckpointStorage Open(string url, Uri? endpoint, TimeSpan timeout)
     {
         string name = $"{typeof(Bucket).Namespace}.{TypeName}";
-        string? borrowed = Environment.GetEnvironmentVariable(AssemblyVariable);
+        string? assemblyPath = Environment.GetEnvironmentVariable(AssemblyVariable);
         Type storage = Type.GetType($"{name}, {Package}")
-            ?? (File.Exists(borrowed) ? Assembly.LoadFrom(borrowed).GetType(name) : null)
+            ?? (File.Exists(assemblyPath) ? Assembly.LoadFrom(assemblyPath).GetType(name) : null)
             ?? throw new InvalidOperationException($"checkpoints on {Schemes[0]}:// need the package {Package}: add it to the program");
         object?[] arguments = HasEndpoint ? [url, endpoint, timeout] : [url, timeout];
         return (CheckpointStorage)storage.GetMethod("Open")!.Invoke(null, BindingFlags.DoNotWrapExceptions, null, arguments, null)!;

@@ -14,7 +14,7 @@ namespace Skein.Training.Checkpointing;
 internal sealed class CheckpointDelivery(ProcessGroup[] groups, int holder, Strategy strategy)
 {
     private readonly RankRoutes routes = new(groups);
-    private readonly TransferPace pace = new(groups);
+    private readonly PeriodicBarrier barrier = new(groups);
     private string? damage;
 
     private bool IsHolder => routes.Rank == holder;
@@ -24,10 +24,10 @@ internal sealed class CheckpointDelivery(ProcessGroup[] groups, int holder, Stra
     /// <param name="storage">Names the checkpoint on the others.</param>
     public (Checkpoint Checkpoint, string? Damage) Run(Checkpoint? local, CheckpointStorage storage)
     {
-        byte[] text = BroadcastIndex(local?.Index.Write() ?? []);
-        Checkpoint checkpoint = local ?? new(storage, CheckpointIndex.Read(text, $"the checkpoint of rank {holder}"));
+        byte[] indexBytes = BroadcastIndex(local?.Index.Write() ?? []);
+        Checkpoint checkpoint = local ?? new(storage, CheckpointIndex.Read(indexBytes, $"the checkpoint of rank {holder}"));
         IReadOnlyList<int> copies = Agreement.Gather(groups, strategy.Rank).All;
-        ILookup<int, int> heirs = Enumerable.Range(0, copies.Count).ToLookup(rank => copies[rank]);
+        ILookup<int, int> ranksByCopy = Enumerable.Range(0, copies.Count).ToLookup(rank => copies[rank]);
         // Copies of little more than a generator are not worth a connection from the holder to every rank.
         bool isDirect = checkpoint.Index.Bytes > 2 * checkpoint.Index.Tensors.Sum(static tensor => (double)tensor.Bytes);
 
@@ -40,56 +40,56 @@ internal sealed class CheckpointDelivery(ProcessGroup[] groups, int holder, Stra
             bool mayContinue = tensor.StateRule == StateRule.PerRank || tensor.Copies == strategy.WorldSize;
             foreach (SavedPart part in parts.Where(part => mayContinue && part.Placement.IsRankCopy))
             {
-                foreach (int heir in heirs[part.Placement.Index]) SendCopy(part, heir, isDirect, localParts);
+                foreach (int recipient in ranksByCopy[part.Placement.Index]) SendCopy(part, recipient, isDirect, localParts);
             }
 
             received.Add((tensor.Name, localParts));
         }
 
         damage = Agreement.Gather(groups, damage).All[holder];
-        return (checkpoint.Replace(received), damage);
+        return (checkpoint.ReplaceParts(received), damage);
     }
 
-    private byte[] BroadcastIndex(byte[] text)
+    private byte[] BroadcastIndex(byte[] indexBytes)
     {
-        int length = Agreement.Gather(groups, text.Length).All[holder];
-        Array.Resize(ref text, length);
-        foreach (StateMessages.Peer root in routes.ListRoots(holder)) root.Group.Broadcast(text.AsSpan(), root.Rank);
-        return text;
+        int length = Agreement.Gather(groups, indexBytes.Length).All[holder];
+        Array.Resize(ref indexBytes, length);
+        foreach (StateMessages.Peer root in routes.ListRoots(holder)) root.Group.Broadcast(indexBytes.AsSpan(), root.Rank);
+        return indexBytes;
     }
 
     private void BroadcastCommonParts(Checkpoint checkpoint, SavedTensor tensor, IReadOnlyList<SavedPart> parts, List<SavedPart> localParts)
     {
         if (!parts[0].Placement.IsRankCopy)
         {
-            foreach (SavedPart part in parts) Spread(part.Placement, part.Read);
+            foreach (SavedPart part in parts) Broadcast(part.Placement, part.Read);
         }
         else if (tensor.StateRule != StateRule.Dropped)
         {
-            Spread(new(TensorSlice.Whole(tensor.Shape), tensor.StateRule), () => checkpoint.Read(tensor.Name)!.DetachFromDisposeScope());
+            Broadcast(new(TensorSlice.Whole(tensor.Shape), tensor.StateRule), () => checkpoint.Read(tensor.Name)!.DetachFromDisposeScope());
         }
 
-        void Spread(Placement placement, Func<Tensor> read)
+        void Broadcast(Placement placement, Func<Tensor> read)
         {
             Tensor value = ReadOrAllocate(placement, tensor.Type, read);
-            foreach (StateMessages.Peer root in routes.ListRoots(holder)) StateMessages.Spread(root.Group, value, root.Rank);
+            foreach (StateMessages.Peer root in routes.ListRoots(holder)) StateMessages.RingBroadcast(root.Group, value, root.Rank);
             localParts.Add(new PartInMemory(value, placement));
-            pace.Add(placement.Slice.Count * tensor.Type.ElementSize());
+            barrier.Add(placement.Slice.Count * tensor.Type.ElementSize());
         }
     }
 
-    private void SendCopy(SavedPart part, int heir, bool isDirect, List<SavedPart> localParts)
+    private void SendCopy(SavedPart part, int recipient, bool isDirect, List<SavedPart> localParts)
     {
-        (StateMessages.Peer? source, StateMessages.Peer? target) = routes.FindNeighbours(holder, heir, isDirect);
+        (StateMessages.Peer? source, StateMessages.Peer? target) = routes.FindNeighbours(holder, recipient, isDirect);
         if (IsHolder || source is not null)
         {
             Tensor value = ReadOrAllocate(part.Placement, part.Type, part.Read);
-            StateMessages.Pass(value, source, target);
-            if (routes.Rank == heir) localParts.Add(new PartInMemory(value, part.Placement));
+            StateMessages.Relay(value, source, target);
+            if (routes.Rank == recipient) localParts.Add(new PartInMemory(value, part.Placement));
             else value.Dispose();
         }
 
-        pace.Add(part.Placement.Slice.Count * part.Type.ElementSize());
+        barrier.Add(part.Placement.Slice.Count * part.Type.ElementSize());
     }
 
     private Tensor ReadOrAllocate(Placement placement, ScalarType type, Func<Tensor> read)

@@ -20,7 +20,7 @@ internal sealed record CopyMean(long Count, ScalarType Type, IReadOnlyList<int> 
     private const int PieceElements = StateMessages.PieceBytes / sizeof(double);
 
     /// <summary>Returns the means as rows that the caller owns, with values on the ranks that want them. Collective.</summary>
-    public static List<Tensor> Compute(ProcessGroup group, IEnumerable<CopyMean> tensors, Func<int, bool>? wants = null)
+    public static List<Tensor> Compute(ProcessGroup group, IEnumerable<CopyMean> tensors, Func<int, bool>? needsMean = null)
     {
         List<Tensor> means = [];
         List<CopyMean> batch = [];
@@ -29,27 +29,27 @@ internal sealed record CopyMean(long Count, ScalarType Type, IReadOnlyList<int> 
         {
             batch.Add(tensor);
             bytes += tensor.Count * tensor.Type.ElementSize();
-            if (bytes < TransferPace.StretchBytes) continue;
-            means.AddRange(ComputeBatch(group, batch, wants));
+            if (bytes < PeriodicBarrier.IntervalBytes) continue;
+            means.AddRange(ComputeBatch(group, batch, needsMean));
             // A rank that ran ahead would fill the memory of the next, and then wait for longer than the timeout.
             group.Barrier();
             batch.Clear();
             bytes = 0;
         }
 
-        return [.. means, .. ComputeBatch(group, batch, wants)];
+        return [.. means, .. ComputeBatch(group, batch, needsMean)];
     }
 
-    private static Tensor[] ComputeBatch(ProcessGroup group, List<CopyMean> batch, Func<int, bool>? wants)
+    private static Tensor[] ComputeBatch(ProcessGroup group, List<CopyMean> batch, Func<int, bool>? needsMean)
     {
         Tensor[] means = [.. batch.Select(static tensor => StateMemory.Empty([tensor.Count], tensor.Type))];
         List<CollectiveHandle> sends = [];
         List<Tensor> sums = [];
         // A rank may have the first copy and the last. It starts all sums before it waits for one to come back.
-        IEnumerable<(int Channel, int First)> turns = batch
-            .SelectMany((tensor, channel) => tensor.ListTurns(group.Rank).Select(first => (Channel: channel, First: first)))
-            .OrderBy(static turn => turn.First);
-        foreach ((int channel, int first) in turns)
+        IEnumerable<(int Channel, int First)> runs = batch
+            .SelectMany((tensor, channel) => tensor.ListRunStarts(group.Rank).Select(first => (Channel: channel, First: first)))
+            .OrderBy(static run => run.First);
+        foreach ((int channel, int first) in runs)
         {
             CopyMean tensor = batch[channel];
             Tensor sum = StateMemory.Empty([tensor.Count], float64).zero_();
@@ -60,12 +60,12 @@ internal sealed record CopyMean(long Count, ScalarType Type, IReadOnlyList<int> 
 
         foreach (CollectiveHandle send in sends) send.Wait();
         foreach (Tensor sum in sums) sum.Dispose();
-        foreach ((CopyMean tensor, Tensor mean) in batch.Zip(means)) StateMessages.Spread(group, mean, tensor.Holders[^1], wants);
+        foreach ((CopyMean tensor, Tensor mean) in batch.Zip(means)) StateMessages.RingBroadcast(group, mean, tensor.Holders[^1], needsMean);
         return means;
     }
 
     /// <summary>Lists the positions at which the sum comes to a rank.</summary>
-    private IEnumerable<int> ListTurns(int rank) => Enumerable.Range(0, Holders.Count)
+    private IEnumerable<int> ListRunStarts(int rank) => Enumerable.Range(0, Holders.Count)
         .Where(position => Holders[position] == rank && (position == 0 || Holders[position - 1] != rank));
 
     /// <summary>Receives the sum, adds this rank's consecutive copies, and passes it on. Returns the next copy's position.</summary>
@@ -84,9 +84,9 @@ internal sealed record CopyMean(long Count, ScalarType Type, IReadOnlyList<int> 
             {
                 long length = Math.Min(PieceElements, Count - start);
                 Tensor piece = sum.narrow(0, start, length);
-                if (receives) StateMessages.Pass(piece, new(group, Holders[first - 1]), null, channel);
+                if (receives) StateMessages.Relay(piece, new(group, Holders[first - 1]), null, channel);
                 piece.add_(copy.narrow(0, start, length));
-                if (passesOn) sends.AddRange(StateMessages.Post(piece, new(group, successor), channel));
+                if (passesOn) sends.AddRange(StateMessages.BeginSend(piece, new(group, successor), channel));
             }
         }
 

@@ -10,30 +10,30 @@ internal sealed class FileRelay(ProcessGroup[] groups)
     private const int PieceBytes = 8 << 20;
 
     /// <summary>Passes every other rank's file to the first rank, one at a time, so that it never holds more than one.</summary>
-    /// <param name="image">This rank's file.</param>
+    /// <param name="stagedFile">This rank's file.</param>
     /// <param name="write">Called on the first rank with each other rank and its file.</param>
-    public void Collect(PartImage image, Action<int, Stream> write)
+    public void GatherFiles(StagedFile stagedFile, Action<int, Stream> write)
     {
-        (int rank, IReadOnlyList<long> lengths) = Agreement.Gather(groups, image.Length);
+        (int rank, IReadOnlyList<long> lengths) = Agreement.Gather(groups, stagedFile.Length);
         var routes = new RankRoutes(groups);
-        var pace = new TransferPace(groups);
+        var barrier = new PeriodicBarrier(groups);
         // Files of little more than a generator are not worth a connection from every rank to the first.
         bool areSmall = lengths.Skip(1).Sum() <= lengths[0];
         var buffer = new byte[Math.Min(lengths.Skip(1).Max(), PieceBytes)];
         for (int sender = 1; sender < lengths.Count; sender++)
         {
             // The first rank would have to keep whatever arrives before its turn.
-            if (!areSmall) routes.Pass([], 0, sender, isDirect: true);
-            using Stream? source = rank == sender ? image.Open() : null;
+            if (!areSmall) routes.Relay([], 0, sender, isDirect: true);
+            using Stream? source = rank == sender ? stagedFile.Open() : null;
             using FileMemory? received = rank == 0 ? new(lengths[sender]) : null;
             using Stream? target = received?.Open();
-            for (long left = lengths[sender]; left > 0; left -= buffer.Length)
+            for (long remaining = lengths[sender]; remaining > 0; remaining -= buffer.Length)
             {
-                Span<byte> piece = buffer.AsSpan(0, (int)Math.Min(left, buffer.Length));
+                Span<byte> piece = buffer.AsSpan(0, (int)Math.Min(remaining, buffer.Length));
                 source?.ReadExactly(piece);
-                routes.Pass(piece, sender, 0, isDirect: !areSmall);
+                routes.Relay(piece, sender, 0, isDirect: !areSmall);
                 target?.Write(piece);
-                pace.Add(piece.Length);
+                barrier.Add(piece.Length);
             }
 
             if (received is null) continue;

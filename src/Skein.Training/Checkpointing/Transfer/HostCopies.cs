@@ -32,7 +32,7 @@ internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, 
     }
 
     /// <summary>Deletes a host's copies of all steps but the given ones.</summary>
-    public static void DeleteOthers(CheckpointStorage storage, IEnumerable<long> retainedSteps)
+    public static void DeleteAllExcept(CheckpointStorage storage, IEnumerable<long> retainedSteps)
     {
         string[] prefixes = [.. retainedSteps.Select(PrefixOf)];
         foreach (string folder in storage.Folders().Where(static folder => folder.StartsWith(Prefix, StringComparison.Ordinal)))
@@ -53,26 +53,26 @@ internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, 
 
     /// <summary>Replaces the ranks' own state by its reduction. Returns null if that state is small. Collective.</summary>
     /// <param name="parts">All of this rank's parts.</param>
-    /// <param name="about">The index without files and tensors.</param>
-    public SplitState? SplitOffRankState(IReadOnlyList<StateTensor> parts, CheckpointIndex about)
+    /// <param name="baseIndex">The index without files and tensors.</param>
+    public SplitState? SplitOffRankState(IReadOnlyList<StateTensor> parts, CheckpointIndex baseIndex)
     {
         bool hasLargeCopies = parts.Any(static part => part.Placement.IsRankCopy && part.FollowsParameter);
         if (!Agreement.All(group, hasLargeCopies)) return null;
 
-        Standing[] standings = group.GatherObjects(new Standing($"{Guid.NewGuid():N}"[..8], ListSteps()));
-        about = about with { RankState = standings[0].Tag };
+        RankProposal[] proposals = group.GatherObjects(new RankProposal($"{Guid.NewGuid():N}"[..8], ListSteps()));
+        baseIndex = baseIndex with { RankState = proposals[0].Tag };
         // The first rank of an earlier attempt may have been on another host.
-        bool areStepsKnown = standings.All(static standing => standing.Steps is not null);
-        long[]? steps = areStepsKnown ? [about.Step, .. standings.SelectMany(static standing => standing.Steps!).Distinct()] : null;
+        bool areStepsKnown = proposals.All(static proposal => proposal.Steps is not null);
+        long[]? steps = areStepsKnown ? [baseIndex.Step, .. proposals.SelectMany(static proposal => proposal.Steps!).Distinct()] : null;
         StateTensor[] local = [.. parts.Where(static part => part.Placement.IsRankCopy).Select(static part => part.Copy())];
-        var copies = RankCopies.Gather(group, local);
-        List<StateTensor> reduced = copies.Reduce(except: [], wants: static rank => rank == 0);
+        var copies = RankCopies.AllGather(group, local);
+        List<StateTensor> reduced = copies.Reduce(except: [], needsValues: static rank => rank == 0);
         IEnumerable<StateTensor> common = parts.Where(static part => !part.Placement.IsRankCopy);
-        return new([.. common, .. group.Rank == 0 ? reduced : []], about, reduced, () => Write(local, about, steps));
+        return new([.. common, .. group.Rank == 0 ? reduced : []], baseIndex, reduced, () => Write(local, baseIndex, steps));
     }
 
     /// <summary>Adds this rank's own state to a checkpoint, if the hosts have that of all ranks. Collective.</summary>
-    public Checkpoint Complete(Checkpoint checkpoint)
+    public Checkpoint AddRankState(Checkpoint checkpoint)
     {
         CheckpointIndex index = checkpoint.Index;
         if (index.RankState is null || index.World.Size != group.WorldSize) return checkpoint;
@@ -91,9 +91,9 @@ internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, 
             warn($"{problem}; all ranks continue from the mean of their state, so the result differs slightly from an uninterrupted run");
         }
 
-        List<StateTensor> local = problem is null ? RankCopies.Gather(group, read).Deal(backups: 0) : [];
+        List<StateTensor> local = problem is null ? RankCopies.AllGather(group, read).Redistribute(backups: 0) : [];
         StateMemory.Release(read, local);
-        return checkpoint.Replace(local.GroupBy(static part => part.Parameter, (name, parts) =>
+        return checkpoint.ReplaceParts(local.GroupBy(static part => part.Parameter, (name, parts) =>
             (name, checkpoint.State[name].Concat(parts.Select(static part => new PartInMemory(part))))));
     }
 
@@ -121,7 +121,7 @@ internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, 
     {
         HashSet<string> folders = [.. storage.Folders()];
         int[] ranks = [.. Enumerable.Range(0, group.WorldSize)];
-        int[][] visible = RankLists.Gather([group], ranks.Where(owner => folders.Contains(FolderOf(index, owner))));
+        int[][] visible = RankLists.AllGather([group], ranks.Where(owner => folders.Contains(FolderOf(index, owner))));
         int[] readers = Array.ConvertAll(ranks, owner => visible[owner].Contains(owner) ? owner : -1);
         int[] loads = Array.ConvertAll(readers, static reader => reader < 0 ? 0 : 1);
         foreach (int owner in ranks.Where(owner => readers[owner] < 0))
@@ -152,24 +152,24 @@ internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, 
         }
     }
 
-    private void Write(StateTensor[] parts, CheckpointIndex about, long[]? retainedSteps)
+    private void Write(StateTensor[] parts, CheckpointIndex baseIndex, long[]? retainedSteps)
     {
-        var plan = CheckpointPlan.Make([Array.ConvertAll(parts, static part => HeldPart.Of(part.Name, part.Type, part.Placement))]);
-        using var image = new PartImage(plan.ListSlices(0));
-        image.CopyValues(part => parts[part].Value);
+        var plan = CheckpointPlan.Create([Array.ConvertAll(parts, static part => PartMetadata.Of(part.Name, part.Type, part.Placement))]);
+        using var stagedFile = new StagedFile(plan.ListSlices(0));
+        stagedFile.CopyValues(part => parts[part].Value);
         foreach (StateTensor part in parts) part.Value.Dispose();
-        var bare = CheckpointIndex.Empty(about.Position, about.World.Strategy);
-        CheckpointIndex index = plan.Describe(bare, [new(image.Length, image.Checksums())]);
-        string folder = FolderOf(about, group.Rank);
+        var emptyIndex = CheckpointIndex.Empty(baseIndex.Position, baseIndex.World.Strategy);
+        CheckpointIndex index = plan.BuildIndex(emptyIndex, [new(stagedFile.Length, stagedFile.ComputeChecksums())]);
+        string folder = FolderOf(baseIndex, group.Rank);
         try
         {
-            if (group.LocalRank == 0 && retainedSteps is not null) DeleteOthers(storage, retainedSteps);
-            storage.Write(folder, plan.FileOf(0), image.Open());
+            if (group.LocalRank == 0 && retainedSteps is not null) DeleteAllExcept(storage, retainedSteps);
+            storage.Write(folder, plan.FileOf(0), stagedFile.Open());
             storage.Write(folder, CheckpointIndex.FileName, new MemoryStream(index.Write()));
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {
-            warn($"rank {group.Rank} could not save its own state, so step {about.Step} will resume from the ranks' mean: {error.Message}");
+            warn($"rank {group.Rank} could not save its own state, so step {baseIndex.Step} will resume from the ranks' mean: {error.Message}");
         }
     }
 
@@ -180,5 +180,5 @@ internal sealed class HostCopies(ProcessGroup group, CheckpointStorage storage, 
     internal sealed record SplitState(StateTensor[] Parts, CheckpointIndex Index, List<StateTensor> Reduced, Action WriteLocal);
 
     /// <summary>A rank's proposal for the tag of the copies, and the steps of the checkpoints on its host; null if unknown.</summary>
-    private sealed record Standing(string Tag, long[]? Steps);
+    private sealed record RankProposal(string Tag, long[]? Steps);
 }

@@ -3,12 +3,12 @@ using static TorchSharp.torch;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>A <see cref="StateTensor"/> without its values.</summary>
-internal sealed record PartDescription(string Kind, string Parameter, bool Follows, bool IsExpendable, HeldPart Held)
+internal sealed record PartDescription(string Kind, string Parameter, bool Follows, bool IsExpendable, PartMetadata Held)
 {
     public static PartDescription Of(StateTensor part) =>
-        new(part.Kind, part.Parameter, part.FollowsParameter, part.IsExpendable, HeldPart.Of(part.Name, part.Type, part.Placement));
+        new(part.Kind, part.Parameter, part.FollowsParameter, part.IsExpendable, PartMetadata.Of(part.Name, part.Type, part.Placement));
 
-    /// <inheritdoc cref="HeldPart.ShiftCopy"/>
+    /// <inheritdoc cref="PartMetadata.ShiftCopy"/>
     public PartDescription ShiftCopy(int distance) => this with { Held = Held.ShiftCopy(distance) };
 
     public StateTensor With(Tensor value) =>

@@ -29,17 +29,17 @@ internal sealed class RankCopies
     public IEnumerable<StateTensor> LocalParts => local.Values.SelectMany(static parts => parts);
 
     /// <summary>Tells every rank which copies the others have among their parts. Collective.</summary>
-    public static RankCopies Gather(ProcessGroup group, IEnumerable<StateTensor> parts)
+    public static RankCopies AllGather(ProcessGroup group, IEnumerable<StateTensor> parts)
     {
         Dictionary<Label, StateTensor[]> local = parts.Where(static part => part.Placement.IsRankCopy).GroupBy(Label.Of)
             .ToDictionary(static bundle => bundle.Key, static bundle => bundle.DistinctBy(PartDescription.Of).ToArray());
         Label[][] labels = group.GatherObjects(local.Keys.ToArray());
-        PartDescription[][][] contents = RankLists.Gather([group], local.Values.Select(Describe));
+        PartDescription[][][] contents = RankLists.AllGather([group], local.Values.Select(Describe));
 
         Dictionary<Label, Bundle> bundles = [];
-        foreach ((int rank, Label[] held) in labels.Index())
+        foreach ((int rank, Label[] labelsOfRank) in labels.Index())
         {
-            foreach ((Label label, PartDescription[] content) in held.Zip(contents[rank]))
+            foreach ((Label label, PartDescription[] content) in labelsOfRank.Zip(contents[rank]))
             {
                 bundles.TryAdd(label, new(label, content, []));
                 bundles[label].Holders.Add(rank);
@@ -55,16 +55,16 @@ internal sealed class RankCopies
 
     /// <summary>Returns the reductions (see <see cref="Reshard"/>) of the tensors, which the caller owns. Collective.</summary>
     /// <param name="except">The names of the tensors to leave out.</param>
-    /// <param name="wants">Tells which ranks need their values; null for all.</param>
-    public List<StateTensor> Reduce(HashSet<string> except, Func<int, bool>? wants = null)
+    /// <param name="needsValues">Tells which ranks need their values; null for all.</param>
+    public List<StateTensor> Reduce(HashSet<string> except, Func<int, bool>? needsValues = null)
     {
         List<Source>[] averaged = ListSources(StateRule.Averaged, except);
-        List<Tensor> means = CopyMean.Compute(group, averaged.Select(DescribeMean), wants);
+        List<Tensor> means = CopyMean.Compute(group, averaged.Select(DescribeMean), needsValues);
         List<StateTensor> reduced = [.. averaged.Zip(means, static (sources, mean) => AsReduction(sources[0].Part, mean))];
         foreach (Source first in ListSources(StateRule.PerRank, except).Select(static sources => sources[0]))
         {
             Tensor value = first.Bundle.Sender == group.Rank ? StateMemory.Copy(ValueOf(first)) : Allocate(first.Part);
-            StateMessages.Spread(group, value, first.Bundle.Sender, wants);
+            StateMessages.RingBroadcast(group, value, first.Bundle.Sender, needsValues);
             reduced.Add(AsReduction(first.Part, value));
         }
 
@@ -73,18 +73,18 @@ internal sealed class RankCopies
 
     /// <summary>Moves each copy to the ranks that may continue with it, and returns this rank's. Collective.</summary>
     /// <param name="backups">The number of further ranks that keep each.</param>
-    public List<StateTensor> Deal(int backups)
+    public List<StateTensor> Redistribute(int backups)
     {
         ILookup<int, int> owners = Bundles.ToLookup(static bundle => bundle.Label.Copy, static bundle => bundle.Label.Owner);
         return Move(Bundles.SelectMany(
-            bundle => ChooseKeepers(bundle, owners[bundle.Label.Copy], backups), static (bundle, keeper) => (bundle, keeper)));
+            bundle => ChooseHolders(bundle, owners[bundle.Label.Copy], backups), static (bundle, holder) => (bundle, holder)));
     }
 
     /// <summary>Sends bundles to the targets that lack them. Returns this rank's tensors, whether held or new. Collective.</summary>
     public List<StateTensor> Move(IEnumerable<(Bundle Bundle, int Target)> orders)
     {
         List<StateTensor> localParts = [];
-        List<StateShipment> shipments = [];
+        List<TensorTransfer> transfers = [];
         foreach ((Bundle bundle, int target) in orders)
         {
             StateTensor[]? parts = local.GetValueOrDefault(bundle.Label);
@@ -94,10 +94,10 @@ internal sealed class RankCopies
                 localParts.AddRange(parts);
             }
 
-            if (!bundle.Holders.Contains(target)) shipments.Add(new(bundle.Sender, target, bundle.Parts, parts));
+            if (!bundle.Holders.Contains(target)) transfers.Add(new(bundle.Sender, target, bundle.Parts, parts));
         }
 
-        StateShipment.DeliverAll(group, shipments);
+        TensorTransfer.RunAll(group, transfers);
         return localParts;
     }
 
@@ -112,12 +112,12 @@ internal sealed class RankCopies
         return copy with { Placement = copy.Placement with { Count = 1 } };
     }
 
-    private int[] ChooseKeepers(Bundle bundle, IEnumerable<int> ownersOfCopy, int backups)
+    private int[] ChooseHolders(Bundle bundle, IEnumerable<int> ownersOfCopy, int backups)
     {
         bool mayContinue = bundle.Label.Rule == StateRule.PerRank || group.WorldSize >= bundle.Label.Copies;
-        int[] heirs = mayContinue ? [.. ownersOfCopy.Where(owner => owner < group.WorldSize)] : [];
-        int first = heirs.FirstOrDefault(bundle.Sender);
-        return [.. Enumerable.Range(first, 1 + Math.Min(backups, group.WorldSize)).Select(rank => rank % group.WorldSize).Union(heirs)];
+        int[] successors = mayContinue ? [.. ownersOfCopy.Where(owner => owner < group.WorldSize)] : [];
+        int first = successors.FirstOrDefault(bundle.Sender);
+        return [.. Enumerable.Range(first, 1 + Math.Min(backups, group.WorldSize)).Select(rank => rank % group.WorldSize).Union(successors)];
     }
 
     /// <summary>Lists the copies of each slice that has a rule.</summary>
@@ -140,9 +140,9 @@ internal sealed class RankCopies
 
     private CopyMean DescribeMean(List<Source> sources)
     {
-        HeldPart held = sources[0].Part.Held;
+        PartMetadata metadata = sources[0].Part.Held;
         List<int> holders = sources.ConvertAll(static source => source.Bundle.Sender);
-        return new(held.Count, held.Type, holders, position => ValueOf(sources[position]).reshape(held.Count));
+        return new(metadata.Count, metadata.Type, holders, position => ValueOf(sources[position]).reshape(metadata.Count));
     }
 
     private Tensor ValueOf(Source source) => local[source.Bundle.Label][source.Position].Value;

@@ -8,7 +8,7 @@ namespace Skein.Training.Checkpointing;
 internal static class RankLists
 {
     /// <summary>Returns every rank's list. Equal lists travel once, and equal lists and items are the same objects. Collective.</summary>
-    public static T[][] Gather<T>(IReadOnlyList<ProcessGroup> groups, IEnumerable<T> local)
+    public static T[][] AllGather<T>(IReadOnlyList<ProcessGroup> groups, IEnumerable<T> local)
     {
         byte[] packed = Pack(local);
         ulong hash = Fingerprint.Of(packed, 0);

@@ -21,14 +21,14 @@ internal sealed class RankRoutes(ProcessGroup[] groups)
         foreach (ProcessGroup group in groups)
         {
             int goal = to / stride % group.WorldSize;
-            for (int at = from / stride % group.WorldSize; at != goal;)
+            for (int coordinate = from / stride % group.WorldSize; coordinate != goal;)
             {
-                int distance = goal - at;
+                int distance = goal - coordinate;
                 int hop = isDirect ? distance : Math.Sign(distance) * (distance & -distance);
-                if (from == Rank) return (source, new(group, at + hop));
+                if (from == Rank) return (source, new(group, coordinate + hop));
                 from += hop * stride;
-                if (from == Rank) source = new(group, at);
-                at += hop;
+                if (from == Rank) source = new(group, coordinate);
+                coordinate += hop;
             }
 
             stride *= group.WorldSize;
@@ -38,10 +38,10 @@ internal sealed class RankRoutes(ProcessGroup[] groups)
     }
 
     /// <summary>Moves a message along a path. Ranks that are not on it return at once.</summary>
-    public void Pass(Span<byte> piece, int from, int to, bool isDirect)
+    public void Relay(Span<byte> piece, int from, int to, bool isDirect)
     {
         (Peer? source, Peer? target) = FindNeighbours(from, to, isDirect);
-        StateMessages.Pass(piece, source, target);
+        StateMessages.Relay(piece, source, target);
     }
 
     /// <summary>Lists the groups along which a value spreads to all ranks, each with the root's rank in it.</summary>

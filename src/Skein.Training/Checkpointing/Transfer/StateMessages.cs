@@ -17,13 +17,13 @@ internal static unsafe class StateMessages
     /// <param name="source">The rank that sends it; null if this rank has it.</param>
     /// <param name="target">The rank that gets it; null for none.</param>
     /// <param name="channel">Tells apart transfers whose order differs between the ranks.</param>
-    public static void Pass(Tensor value, Peer? source, Peer? target, int channel = 0)
+    public static void Relay(Tensor value, Peer? source, Peer? target, int channel = 0)
     {
-        foreach ((nint address, int length) in ListPieces(value)) Pass(new Span<byte>((void*)address, length), source, target, channel);
+        foreach ((nint address, int length) in ListPieces(value)) Relay(new Span<byte>((void*)address, length), source, target, channel);
     }
 
     /// <summary>Receives one message, sends it, or both.</summary>
-    public static void Pass(Span<byte> piece, Peer? source, Peer? target, int channel = 0)
+    public static void Relay(Span<byte> piece, Peer? source, Peer? target, int channel = 0)
     {
         target?.Group.PrepareToSend(target.Rank);
         source?.Group.Recv(piece, source.Rank, FirstTag + channel);
@@ -31,7 +31,7 @@ internal static unsafe class StateMessages
     }
 
     /// <summary>Starts to send a tensor, which must live until the returned handles have completed.</summary>
-    public static List<CollectiveHandle> Post(Tensor value, Peer target, int channel = 0)
+    public static List<CollectiveHandle> BeginSend(Tensor value, Peer target, int channel = 0)
     {
         List<CollectiveHandle> sends = [];
         foreach ((nint address, int length) in ListPieces(value))
@@ -49,12 +49,12 @@ internal static unsafe class StateMessages
     /// <param name="value">Sent by the root, and filled on the ranks that lack it.</param>
     /// <param name="root">The rank that has it.</param>
     /// <param name="lacks">Tells which other ranks take part; null for all.</param>
-    public static void Spread(ProcessGroup group, Tensor value, int root, Func<int, bool>? lacks = null)
+    public static void RingBroadcast(ProcessGroup group, Tensor value, int root, Func<int, bool>? lacks = null)
     {
         if (!Participates(group.Rank)) return;
         Peer? source = group.Rank == root ? null : FindNeighbour(group.WorldSize - 1);
         Peer next = FindNeighbour(1);
-        Pass(value, source, next.Rank == root ? null : next);
+        Relay(value, source, next.Rank == root ? null : next);
 
         bool Participates(int rank) => rank == root || lacks is null || lacks(rank);
 
@@ -80,10 +80,10 @@ internal static unsafe class StateMessages
 }
 
 /// <summary>Synchronizes all ranks now and then during a long transfer, so that those who only wait do not time out.</summary>
-internal sealed class TransferPace(params ProcessGroup[] groups)
+internal sealed class PeriodicBarrier(params ProcessGroup[] groups)
 {
     /// <summary>The bytes between two synchronizations.</summary>
-    public const long StretchBytes = 64 << 20;
+    public const long IntervalBytes = 64 << 20;
 
     private long moved;
 
@@ -91,7 +91,7 @@ internal sealed class TransferPace(params ProcessGroup[] groups)
     public void Add(long bytes)
     {
         moved += bytes;
-        if (moved < StretchBytes) return;
+        if (moved < IntervalBytes) return;
         moved = 0;
         foreach (ProcessGroup group in groups) group.Barrier();
     }

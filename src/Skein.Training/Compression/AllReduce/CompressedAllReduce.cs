@@ -34,32 +34,32 @@ internal abstract class CompressedAllReduce(ProcessGroup group)
     public abstract void Average(Span<float> values, Span<float> residual);
 
     /// <summary>Keeps the state that the last average has led to, or goes back to the one before.</summary>
-    public virtual void Settle(bool apply) { }
+    public virtual void FinishStep(bool apply) { }
 
     /// <summary>Adds what is kept of averages, and so has still to reach all ranks, to what this rank has not sent itself.</summary>
-    public virtual void AddRest(Span<float> residual) { }
+    public virtual void AddAverageResidual(Span<float> residual) { }
 
     /// <summary>Returns the state between two averages besides what ranks have not sent, by the parameters' names.</summary>
-    public virtual IEnumerable<StateTensor> State(IReadOnlyList<ParameterPlace> places) => [];
+    public virtual IEnumerable<StateTensor> State(IReadOnlyList<ParameterSlot> slots) => [];
 
     /// <summary>
     /// Returns a codec's position, which ranks have in common. It stands under each parameter's name, since other ranks may put other
     /// parameters together.
     /// </summary>
-    protected static IEnumerable<StateTensor> PositionOf(Codec codec, IReadOnlyList<ParameterPlace> places)
+    protected static IEnumerable<StateTensor> CodecPositionState(Codec codec, IReadOnlyList<ParameterSlot> slots)
     {
         long latest = 0;
-        return places.Select(place => StateTensor.OfNumber(
-            "compression.position", place.Name, codec.Position, Placement.Whole(),
+        return slots.Select(slot => StateTensor.OfNumber(
+            "compression.position", slot.Name, codec.Position, Placement.Whole(),
             restored => codec.Position = latest = Math.Max(latest, restored)));
     }
 
     protected long Now() => Clock.GetTimestamp();
 
     /// <summary>Notes a call that began at a given time, and in which this rank sent a number of bytes.</summary>
-    protected void Communicated(long since, long bytes)
+    protected void RecordCommunication(long start, long bytes)
     {
-        CommunicationTime += Clock.GetElapsedTime(since);
+        CommunicationTime += Clock.GetElapsedTime(start);
         BytesSent += bytes;
     }
 
@@ -74,7 +74,7 @@ internal abstract class CompressedAllReduce(ProcessGroup group)
         TensorPrimitives.Subtract(values, residual, residual);
     }
 
-    protected static byte[] Buffer(int length) => GC.AllocateArray<byte>(length, pinned: true);
+    protected static byte[] AllocatePinned(int length) => GC.AllocateArray<byte>(length, pinned: true);
 
     /// <summary>Decodes one payload of each rank, in rank order, and writes their mean.</summary>
     protected static void DecodeMean(Codec codec, ReadOnlySpan<byte> payloads, int[] lengths, Span<float> mean)

@@ -5,7 +5,7 @@ namespace Skein.Training.Compression.AllReduce;
 /// <summary>Averages by one ordinary all-reduce of binary16, once the ranks have agreed on the scales.</summary>
 internal sealed class Float16AllReduce(ProcessGroup group, Codec codec, int length) : CompressedAllReduce(group)
 {
-    private readonly byte[] payload = Buffer(codec.MaxEncodedLength(length));
+    private readonly byte[] payload = AllocatePinned(codec.MaxEncodedLength(length));
 
     public override void Average(Span<float> values, Span<float> residual)
     {
@@ -14,13 +14,13 @@ internal sealed class Float16AllReduce(ProcessGroup group, Codec codec, int leng
         PayloadLayout.MeasureFloat16(values, scales);
         long start = Now();
         Group.AllReduce(scales, ReduceOperation.Max);
-        Communicated(start, RingBytes(scales.Length * sizeof(float)));
+        RecordCommunication(start, RingBytes(scales.Length * sizeof(float)));
 
         PayloadLayout.NarrowFloat16(values, scales, narrow);
         ComputeResidual(codec, payload, values, residual);
         start = Now();
         Group.AllReduce(narrow, ReduceOperation.Average);
-        Communicated(start, RingBytes(payload.Length - (scales.Length * sizeof(float))));
+        RecordCommunication(start, RingBytes(payload.Length - (scales.Length * sizeof(float))));
         codec.Decode(payload, values);
     }
 }

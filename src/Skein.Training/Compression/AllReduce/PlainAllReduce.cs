@@ -10,6 +10,6 @@ internal sealed class PlainAllReduce(ProcessGroup group) : CompressedAllReduce(g
         residual.Clear();
         long start = Now();
         Group.AllReduce(values, ReduceOperation.Average);
-        Communicated(start, RingBytes(values.Length * sizeof(float)));
+        RecordCommunication(start, RingBytes(values.Length * sizeof(float)));
     }
 }

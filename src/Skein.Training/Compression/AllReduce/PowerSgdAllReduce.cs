@@ -13,56 +13,56 @@ internal sealed class PowerSgdAllReduce : CompressedAllReduce
     private const float Negligible = 1e-30f;
 
     private readonly List<Factors> matrices = [];
-    private readonly List<(int Offset, int Length)> plain = [];
-    private readonly float[] first;
-    private readonly float[] second;
-    private readonly int plainStart;
+    private readonly List<(int Offset, int Length)> uncompressed = [];
+    private readonly float[] pBuffer;
+    private readonly float[] qBuffer;
+    private readonly int uncompressedStart;
     private SplitMix64 random;
 
     /// <param name="group">The ranks.</param>
-    /// <param name="places">The parameters' places in the vector.</param>
+    /// <param name="slots">The parameters' places in the vector.</param>
     /// <param name="rank">Columns of P and Q.</param>
     /// <param name="seed">Where the first Q comes from; the same on all ranks.</param>
-    public PowerSgdAllReduce(ProcessGroup group, IEnumerable<ParameterPlace> places, int rank, long seed) : base(group)
+    public PowerSgdAllReduce(ProcessGroup group, IEnumerable<ParameterSlot> slots, int rank, long seed) : base(group)
     {
         random = new SplitMix64(seed, 0);
-        int firstLength = 0, secondLength = 0;
-        foreach (ParameterPlace place in places)
+        int pLength = 0, qLength = 0;
+        foreach (ParameterSlot slot in slots)
         {
-            int columns = Math.Min(rank, Math.Min(place.Rows, place.Columns));
-            if ((long)columns * (place.Rows + place.Columns) < (long)place.Rows * place.Columns)
+            int columns = Math.Min(rank, Math.Min(slot.Rows, slot.Columns));
+            if ((long)columns * (slot.Rows + slot.Columns) < (long)slot.Rows * slot.Columns)
             {
-                matrices.Add(new Factors(place, columns, firstLength, secondLength));
-                firstLength += columns * place.Rows;
-                secondLength += columns * place.Columns;
+                matrices.Add(new Factors(slot, columns, pLength, qLength));
+                pLength += columns * slot.Rows;
+                qLength += columns * slot.Columns;
             }
             else
             {
-                plain.Add((place.Offset, place.Rows * place.Columns));
+                uncompressed.Add((slot.Offset, slot.Rows * slot.Columns));
             }
         }
 
-        plainStart = firstLength;
-        first = GC.AllocateArray<float>(firstLength + plain.Sum(static part => part.Length), pinned: true);
-        second = GC.AllocateArray<float>(secondLength, pinned: true);
-        foreach (ref float value in second.AsSpan()) value = Draw();
+        uncompressedStart = pLength;
+        pBuffer = GC.AllocateArray<float>(pLength + uncompressed.Sum(static part => part.Length), pinned: true);
+        qBuffer = GC.AllocateArray<float>(qLength, pinned: true);
+        foreach (ref float value in qBuffer.AsSpan()) value = Draw();
     }
 
     public override void Average(Span<float> values, Span<float> residual)
     {
-        foreach (Factors matrix in matrices) matrix.MultiplyByQ(values, second, first);
-        int offset = plainStart;
-        foreach ((int start, int length) in plain)
+        foreach (Factors matrix in matrices) matrix.ComputeP(values, qBuffer, pBuffer);
+        int offset = uncompressedStart;
+        foreach ((int start, int length) in uncompressed)
         {
-            values.Slice(start, length).CopyTo(first.AsSpan(offset));
+            values.Slice(start, length).CopyTo(pBuffer.AsSpan(offset));
             offset += length;
         }
 
-        AllReduce(first);
+        AllReduce(pBuffer);
         foreach (Factors matrix in matrices)
         {
-            matrix.Orthogonalize(first);
-            matrix.MultiplyByP(values, first, second);
+            matrix.Orthogonalize(pBuffer);
+            matrix.ComputeQ(values, pBuffer, qBuffer);
         }
 
         if (!residual.IsEmpty)
@@ -70,36 +70,36 @@ internal sealed class PowerSgdAllReduce : CompressedAllReduce
             residual.Clear();
             foreach (Factors matrix in matrices)
             {
-                matrix.Product(first, second, residual);
-                Span<float> those = residual.Slice(matrix.Place.Offset, matrix.Place.Rows * matrix.Place.Columns);
-                TensorPrimitives.Subtract(values.Slice(matrix.Place.Offset, those.Length), those, those);
+                matrix.AddProduct(pBuffer, qBuffer, residual);
+                Span<float> matrixResidual = residual.Slice(matrix.Slot.Offset, matrix.Slot.Rows * matrix.Slot.Columns);
+                TensorPrimitives.Subtract(values.Slice(matrix.Slot.Offset, matrixResidual.Length), matrixResidual, matrixResidual);
             }
         }
 
-        AllReduce(second);
+        AllReduce(qBuffer);
         values.Clear();
-        foreach (Factors matrix in matrices) matrix.Product(first, second, values);
-        offset = plainStart;
-        foreach ((int start, int length) in plain)
+        foreach (Factors matrix in matrices) matrix.AddProduct(pBuffer, qBuffer, values);
+        offset = uncompressedStart;
+        foreach ((int start, int length) in uncompressed)
         {
-            first.AsSpan(offset, length).CopyTo(values[start..]);
+            pBuffer.AsSpan(offset, length).CopyTo(values[start..]);
             offset += length;
         }
 
-        foreach (Factors matrix in matrices) Revive(matrix);
+        foreach (Factors matrix in matrices) ReinitializeZeroColumns(matrix);
     }
 
-    public override IEnumerable<StateTensor> State(IReadOnlyList<ParameterPlace> places)
+    public override IEnumerable<StateTensor> State(IReadOnlyList<ParameterSlot> slots)
     {
         foreach (Factors matrix in matrices)
         {
-            Placement placement = Placement.Whole(matrix.Columns, matrix.Place.Columns);
-            yield return StateTensor.OfArray("compression.q", matrix.Place.Name, second, matrix.QStart, placement) with
+            Placement placement = Placement.Whole(matrix.Columns, matrix.Slot.Columns);
+            yield return StateTensor.OfArray("compression.q", matrix.Slot.Name, qBuffer, matrix.QStart, placement) with
             {
                 FollowsParameter = false,
             };
             yield return StateTensor.OfNumber(
-                "compression.random", matrix.Place.Name, (long)random.State, placement, restored => random.State = (ulong)restored);
+                "compression.random", matrix.Slot.Name, (long)random.State, placement, restored => random.State = (ulong)restored);
         }
     }
 
@@ -107,15 +107,15 @@ internal sealed class PowerSgdAllReduce : CompressedAllReduce
     {
         long start = Now();
         Group.AllReduce(factors.AsSpan(), ReduceOperation.Average);
-        Communicated(start, RingBytes(factors.Length * sizeof(float)));
+        RecordCommunication(start, RingBytes(factors.Length * sizeof(float)));
     }
 
     // A column of zeros would stay one for ever.
-    private void Revive(Factors matrix)
+    private void ReinitializeZeroColumns(Factors matrix)
     {
         for (int column = 0; column < matrix.Columns; column++)
         {
-            Span<float> q = matrix.Q(second, column);
+            Span<float> q = matrix.Q(qBuffer, column);
             if (MathF.Abs(TensorPrimitives.MaxMagnitude<float>(q)) > Negligible) continue;
             foreach (ref float value in q) value = Draw();
         }
@@ -124,44 +124,44 @@ internal sealed class PowerSgdAllReduce : CompressedAllReduce
     private float Draw() => (float)((2 * random.NextDouble()) - 1);
 
     /// <summary>One matrix and the places of its factors. P and Q are transposed, so that their columns are contiguous.</summary>
-    private sealed record Factors(ParameterPlace Place, int Columns, int PStart, int QStart)
+    private sealed record Factors(ParameterSlot Slot, int Columns, int PStart, int QStart)
     {
-        public Span<float> P(Span<float> factors, int column) => factors.Slice(PStart + (column * Place.Rows), Place.Rows);
+        public Span<float> P(Span<float> factors, int column) => factors.Slice(PStart + (column * Slot.Rows), Slot.Rows);
 
-        public Span<float> Q(Span<float> factors, int column) => factors.Slice(QStart + (column * Place.Columns), Place.Columns);
+        public Span<float> Q(Span<float> factors, int column) => factors.Slice(QStart + (column * Slot.Columns), Slot.Columns);
 
-        public void MultiplyByQ(ReadOnlySpan<float> values, Span<float> second, Span<float> first)
+        public void ComputeP(ReadOnlySpan<float> values, Span<float> qBuffer, Span<float> pBuffer)
         {
-            for (int row = 0; row < Place.Rows; row++)
+            for (int row = 0; row < Slot.Rows; row++)
             {
                 ReadOnlySpan<float> m = Row(values, row);
-                for (int column = 0; column < Columns; column++) P(first, column)[row] = TensorPrimitives.Dot(m, Q(second, column));
+                for (int column = 0; column < Columns; column++) P(pBuffer, column)[row] = TensorPrimitives.Dot(m, Q(qBuffer, column));
             }
         }
 
-        public void MultiplyByP(ReadOnlySpan<float> values, Span<float> first, Span<float> second)
+        public void ComputeQ(ReadOnlySpan<float> values, Span<float> pBuffer, Span<float> qBuffer)
         {
-            second.Slice(QStart, Columns * Place.Columns).Clear();
-            for (int row = 0; row < Place.Rows; row++)
+            qBuffer.Slice(QStart, Columns * Slot.Columns).Clear();
+            for (int row = 0; row < Slot.Rows; row++)
             {
                 ReadOnlySpan<float> m = Row(values, row);
                 for (int column = 0; column < Columns; column++)
                 {
-                    Span<float> q = Q(second, column);
-                    TensorPrimitives.MultiplyAdd(m, P(first, column)[row], q, q);
+                    Span<float> q = Q(qBuffer, column);
+                    TensorPrimitives.MultiplyAdd(m, P(pBuffer, column)[row], q, q);
                 }
             }
         }
 
         /// <summary>Adds P·Qᵀ to the matrix' place.</summary>
-        public void Product(Span<float> first, Span<float> second, Span<float> values)
+        public void AddProduct(Span<float> pBuffer, Span<float> qBuffer, Span<float> values)
         {
-            for (int row = 0; row < Place.Rows; row++)
+            for (int row = 0; row < Slot.Rows; row++)
             {
-                Span<float> m = values.Slice(Place.Offset + (row * Place.Columns), Place.Columns);
+                Span<float> m = values.Slice(Slot.Offset + (row * Slot.Columns), Slot.Columns);
                 for (int column = 0; column < Columns; column++)
                 {
-                    TensorPrimitives.MultiplyAdd(Q(second, column), P(first, column)[row], m, m);
+                    TensorPrimitives.MultiplyAdd(Q(qBuffer, column), P(pBuffer, column)[row], m, m);
                 }
             }
         }
@@ -169,15 +169,15 @@ internal sealed class PowerSgdAllReduce : CompressedAllReduce
         /// <summary>
         /// Makes the columns of P orthogonal by the modified Gram-Schmidt method; a column that depends on those before it becomes zero.
         /// </summary>
-        public void Orthogonalize(Span<float> first)
+        public void Orthogonalize(Span<float> pBuffer)
         {
             for (int column = 0; column < Columns; column++)
             {
-                Span<float> p = P(first, column);
+                Span<float> p = P(pBuffer, column);
                 float before = TensorPrimitives.Norm<float>(p);
                 for (int other = 0; other < column; other++)
                 {
-                    Span<float> q = P(first, other);
+                    Span<float> q = P(pBuffer, other);
                     TensorPrimitives.MultiplyAdd(q, -TensorPrimitives.Dot<float>(p, q), p, p);
                 }
 
@@ -194,6 +194,6 @@ internal sealed class PowerSgdAllReduce : CompressedAllReduce
         }
 
         private ReadOnlySpan<float> Row(ReadOnlySpan<float> values, int row) =>
-            values.Slice(Place.Offset + (row * Place.Columns), Place.Columns);
+            values.Slice(Slot.Offset + (row * Slot.Columns), Slot.Columns);
     }
 }

@@ -20,8 +20,8 @@ internal sealed class TwoPassAllReduce : CompressedAllReduce
     private readonly byte[] send;
     private readonly byte[] receive;
     private readonly float[] part;
-    private float[] residual;
-    private float[] nextResidual;
+    private float[] averageResidual;
+    private float[] nextAverageResidual;
 
     /// <param name="group">The ranks.</param>
     /// <param name="codec">The codec; random choices should be other ones on each rank.</param>
@@ -37,11 +37,11 @@ internal sealed class TwoPassAllReduce : CompressedAllReduce
         sendLengths = new int[size];
         receiveLengths = new int[size];
         int mine = starts[group.Rank + 1] - starts[group.Rank];
-        send = Buffer(max.Sum());
-        receive = Buffer(Math.Max(send.Length, checked(max[group.Rank] * size)));
+        send = AllocatePinned(max.Sum());
+        receive = AllocatePinned(Math.Max(send.Length, checked(max[group.Rank] * size)));
         part = new float[mine];
-        residual = hasErrorFeedback ? new float[mine] : [];
-        nextResidual = hasErrorFeedback ? new float[mine] : [];
+        averageResidual = hasErrorFeedback ? new float[mine] : [];
+        nextAverageResidual = hasErrorFeedback ? new float[mine] : [];
     }
 
     public override void Average(Span<float> values, Span<float> kept)
@@ -51,29 +51,29 @@ internal sealed class TwoPassAllReduce : CompressedAllReduce
         Gather(mine, values);
     }
 
-    public override void Settle(bool apply)
+    public override void FinishStep(bool apply)
     {
-        if (apply) (residual, nextResidual) = (nextResidual, residual);
+        if (apply) (averageResidual, nextAverageResidual) = (nextAverageResidual, averageResidual);
     }
 
-    public override void AddRest(Span<float> kept)
+    public override void AddAverageResidual(Span<float> kept)
     {
         if (!hasErrorFeedback) return;
         // One rank's values count for one part of the average.
-        Span<float> mine = kept.Slice(starts[Group.Rank], residual.Length);
-        TensorPrimitives.MultiplyAdd(residual, Group.WorldSize, mine, mine);
+        Span<float> mine = kept.Slice(starts[Group.Rank], averageResidual.Length);
+        TensorPrimitives.MultiplyAdd(averageResidual, Group.WorldSize, mine, mine);
     }
 
-    public override IEnumerable<StateTensor> State(IReadOnlyList<ParameterPlace> places)
+    public override IEnumerable<StateTensor> State(IReadOnlyList<ParameterSlot> slots)
     {
-        foreach (StateTensor position in PositionOf(codec, places)) yield return position;
+        foreach (StateTensor position in CodecPositionState(codec, slots)) yield return position;
         (int start, int end) = (starts[Group.Rank], starts[Group.Rank + 1]);
-        foreach (ParameterPlace place in places)
+        foreach (ParameterSlot slot in slots)
         {
-            int from = Math.Max(place.Offset, start), to = Math.Min(place.Offset + place.Length, end);
+            int from = Math.Max(slot.Offset, start), to = Math.Min(slot.Offset + slot.Length, end);
             if (!hasErrorFeedback || from >= to) continue;
-            var placement = new Placement(TensorSlice.Whole(place.Shape).Range(from - place.Offset, to - from));
-            StateTensor rest = StateTensor.OfArray("compression.average-residual", place.Name, residual, from - start, placement);
+            var placement = new Placement(TensorSlice.Whole(slot.Shape).Range(from - slot.Offset, to - from));
+            StateTensor rest = StateTensor.OfArray("compression.average-residual", slot.Name, averageResidual, from - start, placement);
             // It is the rounding error of one average, and no other rank has it.
             yield return rest with { IsExpendable = true };
         }
@@ -104,18 +104,18 @@ internal sealed class TwoPassAllReduce : CompressedAllReduce
             Group.AllToAll(sendLengths, receiveLengths.AsSpan());
         }
 
-        int total = Lengths.Check(receiveLengths, mine);
+        int total = PayloadLengths.CheckAndSum(receiveLengths, mine);
         Group.AllToAll(send.AsSpan(0, offset), receive.AsSpan(0, total), sendLengths, receiveLengths);
-        Communicated(start, (long)(Group.AllToAllHops * (offset - sendLengths[Group.Rank] + LengthBytes)));
+        RecordCommunication(start, (long)(Group.AllToAllHops * (offset - sendLengths[Group.Rank] + LengthBytes)));
     }
 
     /// <returns>The bytes that the average takes.</returns>
     private int AveragePart()
     {
         DecodeMean(codec, receive, receiveLengths, part);
-        if (hasErrorFeedback) TensorPrimitives.Add(part, residual, part);
+        if (hasErrorFeedback) TensorPrimitives.Add(part, averageResidual, part);
         int mine = codec.Encode(part, send);
-        if (hasErrorFeedback) ComputeResidual(codec, send.AsSpan(0, mine), part, nextResidual);
+        if (hasErrorFeedback) ComputeResidual(codec, send.AsSpan(0, mine), part, nextAverageResidual);
         return mine;
     }
 
@@ -141,9 +141,9 @@ internal sealed class TwoPassAllReduce : CompressedAllReduce
             }
         }
 
-        int total = Lengths.Check(receiveLengths, receive.Length);
+        int total = PayloadLengths.CheckAndSum(receiveLengths, receive.Length);
         Group.AllGather(send.AsSpan(0, mine), receive.AsSpan(0, total), receiveLengths);
-        Communicated(start, ((Group.WorldSize - 1L) * total / Group.WorldSize) + LengthBytes);
+        RecordCommunication(start, ((Group.WorldSize - 1L) * total / Group.WorldSize) + LengthBytes);
         int offset = 0;
         for (int rank = 0; rank < max.Length; rank++)
         {

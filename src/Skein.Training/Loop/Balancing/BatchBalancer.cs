@@ -42,8 +42,8 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
 
     private readonly SpeedWindow window = new();
     private BusyTimer? timer;
-    private BatchShares? equal;
-    private string? followed;
+    private BatchShares? equalPartition;
+    private string? replayedChoice;
     private bool isActive;
     private bool isRefining;
 
@@ -68,18 +68,18 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
     {
         if (!Strategy.Traits.AcceptsUnequalBatches)
         {
-            RuleOut($"{Strategy.GetType().Name} needs equal shares: use DataParallel, AutoStrategy, ShardedDataParallel or LocalSgd");
+            Disable($"{Strategy.GetType().Name} needs equal shares: use DataParallel, AutoStrategy, ShardedDataParallel or LocalSgd");
             return;
         }
 
         if (batchSize < Strategy.WorldSize)
         {
-            RuleOut($"a batch of {batchSize} samples is too small for {Strategy.WorldSize} ranks: raise the batch size");
+            Disable($"a batch of {batchSize} samples is too small for {Strategy.WorldSize} ranks: raise the batch size");
             return;
         }
 
-        isActive = Strategy.WorldSize > 1 && (Mode != BalanceMode.Off || Strategy.Choices.IsFollowing);
-        if (!isActive || equal?.Total == batchSize) return;
+        isActive = Strategy.WorldSize > 1 && (Mode != BalanceMode.Off || Strategy.Choices.IsReplaying);
+        if (!isActive || equalPartition?.Total == batchSize) return;
         int min = FindMinLocalBatch(accumulation);
         if (Mode == BalanceMode.Requested && min > 1 && batchSize <= min * Strategy.WorldSize && Strategy.IsMain)
         {
@@ -88,15 +88,15 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
                 + $"{Strategy.WorldSize} workers: raise the batch size from {batchSize} to above {min * Strategy.WorldSize}");
         }
 
-        equal = BatchShares.CreateEqual(batchSize, Strategy.WorldSize, min);
+        equalPartition = BatchShares.CreateEqual(batchSize, Strategy.WorldSize, min);
         Partition = null;
-        window.Restart(SpeedWindow.FewestSteps);
+        window.Restart(SpeedWindow.MinSteps);
     }
 
     /// <summary>Prepares a fit that cannot be balanced.</summary>
     /// <param name="reason">The reason, and the remedy.</param>
     /// <exception cref="NotSupportedException">Balancing was requested.</exception>
-    public void RuleOut(string reason)
+    public void Disable(string reason)
     {
         if (Mode == BalanceMode.Requested)
         {
@@ -114,16 +114,16 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
     public BatchShares? Review()
     {
         if (!isActive) return null;
-        if (Strategy.Choices.IsFollowing) return Follow();
-        return window.IsFull ? Choose() : null;
+        if (Strategy.Choices.IsReplaying) return ReplayRecordedPartition();
+        return window.IsFull ? ChoosePartition() : null;
     }
 
     /// <summary>Makes the result of <see cref="Review"/> the current shares.</summary>
     public void Apply(BatchShares next)
     {
-        Partition = next.Matches(equal!) ? null : next;
+        Partition = next.Matches(equalPartition!) ? null : next;
         Strategy.Choices.Record(state.Position.TotalSteps, ChoiceName, next.ToString());
-        WeighRank();
+        UpdateRankWeight();
     }
 
     /// <summary>Returns each data-parallel rank's fraction of the batch.</summary>
@@ -131,7 +131,7 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
         ? [.. partition.Counts.Select(count => (double)count / partition.Total)]
         : [.. Enumerable.Repeat(1.0 / Strategy.WorldSize, Strategy.WorldSize)];
 
-    public void OnFitStart(FitContext fit) => WeighRank();
+    public void OnFitStart(FitContext fit) => UpdateRankWeight();
 
     public void OnStepEnd(FitContext fit, StepInfo info)
     {
@@ -152,23 +152,23 @@ internal sealed class BatchBalancer(TrainerState state) : ITrainerCallback
         return normalizesBatches ? MinNormalizedSamples * accumulation : 1;
     }
 
-    private void WeighRank() =>
+    private void UpdateRankWeight() =>
         Strategy.RelativeBatchSize = Partition is null ? 1 : (double)Partition.Counts[Strategy.Rank] * Strategy.WorldSize / Partition.Total;
 
-    private BatchShares? Follow()
+    private BatchShares? ReplayRecordedPartition()
     {
         string? recorded = Strategy.Choices.Find(state.Position.TotalSteps, ChoiceName);
-        if (recorded == followed) return null;
-        followed = recorded;
-        return recorded is null ? equal : equal!.Parse(recorded);
+        if (recorded == replayedChoice) return null;
+        replayedChoice = recorded;
+        return recorded is null ? equalPartition : equalPartition!.Parse(recorded);
     }
 
-    private BatchShares? Choose()
+    private BatchShares? ChoosePartition()
     {
         double[][] summaries = Strategy.Gather(window.Summarize());
         var review = new SpeedReview(summaries);
-        BatchShares proposed = review.Propose(equal!);
-        double gain = review.PredictGain(Partition ?? equal!, proposed);
+        BatchShares proposed = review.Propose(equalPartition!);
+        double gain = review.PredictGain(Partition ?? equalPartition!, proposed);
         double seconds = window.Length * review.StepSeconds;
         obviousSeconds = gain >= ObviousGain ? obviousSeconds + seconds : 0;
         bool changes = gain >= FindMinGain(isBrief: Math.Max(seconds, obviousSeconds) < FullWindowSeconds);

@@ -30,8 +30,8 @@ internal sealed class BusyTimer(double? quota, Func<TimeSpan> readCpuTime)
         if (quota is null) return new(computing.TotalSeconds, total);
 
         TimeSpan cpuTime = readCpuTime();
-        double covering = (cpuTime - (cpuTimeBefore ?? cpuTime)).TotalSeconds / quota.Value;
+        double quotaSeconds = (cpuTime - (cpuTimeBefore ?? cpuTime)).TotalSeconds / quota.Value;
         cpuTimeBefore = cpuTime;
-        return new(Math.Max(computing.TotalSeconds, covering), total);
+        return new(Math.Max(computing.TotalSeconds, quotaSeconds), total);
     }
 }

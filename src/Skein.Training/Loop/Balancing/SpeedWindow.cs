@@ -9,20 +9,20 @@ internal sealed class SpeedWindow
     public const int Parts = 3;
 
     /// <summary>Five steps a part, whose median ignores two slow ones, such as the first steps of a fit.</summary>
-    public const int FewestSteps = 5 * Parts;
+    public const int MinSteps = 5 * Parts;
 
     // A longer window keeps evenly spaced steps.
     private const int MaxStoredSteps = 101 * Parts;
 
     // One tick of the clock. A cost of zero would give a rank the whole batch.
-    private const double ShortestSeconds = 1e-7;
+    private const double MinSeconds = 1e-7;
 
-    private readonly double[] costs = new double[MaxStoredSteps];
+    private readonly double[] secondsPerSample = new double[MaxStoredSteps];
     private readonly double[] stepSeconds = new double[MaxStoredSteps];
     private long added;
 
     /// <summary>The number of steps that fill the window.</summary>
-    public long Length { get; private set; } = FewestSteps;
+    public long Length { get; private set; } = MinSteps;
 
     public bool IsFull => added >= Length;
 
@@ -30,7 +30,7 @@ internal sealed class SpeedWindow
 
     public void Restart(long length)
     {
-        Length = Math.Max(FewestSteps, length);
+        Length = Math.Max(MinSteps, length);
         added = 0;
     }
 
@@ -38,7 +38,7 @@ internal sealed class SpeedWindow
     {
         if (IsFull) return;
         long slot = added++ * StoredSteps / Length;
-        costs[slot] = Math.Max(ShortestSeconds, times.Busy) / Math.Max(1, localSamples);
+        secondsPerSample[slot] = Math.Max(MinSeconds, times.Busy) / Math.Max(1, localSamples);
         stepSeconds[slot] = times.Total;
     }
 
@@ -46,7 +46,7 @@ internal sealed class SpeedWindow
     public double[] Summarize()
     {
         var summary = new double[Parts + 1];
-        for (int part = 0; part < Parts; part++) summary[part] = FindMedian(costs[(StoredSteps * part / Parts)..(StoredSteps * (part + 1) / Parts)]);
+        for (int part = 0; part < Parts; part++) summary[part] = FindMedian(secondsPerSample[(StoredSteps * part / Parts)..(StoredSteps * (part + 1) / Parts)]);
         summary[Parts] = FindMedian(stepSeconds[..StoredSteps]);
         return summary;
     }

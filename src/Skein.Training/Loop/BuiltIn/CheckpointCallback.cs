@@ -11,10 +11,10 @@ namespace Skein.Training;
 /// <summary>Saves a trainer's checkpoints when they are due or requested, and finds the one to resume from. It spans all fits.</summary>
 internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
 {
-    private CheckpointOptions? ofJob;
+    private CheckpointOptions? releasedJobOptions;
 
     /// <summary>The effective settings; null for no checkpoints.</summary>
-    public CheckpointOptions? Options { get => (ofJob ??= ReleasedCheckpoints.OfJob(state.Strategy, field)) ?? field; set; }
+    public CheckpointOptions? Options { get => (releasedJobOptions ??= ReleasedCheckpoints.OfJob(state.Strategy, field)) ?? field; set; }
 
     /// <summary>The storage of the running fit, or of the last one; null without checkpoints.</summary>
     public TrainingCheckpoints? Current { get; private set; }
@@ -26,7 +26,7 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
     public EmergencyCheckpoint? Emergency { get; private set; }
 
     /// <summary>The totals of earlier fits, and of an elastic job's earlier trainers.</summary>
-    public CheckpointTally Earlier { get; set; } = new(0, default, null);
+    public CheckpointTotals EarlierTotal { get; set; } = new(0, default, null);
 
     /// <summary>Describes the next fit's data, if that decides whether a checkpoint is resumed; otherwise null.</summary>
     public Func<SampleOrder>? ExpectedOrder { get; set; }
@@ -35,9 +35,9 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
     public CheckpointIndex? ResumedIndex { get; private set; }
 
     /// <summary>The totals so far.</summary>
-    public CheckpointTally Total => Current?.AddTo(Earlier) ?? Earlier;
+    public CheckpointTotals Total => Current?.AddTo(EarlierTotal) ?? EarlierTotal;
 
-    private bool IsSuccessor => state.Membership is { IsFirstGeneration: false };
+    private bool IsLaterGeneration => state.Membership is { IsFirstGeneration: false };
 
     /// <summary>Opens the storage for a fit, which must dispose it, and looks for a checkpoint to resume from. Collective.</summary>
     public TrainingCheckpoints? Open()
@@ -50,10 +50,10 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
             ("the checkpoint location", options.Resume || state.Strategy.Others.Groups.Any() ? options.Storage.Name : null));
         SavedStep = null;
         if (!state.Control.IsSupervised) state.Control.IsSavingToStop = false;
-        (Earlier, Current) = (Total, TrainingCheckpoints.Begin(options, state.Strategy, IsSuccessor, state.IsNew && !IsSuccessor));
+        (EarlierTotal, Current) = (Total, TrainingCheckpoints.OpenForFit(options, state.Strategy, IsLaterGeneration, state.IsNew && !IsLaterGeneration));
         try
         {
-            Current.Continue(Earlier);
+            Current.ContinueInterval(EarlierTotal);
             Current.Order = ExpectedOrder?.Invoke();
             if (options.Resumes && state.IsNew) ResumeFromLatest();
             return Current;
@@ -68,7 +68,7 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
     /// <summary>Makes the trainer resume from the latest checkpoint, if there is one. Collective.</summary>
     public void ResumeFromLatest()
     {
-        if (Current!.Find() is not { } checkpoint) return;
+        if (Current!.FindCheckpointToResume() is not { } checkpoint) return;
         state.Resume(checkpoint.State);
         ResumedIndex = checkpoint.Index;
     }
@@ -78,7 +78,7 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
     {
         if (Current is null) return;
         Current.Order = order();
-        if (state.Strategy.IsMain && ResumedIndex is not null && Current.Order.WarningAbout(ResumedIndex) is { } warning)
+        if (state.Strategy.IsMain && ResumedIndex is not null && Current.Order.CreateWarning(ResumedIndex) is { } warning)
         {
             Options!.Warn(warning);
         }
@@ -99,15 +99,15 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
             sharded.UnionWith(Agreement.Gather(fit.Strategy.Others.Groups, localNames).All.SelectMany(static names => names));
         }
 
-        Emergency = new EmergencyCheckpoint(Options!, Current.Describe, sharded);
+        Emergency = new EmergencyCheckpoint(Options!, Current.CreateIndex, sharded);
     }
 
     public void OnStepStart(FitContext fit)
     {
-        if (Current is null || Options is not { KeepsHistory: true } options) return;
+        if (Current is null || Options is not { RetainsHistory: true } options) return;
         long samples = fit.Position.TotalSamples;
         bool beginsDecay = samples <= options.DecayStart - fit.BatchSize && samples > options.DecayStart - (2L * fit.BatchSize);
-        if (beginsDecay && Current.IsLong) Current.RequestMilestone(beginsDecay);
+        if (beginsDecay && Current.HasOutlastedInterval) Current.RequestMilestone(beginsDecay);
     }
 
     public void OnStepBoundary(FitContext fit)
@@ -122,17 +122,17 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
     {
         // These public exceptions keep their messages.
         bool hasRefusedUpdate = exception is NonFiniteValueException or ParameterServerException { IsDivergence: true };
-        if (hasRefusedUpdate && FindWayBack() is { } wayBack) Options!.Warn($"step {fit.Position.TotalSteps + 1} has failed; {wayBack}");
+        if (hasRefusedUpdate && FindRollbackAdvice() is { } advice) Options!.Warn($"step {fit.Position.TotalSteps + 1} has failed; {advice}");
 
         // A lost peer, a storage error or a cancellation says nothing about the checkpoint.
-        if (exception is null or SkeinException or OperationCanceledException || RestingState.IsSoundAfter(exception)) return;
+        if (exception is null or SkeinException or OperationCanceledException || IdleState.IsSoundAfter(exception)) return;
         // Finding settings that fit the GPU may take several attempts, which must not discard the checkpoint.
         if (!DeviceOutOfMemoryException.IsCauseOf(exception)) Current?.CountCrash();
     }
 
     /// <summary>Returns the error with the checkpoint to return to; null if there is none.</summary>
-    public DivergenceException? AddWayBack(DivergenceException error) =>
-        FindWayBack() is { } wayBack ? new($"{error.Message[DivergenceException.Prefix.Length..]}; {wayBack}") : null;
+    public DivergenceException? AddRollbackAdvice(DivergenceException error) =>
+        FindRollbackAdvice() is { } advice ? new($"{error.Message[DivergenceException.Prefix.Length..]}; {advice}") : null;
 
     /// <summary>Saves the fit's last step if that is due, and waits for the storage. Collective.</summary>
     public void SaveFinal(FitState fit)
@@ -148,7 +148,7 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
         if (saves && isCancelled) state.Control.IsSavingToStop = true;
         if (saves) Save(fit);
         Current.Complete();
-        SavedStep = Current.Stored == state.Position.TotalSteps ? state.Position.TotalSteps : null;
+        SavedStep = Current.StoredStep == state.Position.TotalSteps ? state.Position.TotalSteps : null;
     }
 
     /// <summary>Saves the state after the last fit, unless that fit already did. Collective.</summary>
@@ -158,8 +158,8 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
         // Neither resuming nor periodic, so that the storage is locked only for this one checkpoint.
         CheckpointOptions once =
             Options! with { Resume = false, ResumeFrom = null, EverySteps = null, Interval = null, IsSynchronous = true };
-        using var last = TrainingCheckpoints.Begin(once, state.Strategy, IsSuccessor, isNew: false);
-        (last.Order, Earlier, Current) = (Current!.Order, Total, last);
+        using var last = TrainingCheckpoints.OpenForFit(once, state.Strategy, IsLaterGeneration, isNew: false);
+        (last.Order, EarlierTotal, Current) = (Current!.Order, Total, last);
         last.IsStopping = state.Control.IsSavingToStop;
         last.Save(state.Snapshot, state.Position);
         SavedStep = last.Latest;
@@ -169,20 +169,20 @@ internal sealed class CheckpointCallback(TrainerState state) : ITrainerCallback
     private bool ShouldSaveLastStep(FitState fit)
     {
         if (Options!.SavesLastStep) return true;
-        if (!Options.KeepsHistory) return false;
+        if (!Options.RetainsHistory) return false;
         // Asynchronous workers are sure to end together only if they share their work.
-        if (fit.Strategy.Queue is not null) return state.SharedWork is not null && state.LargestOfRanks(Current!.IsLong ? 1 : 0) > 0;
+        if (fit.Strategy.Queue is not null) return state.SharedWork is not null && state.AllReduceMax(Current!.HasOutlastedInterval ? 1 : 0) > 0;
         Current!.Wait();
         if (Total is { Written: 0, ResumedFrom: null }) return false;
         // Without a group, the first rank saves alone.
-        return fit.Strategy.Others.Groups.Aggregate(Current.IsLong, static (all, group) => Agreement.All(group, all));
+        return fit.Strategy.Others.Groups.Aggregate(Current.HasOutlastedInterval, static (all, group) => Agreement.All(group, all));
     }
 
-    private string? FindWayBack()
+    private string? FindRollbackAdvice()
     {
         if (Current is null) return null;
         Current.Wait();
-        return new RunHistory(Options!).DescribeWayBack();
+        return new RunHistory(Options!).DescribeLastFinite();
     }
 
     // A damaged weight may not show in any loss, like the embedding of a rare token.

@@ -12,10 +12,10 @@ internal sealed class ReplicaCallback(TrainerState state) : ITrainerCallback
     public long? EverySteps { get; set; }
 
     /// <summary>Called when the ranks have no replicas to compare. By default, that ends the fit.</summary>
-    public Action<Strategy> NothingToCompare { get; set; } = Refuse;
+    public Action<Strategy> NothingToCompare { get; set; } = ThrowNotSupported;
 
     /// <summary>Whether the current state may be kept: it has been compared, or comparing is off.</summary>
-    public bool IsTrusted => EverySteps is null || verifiedStep == state.Position.TotalSteps;
+    public bool IsVerified => EverySteps is null || verifiedStep == state.Position.TotalSteps;
 
     public void OnStepEnd(FitContext fit, StepInfo info)
     {
@@ -33,7 +33,7 @@ internal sealed class ReplicaCallback(TrainerState state) : ITrainerCallback
     /// <exception cref="ReplicaMismatchException">They differ.</exception>
     public void Verify()
     {
-        if (IsTrusted) return;
+        if (IsVerified) return;
         IReadOnlyList<ParameterHolder> holders = state.Strategy.Layout.Holders(state.Model);
         IEnumerable<StateTensor> learned =
         [
@@ -45,7 +45,7 @@ internal sealed class ReplicaCallback(TrainerState state) : ITrainerCallback
         verifiedStep = state.Position.TotalSteps;
     }
 
-    private static void Refuse(Strategy strategy) => throw new NotSupportedException(
+    private static void ThrowNotSupported(Strategy strategy) => throw new NotSupportedException(
         $"{strategy.GetType().Name} keeps no identical parameter replicas between steps, so there is nothing to verify: do not set "
         + $"{nameof(Trainer.VerifyReplicas)}");
 }

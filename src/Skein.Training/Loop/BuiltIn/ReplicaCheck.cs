@@ -16,33 +16,33 @@ internal static class ReplicaCheck
     /// <exception cref="ReplicaMismatchException">It differs somewhere.</exception>
     public static bool Run(Strategy strategy, IEnumerable<StateTensor> parts, long step)
     {
-        Copy[] localHashes = [.. parts.Where(static part => part.Placement.Rule == StateRule.Placed && part.FollowsParameter).Select(Copy.Of)];
-        bool hasCommon = false;
-        Mismatch? found = null;
+        TensorHash[] localHashes = [.. parts.Where(static part => part.Placement.Rule == StateRule.Placed && part.FollowsParameter).Select(TensorHash.Of)];
+        bool hasReplicas = false;
+        Mismatch? mismatch = null;
         ProcessGroup[] groups = [.. strategy.Others.Groups.Where(static group => group.WorldSize > 1)];
-        foreach (ProcessGroup group in groups) hasCommon |= Compare(group, localHashes, ref found);
+        foreach (ProcessGroup group in groups) hasReplicas |= Compare(group, localHashes, ref mismatch);
         // In a mesh only those with the same part of the model have seen it.
-        if (groups.Length > 1) found = Agreement.Gather(groups, found).All.OfType<Mismatch>().FirstOrDefault();
-        if (found is not null)
+        if (groups.Length > 1) mismatch = Agreement.Gather(groups, mismatch).All.OfType<Mismatch>().FirstOrDefault();
+        if (mismatch is not null)
         {
-            var error = new ReplicaMismatchException(step, found.Name, [.. found.Ranks.Zip(found.Hashes)]);
+            var error = new ReplicaMismatchException(step, mismatch.Name, [.. mismatch.Ranks.Zip(mismatch.Hashes)]);
             strategy.Others.ExplainLeaving(error);
             throw error;
         }
 
-        return (hasCommon && !strategy.AveragesParameters) || IsAlone(strategy);
+        return (hasReplicas && !strategy.AveragesParameters) || IsAlone(strategy);
     }
 
     private static bool IsAlone(Strategy strategy) =>
         strategy.WorldSize == 1 && strategy.Others.Groups.All(static group => group.WorldSize == 1);
 
     /// <returns>Whether some ranks have something in common.</returns>
-    private static bool Compare(ProcessGroup group, Copy[] localHashes, ref Mismatch? found)
+    private static bool Compare(ProcessGroup group, TensorHash[] localHashes, ref Mismatch? mismatch)
     {
-        ulong[] mine = [.. localHashes.SelectMany(static copy => (ulong[])[copy.Place, copy.Hash])];
-        byte[][] everyone = Replicas.Exchange(group, MemoryMarshal.AsBytes(mine.AsSpan()).ToArray(), "hashes");
+        ulong[] mine = [.. localHashes.SelectMany(static copy => (ulong[])[copy.Key, copy.Hash])];
+        byte[][] bytesByRank = Replicas.Exchange(group, MemoryMarshal.AsBytes(mine.AsSpan()).ToArray(), "hashes");
         var places = new OrderedDictionary<ulong, List<(int Rank, ulong Hash)>>();
-        foreach ((int rank, byte[] bytes) in everyone.Index())
+        foreach ((int rank, byte[] bytes) in bytesByRank.Index())
         {
             foreach (ulong[] copy in MemoryMarshal.Cast<byte, ulong>(bytes).ToArray().Chunk(2))
             {
@@ -56,9 +56,9 @@ internal static class ReplicaCheck
         {
             if (copies.TrueForAll(copy => copy.Hash == copies[0].Hash)) continue;
             // Ranks that do not hold it have no name for it.
-            string[][] names = Replicas.Exchange(group, [localHashes.FirstOrDefault(copy => copy.Place == place)?.Name ?? ""]);
+            string[][] names = Replicas.Exchange(group, [localHashes.FirstOrDefault(copy => copy.Key == place)?.Name ?? ""]);
             string name = names.First(static lines => lines.Length > 0)[0];
-            found ??= new Mismatch(
+            mismatch ??= new Mismatch(
                 name, [.. copies.Select(copy => group.Members[copy.Rank])], [.. copies.Select(static copy => copy.Hash)]);
             break;
         }
@@ -70,11 +70,11 @@ internal static class ReplicaCheck
     private sealed record Mismatch(string Name, int[] Ranks, ulong[] Hashes);
 
     /// <param name="Name">The tensor's.</param>
-    /// <param name="Place">Stands for the name and the slice.</param>
+    /// <param name="Key">Stands for the name and the slice.</param>
     /// <param name="Hash">Of the values.</param>
-    private sealed record Copy(string Name, ulong Place, ulong Hash)
+    private sealed record TensorHash(string Name, ulong Key, ulong Hash)
     {
-        public static Copy Of(StateTensor part) => new(
+        public static TensorHash Of(StateTensor part) => new(
             part.Name, Fingerprint.Of(Encoding.UTF8.GetBytes($"{part.Name} {part.Placement.Slice}")), Replicas.Hash(part.Value));
     }
 }

@@ -11,7 +11,7 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
     public ValidationCallback(Validation<TBatch> settings, Evaluator<TBatch> evaluator, TrainerState state)
     {
         (this.settings, this.evaluator, this.state) = (settings, evaluator, state);
-        state.Fit?.CommonModel?.Dispose();
+        state.Fit?.ConsensusModel?.Dispose();
         if (settings.KeepBest && ModuleTree.OfType<RemoteEmbedding>(state.Model).FirstOrDefault() is { } table)
         {
             throw new NotSupportedException(
@@ -23,8 +23,8 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
             state.Strategy, settings.Data, ("the number of steps between evaluations", settings.EverySteps),
             ("the patience", settings.Patience), ("the minimum change", settings.MinimumChange),
             ("whether larger is better", settings.LargerIsBetter), ("whether the best model is kept", settings.KeepBest));
-        CommonModel = new CommonModel(state.Strategy, state.Model);
-        Evaluations = new(settings.LargerIsBetter, settings.Patience, settings.MinimumChange, settings.Judge)
+        CommonModel = new ConsensusModel(state.Strategy, state.Model);
+        Evaluations = new(settings.LargerIsBetter, settings.Patience, settings.MinimumChange, settings.Metric)
         {
             TotalSteps = state.Position.TotalSteps,
         };
@@ -37,7 +37,7 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
 
     public FitEvaluations Evaluations { get; }
 
-    public CommonModel CommonModel { get; }
+    public ConsensusModel CommonModel { get; }
 
     // Each step is evaluated once, although both its epoch's end and its boundary may ask.
     private bool IsStepDue => state.Position.TotalSteps % settings.EverySteps == 0 && Evaluations.TotalSteps < state.Position.TotalSteps;
@@ -60,11 +60,11 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
     }
 
     /// <summary>Before a resumed fit's first step, repeats a validation that a signal or a failure had interrupted.</summary>
-    public void CatchUp()
+    public void RepeatInterruptedValidation()
     {
         if (!state.IsContinuation || state.SharedWork is { HasJoinedLate: true }) return;
         bool isEpochEnd = state.Position.Step == 0;
-        if (Evaluations.IsOver) state.Fit!.End = FitEnd.Patience;
+        if (Evaluations.IsPatienceExhausted) state.Fit!.End = FitEnd.Patience;
         else if (settings.EverySteps is null ? isEpochEnd && Evaluations.TotalSteps < state.Position.TotalSteps : IsStepDue)
         {
             Validate(state.Position.Epoch - (isEpochEnd ? 1 : 0));
@@ -98,20 +98,20 @@ internal sealed class ValidationCallback<TBatch> : ITrainerCallback
     private FitEnd? Evaluate(FitState fit, int epoch)
     {
         Calibration.Run(fit.Steps);
-        if (evaluator.Measure(settings.Data, fit.EvaluationToken, settings.Judge) is not { } report) return FitEnd.Cancellation;
+        if (evaluator.Measure(settings.Data, fit.EvaluationToken, settings.Metric) is not { } report) return FitEnd.Cancellation;
         // All ranks decide by the first rank's value, whatever the function depends on.
-        double value = state.Strategy.Gather([settings.Judge?.Conclude(state.Strategy) ?? settings.Value(report)])[0][0];
+        double value = state.Strategy.Gather([settings.Metric?.Compute(state.Strategy) ?? settings.Value(report)])[0][0];
         EvaluationInfo info = Evaluations.Add(fit.Steps, epoch, report, value);
         Evaluations.TotalSteps = state.Position.TotalSteps;
-        if (info.IsBest) settings.Judge?.MarkBest();
+        if (info.IsBest) settings.Metric?.RecordBest();
         if (info.IsBest && settings.KeepBest) CommonModel.CaptureBest();
-        state.Schedules.Measured(value);
+        state.Schedules.ReportMetric(value);
         foreach (ITrainerCallback callback in fit.Callbacks) callback.OnEvaluation(fit, info);
         // A rank that has rejoined lacks the earlier evaluations.
-        bool isOver = Evaluations.IsOver;
+        bool isOver = Evaluations.IsPatienceExhausted;
         if (state.SharedWork is not null) isOver = state.Strategy.Gather([isOver ? 1 : 0])[0][0] > 0;
         if (isOver) return FitEnd.Patience;
-        bool isStopRequested = state.LargestOfRanks(fit.IsStopRequested ? 1 : 0) > 0;
+        bool isStopRequested = state.AllReduceMax(fit.IsStopRequested ? 1 : 0) > 0;
         return isStopRequested ? FitEnd.Requested : null;
     }
 }

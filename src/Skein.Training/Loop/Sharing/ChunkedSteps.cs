@@ -11,7 +11,7 @@ internal sealed class ChunkedSteps<TBatch>(SharedWork work, Func<int, SampleRang
     private IEnumerator<SharedSamples<TBatch>>? reader;
 
     // A step without local samples repeats the last loss.
-    private StepOutcome last;
+    private StepOutcome lastOutcome;
 
     /// <summary>Yields the job's steps, which have no local samples, and meanwhile reads the chunks for <see cref="Train"/>.</summary>
     public IEnumerable<SharedSamples<TBatch>> Read(IEnumerable<SharedSamples<TBatch>> steps, IEnumerable<SharedSamples<TBatch>> chunks)
@@ -35,10 +35,10 @@ internal sealed class ChunkedSteps<TBatch>(SharedWork work, Func<int, SampleRang
         {
             SharedSamples<TBatch> chunk = reader!.Current;
             work.BeginChunk();
-            last = Run(fit, step, chunk);
+            lastOutcome = Run(fit, step, chunk);
             work.FinishChunk();
-            loss += (double)last.Loss * last.Weight * chunk.Count;
-            weight += (double)last.Weight * chunk.Count;
+            loss += (double)lastOutcome.Loss * lastOutcome.Weight * chunk.Count;
+            weight += (double)lastOutcome.Weight * chunk.Count;
             samples += chunk.Count;
 
             StepPhase before = fit.Clock.Enter(StepPhase.Data);
@@ -46,8 +46,8 @@ internal sealed class ChunkedSteps<TBatch>(SharedWork work, Func<int, SampleRang
             fit.Clock.Enter(before);
         }
 
-        if (weight > 0) last = new StepOutcome((float)(loss / weight), Stop: false, (float)(weight / samples));
-        return (last with { Stop = work.IsNegotiationStep }, samples);
+        if (weight > 0) lastOutcome = new StepOutcome((float)(loss / weight), Stop: false, (float)(weight / samples));
+        return (lastOutcome with { Stop = work.IsNegotiationStep }, samples);
     }
 
     private static StepOutcome Run(FitState fit, OptimizerStep<TBatch> step, SharedSamples<TBatch> chunk)

@@ -33,7 +33,7 @@ internal static class SharedSetup
     /// <summary>Returns rank 0's step limit. Workers that are started separately may have another one, or none. Collective.</summary>
     public static long BroadcastStepLimit(Strategy strategy, long? local)
     {
-        long limit = strategy.Others.OfFirst(local ?? long.MaxValue);
+        long limit = strategy.Others.BroadcastFromFirst(local ?? long.MaxValue);
         if (local is null || local == limit) return limit;
         NoticeLog.Raise(NoticeCode.OptionEffect,
             $"the limit of {local} steps on worker {strategy.Rank} has no effect, because the job's steps are shared: set it on worker 0");

@@ -29,7 +29,7 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
     private readonly Queue<long> unreported = new();
 
     // A chunk that is taken, but whose epoch has not begun here.
-    private long? waiting = queue.Worker < queue.Workers ? queue.Worker : null;
+    private long? nextChunk = queue.Worker < queue.Workers ? queue.Worker : null;
     private ChunkGrant? grant;
     private long lastBarrierStep;
     private long trainedChunks;
@@ -63,11 +63,11 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
         long end = (Step + steps) * queue.Workers;
         while (true)
         {
-            long chunk = waiting ??= AcquireChunk();
+            long chunk = nextChunk ??= AcquireChunk();
             if (chunk >= end) yield break;
-            waiting = null;
+            nextChunk = null;
 
-            SampleRange range = Locate(chunk);
+            SampleRange range = FindSampleRange(chunk);
             if (IsSkipped(chunk) || state.Strategy.TrainedAhead.Covers(state.Position.Epoch, range))
             {
                 // A strategy may synchronize in its first step, and bounded staleness counts the steps of each worker.
@@ -84,7 +84,7 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
     }
 
     /// <summary>Trains the chunks of earlier steps that lost workers have left to this one.</summary>
-    public void ReplaceLostWorkers() => Train(queue.Elastic?.Adopt(Step) ?? []);
+    public void ReplaceLostWorkers() => TrainAdoptedChunks(queue.Elastic?.Adopt(Step) ?? []);
 
     /// <summary>Announces that the oldest chunk from <see cref="AcquireChunks"/> is trained next.</summary>
     public void BeginChunk() => queue.Elastic?.BeginChunk(unfinished.Peek());
@@ -101,7 +101,7 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
     public void Barrier()
     {
         long[] adopted = queue.Elastic?.AdoptAll(Step) ?? [];
-        Train(adopted);
+        TrainAdoptedChunks(adopted);
         queue.WaitForAllWorkers();
         lastBarrierStep = Step;
     }
@@ -152,7 +152,7 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
         for (long chunk = step * queue.Workers; chunk < end; chunk++)
         {
             if (!known.IsTrained(chunk)) continue;
-            SampleRange range = Locate(chunk);
+            SampleRange range = FindSampleRange(chunk);
             state.Strategy.TrainedAhead.Add(positions.Find(chunk / queue.Workers).Epoch, range.Start, range.Start + range.Count);
             reached = Math.Max(reached, (chunk + 1) / queue.Workers);
         }
@@ -161,13 +161,13 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
         state.Position = positions.Find(step);
     }
 
-    private void Train(long[] adopted)
+    private void TrainAdoptedChunks(long[] adopted)
     {
         foreach (long chunk in adopted)
         {
             long step = chunk / queue.Workers;
             int epoch = positions.Find(step).Epoch;
-            SampleRange range = Locate(chunk);
+            SampleRange range = FindSampleRange(chunk);
             // A worker that came to a meeting had trained its earlier chunks, even if it has not reported them.
             if (step < lastBarrierStep || IsSkipped(chunk) || state.Strategy.TrainedAhead.Covers(epoch, range)) continue;
             queue.Elastic!.BeginChunk(chunk);
@@ -185,7 +185,7 @@ internal sealed class SharedWork(TrainerState state, IStepQueue queue, int epoch
         return grant.Chunk;
     }
 
-    private SampleRange Locate(long chunk)
+    private SampleRange FindSampleRange(long chunk)
     {
         (long step, long part) = Math.DivRem(chunk, queue.Workers);
         int start = (int)positions.Find(step).Samples;

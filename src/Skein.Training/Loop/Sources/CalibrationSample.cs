@@ -9,14 +9,14 @@ internal static class CalibrationSample
     private const int MaxSamples = 512;
 
     // A single sample may have no variance.
-    private const int SmallestBatch = 2;
+    private const int MinBatchSize = 2;
 
     /// <summary>Lists a worker's batches. They have the size of its micro-batches in training, so they fit into memory.</summary>
     public static IEnumerable<StepSamples<TBatch>> List<TBatch>(Trainer<TBatch> trainer, Dataset<TBatch> data, int worker)
     {
         if (data.Count == 0) yield break;
         int workers = trainer.Strategy.Workers;
-        int localBatch = Math.Max(SmallestBatch, trainer.BatchSize / (workers * trainer.GradientAccumulation));
+        int localBatch = Math.Max(MinBatchSize, trainer.BatchSize / (workers * trainer.GradientAccumulation));
         // Of divided data, a worker takes the samples of each global batch that it holds.
         DistributedSampler sampler = data.Division is null
             ? new(data.Count, localBatch * workers, worker, workers, trainer.Seed)

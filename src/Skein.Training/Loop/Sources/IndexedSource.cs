@@ -12,7 +12,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     private readonly BatchBalancer balancer = trainer.Core.Balancer;
     private readonly GeneratorWatch? watch = trainer.GivenStepsAhead is null && !data.IsInMemory ? new() : null;
     private readonly SamplePlacement<TBatch> placement = new(trainer, data);
-    private int count;
+    private int sampleCount;
     private DistributedSampler sampler = null!;
     private OwnShare? fixedPartition;
     private ChunkedSteps<TBatch>? chunked;
@@ -65,7 +65,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         int assumed = trainer.BatchSize;
         trainer.ChooseBatchSize(data);
         if (trainer.BatchSize != assumed) OpenBalancer();
-        count = TrainingSetupCheck.CountsOfRanks(strategy, data).Sum();
+        sampleCount = TrainingSetupCheck.AllGatherSampleCounts(strategy, data).Sum();
         TrainingSetupCheck.Check(
             strategy, data,
             [
@@ -77,23 +77,23 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
 
     public override FitProgress Start(int epochs)
     {
-        State.Checkpoints.RecordOrder(() => SampleOrder.Of(data, count, trainer.Seed, trainer.Shuffle));
-        sampler = data.Division is null ? CreateSampler(count, strategy.Rank, strategy.WorldSize) : CreateSampler(count, 0, 1);
+        State.Checkpoints.RecordOrder(() => SampleOrder.Of(data, sampleCount, trainer.Seed, trainer.Shuffle));
+        sampler = data.Division is null ? CreateSampler(sampleCount, strategy.Rank, strategy.WorldSize) : CreateSampler(sampleCount, 0, 1);
         fixedPartition = data.IsOfThisRank ? OwnShare.Of(data.Count, strategy.Rank, trainer.Seed)
             : trainer.Partition is { } partition ? OwnShare.Of(partition, data, strategy.Rank, strategy.WorldSize, trainer.Seed)
             : null;
 
         // With other data, the epoch may have fewer steps than were done. It is then over, unless earlier batches were smaller.
-        TrainingPosition at = State.Position;
-        bool isOver = at.Step >= sampler.BatchesPerEpoch && (at.Samples == 0 || at.Samples >= sampler.Length);
+        TrainingPosition position = State.Position;
+        bool isOver = position.Step >= sampler.BatchesPerEpoch && (position.Samples == 0 || position.Samples >= sampler.Length);
         strategy.TrainedAhead.Expect(sampler.Length);
-        start = strategy.StartFit(isOver ? at.AtEpoch(at.Epoch + 1) : at, sampler);
+        start = strategy.StartFit(isOver ? position.AtEpoch(position.Epoch + 1) : position, sampler);
         if (State.IsContinuation) start = start with { Fit = State.NextFitStart };
         State.Position = start.Rank;
         jobSteps = (long)start.Rank.Epoch * sampler.BatchesPerEpoch;
         long? limit = FindStepLimit(epochs);
         long maxSteps = IsElastic ? SharedSetup.BroadcastStepLimit(strategy, limit) : limit ?? long.MaxValue;
-        if (strategy.Queue is { } queue && data.Division is null) BeginSharing(queue, epochs);
+        if (strategy.Queue is { } queue && data.Division is null) BeginWorkSharing(queue, epochs);
 
         long planned = (long)epochs * sampler.BatchesPerEpoch, done = start.Rank.TotalSteps - start.Fit.TotalSteps;
         stepLimit = Math.Min(maxSteps, StartsMidEpoch ? planned : long.MaxValue);
@@ -105,7 +105,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     }
 
     public override IEnumerable<StepSamples<TBatch>> ListCalibrationBatches(int worker) =>
-        CalibrationSample.List(trainer, placement.Held, worker);
+        CalibrationSample.List(trainer, placement.LocalData, worker);
 
     public override bool HasNextEpoch(FitState fit) => fit.Steps < stepLimit && (StartsMidEpoch || fit.CompletedEpochs < fit.Epochs);
 
@@ -114,7 +114,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         isExhausted = false;
         if (IsDynamic) sampler.SetEpoch(State.Position.Epoch);
         else sampler.GoTo(State.Position);
-        EpochOrder order = OrderOfEpoch(sampler);
+        EpochOrder order = CreateEpochOrder(sampler);
         BatchShares? next = ReviewPartition(fit);
         do
         {
@@ -133,7 +133,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         while (next is not null || placement.IsOutdated);
 
         // With dynamic assignment a step reads its own samples, so no later one may be left to carry their error.
-        if (IsDynamic && data.DeferredError is { } late) throw late;
+        if (IsDynamic && data.DeferredError is { } lateError) throw lateError;
         isExhausted = true;
     }
 
@@ -148,24 +148,24 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         if (State.SharedWork is not { } work) return;
         work.Barrier();
         // The error was found too late for a meeting within the fit.
-        if (fit.End is null && data.DeferredError is { } late) throw late;
+        if (fit.End is null && data.DeferredError is { } lateError) throw lateError;
     }
 
     public override void Rewind(FitState fit, Exception cause)
     {
         if (State.SharedWork is { } work) work.Rewind(cause);
-        else if (cause is SkeinException) RewindUnsharedSteps(fit);
+        else if (cause is SkeinException) RewindUnsynchronizedSteps(fit);
     }
 
     private void OpenBalancer()
     {
-        if (FindObstacleToBalance() is { } obstacle) balancer.RuleOut(obstacle);
+        if (FindObstacleToBalance() is { } obstacle) balancer.Disable(obstacle);
         else balancer.Open(Math.Min(trainer.BatchSize, data.Count), trainer.GradientAccumulation);
     }
 
     private long? FindStepLimit(int epochs)
     {
-        State.Budget?.Locate(start.Rank, epochs, sampler.Length, trainer.BatchSize);
+        State.Budget?.Recalculate(start.Rank, epochs, sampler.Length, trainer.BatchSize);
         if (State.Budget?.EndStep is not { } end) return trainer.MaxSteps;
         return Math.Min(end - start.Fit.TotalSteps, trainer.MaxSteps ?? long.MaxValue);
     }
@@ -173,7 +173,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     private long CountStepsLeft(int epochs) =>
         new StepPositions(start.Rank, sampler.Length, trainer.BatchSize).CountStepsTo(((long)start.Fit.Epoch + epochs) * sampler.Length);
 
-    private void RewindUnsharedSteps(FitState fit)
+    private void RewindUnsynchronizedSteps(FitState fit)
     {
         long unshared = strategy.Traits.UnsharedSteps;
         // The survivors of an elastic job pool their local steps, and a preempted job must not lose its round to a late peer.
@@ -185,7 +185,7 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         State.Position = positions.Find(Math.Max(0, trained - unshared));
     }
 
-    private void BeginSharing(IStepQueue queue, int epochs)
+    private void BeginWorkSharing(IStepQueue queue, int epochs)
     {
         if (IsElastic && trainer.Partition is not null && strategy.WorldSize > 1)
         {
@@ -201,22 +201,22 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         State.SharedWork = new SharedWork(State, queue, sampler.Length, trainer.BatchSize, isPinned);
         State.SharedWork.Join();
         start = start with { Rank = State.Position };
-        State.Budget?.Locate(start.Rank, epochs, sampler.Length, trainer.BatchSize);
+        State.Budget?.Recalculate(start.Rank, epochs, sampler.Length, trainer.BatchSize);
         chunked = new ChunkedSteps<TBatch>(State.SharedWork, LocateInEpoch);
     }
 
     private SharedSamples<TBatch> LocateInEpoch(int epoch, SampleRange range)
     {
-        DistributedSampler ofEpoch = epoch == sampler.Epoch ? sampler : CreateSampler(count, strategy.Rank, strategy.WorldSize);
-        if (ofEpoch != sampler) ofEpoch.SetEpoch(epoch);
-        return new(placement.Held.ForEpoch(trainer.Seed, epoch), State.Device, OrderOfEpoch(ofEpoch), range, trainer.GradientAccumulation);
+        DistributedSampler epochSampler = epoch == sampler.Epoch ? sampler : CreateSampler(sampleCount, strategy.Rank, strategy.WorldSize);
+        if (epochSampler != sampler) epochSampler.SetEpoch(epoch);
+        return new(placement.LocalData.ForEpoch(trainer.Seed, epoch), State.Device, CreateEpochOrder(epochSampler), range, trainer.GradientAccumulation);
     }
 
     /// <summary>Enumerates the rest of the epoch with the current shares.</summary>
     private IEnumerable<SharedSamples<TBatch>> ReadSteps(EpochOrder order)
     {
         var device = State.Device;
-        Dataset<TBatch> epochData = placement.Held.ForEpoch(trainer.Seed, sampler.Epoch);
+        Dataset<TBatch> epochData = placement.LocalData.ForEpoch(trainer.Seed, sampler.Epoch);
         // Of divided data, a rank takes the samples that it holds.
         BatchShares? batchPartition = data.Division is null ? balancer.Partition : null;
         bool needsNext = strategy.UsesNextBatch || (device.type == TorchSharp.DeviceType.CUDA && !data.MayBeRandom);
@@ -234,9 +234,9 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
         {
             // A failed worker's samples are handed out again, and must not turn the schedules back.
             jobSteps = Math.Max(jobSteps, ((long)sampler.Epoch * sampler.BatchesPerEpoch) + (equal.Start / trainer.BatchSize));
-            BatchShares? ofStep = batchPartition?.ScaleTo(equal.GlobalBatchSize);
-            SampleRange range = ofStep?.Replace(equal, strategy.Rank) ?? equal;
-            return new(epochData, device, order, range, trainer.GradientAccumulation) { LargestShare = ofStep?.Largest };
+            BatchShares? stepPartition = batchPartition?.ScaleTo(equal.GlobalBatchSize);
+            SampleRange range = stepPartition?.Replace(equal, strategy.Rank) ?? equal;
+            return new(epochData, device, order, range, trainer.GradientAccumulation) { LargestShare = stepPartition?.Largest };
         }
     }
 
@@ -255,13 +255,13 @@ internal sealed class IndexedSource<TBatch>(Trainer<TBatch> trainer, Dataset<TBa
     }
 
     /// <summary>The only place that decides the order of an epoch's samples.</summary>
-    private EpochOrder OrderOfEpoch(DistributedSampler ofEpoch) =>
-        data.Weights?.Draw(OrderOfPlaces(ofEpoch), trainer.Seed, ofEpoch.Epoch) ?? OrderOfPlaces(ofEpoch);
+    private EpochOrder CreateEpochOrder(DistributedSampler epochSampler) =>
+        data.Weights?.Draw(CreateUnweightedOrder(epochSampler), trainer.Seed, epochSampler.Epoch) ?? CreateUnweightedOrder(epochSampler);
 
-    private EpochOrder OrderOfPlaces(DistributedSampler ofEpoch) =>
-        fixedPartition is not null ? EpochOrders.Of(fixedPartition.Arrange(ofEpoch))
+    private EpochOrder CreateUnweightedOrder(DistributedSampler epochSampler) =>
+        fixedPartition is not null ? EpochOrders.Of(fixedPartition.Arrange(epochSampler))
         : !trainer.Shuffle ? EpochOrders.Sequential
-        : data.Shuffle(trainer.Seed, ofEpoch.Epoch) ?? EpochOrders.Of(ofEpoch.Order);
+        : data.Shuffle(trainer.Seed, epochSampler.Epoch) ?? EpochOrders.Of(epochSampler.Order);
 
     private DistributedSampler CreateSampler(int samples, int rank, int worldSize) =>
         new(samples, trainer.BatchSize, rank, worldSize, trainer.Seed, trainer.Shuffle, trainer.DropLast);

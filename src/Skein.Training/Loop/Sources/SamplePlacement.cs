@@ -11,13 +11,13 @@ internal sealed class SamplePlacement<TBatch>(Trainer<TBatch> trainer, Dataset<T
     private readonly Strategy strategy = trainer.Strategy;
     private readonly BatchBalancer balancer = trainer.Core.Balancer;
     private readonly SampleMixing<TBatch>? mixing = trainer.Mixing;
-    private Dataset<TBatch>? moved;
+    private Dataset<TBatch>? movedData;
     private bool isMixed;
-    private bool lacksRoom;
+    private bool lacksMemory;
     private bool? areRangesAlike;
 
     /// <summary>The data with the rows that this rank holds now.</summary>
-    public Dataset<TBatch> Held => moved ?? data;
+    public Dataset<TBatch> LocalData => movedData ?? data;
 
     /// <summary>Whether every rank has a fair sample of the data when it takes local steps.</summary>
     public bool CanMix => data.Division is null || data.HasAlikeShares || mixing is not null;
@@ -32,9 +32,9 @@ internal sealed class SamplePlacement<TBatch>(Trainer<TBatch> trainer, Dataset<T
     public bool MovesRows => data.Division is not null && mixing?.Exchange is null;
 
     /// <summary>Whether the next step needs <see cref="Update"/>, even with the same shares.</summary>
-    public bool IsOutdated => isMixed != NeedsMixing && !lacksRoom;
+    public bool IsOutdated => isMixed != NeedsMixing && !lacksMemory;
 
-    /// <summary>Whether the steps come from <see cref="FetchSteps"/> instead of <see cref="Held"/>.</summary>
+    /// <summary>Whether the steps come from <see cref="FetchSteps"/> instead of <see cref="LocalData"/>.</summary>
     public bool FetchesSteps => mixing?.Exchange is not null && (isMixed || balancer.Partition is not null);
 
     private bool NeedsMixing => mixing is not null && (mixing.IsAlwaysNeeded || strategy.HasLocalParameters);
@@ -49,12 +49,12 @@ internal sealed class SamplePlacement<TBatch>(Trainer<TBatch> trainer, Dataset<T
             Dataset<TBatch>? placed = MoveRows(next ?? balancer.Partition);
             if (placed is null)
             {
-                lacksRoom = IsOutdated;
+                lacksMemory = IsOutdated;
                 balancer.Freeze();
                 return;
             }
 
-            moved = placed;
+            movedData = placed;
         }
 
         isMixed = NeedsMixing;

@@ -7,29 +7,29 @@ namespace Skein.Training;
 internal sealed class StepPositions(TrainingPosition origin, int epochLength, int batchSize)
 {
     // A position may name its step alone.
-    private readonly long done = origin.Samples > 0 && origin.Samples < epochLength ? origin.Samples : (long)origin.Step * batchSize;
+    private readonly long originSamples = origin.Samples > 0 && origin.Samples < epochLength ? origin.Samples : (long)origin.Step * batchSize;
 
     /// <summary>Returns the steps until so many samples have been trained since the start of epoch 0; 0 if they have already.</summary>
     public long CountStepsTo(long samples)
     {
-        (long epochs, long rest) = Math.DivRem(samples, epochLength);
+        (long epochs, long remainder) = Math.DivRem(samples, epochLength);
         if (epochs < origin.Epoch) return 0;
-        if (epochs == origin.Epoch) return CountBatches(Math.Max(0, rest - done));
-        return CountBatches(epochLength - done) + ((epochs - origin.Epoch - 1) * CountBatches(epochLength)) + CountBatches(rest);
+        if (epochs == origin.Epoch) return CountBatches(Math.Max(0, remainder - originSamples));
+        return CountBatches(epochLength - originSamples) + ((epochs - origin.Epoch - 1) * CountBatches(epochLength)) + CountBatches(remainder);
     }
 
     /// <summary>Returns the position before a step. The first epoch may have begun with another batch size.</summary>
     public TrainingPosition Find(long step)
     {
-        long stepsOfFirstEpoch = CountBatches(epochLength - done);
-        TrainingPosition position = origin with { Step = (int)(origin.Step + step), Samples = done + (step * batchSize) };
+        long stepsOfFirstEpoch = CountBatches(epochLength - originSamples);
+        TrainingPosition position = origin with { Step = (int)(origin.Step + step), Samples = originSamples + (step * batchSize) };
         if (step >= stepsOfFirstEpoch)
         {
-            (long epochs, long ofEpoch) = Math.DivRem(step - stepsOfFirstEpoch, CountBatches(epochLength));
-            position = new() { Epoch = origin.Epoch + 1 + (int)epochs, Step = (int)ofEpoch, Samples = ofEpoch * batchSize };
+            (long epochs, long stepInEpoch) = Math.DivRem(step - stepsOfFirstEpoch, CountBatches(epochLength));
+            position = new() { Epoch = origin.Epoch + 1 + (int)epochs, Step = (int)stepInEpoch, Samples = stepInEpoch * batchSize };
         }
 
-        long samples = ((long)(position.Epoch - origin.Epoch) * epochLength) + position.Samples - done;
+        long samples = ((long)(position.Epoch - origin.Epoch) * epochLength) + position.Samples - originSamples;
         return position with { TotalSteps = origin.TotalSteps + step, TotalSamples = origin.TotalSamples + samples };
     }
 

@@ -22,7 +22,7 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
     public override void Open()
     {
         TrainingSetupCheck.CheckSynchronous(strategy, "streams");
-        State.Balancer.RuleOut("each rank's stream sets the size of its batches: pass a map-style dataset");
+        State.Balancer.Disable("each rank's stream sets the size of its batches: pass a map-style dataset");
     }
 
     public override void CheckSettingsMatch(params (string What, object? Value)[] settings) => TrainingSetupCheck.Check(
@@ -58,17 +58,17 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
                 // Any other stream is read once more, to see whether the epoch is complete.
                 if (isAtLimit && data.IsLive) yield break;
                 local = ReadBatches(reader, accumulation, fit.CancellationToken);
-                Round round = Exchange(local.Count, local.Sum(static batch => batch.Size), ChecksumOf(local), fit.CancellationToken);
+                ReadCounts counts = AllReduceReadCounts(local.Count, local.Sum(static batch => batch.Size), ChecksumOf(local), fit.CancellationToken);
                 // A cancelled read may have been cut short, so its step counts only if a resumed fit could not read it again.
-                bool ends = round.IsCancelled ? !MustTrain(round) : round.IsOver;
-                if (round.IsCancelled && ends && !isAtLimit) fit.End = FitEnd.Cancellation;
-                isExhausted = round.IsOver && !round.IsCancelled;
+                bool ends = counts.IsCancelled ? !MustTrain(counts) : counts.IsOver;
+                if (counts.IsCancelled && ends && !isAtLimit) fit.End = FitEnd.Cancellation;
+                isExhausted = counts.IsOver && !counts.IsCancelled;
                 if (ends || isAtLimit) yield break;
-                cursor = cursor.After(round.Batches, round.Checksum);
-                int maxBatches = Math.Max(1, (int)round.Batches.Max());
-                yield return new StreamedSamples<TBatch>(local, Math.Max(1, (int)round.Samples.Sum()), maxBatches, recent.LastOrDefault());
+                cursor = cursor.After(counts.Batches, counts.Checksum);
+                int maxBatches = Math.Max(1, (int)counts.Batches.Max());
+                yield return new StreamedSamples<TBatch>(local, Math.Max(1, (int)counts.Samples.Sum()), maxBatches, recent.LastOrDefault());
                 Release(local);
-                if (!round.IsCancelled) continue;
+                if (!counts.IsCancelled) continue;
                 fit.End = FitEnd.Cancellation;
                 yield break;
             }
@@ -99,13 +99,13 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
     }
 
     // A rank that has never had a batch could not join the passes of a sharded model.
-    private bool MustTrain(Round cancelled)
+    private bool MustTrain(ReadCounts cancelled)
     {
         bool allHaveBatch = cursor.After(cancelled.Batches, 0).Batches.Min() > 0;
         return data.IsLive && cancelled.Batches.Sum() > 0 && (allHaveBatch || !strategy.Layout.ForwardIsCollective);
     }
 
-    private void WarnOfChange(long trained)
+    private void WarnOfChangedStream(long trained)
     {
         if (!strategy.IsMain) return;
         string warning = $"the stream has changed: the fit skipped {cursor.Batches.Sum()} of its batches, but they are not the {trained} "
@@ -118,29 +118,29 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
     /// <summary>Skips the batches of this epoch that were trained before the fit started. Collective.</summary>
     private void SkipTrained(BatchReader<TBatch> reader, CancellationToken cancellationToken)
     {
-        TrainingPosition at = State.Position;
-        if (at.Step == 0 || data.IsLive) return;
-        if (State.StreamCursor is not { } saved || saved.TotalSteps != at.TotalSteps)
+        TrainingPosition position = State.Position;
+        if (position.Step == 0 || data.IsLive) return;
+        if (State.StreamCursor is not { } saved || saved.TotalSteps != position.TotalSteps)
         {
-            SkipWithoutCursor(reader, at, cancellationToken);
+            SkipWithoutCursor(reader, position, cancellationToken);
             return;
         }
 
         (long skipped, uint checksum) = (0, 0);
         for (long due = saved.BatchesOf(strategy.Rank, strategy.WorldSize); skipped < due; skipped++)
         {
-            if (ReadBatches(reader, 1, cancellationToken) is not [var batch] one) break;
+            if (ReadBatches(reader, 1, cancellationToken) is not [var batch] single) break;
             checksum += batch.Checksum;
-            Release(one);
+            Release(single);
         }
 
-        Round round = Exchange(skipped, 0, checksum, cancellationToken);
-        cursor = cursor.After(round.Batches, round.Checksum);
+        ReadCounts counts = AllReduceReadCounts(skipped, 0, checksum, cancellationToken);
+        cursor = cursor.After(counts.Batches, counts.Checksum);
         bool isSame = data.IsRoundRobin ? cursor.Batches.Sum() == saved.Batches.Sum() : cursor.Checksum == saved.Checksum;
-        if (round.IsCancelled || isSame) return;
+        if (counts.IsCancelled || isSame) return;
         if (data.IsRoundRobin || saved.Batches.Length == strategy.WorldSize)
         {
-            WarnOfChange(saved.Batches.Sum());
+            WarnOfChangedStream(saved.Batches.Sum());
             return;
         }
 
@@ -153,30 +153,30 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
     }
 
     /// <summary>Skips by the position alone, for checkpoints of earlier releases and positions that a program has set.</summary>
-    private void SkipWithoutCursor(BatchReader<TBatch> reader, TrainingPosition at, CancellationToken cancellationToken)
+    private void SkipWithoutCursor(BatchReader<TBatch> reader, TrainingPosition position, CancellationToken cancellationToken)
     {
         // The samples count the batches, whatever the steps were made of. Repeated streams restart only between steps.
-        bool bySamples = at.Samples > 0 && data.Ends != UnevenEnds.Repeat;
-        for (long left = bySamples ? at.Samples : at.Step; left > 0;)
+        bool bySamples = position.Samples > 0 && data.Ends != UnevenEnds.Repeat;
+        for (long left = bySamples ? position.Samples : position.Step; left > 0;)
         {
             List<ReadBatch<TBatch>> local = ReadBatches(reader, bySamples ? 1 : trainer.GradientAccumulation, cancellationToken);
-            Round round = Exchange(local.Count, local.Sum(static batch => batch.Size), ChecksumOf(local), cancellationToken);
-            bool isOver = round.IsOver || round.IsCancelled;
-            if (!isOver && bySamples && round.Samples.Sum() > left)
+            ReadCounts counts = AllReduceReadCounts(local.Count, local.Sum(static batch => batch.Size), ChecksumOf(local), cancellationToken);
+            bool isOver = counts.IsOver || counts.IsCancelled;
+            if (!isOver && bySamples && counts.Samples.Sum() > left)
             {
                 // Only the first ranks' batches of this round were trained.
-                if (round.Samples.Take(strategy.Rank).Sum() >= left && local is [var untrained])
+                if (counts.Samples.Take(strategy.Rank).Sum() >= left && local is [var untrained])
                 {
                     reader.PutBack(untrained);
                     local.Clear();
                 }
 
-                round = Exchange(local.Count, left, ChecksumOf(local), cancellationToken);
+                counts = AllReduceReadCounts(local.Count, left, ChecksumOf(local), cancellationToken);
             }
 
-            cursor = cursor.After(round.Batches, round.Checksum);
+            cursor = cursor.After(counts.Batches, counts.Checksum);
             Release(local);
-            left -= isOver ? left : bySamples ? round.Samples.Sum() : 1;
+            left -= isOver ? left : bySamples ? counts.Samples.Sum() : 1;
         }
     }
 
@@ -189,7 +189,7 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
         return reader.Take(count);
     }
 
-    private Round Exchange(long batches, long samples, uint checksum, CancellationToken cancellationToken)
+    private ReadCounts AllReduceReadCounts(long batches, long samples, uint checksum, CancellationToken cancellationToken)
     {
         const int Scalars = 4;
         int ranks = strategy.WorldSize;
@@ -200,7 +200,7 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
         // Ranks that hold parts of one model replica have read the same.
         double copies = sums[0] / ranks;
         long[] totals = Array.ConvertAll(sums, sum => (long)(sum / copies));
-        return new Round(
+        return new ReadCounts(
             totals[Scalars..(Scalars + ranks)], totals[(Scalars + ranks)..], unchecked((uint)totals[3]),
             IsOver: data.Ends == UnevenEnds.Drop ? sums[1] > 0 : totals[1] == ranks, IsCancelled: sums[2] > 0);
     }
@@ -225,5 +225,5 @@ internal sealed class StreamSource<TBatch>(Trainer<TBatch> trainer, IterableData
     }
 
     /// <summary>What the ranks have read since the last exchange; the arrays are indexed by rank.</summary>
-    private readonly record struct Round(long[] Batches, long[] Samples, uint Checksum, bool IsOver, bool IsCancelled);
+    private readonly record struct ReadCounts(long[] Batches, long[] Samples, uint Checksum, bool IsOver, bool IsCancelled);
 }

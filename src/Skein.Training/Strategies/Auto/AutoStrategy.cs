@@ -38,10 +38,10 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
     private nn.Module model = null!;
     private GroupStrategy? inner;
     private SyncChooser? chooser;
-    private TimeSpan earlierCopyTime;
+    private TimeSpan copyTimeOfEarlierMethods;
     private long steps;
     private long lastStepEnd;
-    private bool isRecorded;
+    private bool isMethodRecorded;
 
     /// <summary>Creates the strategy for the ranks of <paramref name="group"/>. The caller disposes the group after the strategy.</summary>
     public AutoStrategy(ProcessGroup group)
@@ -80,7 +80,7 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
     internal Func<LinkSpeed>? MeasureLink { get; init; }
 
     /// <inheritdoc/>
-    protected internal override TimeSpan GradientCopyTime => earlierCopyTime + (inner?.GradientCopyTime ?? TimeSpan.Zero);
+    protected internal override TimeSpan GradientCopyTime => copyTimeOfEarlierMethods + (inner?.GradientCopyTime ?? TimeSpan.Zero);
 
     /// <inheritdoc/>
     protected override bool ReplicasAreEqual => inner is not LocalSgd { HasUnsynchronizedSteps: true };
@@ -108,7 +108,7 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
             EmbeddingBytes = trained.Where(embeddings.Contains).Sum(CountBytes),
             LastGradientBytes = bucketed.Take(1).Sum(CountBytes),
             DefaultBuckets = BucketPlan.CountRefined(model, ranks),
-            CanCompress = trained.All(static one => one.dtype == ScalarType.Float32 && one.numel() <= SyncCosts.MaxCompressedValues),
+            CanCompress = trained.All(static parameter => parameter.dtype == ScalarType.Float32 && parameter.numel() <= SyncCosts.MaxCompressedValues),
             Parameters = trained.Sum(static parameter => parameter.numel()),
         };
 
@@ -119,7 +119,7 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
     {
         long[] numbers = saved.Numbers(StateKind);
         SyncMethod method = numbers.Length == 0 ? SyncMethod.Exact : SyncMethod.FromNumbers(numbers);
-        if (method != Method) Use(method);
+        if (method != Method) UseMethod(method);
     }
 
     /// <inheritdoc/>
@@ -127,7 +127,7 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
     {
         base.Prepare(model, isChanged);
         this.model = model;
-        if (inner is null) Use(Method);
+        if (inner is null) UseMethod(Method);
         else AttachNested(inner, model, isChanged);
         if (!isChanged || WorldSize == 1) return;
         if (MeasureLink is null && !LinkSpeed.HasNetwork(Group)) return;
@@ -144,7 +144,7 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
     protected override StepOutcome Step(TrainingStep step)
     {
         ArgumentNullException.ThrowIfNull(step);
-        Adapt(step);
+        AdaptMethod(step);
         long start = Stopwatch.GetTimestamp();
         TimeSpan before = inner!.CommunicationTime;
         using IDisposable? raisedRate = RaisesAdamRate && Method.IsLocal ? LocalAdamRate.Raise(step.Optimizer, WorldSize) : null;
@@ -164,7 +164,7 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
             chooser?.ResultBytes = parallel.ResultBytes;
         }
 
-        chooser?.Add((elapsed - waited).TotalSeconds, waited.TotalSeconds, loss, endsRound: Method.IsLocal && ReplicasAreEqual);
+        chooser?.AddStep((elapsed - waited).TotalSeconds, waited.TotalSeconds, loss, endsRound: Method.IsLocal && ReplicasAreEqual);
         return outcome;
     }
 
@@ -191,29 +191,29 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
     }
 
     /// <summary>Changes the method before a step, if it is time to.</summary>
-    private void Adapt(TrainingStep step)
+    private void AdaptMethod(TrainingStep step)
     {
         long start = Stopwatch.GetTimestamp();
-        long done = step.Position?.TotalSteps ?? steps;
+        long completedSteps = step.Position?.TotalSteps ?? steps;
         var fit = new FitTraits(FindObstacleToLocalSteps(step), HasPlainSgd: step.Optimizer is SGD);
-        SyncMethod next = Choose(done, fit);
-        if (next != Method) Change(next, step);
+        SyncMethod next = ChooseMethod(completedSteps, fit);
+        if (next != Method) SwitchMethod(next, step);
         CommunicationTime += Stopwatch.GetElapsedTime(start);
-        if (isRecorded) return;
-        isRecorded = true;
-        Choices.Record(done, ChoiceName, $"{Method}");
+        if (isMethodRecorded) return;
+        isMethodRecorded = true;
+        Choices.Record(completedSteps, ChoiceName, $"{Method}");
         if (!IsMain) return;
         Logger?.LogInformation(
-            "After step {Step}, the strategy synchronizes every {LocalSteps} steps, with compression {Compression}", done, LocalSteps,
+            "After step {Step}, the strategy synchronizes every {LocalSteps} steps, with compression {Compression}", completedSteps, LocalSteps,
             Compression);
     }
 
-    private void Change(SyncMethod next, TrainingStep step)
+    private void SwitchMethod(SyncMethod next, TrainingStep step)
     {
         bool wasLocal = Method.IsLocal;
         inner!.Finish();
         if (wasLocal && !next.IsLocal) AverageLocalState(step.Optimizer);
-        Use(next);
+        UseMethod(next);
         if (wasLocal == next.IsLocal) return;
         GlobalBatch.Clear();
         // The loss has prepared this step's weights for the previous method.
@@ -223,7 +223,7 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
     // From now on, one rank's optimizer state and moving averages stand for all, also in checkpoints.
     private void AverageLocalState(optim.Optimizer optimizer)
     {
-        OptimizerAverage.Apply(Group, optimizer, Layout.Holders(model));
+        OptimizerAverage.AllReduceState(Group, optimizer, Layout.Holders(model));
         foreach (StateTensor part in AddedState.SelectMany(static list => list()))
         {
             using Tensor value = part.Value;
@@ -238,14 +238,14 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
         return step.Optimizer is OptimizerHelper ? ObstacleToLocalSteps : "local steps need an optimizer whose state can be averaged";
     }
 
-    private SyncMethod Choose(long done, FitTraits fit)
+    private SyncMethod ChooseMethod(long completedSteps, FitTraits fit)
     {
-        if (Choices.IsFollowing) return Choices.Find(done, ChoiceName) is { } text ? SyncMethod.Parse(text) : SyncMethod.Exact;
+        if (Choices.IsReplaying) return Choices.Find(completedSteps, ChoiceName) is { } text ? SyncMethod.Parse(text) : SyncMethod.Exact;
         // A new strategy would forget an agreed stop, and so delay it by a round.
         if (!ReplicasAreEqual || inner is LocalSgd { IsStopScheduled: true }) return Method;
         if (Choices.Proposal is { Name: ChoiceName, Value: { } proposed }) return AcceptIfAllowed(SyncMethod.Parse(proposed), fit);
         // A job can resume on one host, where nothing is gained from a lossy method.
-        return chooser?.Review(Method, done, fit) ?? SyncMethod.Exact;
+        return chooser?.Review(Method, completedSteps, fit) ?? SyncMethod.Exact;
     }
 
     private SyncMethod AcceptIfAllowed(SyncMethod proposed, FitTraits fit)
@@ -256,11 +256,11 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
     }
 
     /// <summary>Replaces the nested strategy. What the old one's compression has not sent yet is dropped.</summary>
-    private void Use(SyncMethod method)
+    private void UseMethod(SyncMethod method)
     {
         if (inner is not null)
         {
-            earlierCopyTime += inner.GradientCopyTime;
+            copyTimeOfEarlierMethods += inner.GradientCopyTime;
             DisposeNested(inner);
         }
 
@@ -269,7 +269,7 @@ public sealed class AutoStrategy : GroupStrategy, IChoosesMethod, IDeclaresTrait
         inner = CreateStrategy(method);
         AttachNested(inner, model, isChanged: true);
         Method = method;
-        isRecorded = false;
+        isMethodRecorded = false;
     }
 
     private GroupStrategy CreateStrategy(SyncMethod method)

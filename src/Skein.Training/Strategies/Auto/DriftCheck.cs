@@ -10,29 +10,29 @@ internal sealed class DriftCheck
 {
     // Batches differ a lot in their loss, so a rise must be large, and far beyond its standard error.
     private const double MinRise = 0.1, MinStandardErrors = 3;
-    private const int FewestRounds = 8;
+    private const int MinRounds = 8;
 
     private double rounds;
-    private double rises;
-    private double squaredRises;
-    private double losses;
+    private double sumOfRises;
+    private double sumOfSquaredRises;
+    private double sumOfLosses;
 
     /// <summary>Counts a round, with this rank's loss in the steps before and after its synchronization.</summary>
-    public void Add(double before, double after)
+    public void AddRound(double before, double after)
     {
         rounds++;
-        rises += after - before;
-        squaredRises += (after - before) * (after - before);
-        losses += Math.Abs(before);
+        sumOfRises += after - before;
+        sumOfSquaredRises += (after - before) * (after - before);
+        sumOfLosses += Math.Abs(before);
     }
 
     /// <summary>Returns whether averaging has raised the loss, in the rounds of all ranks so far. Collective.</summary>
-    public bool FindsHarm(ProcessGroup group)
+    public bool AveragingRaisesLoss(ProcessGroup group)
     {
-        Span<double> sums = [rounds, rises, squaredRises, losses];
+        Span<double> sums = [rounds, sumOfRises, sumOfSquaredRises, sumOfLosses];
         group.AllReduce(sums);
         double count = sums[0];
-        if (count < FewestRounds) return false;
+        if (count < MinRounds) return false;
         double rise = sums[1] / count;
         double variance = Math.Max(0, (sums[2] / count) - (rise * rise));
         return rise > MinRise * sums[3] / count && rise > MinStandardErrors * Math.Sqrt(variance / (count - 1));

@@ -11,10 +11,10 @@ internal sealed record LinkSpeed(double Latency, double BytesPerSecond)
     private const int ShortMessages = 20, FirstBytes = 256 << 10, MaxBytes = 16 << 20;
 
     // Shorter transfers would mostly measure the bursts that switches and rate limits allow.
-    private const double ShortestTransfer = 0.02;
+    private const double MinTransferSeconds = 0.02;
 
     /// <summary>A rough estimate of the seconds that <see cref="Measure"/> takes on this link.</summary>
-    public double MeasurementSeconds => (2 * ShortMessages * Latency) + (4 * Math.Max(ShortestTransfer, FirstBytes / BytesPerSecond));
+    public double MeasurementSeconds => (2 * ShortMessages * Latency) + (4 * Math.Max(MinTransferSeconds, FirstBytes / BytesPerSecond));
 
     /// <summary>Returns whether any rank of a group communicates over a network. Collective.</summary>
     public static bool HasNetwork(ProcessGroup group) => !Agreement.All(group, !group.UsesNetwork);
@@ -23,23 +23,23 @@ internal sealed record LinkSpeed(double Latency, double BytesPerSecond)
     public static LinkSpeed Measure(ProcessGroup group)
     {
         // Opens the connections.
-        TimeExchange(group, bytesPerPeer: 1, repeats: 2);
-        double latency = TimeExchange(group, bytesPerPeer: 1, ShortMessages);
-        double shortest = Math.Max(ShortestTransfer, 2 * latency);
+        TimeAllToAll(group, bytesPerPeer: 1, repeats: 2);
+        double latency = TimeAllToAll(group, bytesPerPeer: 1, ShortMessages);
+        double minSeconds = Math.Max(MinTransferSeconds, 2 * latency);
         for (int bytes = FirstBytes; ; bytes *= 4)
         {
             int bytesPerPeer = bytes / group.WorldSize;
-            double transfer = TimeExchange(group, bytesPerPeer, repeats: 1) - latency;
+            double transferSeconds = TimeAllToAll(group, bytesPerPeer, repeats: 1) - latency;
             // One pause of a busy host must not pass for a slow link.
-            if (transfer >= shortest) transfer = Math.Min(transfer, TimeExchange(group, bytesPerPeer, repeats: 1) - latency);
-            if (transfer < shortest && bytes < MaxBytes) continue;
-            double sent = (double)bytesPerPeer * (group.WorldSize - 1);
-            return new(latency, sent / Math.Max(transfer, 1e-6));
+            if (transferSeconds >= minSeconds) transferSeconds = Math.Min(transferSeconds, TimeAllToAll(group, bytesPerPeer, repeats: 1) - latency);
+            if (transferSeconds < minSeconds && bytes < MaxBytes) continue;
+            double bytesSent = (double)bytesPerPeer * (group.WorldSize - 1);
+            return new(latency, bytesSent / Math.Max(transferSeconds, 1e-6));
         }
     }
 
     // Returns the mean seconds of one all-to-all on the slowest rank.
-    private static double TimeExchange(ProcessGroup group, int bytesPerPeer, int repeats)
+    private static double TimeAllToAll(ProcessGroup group, int bytesPerPeer, int repeats)
     {
         var sent = new byte[bytesPerPeer * group.WorldSize];
         var received = new byte[sent.Length];

@@ -10,7 +10,7 @@ namespace Skein.Training;
 internal static class OptimizerAverage
 {
     /// <summary>Replaces every rank's state by the mean of all. Collective.</summary>
-    public static void Apply(ProcessGroup group, optim.Optimizer optimizer, IReadOnlyList<ParameterHolder> holders)
+    public static void AllReduceState(ProcessGroup group, optim.Optimizer optimizer, IReadOnlyList<ParameterHolder> holders)
     {
         ParameterHolder[] trained = [.. holders.Where(static holder => holder.IsTrained)];
         // A rank that has not yet used a parameter may lack its momentum, which then counts as zero.

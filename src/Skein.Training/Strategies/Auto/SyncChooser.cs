@@ -31,14 +31,14 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
     // Adam normalizes each rank's noisy gradient by itself. Even four local steps cost a young language model 3 % of its loss.
     private const int AdaptiveStepsPerLocalStep = 128;
 
-    private const int FewestStepsPerReview = 3, MaxStepsPerReview = 256;
+    private const int MinStepsPerReview = 3, MaxStepsPerReview = 256;
     private const double SecondsPerReview = 0.5;
 
     // Reviews, and measurements of the link, may each take this share of the time. A method that is slower than expected may take more.
     private const double ReviewTimeFraction = 0.01, UrgentReviewTimeFraction = 0.1;
 
     // Smaller changes of a measurement are noise, and must not change the choice.
-    private const double RealChange = 1.5;
+    private const double SignificantRatio = 1.5;
 
     // The weight of the latest review in a method's observed wait. One disturbed window must not condemn a method.
     private const double LatestWeight = 0.3;
@@ -46,7 +46,7 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
     private readonly ReviewWindow window = new();
 
     // The seconds that a step of each tried method has waited. The keys are from DescribeTrial.
-    private readonly Dictionary<SyncMethod, double> observed = [];
+    private readonly Dictionary<SyncMethod, double> observedWaits = [];
     private SyncCosts? costs;
     private int stepsPerReview;
     private int harmlessLocalSteps = SyncCosts.MaxLocalSteps;
@@ -80,12 +80,12 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
     /// <param name="waitSeconds">Its waits for other ranks.</param>
     /// <param name="loss">This rank's loss.</param>
     /// <param name="endsRound">Whether the ranks have averaged their models after it.</param>
-    public void Add(double computeSeconds, double waitSeconds, double loss, bool endsRound)
+    public void AddStep(double computeSeconds, double waitSeconds, double loss, bool endsRound)
     {
         // That step also compiles code and opens connections, and would make its method seem slow for the rest of the fit.
-        if (!isFirstStepOfMethod) window.Add(computeSeconds, waitSeconds);
+        if (!isFirstStepOfMethod) window.AddStep(computeSeconds, waitSeconds);
         isFirstStepOfMethod = false;
-        if (lossBeforeAverage is { } before) drift.Add(before, loss);
+        if (lossBeforeAverage is { } before) drift.AddRound(before, loss);
         lossBeforeAverage = endsRound ? loss : null;
     }
 
@@ -100,7 +100,7 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
         {
             TrialTimes first = Trial ?? new(measureLink(), AssumedComputeSeconds);
             costs = model with { Link = first.Link, ComputeSeconds = first.ComputeSeconds };
-            stepsPerReview = FewestStepsPerReview;
+            stepsPerReview = MinStepsPerReview;
             // A resumed run knows better than the assumption.
             if (!current.IsExact && isAllowed) return current;
         }
@@ -114,8 +114,8 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
         }
 
         int maxLocalSteps = Math.Min(CountSafeLocalSteps(steps, fit), harmlessLocalSteps);
-        SyncMethod next = costs.Choose(maxLocalSteps, method => EstimateAfter(current, method));
-        bool isRestrained = next != costs.Choose(SyncCosts.MaxLocalSteps, method => EstimateAfter(current, method));
+        SyncMethod next = costs.Choose(maxLocalSteps, method => EstimateSlowdownAfterSwitch(current, method));
+        bool isRestrained = next != costs.Choose(SyncCosts.MaxLocalSteps, method => EstimateSlowdownAfterSwitch(current, method));
         Restraint = isRestrained ? ExplainRestraint(steps, fit) : null;
         if (next == current || HasNearlyTheSameCost(current, next)) return current;
         drift = new DriftCheck();
@@ -128,51 +128,51 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
     {
         int steps = window.Steps;
         (double compute, double wait) = window.AllReduceAndReset(group);
-        if (current.IsLocal && drift.FindsHarm(group)) harmlessLocalSteps = current.LocalSteps / 2;
-        if (Differ(compute, costs!.ComputeSeconds)) costs = costs with { ComputeSeconds = compute };
-        if (Differ(UsedRowBytes, costs.UsedRowBytes)) costs = costs with { UsedRowBytes = UsedRowBytes };
+        if (current.IsLocal && drift.AveragingRaisesLoss(group)) harmlessLocalSteps = current.LocalSteps / 2;
+        if (DifferSignificantly(compute, costs!.ComputeSeconds)) costs = costs with { ComputeSeconds = compute };
+        if (DifferSignificantly(UsedRowBytes, costs.UsedRowBytes)) costs = costs with { UsedRowBytes = UsedRowBytes };
         costs = costs with { ResultBytes = ResultBytes };
 
         double slowdown = 1 + (wait / compute);
-        bool isSurprising = slowdown > RealChange * EstimateSlowdown(current);
-        double earlier = observed.GetValueOrDefault(DescribeTrial(current), wait);
-        observed[DescribeTrial(current)] = double.Lerp(earlier, wait, LatestWeight);
+        bool isSurprising = slowdown > SignificantRatio * EstimateSlowdown(current);
+        double earlier = observedWaits.GetValueOrDefault(KeyOfObservedWait(current), wait);
+        observedWaits[KeyOfObservedWait(current)] = double.Lerp(earlier, wait, LatestWeight);
         secondsSinceMeasurement += steps * (compute + wait);
-        if (secondsSinceMeasurement * (isSurprising ? UrgentReviewTimeFraction : ReviewTimeFraction) >= costs.Link.MeasurementSeconds) MeasureAgain();
+        if (secondsSinceMeasurement * (isSurprising ? UrgentReviewTimeFraction : ReviewTimeFraction) >= costs.Link.MeasurementSeconds) RemeasureLink();
 
         double seconds = Math.Max(SecondsPerReview, 2 * costs.Link.Latency / ReviewTimeFraction);
-        stepsPerReview = (int)Math.Clamp(seconds / (compute + wait), FewestStepsPerReview, MaxStepsPerReview);
+        stepsPerReview = (int)Math.Clamp(seconds / (compute + wait), MinStepsPerReview, MaxStepsPerReview);
     }
 
-    private void MeasureAgain()
+    private void RemeasureLink()
     {
         secondsSinceMeasurement = 0;
         SyncCosts measured = costs! with { Link = measureLink() };
-        if (!Differ(measured.PredictWork(SyncMethod.Exact), costs!.PredictWork(SyncMethod.Exact))) return;
+        if (!DifferSignificantly(measured.PredictSyncSeconds(SyncMethod.Exact), costs!.PredictSyncSeconds(SyncMethod.Exact))) return;
         costs = measured;
-        observed.Clear();
+        observedWaits.Clear();
     }
 
     /// <summary>Returns a method's step time over the floor: as predicted, or as observed if the network explains that.</summary>
     private double EstimateSlowdown(SyncMethod method)
     {
-        if (!observed.TryGetValue(DescribeTrial(method), out double wait)) return costs!.PredictSlowdown(method);
+        if (!observedWaits.TryGetValue(KeyOfObservedWait(method), out double wait)) return costs!.PredictSlowdown(method);
         double slowdown = 1 + (wait / costs!.ComputeSeconds);
         // Ranks also wait for each other's jitter. That alone must never make a run lossy, but it counts once the link has done so.
-        double blame = method.IsExact ? 0.5 : 3;
-        double explained = 1 + (blame * costs.PredictWork(method) / costs.ComputeSeconds);
-        return Math.Min(slowdown, Math.Max(explained, costs.PredictSlowdown(method)));
+        double maxWaitOverPrediction = method.IsExact ? 0.5 : 3;
+        double explainedByNetwork = 1 + (maxWaitOverPrediction * costs.PredictSyncSeconds(method) / costs.ComputeSeconds);
+        return Math.Min(slowdown, Math.Max(explainedByNetwork, costs.PredictSlowdown(method)));
     }
 
     // The waits that the prediction of the current method has missed would also slow down any method that sends more. Without them, an
     // untried method would look better than the current one, and the choice would swing back and forth.
-    private double EstimateAfter(SyncMethod current, SyncMethod method)
+    private double EstimateSlowdownAfterSwitch(SyncMethod current, SyncMethod method)
     {
-        if (costs!.PredictWork(method) <= costs.PredictWork(current)) return EstimateSlowdown(method);
-        double missed = Math.Max(0, EstimateSlowdown(current) - costs.PredictSlowdown(current));
+        if (costs!.PredictSyncSeconds(method) <= costs.PredictSyncSeconds(current)) return EstimateSlowdown(method);
+        double unpredictedSlowdown = Math.Max(0, EstimateSlowdown(current) - costs.PredictSlowdown(current));
         // They are mostly waits for the slowest rank, which average out over local steps like any noise.
-        missed *= Math.Sqrt(Math.Max(1.0, (double)current.LocalSteps / method.LocalSteps));
-        return Math.Max(EstimateSlowdown(method), costs.PredictSlowdown(method) + missed);
+        unpredictedSlowdown *= Math.Sqrt(Math.Max(1.0, (double)current.LocalSteps / method.LocalSteps));
+        return Math.Max(EstimateSlowdown(method), costs.PredictSlowdown(method) + unpredictedSlowdown);
     }
 
     // A change drops the compression's residual, which other buckets alone are rarely worth.
@@ -192,7 +192,7 @@ internal sealed class SyncChooser(ProcessGroup group, SyncCosts model, Func<Link
     }
 
     // The buckets of a compressed method follow the latest measurements, and other buckets do not make it an untried method.
-    private static SyncMethod DescribeTrial(SyncMethod method) => method.IsCompressed ? method with { BucketBytes = 0 } : method;
+    private static SyncMethod KeyOfObservedWait(SyncMethod method) => method.IsCompressed ? method with { BucketBytes = 0 } : method;
 
-    private static bool Differ(double first, double second) => first > RealChange * second || second > RealChange * first;
+    private static bool DifferSignificantly(double first, double second) => first > SignificantRatio * second || second > SignificantRatio * first;
 }

@@ -19,10 +19,10 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
     public const double WorthwhileGain = 1.05;
 
     /// <summary>A method within this factor of the floor is fast enough, so no lossier one is worth its risk.</summary>
-    public const double NearFloor = 1.1;
+    public const double AcceptableSlowdown = 1.1;
 
     // A stop takes effect after a round, and the save must still fit into the 30 s that schedulers usually grant after SIGTERM.
-    private const double LongestRoundSeconds = 10;
+    private const double MaxRoundSeconds = 10;
 
     // The backward pass, which can hide transfers, is about this share of a step.
     private const double BackwardFraction = 0.6;
@@ -30,7 +30,7 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
     // Uncompressed buckets of at most this size are not reduced around a ring.
     private const int SmallBucketBytes = 64 << 10;
 
-    private static readonly int LargestBucket = new DataParallelOptions().BucketBytes;
+    private static readonly int MaxBucketBytes = new DataParallelOptions().BucketBytes;
 
     /// <summary>The longest vector that every method can compress.</summary>
     public static long MaxCompressedValues { get; } = VectorLimit.CountMaxValues(SyncMethod.Int8);
@@ -72,14 +72,14 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
         if (!CanStepLocally) yield break;
 
         // With error feedback, int8 costs no quality, and it shortens the interval that the link needs.
-        double max = Math.Min(maxLocalSteps, LongestRoundSeconds / ComputeSeconds);
+        double max = Math.Min(maxLocalSteps, MaxRoundSeconds / ComputeSeconds);
         for (int steps = 2; steps <= max; steps *= 2) yield return new(SyncMethod.Int8, steps);
     }
 
     /// <summary>Returns exact data parallelism, with few buckets if the latency of more would outweigh their overlap.</summary>
     public SyncMethod ChooseExact()
     {
-        SyncMethod coarse = SyncMethod.Exact with { BucketBytes = LargestBucket };
+        SyncMethod coarse = SyncMethod.Exact with { BucketBytes = MaxBucketBytes };
         return WorthwhileGain * PredictSlowdown(coarse) < PredictSlowdown(SyncMethod.Exact) ? coarse : SyncMethod.Exact;
     }
 
@@ -90,14 +90,14 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
     {
         slowdown ??= PredictSlowdown;
         SyncMethod[] methods = [.. ListMethods(maxLocalSteps)];
-        double goodEnough = Math.Max(NearFloor, WorthwhileGain * methods.Min(slowdown));
+        double goodEnough = Math.Max(AcceptableSlowdown, WorthwhileGain * methods.Min(slowdown));
         return methods.First(method => slowdown(method) <= goodEnough);
     }
 
     /// <summary>Returns a method's predicted step time, divided by the floor.</summary>
     public double PredictSlowdown(SyncMethod method)
     {
-        if (method.IsLocal) return 1 + (PredictWork(method) / ComputeSeconds);
+        if (method.IsLocal) return 1 + (PredictSyncSeconds(method) / ComputeSeconds);
         int buckets = CountBuckets(method);
         // The first bucket starts the transfer, and the last one cannot start before the pass has ended.
         double hidden = BackwardFraction * ComputeSeconds * (buckets - 1) / buckets;
@@ -107,7 +107,7 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
     }
 
     /// <summary>Returns the seconds that a method's transfers and codecs would add to the average step, if nothing were hidden.</summary>
-    public double PredictWork(SyncMethod method)
+    public double PredictSyncSeconds(SyncMethod method)
     {
         double transfer = PredictTransfer(method, CountBytes(method), CountBuckets(method)) + PredictUsedRows(method);
         return (transfer + PredictResults(method) + PredictOverhead(method)) / method.LocalSteps;
@@ -127,13 +127,13 @@ internal sealed record SyncCosts(int Ranks, long GradientBytes, LinkSpeed Link, 
     }
 
     // Rounded up to a sixteenth of a MiB, which --bucket-mib can repeat exactly.
-    private int SizeBuckets(int count) => (int)Math.Min(LargestBucket, ((GradientBytes / count / SmallBucketBytes) + 1) * SmallBucketBytes);
+    private int SizeBuckets(int count) => (int)Math.Min(MaxBucketBytes, ((GradientBytes / count / SmallBucketBytes) + 1) * SmallBucketBytes);
 
     private int CountBuckets(SyncMethod method)
     {
         if (method.IsLocal) return 1;
         if (method.BucketBytes > 0) return (int)(GradientBytes / method.BucketBytes) + 1;
-        return DefaultBuckets ?? Math.Max(BucketPlan.EstimateRefinedCount(GradientBytes, Ranks), (int)(GradientBytes / LargestBucket));
+        return DefaultBuckets ?? Math.Max(BucketPlan.EstimateRefinedCount(GradientBytes, Ranks), (int)(GradientBytes / MaxBucketBytes));
     }
 
     private double PredictTransfer(SyncMethod method, double bytes, int buckets)

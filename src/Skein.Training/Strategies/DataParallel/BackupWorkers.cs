@@ -24,14 +24,14 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
     // What a late rank still has to catch up with is in its memory, a gradient for each step; with more than this, the others wait.
     private const int MaxMissed = 8;
 
-    private const long Nothing = -1;
+    private const long KeepAlive = -1;
     private const long End = -2;
 
     private readonly ProcessGroup exchangeGroup;
-    private readonly int needed;
+    private readonly int quorum;
     private readonly BlockingCollection<(float[] Values, bool HasOwn)> sums = new(MaxMissed);
     private readonly Thread exchangeThread;
-    private readonly HashSet<int> present = [];
+    private readonly HashSet<int> readyRanks = [];
     private Parameter[] parameters = [];
     private volatile float[] localValues = [];
     private volatile bool stop;
@@ -39,13 +39,13 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
     private bool isDisposed;
     private long steps;
     private long decidedSteps;
-    private int ended;
+    private int endedRanks;
 
     private BackupWorkers(ProcessGroup group, ProcessGroup exchangeGroup, int backups)
         : base(group)
     {
         this.exchangeGroup = exchangeGroup;
-        needed = group.WorldSize - backups;
+        quorum = group.WorldSize - backups;
         exchangeThread = new Thread(RunExchanges) { IsBackground = true, Name = $"skein-meetings-{group.Rank}" };
         exchangeThread.Start();
     }
@@ -104,7 +104,7 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
             isDisposed = true;
             try
             {
-                Tell(End);
+                SendToCoordinator(End);
             }
             catch (SkeinException)
             {
@@ -123,8 +123,8 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
 
     private (float[] Values, bool HasOwn) Contribute(StepOutcome local)
     {
-        Write(local);
-        Tell(steps);
+        PackLocalValues(local);
+        SendToCoordinator(steps);
         try
         {
             return sums.Take();
@@ -135,10 +135,10 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
         }
     }
 
-    private void Tell(long what) => exchangeGroup.Send<long>([Group.Rank, what], destination: 0);
+    private void SendToCoordinator(long what) => exchangeGroup.Send<long>([Group.Rank, what], destination: 0);
 
     // All gradients, whether each is there, and what else the ranks agree on.
-    private void Write(StepOutcome local)
+    private void PackLocalValues(StepOutcome local)
     {
         using var noGradient = no_grad();
         Span<float> there = localValues.AsSpan(^(parameters.Length + 3));
@@ -183,7 +183,7 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
         {
             while (true)
             {
-                if (Group.Rank == 0) Decide(arrived);
+                if (Group.Rank == 0) SelectContributors(arrived);
                 exchangeGroup.Broadcast(arrived.AsSpan());
                 if (arrived[0] < 0)
                 {
@@ -202,9 +202,9 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
 
             sums.CompleteAdding();
             // The others still say that they end; each nothing is a quarter of the job's timeout.
-            for (int nothings = 0; Group.Rank == 0 && ended < WorldSize && nothings < 4;)
+            for (int nothings = 0; Group.Rank == 0 && endedRanks < WorldSize && nothings < 4;)
             {
-                if (Hear().What == Nothing) nothings++;
+                if (ReceiveMessage().What == KeepAlive) nothings++;
             }
         }
         catch (SkeinException error)
@@ -217,34 +217,34 @@ public sealed class BackupWorkers : GroupStrategy, IDeclaresTraits
     /// <summary>
     /// Rank 0 hears who is done, and says whom the next step takes: nobody yet, where the others would wait for too long.
     /// </summary>
-    private void Decide(int[] arrived)
+    private void SelectContributors(int[] arrived)
     {
         Array.Clear(arrived);
-        while (present.Count < needed)
+        while (readyRanks.Count < quorum)
         {
-            (int rank, long what) = Hear();
-            if (what == Nothing) return;
+            (int rank, long what) = ReceiveMessage();
+            if (what == KeepAlive) return;
             if (what == End)
             {
                 arrived[0] = -1 - rank;
                 return;
             }
 
-            if (what == decidedSteps) present.Add(rank);
+            if (what == decidedSteps) readyRanks.Add(rank);
         }
 
-        foreach (int rank in present) arrived[rank] = 1;
-        present.Clear();
+        foreach (int rank in readyRanks) arrived[rank] = 1;
+        readyRanks.Clear();
         decidedSteps++;
     }
 
-    private (int Rank, long What) Hear()
+    private (int Rank, long What) ReceiveMessage()
     {
         long[] message = new long[2];
         CollectiveHandle next = exchangeGroup.RecvAsync<long>(message);
-        if (Task.WaitAny([next.AsTask()], Group.Timeout / 4) < 0) Tell(Nothing);
+        if (Task.WaitAny([next.AsTask()], Group.Timeout / 4) < 0) SendToCoordinator(KeepAlive);
         next.Wait();
-        if (message[1] == End) ended++;
+        if (message[1] == End) endedRanks++;
         return ((int)message[0], message[1]);
     }
 }

@@ -19,21 +19,21 @@ internal sealed class BackwardObserver : IDisposable
     private const int Untracked = int.MinValue;
 
     private readonly IReadOnlyList<IReadOnlyList<NamedParameter>> buckets;
-    private readonly Action<int> reached;
+    private readonly Action<int> onCallReached;
     private readonly int[] firstCall;
     private readonly int[][] owners;
-    private readonly EarlierGradients earlier = new();
+    private readonly EarlierGradients earlierGradients = new();
     private Action? unhook;
     private int calls;
     private int forwardPassId;
 
     /// <param name="model">The model to observe.</param>
     /// <param name="buckets">The parameters of each bucket, which complete roughly in this order.</param>
-    /// <param name="reached">Called in the backward pass with the number of a call; must not throw.</param>
-    public BackwardObserver(nn.Module model, IReadOnlyList<IReadOnlyList<NamedParameter>> buckets, Action<int> reached)
+    /// <param name="onCallReached">Called in the backward pass with the number of a call; must not throw.</param>
+    public BackwardObserver(nn.Module model, IReadOnlyList<IReadOnlyList<NamedParameter>> buckets, Action<int> onCallReached)
     {
         this.buckets = buckets;
-        this.reached = reached;
+        this.onCallReached = onCallReached;
         nn.Module[] modules = [.. ModuleTree.All(model)];
         firstCall = new int[modules.Length];
         ILookup<Tensor, int> ownersOf = modules
@@ -68,18 +68,18 @@ internal sealed class BackwardObserver : IDisposable
         // Buckets that cannot complete during the pass keep accumulating in place, which takes less memory.
         for (int bucket = 0; bucket < buckets.Count - 1 && AreOwnersPassed(bucket, call: 0); bucket++)
         {
-            foreach (NamedParameter entry in buckets[bucket]) earlier.SetAside(entry.Parameter);
+            foreach (NamedParameter entry in buckets[bucket]) earlierGradients.SetAside(entry.Parameter);
         }
     }
 
     /// <summary>Gives a complete bucket the sums of all micro-batches.</summary>
     public void RestoreEarlierGradients(int bucket)
     {
-        foreach (NamedParameter entry in buckets[bucket]) earlier.AddBack(entry.Parameter);
+        foreach (NamedParameter entry in buckets[bucket]) earlierGradients.AddBack(entry.Parameter);
     }
 
     /// <summary>Gives all remaining buckets their sums, after the pass.</summary>
-    public void RestoreEarlierGradients() => earlier.AddAllBack();
+    public void RestoreEarlierGradients() => earlierGradients.AddAllBack();
 
     /// <summary>
     /// Tells whether every gradient of bucket <paramref name="bucket"/> is there once the backward pass has reached
@@ -119,10 +119,10 @@ internal sealed class BackwardObserver : IDisposable
             return;
         }
 
-        unhook += mapping.register_forward_pre_hook((_, input) => Called(index, boundary, input)).remove;
+        unhook += mapping.register_forward_pre_hook((_, input) => RecordCall(index, boundary, input)).remove;
     }
 
-    private Tensor Called(int index, bool boundary, Tensor input)
+    private Tensor RecordCall(int index, bool boundary, Tensor input)
     {
         if (!is_grad_enabled()) return input;
         int call = calls++;
@@ -132,7 +132,7 @@ internal sealed class BackwardObserver : IDisposable
         return BackwardNotice.At(input, () =>
         {
             // A pass that records a graph, as for a gradient penalty, is followed by the one that completes the gradients.
-            if (current == forwardPassId && !is_grad_enabled() && !DifferentiableCollectives.AwaitsBackward) reached(call);
+            if (current == forwardPassId && !is_grad_enabled() && !DifferentiableCollectives.AwaitsBackward) onCallReached(call);
         });
     }
 }

@@ -31,7 +31,7 @@ internal static class BucketLayouts
         if (group.SharesMemory) return overlaps && mayRefine ? BucketLayout.Refined : coarse;
 
         // Earlier releases recorded no layout.
-        if (choices.IsFollowing) return Enum.TryParse(choices.FindFirst(Choice), out BucketLayout recorded) ? recorded : coarse;
+        if (choices.IsReplaying) return Enum.TryParse(choices.FindFirst(Choice), out BucketLayout recorded) ? recorded : coarse;
 
         // Refined even without overlap, so that the bits do not depend on the number of cores.
         BucketLayout layout = mayRefine ? BucketLayout.Refined : coarse;

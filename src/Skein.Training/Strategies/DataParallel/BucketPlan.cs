@@ -7,7 +7,7 @@ namespace Skein.Training;
 internal static class BucketPlan
 {
     // A ring pays the latency twice for each rank, so a call of its own needs this many bytes for each.
-    private const int FewestBytesPerRank = 32 << 10;
+    private const int MinBytesPerRank = 32 << 10;
 
     // The link is idle until the first bucket is complete, so no bucket should hold much more than this share of the model.
     private const int TargetBucketCount = 8;
@@ -19,15 +19,15 @@ internal static class BucketPlan
     /// <param name="model">The model.</param>
     /// <param name="options">The sizes.</param>
     /// <param name="smallFirst">Whether the first bucket is small, so that it can be sent early.</param>
-    /// <param name="isLeftOut">Finds the parameters that are averaged in another way; null for none.</param>
+    /// <param name="isExcluded">Finds the parameters that are averaged in another way; null for none.</param>
     public static IReadOnlyList<IReadOnlyList<NamedParameter>> Of(
-        nn.Module model, DataParallelOptions options, bool smallFirst, Predicate<Tensor>? isLeftOut = null)
+        nn.Module model, DataParallelOptions options, bool smallFirst, Predicate<Tensor>? isExcluded = null)
     {
         var plan = new List<IReadOnlyList<NamedParameter>>();
         var open = new Dictionary<(ScalarType, string, CompressionSpec?), (List<NamedParameter> Members, long Bytes)>();
         foreach (NamedParameter entry in ModelParameters.Of(model).Reverse().Where(static entry => entry.Parameter.requires_grad))
         {
-            if (isLeftOut?.Invoke(entry.Parameter) == true) continue;
+            if (isExcluded?.Invoke(entry.Parameter) == true) continue;
             (ScalarType, string, CompressionSpec?) kind =
                 (entry.Parameter.dtype, entry.Parameter.device.ToString(), options.Compression?.Rules.Of(entry.Name));
             int limit = smallFirst && plan.Count == 0 ? Math.Min(options.FirstBucketBytes, options.BucketBytes) : options.BucketBytes;
@@ -53,7 +53,7 @@ internal static class BucketPlan
     /// </summary>
     public static IReadOnlyList<IReadOnlyList<NamedParameter>> Refine(IReadOnlyList<IReadOnlyList<NamedParameter>> plan, int ranks)
     {
-        long fewest = CountFewestBytes(ranks);
+        long minBytes = CountMinBytes(ranks);
         long total = plan.Sum(static bucket => bucket.Sum(static entry => entry.Bytes));
         long remaining = total;
         var refined = new List<IReadOnlyList<NamedParameter>>();
@@ -63,7 +63,7 @@ internal static class BucketPlan
             long bytes = 0;
             foreach (NamedParameter entry in bucket)
             {
-                bool isFull = bytes >= fewest && (bytes >= total / TargetBucketCount || bytes >= 2 * remaining);
+                bool isFull = bytes >= minBytes && (bytes >= total / TargetBucketCount || bytes >= 2 * remaining);
                 if (isFull && Layer(members[^1]) != Layer(entry))
                 {
                     refined.Add(members);
@@ -83,13 +83,13 @@ internal static class BucketPlan
     }
 
     /// <summary>Returns about how many buckets <see cref="Refine"/> makes of a model with many layers.</summary>
-    public static int EstimateRefinedCount(long bytes, int ranks) => (int)Math.Clamp(bytes / CountFewestBytes(ranks), 1, TargetBucketCount);
+    public static int EstimateRefinedCount(long bytes, int ranks) => (int)Math.Clamp(bytes / CountMinBytes(ranks), 1, TargetBucketCount);
 
     /// <summary>Returns the number of a model's default buckets across hosts.</summary>
     public static int CountRefined(nn.Module model, int ranks) =>
         Math.Max(1, Refine(Of(model, new(), smallFirst: true, new EmbeddingRows(model).Contains), ranks).Count);
 
-    private static long CountFewestBytes(int ranks) => (long)ranks * FewestBytesPerRank;
+    private static long CountMinBytes(int ranks) => (long)ranks * MinBytesPerRank;
 
     private static string Layer(NamedParameter entry) => entry.Name[..(entry.Name.LastIndexOf('.') + 1)];
 }

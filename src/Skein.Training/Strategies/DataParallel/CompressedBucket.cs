@@ -47,11 +47,11 @@ internal sealed class CompressedBucket : GradientBucket
 
         this.inOrder = inOrder;
         buffer = new StagedBuffer<float>(group, (int)FlagsOffset, 0, ScalarType.Float32, first.device);
-        tail = new float[parameters.Count + Scalars + 1];
+        tail = new float[parameters.Count + ScalarCount + 1];
         used = new bool[parameters.Count];
         PlaceSlots(buffer.Tensor);
         var places =
-            Parameters.Zip(Offsets, static (parameter, offset) => ParameterPlace.Of(parameter.Name, offset, parameter.Parameter.shape));
+            Parameters.Zip(Offsets, static (parameter, offset) => ParameterSlot.Of(parameter.Name, offset, parameter.Parameter.shape));
         Average = new CompressedAverage(group, spec, options, places, (int)FlagsOffset, index);
     }
 

@@ -37,17 +37,17 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
     private float[] tails = [];
     private BucketLanes? lanes;
     private CompressionAudit? audit;
-    private SparseTables? sparse;
+    private SparseTables? sparseTables;
     private EmbeddingRows? embeddings;
     private bool isPrepared;
-    private CompressionChoice? choice;
+    private AutoCompression? choice;
     private BackwardObserver? observer;
     private ReplicaOrthogonalizer? orthogonalizer;
     private bool overlaps;
     private bool isLastBackward;
-    private int started;
-    private int paused;
-    private Exception? failure;
+    private int startedBuckets;
+    private int noSyncDepth;
+    private Exception? backwardFailure;
     private TimeSpan copyTime;
 
     /// <summary>Creates the strategy for the ranks of <paramref name="group"/>. The caller disposes the group after the strategy.</summary>
@@ -112,7 +112,7 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
             overlaps = Overlap.Decide(Group, options.Overlap);
             if (options.Compression is { } compression && compression.Rules.Common == CompressionSpec.Auto)
             {
-                choice = new CompressionChoice(Group, compression, model);
+                choice = new AutoCompression(Group, compression, model);
             }
 
             isPrepared = true;
@@ -124,10 +124,10 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
     /// <inheritdoc/>
     protected override IDisposable BeginNoSync()
     {
-        paused++;
+        noSyncDepth++;
         return new Core.OnDispose(() =>
         {
-            paused--;
+            noSyncDepth--;
             // What ran so far is accumulated; only the passes from here on decide when a bucket is complete.
             observer?.Reset();
         });
@@ -153,7 +153,7 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
     /// <inheritdoc/>
     protected override void Dispose(bool disposing)
     {
-        if (disposing) DropBuckets();
+        if (disposing) DisposeBuckets();
         base.Dispose(disposing);
     }
 
@@ -178,9 +178,9 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
 
     private void MakeBuckets(nn.Module model)
     {
-        DropBuckets();
+        DisposeBuckets();
         BucketLayout layout = BucketLayouts.Choose(Group, options, overlaps, Choices);
-        sparse = KeepsSparseGradients ? new SparseTables(model) : null;
+        sparseTables = KeepsSparseGradients ? new SparseTables(model) : null;
         bool sendsUsedRows = !Group.SharesMemory && (layout == BucketLayout.Refined || options.SendsUsedRows);
         embeddings = sendsUsedRows ? new EmbeddingRows(model, IsSparse) : null;
         IReadOnlyList<IReadOnlyList<NamedParameter>> plan = BucketPlan.Of(
@@ -198,16 +198,16 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
 
         tails = new float[buckets.OfType<CompressedBucket>().Sum(static bucket => bucket.Tail.Length)];
         audit = new CompressionAudit(Group, [.. buckets.OfType<CompressedBucket>().Select(static bucket => bucket.Average)]);
-        choice?.Expect(buckets.Count);
+        choice?.ResetTimings(buckets.Count);
         if (!overlaps || buckets.Count <= 1) return;
         // Compressed buckets call the group from another thread, which would race with the all-reduces of these layers' backward pass.
         if (options.Compression is not null && SyncBatchNorm.IsIn(model)) return;
         observer = new BackwardObserver(model, [.. buckets.Select(static bucket => bucket.Parameters)], StartCompleteBuckets);
     }
 
-    private bool IsSparse(Tensor parameter) => sparse?.Contains(parameter) == true;
+    private bool IsSparse(Tensor parameter) => sparseTables?.Contains(parameter) == true;
 
-    private void DropBuckets()
+    private void DisposeBuckets()
     {
         observer?.Dispose();
         observer = null;
@@ -223,18 +223,18 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
         if (WorldSize == 1) return local;
         try
         {
-            if (failure is not null) ExceptionDispatchInfo.Throw(failure);
+            if (backwardFailure is not null) ExceptionDispatchInfo.Throw(backwardFailure);
             using var noGradient = no_grad();
             GradientBucket? carrier = buckets.Count > 0 && buckets[^1].CarriesScalars ? buckets[^1] : null;
             carrier?.SetScalars(local);
-            while (started < buckets.Count) Start(inBackground: lanes!.AreSeveral && started < buckets.Count - 1);
+            while (startedBuckets < buckets.Count) StartNextBucket(inBackground: lanes!.AreSeveral && startedBuckets < buckets.Count - 1);
             AverageEmbeddings();
             foreach (GradientBucket bucket in buckets)
             {
                 long start = Stopwatch.GetTimestamp();
                 bucket.Wait();
                 CommunicationTime += Stopwatch.GetElapsedTime(start);
-                if (options.Compression is null) bucket.Give();
+                if (options.Compression is null) bucket.AssignGradients();
             }
 
             AverageSparseTables();
@@ -243,9 +243,9 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
         }
         finally
         {
-            started = 0;
+            startedBuckets = 0;
             isLastBackward = false;
-            failure = null;
+            backwardFailure = null;
             observer?.Reset();
         }
     }
@@ -253,7 +253,7 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
     private void AverageSparseTables()
     {
         long start = Stopwatch.GetTimestamp();
-        sparse?.Average(Group);
+        sparseTables?.Average(Group);
         CommunicationTime += Stopwatch.GetElapsedTime(start);
     }
 
@@ -271,7 +271,7 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
         AverageTails();
         bool finite = buckets.Cast<CompressedBucket>().All(static bucket => bucket.IsFinite);
         finite &= embeddings is not { AreFinite: false };
-        finite = step?.CanAll(finite) ?? finite;
+        finite = step?.CanAllPartitionsStep(finite) ?? finite;
         if (!finite)
         {
             SkippedSteps++;
@@ -280,11 +280,11 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
 
         foreach (CompressedBucket bucket in buckets.Cast<CompressedBucket>())
         {
-            bucket.Average.Settle(finite);
-            if (finite) bucket.Give();
+            bucket.Average.FinishStep(finite);
+            if (finite) bucket.AssignGradients();
         }
 
-        audit!.Review();
+        audit!.WarnIfCostly();
         if (choice is not null) Review(choice);
     }
 
@@ -310,29 +310,29 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
         CommunicationTime += Stopwatch.GetElapsedTime(start);
     }
 
-    private void Review(CompressionChoice choice)
+    private void Review(AutoCompression choice)
     {
         long start = Stopwatch.GetTimestamp();
-        if (choice.Review(buckets.Cast<CompressedBucket>().Select(static bucket => bucket.Average.LastExchange)))
+        if (choice.ReselectIfNetworkChanged(buckets.Cast<CompressedBucket>().Select(static bucket => bucket.Average.LastCommunicationTime)))
         {
             foreach (CompressedBucket bucket in buckets.Cast<CompressedBucket>())
             {
-                bucket.Average.Use(Compression!.Of(bucket.Parameters[0].Name));
+                bucket.Average.SwitchMethod(Compression!.Of(bucket.Parameters[0].Name));
             }
         }
 
         CommunicationTime += Stopwatch.GetElapsedTime(start);
     }
 
-    private void Start(bool inBackground)
+    private void StartNextBucket(bool inBackground)
     {
-        GradientBucket bucket = buckets[started++];
+        GradientBucket bucket = buckets[startedBuckets++];
         long begin = Stopwatch.GetTimestamp();
         localNorm?.Add(bucket.Parameters);
         bucket.MoveGradientsIn();
         long start = Stopwatch.GetTimestamp();
         copyTime += Stopwatch.GetElapsedTime(begin, start);
-        if (TraceLog.OfThisProcess is { IsOn: true } trace) trace.Add(TraceKind.Backward, $"bucket {started}", begin, start);
+        if (TraceLog.OfThisProcess is { IsOn: true } trace) trace.Add(TraceKind.Backward, $"bucket {startedBuckets}", begin, start);
         bucket.AllReduce(inBackground);
         CommunicationTime += Stopwatch.GetElapsedTime(start);
     }
@@ -340,19 +340,19 @@ public sealed partial class DataParallel : GroupStrategy, IDeclaresTraits
     // Runs inside the backward pass, where an exception would end the process: it is kept for the end of the step.
     private void StartCompleteBuckets(int call)
     {
-        if (paused > 0 || failure is not null || !(isLastBackward || options.Overlap == true)) return;
+        if (noSyncDepth > 0 || backwardFailure is not null || !(isLastBackward || options.Overlap == true)) return;
         try
         {
             using var noGradient = no_grad();
-            while (started < buckets.Count - 1 && observer!.IsComplete(started, call))
+            while (startedBuckets < buckets.Count - 1 && observer!.IsComplete(startedBuckets, call))
             {
-                observer.RestoreEarlierGradients(started);
-                Start(inBackground: true);
+                observer.RestoreEarlierGradients(startedBuckets);
+                StartNextBucket(inBackground: true);
             }
         }
         catch (Exception error)
         {
-            failure = error;
+            backwardFailure = error;
         }
     }
 }

@@ -20,7 +20,7 @@ internal sealed class DeviceBucket : GradientBucket
         Tensor first = parameters[0].Parameter;
         backend = TensorBackend.Of(group, first.device);
         gradients = zeros(FlagsOffset, first.dtype, first.device).DetachFromDisposeScope();
-        tail = new float[parameters.Count + Scalars];
+        tail = new float[parameters.Count + ScalarCount];
         PlaceSlots(gradients);
     }
 

@@ -18,20 +18,20 @@ namespace Skein.Training;
 internal sealed class EmbeddingRows
 {
     // For smaller tables, and for narrower rows, agreeing on the rows would cost about as much as it saves.
-    private const long FewestBytes = 4 << 20, FewestColumns = 16;
+    private const long MinBytes = 4 << 20, MinColumns = 16;
 
     // For each table: a flag for each row, and then one that says whether it has a gradient at all.
     private readonly (Parameter Weight, byte[] Flags)[] tables;
 
-    /// <summary>Finds the trained float32 tables on the CPU, except those that <paramref name="isLeftOut"/> selects.</summary>
-    public EmbeddingRows(nn.Module model, Predicate<Tensor>? isLeftOut = null)
+    /// <summary>Finds the trained float32 tables on the CPU, except those that <paramref name="isExcluded"/> selects.</summary>
+    public EmbeddingRows(nn.Module model, Predicate<Tensor>? isExcluded = null)
     {
         ILookup<Tensor, nn.Module> owners = ModuleTree.All(model).Select(ModuleTree.Unwrap)
             .SelectMany(static module => module.parameters(recurse: false).Select(parameter => (parameter, module)))
             .ToLookup(static entry => entry.parameter, static entry => entry.module, ModelParameters.Identity);
         // An output layer that shares the table gives every row a gradient.
         IEnumerable<Parameter> weights = ModelParameters.Trainable(model)
-            .Where(weight => isLeftOut?.Invoke(weight) != true)
+            .Where(weight => isExcluded?.Invoke(weight) != true)
             .Where(weight => owners[weight].All(static owner => owner is Embedding or EmbeddingBag) && IsWorthwhile(weight));
         tables = [.. weights.Select(static weight => (weight, new byte[weight.size(0) + 1]))];
     }
@@ -72,8 +72,8 @@ internal sealed class EmbeddingRows
     }
 
     private static bool IsWorthwhile(Parameter weight) =>
-        weight is { dtype: ScalarType.Float32, shape: [_, >= FewestColumns] }
-        && weight.numel() * sizeof(float) is >= FewestBytes and <= int.MaxValue
+        weight is { dtype: ScalarType.Float32, shape: [_, >= MinColumns] }
+        && weight.numel() * sizeof(float) is >= MinBytes and <= int.MaxValue
         && HostStaging.IsAddressable(weight);
 
     private static Span<float> ValuesOf(Tensor tensor) => MemoryMarshal.Cast<byte, float>(tensor.bytes);

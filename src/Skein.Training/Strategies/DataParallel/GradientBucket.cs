@@ -13,7 +13,7 @@ namespace Skein.Training;
 internal abstract class GradientBucket : IDisposable
 {
     /// <summary>The elements that <see cref="SetScalars"/> takes.</summary>
-    private protected const int Scalars = 3;
+    private protected const int ScalarCount = 3;
 
     // Every gradient starts on a cache line, whatever the element type.
     private const int CacheLine = 64;
@@ -61,10 +61,10 @@ internal abstract class GradientBucket : IDisposable
         if (!fitsSharedBuffer && first.is_floating_point()) return new DeviceBucket(group, parameters);
         return first.dtype switch
         {
-            ScalarType.Float32 => new Of<float>(group, parameters, first, static value => value, static value => value),
-            ScalarType.Float64 => new Of<double>(group, parameters, first, static value => (float)value, static value => value),
-            ScalarType.Float16 => new Of<Half>(group, parameters, first, static value => (float)value, static value => (Half)value),
-            ScalarType.BFloat16 => new Of<Collectives.BFloat16>(
+            ScalarType.Float32 => new HostBucket<float>(group, parameters, first, static value => value, static value => value),
+            ScalarType.Float64 => new HostBucket<double>(group, parameters, first, static value => (float)value, static value => value),
+            ScalarType.Float16 => new HostBucket<Half>(group, parameters, first, static value => (float)value, static value => (Half)value),
+            ScalarType.BFloat16 => new HostBucket<Collectives.BFloat16>(
                 group, parameters, first, static value => (float)value, static value => (Collectives.BFloat16)value),
             _ => throw new NotSupportedException(
                 $"parameter '{parameters[0].Name}' is {first.dtype}, but gradient averaging supports only Float32, Float64, Float16 and "
@@ -93,11 +93,11 @@ internal abstract class GradientBucket : IDisposable
 
     /// <summary>Hands the averaged gradients to the parameters.</summary>
     /// <exception cref="InvalidOperationException">A parameter got another gradient after <see cref="MoveGradientsIn"/>.</exception>
-    public void Give()
+    public void AssignGradients()
     {
         for (int i = 0; i < slots.Count; i++)
         {
-            if (slots[i].Give(this[FlagsOffset + i] > 0)) continue;
+            if (slots[i].AssignGradients(this[FlagsOffset + i] > 0)) continue;
             throw new InvalidOperationException(
                 $"parameter '{slots[i].Name}' got a gradient after its bucket had been sent: it is used outside of its own module, " +
                 "or backward ran twice in a step. Put all but the last backward of a step in NoSync(), " +
@@ -170,7 +170,7 @@ internal abstract class GradientBucket : IDisposable
 
         /// <summary>Hands the averaged gradient to the parameter; without one on any rank the parameter stays without.</summary>
         /// <returns>False when the parameter got another gradient after <see cref="MoveGradientsIn"/>.</returns>
-        public bool Give(bool anyRankHadOne)
+        public bool AssignGradients(bool anyRankHadOne)
         {
             using Tensor? late = parameter.grad;
             if (late is not null) return false;
@@ -195,7 +195,7 @@ internal abstract class GradientBucket : IDisposable
     }
 
     /// <summary>A bucket on the CPU, which the ranks average in place.</summary>
-    private sealed class Of<T> : GradientBucket where T : unmanaged
+    private sealed class HostBucket<T> : GradientBucket where T : unmanaged
     {
         private readonly ProcessGroup group;
         private readonly Func<T, float> read;
@@ -203,13 +203,13 @@ internal abstract class GradientBucket : IDisposable
         private readonly StagedBuffer<T> buffer;
         private CollectiveHandle? pending;
 
-        public Of(ProcessGroup group, IReadOnlyList<NamedParameter> parameters, Parameter first, Func<T, float> read, Func<float, T> write)
+        public HostBucket(ProcessGroup group, IReadOnlyList<NamedParameter> parameters, Parameter first, Func<T, float> read, Func<float, T> write)
             : base(parameters, padded: true)
         {
             this.group = group;
             this.read = read;
             this.write = write;
-            buffer = new StagedBuffer<T>(group, (int)FlagsOffset, parameters.Count + Scalars, first.dtype, first.device);
+            buffer = new StagedBuffer<T>(group, (int)FlagsOffset, parameters.Count + ScalarCount, first.dtype, first.device);
             PlaceSlots(buffer.Tensor);
         }
 

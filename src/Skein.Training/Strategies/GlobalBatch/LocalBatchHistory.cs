@@ -24,10 +24,10 @@ internal sealed class LocalBatchHistory(int width)
         float pooled = sizes.Local;
         for (int start = 0; start < rows.Length && pooled < sizes.Global; start += 1 + width)
         {
-            float taken = Math.Min(rows[start], sizes.Global - pooled);
+            float borrowed = Math.Min(rows[start], sizes.Global - pooled);
             TensorPrimitives.Subtract(rows.AsSpan(start + 1, width), mean, difference);
-            TensorPrimitives.MultiplyAdd(difference, taken, shift, shift);
-            pooled += taken;
+            TensorPrimitives.MultiplyAdd(difference, borrowed, shift, shift);
+            pooled += borrowed;
         }
 
         TensorPrimitives.Divide(shift, pooled, shift);

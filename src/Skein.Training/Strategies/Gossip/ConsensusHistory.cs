@@ -9,10 +9,10 @@ namespace Skein.Training;
 /// Each measurement costs one all-reduce of the model, which counts in <c>bytes_sent_per_worker</c> and <c>communication_seconds</c>.
 /// At first there is an entry for every 10 steps. Beyond 200 entries, the interval doubles.
 /// </remarks>
-internal sealed class ConsensusHistory(int every)
+internal sealed class ConsensusHistory(int initialInterval)
 {
     private readonly List<ConsensusDistance> values = [];
-    private long interval = every;
+    private long interval = initialInterval;
 
     public IReadOnlyList<ConsensusDistance> Values => values;
 

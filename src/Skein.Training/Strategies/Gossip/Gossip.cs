@@ -33,9 +33,9 @@ public sealed class Gossip : GroupStrategy, IDeclaresTraits
     private PublicCopies? copies;
     private float[] local = [];
     private float[] change = [];
-    private StepOutcome last;
+    private StepOutcome lastOutcome;
     private long steps;
-    private bool apart;
+    private bool replicasDiffer;
 
     /// <summary>Creates the strategy for the ranks of <paramref name="group"/>. The caller disposes the group after the strategy.</summary>
     /// <exception cref="ArgumentException">The topology is impossible for this number of ranks, or an option is out of range.</exception>
@@ -52,7 +52,7 @@ public sealed class Gossip : GroupStrategy, IDeclaresTraits
     }
 
     // An update leaves its rank in the next step, and then travels one link in each: at worst halfway around a ring.
-    StrategyTraits IDeclaresTraits.Traits => AddGroupState(DeclaredTraits.Gossip) with { UnsharedSteps = apart ? 1 + (WorldSize / 2) : 0 };
+    StrategyTraits IDeclaresTraits.Traits => AddGroupState(DeclaredTraits.Gossip) with { UnsharedSteps = replicasDiffer ? 1 + (WorldSize / 2) : 0 };
 
     /// <summary>The mixing weights used to average with neighbours.</summary>
     public MixingMatrix Mixing { get; }
@@ -80,11 +80,11 @@ public sealed class Gossip : GroupStrategy, IDeclaresTraits
 
     // Ranks may begin apart, if their program has attached the model by itself before.
     /// <inheritdoc/>
-    protected override bool ReplicasAreEqual => steps > 0 && !apart;
+    protected override bool ReplicasAreEqual => steps > 0 && !replicasDiffer;
 
     /// <inheritdoc/>
     protected internal override StepInfo WithMeasurements(StepInfo step) =>
-        history.Values is [.., var last] && last.Step == steps ? step with { ConsensusDistance = last.Distance } : step;
+        history.Values is [.., var lastOutcome] && lastOutcome.Step == steps ? step with { ConsensusDistance = lastOutcome.Distance } : step;
 
     /// <inheritdoc/>
     protected override void Prepare(nn.Module model, bool isChanged)
@@ -119,7 +119,7 @@ public sealed class Gossip : GroupStrategy, IDeclaresTraits
     protected internal override void OnRestored(nn.Module model, IReadOnlySet<string> names)
     {
         base.OnRestored(model, names);
-        apart = true;
+        replicasDiffer = true;
         // Those of a rank that was lost are gone, and were part of its neighbours' sums.
         bool hasCopies = names.Any(static name => name.StartsWith(StateTensor.NameOf(PublicCopies.Kind), StringComparison.Ordinal));
         if (copies is null || Agreement.All(Group, hasCopies)) return;
@@ -127,11 +127,11 @@ public sealed class Gossip : GroupStrategy, IDeclaresTraits
         // Copies have to begin equal on all ranks; the parameters are, but for a job of as many ranks without copies.
         parameters!.Read(local);
         Group.Broadcast(local.AsSpan());
-        copies.Begin(local);
+        copies.Reset(local);
     }
 
     /// <inheritdoc/>
-    protected internal override void ClearStopRequest() => exchange!.ForgetStop();
+    protected internal override void ClearStopRequest() => exchange!.ClearStopRequest();
 
     /// <inheritdoc/>
     protected override StepOutcome Step(TrainingStep step)
@@ -149,22 +149,22 @@ public sealed class Gossip : GroupStrategy, IDeclaresTraits
             CommunicationTime += Stopwatch.GetElapsedTime(start);
         }
 
-        if (step.HasSamples) last = step.BackwardMeasured(step.ScaleOfOwn);
+        if (step.HasSamples) lastOutcome = step.BackwardMeasured(step.ScaleOfOwn);
         else step.JoinOtherPasses();
-        step.Update(last);
-        apart = true;
-        SynchronizeAfterUpdate(Mix);
-        return last with { Stop = stop };
+        step.Update(lastOutcome);
+        replicasDiffer = true;
+        SynchronizeAfterUpdate(MixWithNeighbours);
+        return lastOutcome with { Stop = stop };
     }
 
-    private void Mix()
+    private void MixWithNeighbours()
     {
         long start = Stopwatch.GetTimestamp();
-        if (copies is null) Average();
-        else AverageCopies(copies);
+        if (copies is null) ComputeGossipChange();
+        else ComputeCompressedGossipChange(copies);
         parameters!.Add(change);
-        GiveParameters();
-        if (history.IsDue(++steps)) history.Add(steps, Measure());
+        CopyMastersToModel();
+        if (history.IsDue(++steps)) history.Add(steps, MeasureConsensusDistance());
         CommunicationTime += Stopwatch.GetElapsedTime(start);
     }
 
@@ -172,44 +172,44 @@ public sealed class Gossip : GroupStrategy, IDeclaresTraits
     protected internal override void Finish()
     {
         ThrowIfLost();
-        exchange!.ForgetStop();
-        if (!apart) return;
+        exchange!.ClearStopRequest();
+        if (!replicasDiffer) return;
         long start = Stopwatch.GetTimestamp();
-        ConsensusDistance = Measure();
+        ConsensusDistance = MeasureConsensusDistance();
         parameters!.Write(change);
-        GiveParameters();
-        apart = false;
+        CopyMastersToModel();
+        replicasDiffer = false;
         CommunicationTime += Stopwatch.GetElapsedTime(start);
     }
 
     /// <summary>Computes what the neighbours draw this rank by, in order of rank: Σ_j W_ij (x_j - x_i).</summary>
-    private void Average()
+    private void ComputeGossipChange()
     {
         exchange!.Finish(steps);
         change.AsSpan().Clear();
-        double towards = 0;
+        double sumOfNeighbourWeights = 0;
         for (int i = 0; i < neighbours.Count; i++)
         {
-            ReadOnlySpan<float> theirs = MemoryMarshal.Cast<byte, float>(exchange.Received(i));
+            ReadOnlySpan<float> neighbourParameters = MemoryMarshal.Cast<byte, float>(exchange.Received(i));
             double weight = Mixing[Rank, neighbours[i]];
-            towards += weight;
-            TensorPrimitives.MultiplyAdd(theirs, (float)weight, change, change);
+            sumOfNeighbourWeights += weight;
+            TensorPrimitives.MultiplyAdd(neighbourParameters, (float)weight, change, change);
         }
 
-        TensorPrimitives.MultiplyAdd(local, (float)-towards, change, change);
+        TensorPrimitives.MultiplyAdd(local, (float)-sumOfNeighbourWeights, change, change);
     }
 
-    private void AverageCopies(PublicCopies copies)
+    private void ComputeCompressedGossipChange(PublicCopies copies)
     {
         parameters!.Read(local);
-        exchange!.Start(copies.Publish(local, Mixing[Rank, Rank], exchange.Payload), steps);
+        exchange!.Start(copies.EncodeDifference(local, Mixing[Rank, Rank], exchange.Payload), steps);
         exchange.Finish(steps);
-        for (int i = 0; i < neighbours.Count; i++) copies.Mix(exchange.Received(i), Mixing[Rank, neighbours[i]]);
-        copies.Change(options.ConsensusStep, change);
+        for (int i = 0; i < neighbours.Count; i++) copies.AddToWeightedSum(exchange.Received(i), Mixing[Rank, neighbours[i]]);
+        copies.ComputeChange(options.ConsensusStep, change);
     }
 
     /// <summary>Returns √(1/n Σ_i ‖x_i - x̄‖²) and leaves x̄ in <see cref="change"/>, bitwise the same on all ranks. Collective.</summary>
-    private double Measure()
+    private double MeasureConsensusDistance()
     {
         parameters!.Read(local);
         local.CopyTo(change, 0);

@@ -117,8 +117,8 @@ public sealed record GossipTopology
     {
         Validate(peers);
         if (peers == 1) return [Array.Empty<int>()];
-        HashSet<int>[] graph = Kind == GossipTopologyKind.Random ? RegularGraph.Create(peers, Degree, seed) : FromOffsets(peers);
-        return [.. graph.Select((others, peer) => others.OrderBy(other => (other - peer + peers) % peers).ToArray())];
+        HashSet<int>[] graph = Kind == GossipTopologyKind.Random ? RegularGraph.Create(peers, Degree, seed) : CreateFixedGraph(peers);
+        return [.. graph.Select((neighbours, peer) => neighbours.OrderBy(neighbour => (neighbour - peer + peers) % peers).ToArray())];
     }
 
     /// <summary>
@@ -133,12 +133,12 @@ public sealed record GossipTopology
     {
         ArgumentNullException.ThrowIfNull(neighbours);
         if (Kind != GossipTopologyKind.Exponential) return neighbours[(int)(step % neighbours.Count)];
-        return (peer + (1 << (int)(step % LogTwo(peers)))) % peers;
+        return (peer + (1 << (int)(step % CeilingLog2(peers)))) % peers;
     }
 
-    private static int LogTwo(int peers) => Math.Max(1, 32 - BitOperations.LeadingZeroCount((uint)(peers - 1)));
+    private static int CeilingLog2(int peers) => Math.Max(1, 32 - BitOperations.LeadingZeroCount((uint)(peers - 1)));
 
-    private HashSet<int>[] FromOffsets(int peers)
+    private HashSet<int>[] CreateFixedGraph(int peers)
     {
         int rows = Enumerable.Range(1, peers).Last(rows => peers % rows == 0 && rows * (long)rows <= peers);
         int columns = peers / rows;
@@ -146,7 +146,7 @@ public sealed record GossipTopology
         for (int peer = 0; peer < peers; peer++)
         {
             (int row, int column) = Math.DivRem(peer, columns);
-            IEnumerable<int> others = Kind switch
+            IEnumerable<int> neighbours = Kind switch
             {
                 GossipTopologyKind.Ring => [peer + 1, peer + peers - 1],
                 GossipTopologyKind.Grid =>
@@ -155,10 +155,10 @@ public sealed record GossipTopology
                     ((row + 1) % rows * columns) + column, ((row + rows - 1) % rows * columns) + column,
                 ],
                 GossipTopologyKind.Exponential =>
-                    Enumerable.Range(0, LogTwo(peers)).SelectMany(power => new[] { peer + (1 << power), peer + peers - (1 << power) }),
+                    Enumerable.Range(0, CeilingLog2(peers)).SelectMany(power => new[] { peer + (1 << power), peer + peers - (1 << power) }),
                 _ => Enumerable.Range(0, peers),
             };
-            graph[peer] = [.. others.Select(other => other % peers).Where(other => other != peer)];
+            graph[peer] = [.. neighbours.Select(neighbour => neighbour % peers).Where(neighbour => neighbour != peer)];
         }
 
         return graph;

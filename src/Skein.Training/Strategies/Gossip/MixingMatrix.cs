@@ -44,15 +44,15 @@ public sealed class MixingMatrix
         var weights = new double[neighbours.Count, neighbours.Count];
         for (int i = 0; i < neighbours.Count; i++)
         {
-            double rest = 1;
+            double selfWeight = 1;
             foreach (int j in neighbours[i])
             {
                 weights[i, j] = 1.0 / (1 + Math.Max(neighbours[i].Count, neighbours[j].Count));
-                rest -= weights[i, j];
+                selfWeight -= weights[i, j];
             }
 
             // Rounding may leave a speck below 0 where a peer keeps nothing.
-            weights[i, i] = Math.Abs(rest) < Tolerance ? 0 : rest;
+            weights[i, i] = Math.Abs(selfWeight) < Tolerance ? 0 : selfWeight;
         }
 
         return new MixingMatrix(weights);

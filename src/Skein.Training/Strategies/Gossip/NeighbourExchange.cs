@@ -17,8 +17,8 @@ internal sealed class NeighbourExchange(ProcessGroup group, IReadOnlyList<int> n
 
     private readonly byte[] outgoing = NewMessage(capacity);
     private readonly byte[][] incoming = [.. neighbours.Select(_ => NewMessage(capacity))];
-    private readonly List<CollectiveHandle> calls = [];
-    private long stopAfter = long.MaxValue;
+    private readonly List<CollectiveHandle> transfers = [];
+    private long stopAfterStep = long.MaxValue;
 
     /// <summary>All messages' bytes so far.</summary>
     public long BytesSent { get; private set; }
@@ -27,13 +27,13 @@ internal sealed class NeighbourExchange(ProcessGroup group, IReadOnlyList<int> n
     public Span<byte> Payload => outgoing.AsSpan(HeaderLength);
 
     /// <summary>This rank wants to stop: all end after the same step, at most as many steps from now as there are ranks.</summary>
-    public void RequestStop(long step) => stopAfter = Math.Min(stopAfter, step + group.WorldSize);
+    public void RequestStop(long step) => stopAfterStep = Math.Min(stopAfterStep, step + group.WorldSize);
 
     /// <summary>After the last step of a fit, when no message is on its way: a wish to stop is not for the next fit.</summary>
-    public void ForgetStop() => stopAfter = long.MaxValue;
+    public void ClearStopRequest() => stopAfterStep = long.MaxValue;
 
     /// <summary>Tells whether training ends after <paramref name="step"/>; the same on every rank.</summary>
-    public bool StopsAfter(long step) => step >= stopAfter;
+    public bool StopsAfter(long step) => step >= stopAfterStep;
 
     /// <summary>Starts to send and receive; <see cref="Payload"/> is left alone until <see cref="Finish"/>.</summary>
     /// <param name="length">The bytes of the payload.</param>
@@ -41,23 +41,23 @@ internal sealed class NeighbourExchange(ProcessGroup group, IReadOnlyList<int> n
     public void Start(int length, long step)
     {
         // How far ahead, so that it fits; 0 is never.
-        int ahead = stopAfter == long.MaxValue ? 0 : (int)(stopAfter - step) + 1;
+        int stepsUntilStop = stopAfterStep == long.MaxValue ? 0 : (int)(stopAfterStep - step) + 1;
         MemoryMarshal.Write(outgoing, length);
-        MemoryMarshal.Write(outgoing.AsSpan(sizeof(int)), ahead);
-        for (int i = 0; i < neighbours.Count; i++) calls.Add(group.RecvAsync<byte>(incoming[i], neighbours[i], Tag));
-        foreach (int neighbour in neighbours) calls.Add(group.SendAsync<byte>(outgoing.AsMemory(0, HeaderLength + length), neighbour, Tag));
+        MemoryMarshal.Write(outgoing.AsSpan(sizeof(int)), stepsUntilStop);
+        for (int i = 0; i < neighbours.Count; i++) transfers.Add(group.RecvAsync<byte>(incoming[i], neighbours[i], Tag));
+        foreach (int neighbour in neighbours) transfers.Add(group.SendAsync<byte>(outgoing.AsMemory(0, HeaderLength + length), neighbour, Tag));
         BytesSent += (long)neighbours.Count * (HeaderLength + length);
     }
 
     /// <summary>Waits for all messages that <see cref="Start"/> began.</summary>
     public void Finish(long step)
     {
-        foreach (CollectiveHandle call in calls) call.Wait();
-        calls.Clear();
+        foreach (CollectiveHandle transfer in transfers) transfer.Wait();
+        transfers.Clear();
         foreach (byte[] message in incoming)
         {
-            int ahead = MemoryMarshal.Read<int>(message.AsSpan(sizeof(int)));
-            if (ahead > 0) stopAfter = Math.Min(stopAfter, step + ahead - 1);
+            int stepsUntilStop = MemoryMarshal.Read<int>(message.AsSpan(sizeof(int)));
+            if (stepsUntilStop > 0) stopAfterStep = Math.Min(stopAfterStep, step + stepsUntilStop - 1);
         }
     }
 

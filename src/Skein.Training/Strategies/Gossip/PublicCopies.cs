@@ -17,9 +17,9 @@ internal sealed class PublicCopies
 
     private readonly Codec codec;
     private readonly float[] localCopy;
-    private readonly float[] mixed;
+    private readonly float[] weightedSum;
     private readonly float[] decoded;
-    private double errors;
+    private double sumOfRelativeErrors;
     private long messages;
     private long ticks;
 
@@ -28,7 +28,7 @@ internal sealed class PublicCopies
     {
         codec = compression.CreateCodec(seed);
         localCopy = initial.ToArray();
-        mixed = initial.ToArray();
+        weightedSum = initial.ToArray();
         decoded = new float[initial.Length];
         Capacity = codec.MaxEncodedLength(initial.Length);
     }
@@ -44,22 +44,22 @@ internal sealed class PublicCopies
         {
             var placement = new Placement(TensorSlice.Whole(shape), StateRule.Dropped, rank, ranks);
             yield return StateTensor.OfArray(Kind, name, localCopy, offset, placement);
-            yield return StateTensor.OfArray($"{Kind}-mixed", name, mixed, offset, placement);
+            yield return StateTensor.OfArray($"{Kind}-mixed", name, weightedSum, offset, placement);
         }
     }
 
     /// <summary>All copies begin anew, with values that are the same on every peer.</summary>
-    public void Begin(ReadOnlySpan<float> initial)
+    public void Reset(ReadOnlySpan<float> initial)
     {
         initial.CopyTo(localCopy);
-        initial.CopyTo(mixed);
+        initial.CopyTo(weightedSum);
     }
 
-    /// <summary>The time that <see cref="Publish"/> has taken.</summary>
+    /// <summary>The time that <see cref="EncodeDifference"/> has taken.</summary>
     public TimeSpan ComputeTime => Stopwatch.GetElapsedTime(0, ticks);
 
     /// <summary>The mean over messages of what was left out, relative to the difference.</summary>
-    public double RelativeError => messages == 0 ? 0 : errors / messages;
+    public double RelativeError => messages == 0 ? 0 : sumOfRelativeErrors / messages;
 
     /// <summary>The most bytes of a message.</summary>
     public int Capacity { get; }
@@ -69,15 +69,15 @@ internal sealed class PublicCopies
     /// <param name="selfWeight">W_ii.</param>
     /// <param name="payload">At least <see cref="Capacity"/> bytes.</param>
     /// <returns>The bytes used.</returns>
-    public int Publish(ReadOnlySpan<float> values, double selfWeight, Span<byte> payload)
+    public int EncodeDifference(ReadOnlySpan<float> values, double selfWeight, Span<byte> payload)
     {
         long start = Stopwatch.GetTimestamp();
         TensorPrimitives.Subtract(values, localCopy, decoded);
-        double wanted = TensorPrimitives.Norm<float>(decoded);
+        double differenceNorm = TensorPrimitives.Norm<float>(decoded);
         int length = codec.Encode(decoded, payload);
-        Mix(payload[..length], selfWeight);
+        AddToWeightedSum(payload[..length], selfWeight);
         TensorPrimitives.Add(localCopy, decoded, localCopy);
-        if (wanted > 0) errors += TensorPrimitives.Distance<float>(values, localCopy) / wanted;
+        if (differenceNorm > 0) sumOfRelativeErrors += TensorPrimitives.Distance<float>(values, localCopy) / differenceNorm;
         messages++;
         ticks += Stopwatch.GetTimestamp() - start;
         return length;
@@ -85,16 +85,16 @@ internal sealed class PublicCopies
 
     /// <summary>Moves a copy by what was received, or published.</summary>
     /// <exception cref="InvalidDataException">No such payload is encoded from as many values.</exception>
-    public void Mix(ReadOnlySpan<byte> payload, double weight)
+    public void AddToWeightedSum(ReadOnlySpan<byte> payload, double weight)
     {
         codec.Decode(payload, decoded);
-        TensorPrimitives.MultiplyAdd(decoded, (float)weight, mixed, mixed);
+        TensorPrimitives.MultiplyAdd(decoded, (float)weight, weightedSum, weightedSum);
     }
 
     /// <summary>γ Σ_j W_ij (x̂_j - x̂_i).</summary>
-    public void Change(double consensusStep, Span<float> change)
+    public void ComputeChange(double consensusStep, Span<float> change)
     {
-        TensorPrimitives.Subtract(mixed, localCopy, change);
+        TensorPrimitives.Subtract(weightedSum, localCopy, change);
         TensorPrimitives.Multiply(change, (float)consensusStep, change);
     }
 }

@@ -12,16 +12,16 @@ internal static class RegularGraph
     public static HashSet<int>[] Create(int vertices, int degree, long seed)
     {
         // Of a dense graph the missing links are drawn: these are few.
-        bool complement = degree > (vertices - 1) / 2;
-        int drawn = complement ? vertices - 1 - degree : degree;
+        bool drawsComplement = degree > (vertices - 1) / 2;
+        int drawnDegree = drawsComplement ? vertices - 1 - degree : degree;
         var random = new SplitMix64(seed, degree);
         for (int attempt = 0; attempt < Attempts; attempt++)
         {
-            if (TryDraw(vertices, drawn, ref random) is not { } graph) continue;
-            if (complement)
+            if (TryDraw(vertices, drawnDegree, ref random) is not { } graph) continue;
+            if (drawsComplement)
             {
                 graph = [.. graph.Select((missing, vertex) => Enumerable.Range(0, vertices)
-                    .Where(other => other != vertex && !missing.Contains(other)).ToHashSet())];
+                    .Where(neighbour => neighbour != vertex && !missing.Contains(neighbour)).ToHashSet())];
             }
 
             if (IsConnected(graph)) return graph;
@@ -35,10 +35,10 @@ internal static class RegularGraph
     public static bool IsConnected(IReadOnlyList<IReadOnlySet<int>> graph)
     {
         var reached = new HashSet<int> { 0 };
-        var ahead = new Stack<int>([0]);
-        while (ahead.TryPop(out int vertex))
+        var unvisited = new Stack<int>([0]);
+        while (unvisited.TryPop(out int vertex))
         {
-            foreach (int other in graph[vertex].Where(reached.Add)) ahead.Push(other);
+            foreach (int neighbour in graph[vertex].Where(reached.Add)) unvisited.Push(neighbour);
         }
 
         return reached.Count == graph.Count;
@@ -47,22 +47,22 @@ internal static class RegularGraph
     private static HashSet<int>[]? TryDraw(int vertices, int degree, ref SplitMix64 random)
     {
         HashSet<int>[] graph = [.. Enumerable.Range(0, vertices).Select(static _ => new HashSet<int>())];
-        List<int> free = [.. Enumerable.Range(0, vertices * degree).Select(end => end / degree)];
-        while (free.Count > 0)
+        List<int> freeEnds = [.. Enumerable.Range(0, vertices * degree).Select(end => end / degree)];
+        while (freeEnds.Count > 0)
         {
-            bool found = false;
-            for (int attempt = 0; attempt < 8 * free.Count && !found; attempt++)
+            bool isPaired = false;
+            for (int attempt = 0; attempt < 8 * freeEnds.Count && !isPaired; attempt++)
             {
-                int first = random.Next(free.Count), second = random.Next(free.Count);
-                (int a, int b) = (free[first], free[second]);
+                int first = random.Next(freeEnds.Count), second = random.Next(freeEnds.Count);
+                (int a, int b) = (freeEnds[first], freeEnds[second]);
                 if (a == b || !graph[a].Add(b)) continue;
                 graph[b].Add(a);
-                free.RemoveAt(Math.Max(first, second));
-                free.RemoveAt(Math.Min(first, second));
-                found = true;
+                freeEnds.RemoveAt(Math.Max(first, second));
+                freeEnds.RemoveAt(Math.Min(first, second));
+                isPaired = true;
             }
 
-            if (!found) return null;
+            if (!isPaired) return null;
         }
 
         return graph;

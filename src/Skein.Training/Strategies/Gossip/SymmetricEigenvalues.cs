@@ -3,25 +3,25 @@ namespace Skein.Training;
 /// <summary>The eigenvalues of a small symmetric matrix, by Jacobi's rotations (Golub and Van Loan, section 8.5).</summary>
 internal static class SymmetricEigenvalues
 {
-    private const int Sweeps = 60;
+    private const int MaxSweeps = 60;
 
     /// <summary>In no order. The matrix is used up.</summary>
     public static double[] Of(double[,] matrix)
     {
         int n = matrix.GetLength(0);
-        for (int sweep = 0; sweep < Sweeps; sweep++)
+        for (int sweep = 0; sweep < MaxSweeps; sweep++)
         {
-            double off = 0, all = 0;
+            double offDiagonalSquares = 0, allSquares = 0;
             for (int i = 0; i < n; i++)
             {
                 for (int j = 0; j < n; j++)
                 {
-                    all += matrix[i, j] * matrix[i, j];
-                    if (i != j) off += matrix[i, j] * matrix[i, j];
+                    allSquares += matrix[i, j] * matrix[i, j];
+                    if (i != j) offDiagonalSquares += matrix[i, j] * matrix[i, j];
                 }
             }
 
-            if (off <= 1e-30 * Math.Max(all, 1e-30)) break;
+            if (offDiagonalSquares <= 1e-30 * Math.Max(allSquares, 1e-30)) break;
             for (int p = 0; p < n; p++)
             {
                 for (int q = p + 1; q < n; q++) Rotate(matrix, p, q);

@@ -11,10 +11,10 @@ namespace Skein.Training;
 internal static class LocalAdamRate
 {
     // Higher rates would let the ranks drift apart.
-    private const double LargestFactor = 2;
+    private const double MaxFactor = 2;
 
     /// <summary>Returns the factor on one process's learning rate.</summary>
-    public static double ComputeFactor(int ranks) => Math.Min(Math.Cbrt(ranks), LargestFactor);
+    public static double ComputeFactor(int ranks) => Math.Min(Math.Cbrt(ranks), MaxFactor);
 
     /// <summary>Applies that factor to Adam, AdamW or Muon until the result is disposed; returns null for any other.</summary>
     public static IDisposable? Raise(optim.Optimizer optimizer, int ranks)

@@ -26,7 +26,7 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
     private readonly bool isPaced;
     private readonly bool averagesEveryStep;
     private RoundPacer? pacer;
-    private StepOutcome last;
+    private StepOutcome lastOutcome;
     private bool stopRequested;
     private bool isStopScheduled;
 
@@ -37,7 +37,7 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
     {
         options ??= new LocalSgdOptions();
         outer = new OuterOptimizer(options);
-        isPaced = options.LocalSteps >= RoundPacer.FewestLocalSteps;
+        isPaced = options.LocalSteps >= RoundPacer.MinLocalSteps;
         averagesEveryStep = options.LocalSteps == 1;
         AveragesParameters = true;
     }
@@ -82,17 +82,17 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
         if (isPaced) pacer ??= new RoundPacer(Group, Time);
         stopRequested = step.StopRequested;
         bool stops = isStopScheduled;
-        if (step.HasSamples) last = step.BackwardMeasured(step.ScaleOfOwn);
+        if (step.HasSamples) lastOutcome = step.BackwardMeasured(step.ScaleOfOwn);
         else step.JoinOtherPasses();
-        step.Update(last);
-        List<ParameterFragment> due = outer.Advance();
+        step.Update(lastOutcome);
+        List<ParameterFragment> due = outer.AdvanceStep();
         pacer?.CountStep();
         SynchronizeAfterUpdate(() =>
         {
             Synchronize(due);
-            stops |= Pace(step);
+            stops |= PaceRound(step);
         });
-        return last with { Stop = stops };
+        return lastOutcome with { Stop = stops };
     }
 
     /// <inheritdoc/>
@@ -116,7 +116,7 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
     }
 
     /// <summary>Returns whether the ranks interrupt the round after this step.</summary>
-    private bool Pace(TrainingStep step)
+    private bool PaceRound(TrainingStep step)
     {
         if (pacer is null) return false;
         // A callback's stop waits for the synchronization, so that the final model does not depend on timing.
@@ -135,7 +135,7 @@ public sealed class LocalSgd : GroupStrategy, IDeclaresTraits
             isStopScheduled |= fragment.Synchronize(outer.LearningRate, outer.Momentum, RelativeBatchSize, stopRequested);
         }
 
-        if (due.Count > 0) GiveParameters();
+        if (due.Count > 0) CopyMastersToModel();
         CommunicationTime += Stopwatch.GetElapsedTime(start);
     }
 }

@@ -87,7 +87,7 @@ public sealed class LocalSgdDriver : GroupStrategy, IDeclaresTraits
     protected override StepOutcome Step(TrainingStep step)
     {
         StepOutcome outcome = round.Dequeue();
-        List<ParameterFragment> due = outer.Advance();
+        List<ParameterFragment> due = outer.AdvanceStep();
         hasAverage = false;
         if (IsBetweenRounds) Synchronize(due);
         return outcome with { Stop = IsBetweenRounds };
@@ -114,14 +114,14 @@ public sealed class LocalSgdDriver : GroupStrategy, IDeclaresTraits
     {
         using DisposeScope scope = NewDisposeScope();
         using var noGradient = no_grad();
-        if (!hasAverage) Average();
+        if (!hasAverage) AverageWorkerModels();
         hasAverage = true;
-        foreach (ParameterFragment fragment in due) fragment.Update(outer.LearningRate, outer.Momentum);
-        GiveParameters();
+        foreach (ParameterFragment fragment in due) fragment.ApplyOuterStep(outer.LearningRate, outer.Momentum);
+        CopyMastersToModel();
     }
 
     // Adds in rank order and divides last, as an all-reduce on one host does, so that the bits are those of LocalSgd.
-    private void Average()
+    private void AverageWorkerModels()
     {
         var parameters = outer.Fragments.SelectMany(static fragment => fragment.Views).ToDictionary(static views => views.Name);
         var buffers = model!.named_buffers().ToDictionary(static entry => entry.name, static entry => entry.buffer);

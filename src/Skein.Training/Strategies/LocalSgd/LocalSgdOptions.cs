@@ -8,7 +8,7 @@ namespace Skein.Training;
 public sealed record LocalSgdOptions
 {
     // A step with it is still a number.
-    private const double LargestLearningRate = 1e30;
+    private const double MaxLearningRate = 1e30;
 
     /// <summary>The number of local optimizer steps between synchronizations (H), 1 or more. Default 16.</summary>
     public int LocalSteps { get; init; } = 16;
@@ -58,10 +58,10 @@ public sealed record LocalSgdOptions
             throw new ArgumentException($"the number of synchronous steps is {SynchronousSteps}: it must be at least 0");
         }
 
-        if (OuterLearningRate is not (> 0 and <= LargestLearningRate))
+        if (OuterLearningRate is not (> 0 and <= MaxLearningRate))
         {
             throw new ArgumentException(
-                $"the outer learning rate is {OuterLearningRate}: it must be greater than 0 and at most {LargestLearningRate}");
+                $"the outer learning rate is {OuterLearningRate}: it must be greater than 0 and at most {MaxLearningRate}");
         }
 
         if (OuterMomentum is not (>= 0 and < 1))

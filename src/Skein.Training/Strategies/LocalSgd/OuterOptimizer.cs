@@ -54,7 +54,7 @@ internal sealed class OuterOptimizer : IDisposable
             .Min();
 
     /// <summary>Takes the current parameters as the anchor, and resets the state if the trainable ones have changed. Collective.</summary>
-    public void Prepare(ProcessGroup group, nn.Module model, Func<Parameter, Parameter> optimized, bool isChanged)
+    public void Prepare(ProcessGroup group, nn.Module model, Func<Parameter, Parameter> optimizedOf, bool isChanged)
     {
         if (!isChanged)
         {
@@ -68,16 +68,16 @@ internal sealed class OuterOptimizer : IDisposable
         foreach (IReadOnlyList<NamedParameter> part in parts) CheckSize(part, group.WorldSize);
         foreach (IReadOnlyList<NamedParameter> part in parts)
         {
-            fragments.Add(new ParameterFragment(group, part, optimized, options.Compression, fragments.Count));
+            fragments.Add(new ParameterFragment(group, part, optimizedOf, options.Compression, fragments.Count));
         }
 
         audit = new CompressionAudit(group, [.. fragments.Select(static fragment => fragment.Compressed).OfType<CompressedAverage>()]);
     }
 
     /// <summary>Counts a local step, and returns the fragments that synchronize after it.</summary>
-    public List<ParameterFragment> Advance()
+    public List<ParameterFragment> AdvanceStep()
     {
-        audit?.Review();
+        audit?.WarnIfCostly();
         Steps++;
         foreach (ParameterFragment fragment in fragments)
         {

@@ -15,7 +15,7 @@ internal sealed class ParameterFragment : IDisposable
 {
     private readonly ProcessGroup group;
     private readonly Parameter[] parameters;
-    private readonly Func<Parameter, Parameter> optimized;
+    private readonly Func<Parameter, Parameter> optimizedOf;
     private readonly string[] names;
     private readonly StagedBuffer<float> difference;
     private readonly Tensor anchor;
@@ -25,15 +25,15 @@ internal sealed class ParameterFragment : IDisposable
     /// <summary>Takes the parameters' present values, equal on all ranks, as the anchor. Collective.</summary>
     /// <param name="group">The ranks.</param>
     /// <param name="named">The fragment's parameters.</param>
-    /// <param name="optimized">What an optimizer updates in the place of each.</param>
+    /// <param name="optimizedOf">What an optimizer updates in the place of each.</param>
     /// <param name="compression">How the difference is compressed; null: not.</param>
     /// <param name="index">The fragment's number.</param>
     public ParameterFragment(
-        ProcessGroup group, IReadOnlyList<NamedParameter> named, Func<Parameter, Parameter> optimized,
+        ProcessGroup group, IReadOnlyList<NamedParameter> named, Func<Parameter, Parameter> optimizedOf,
         CompressionOptions? compression, int index)
     {
         this.group = group;
-        this.optimized = optimized;
+        this.optimizedOf = optimizedOf;
         parameters = [.. named.Select(static entry => entry.Parameter)];
         names = [.. named.Select(static entry => entry.Name)];
         using DisposeScope scope = NewDisposeScope();
@@ -44,10 +44,10 @@ internal sealed class ParameterFragment : IDisposable
         anchor = empty(length, ScalarType.Float32, device).DetachFromDisposeScope();
         momentum = zeros(length, ScalarType.Float32, device).DetachFromDisposeScope();
         long offset = 0;
-        var places = new List<ParameterPlace>();
+        var places = new List<ParameterSlot>();
         foreach ((string name, Parameter parameter) in named)
         {
-            places.Add(ParameterPlace.Of(name, offset, parameter.shape));
+            places.Add(ParameterSlot.Of(name, offset, parameter.shape));
             views.Add((View(difference.Tensor, parameter, offset), View(anchor, parameter, offset)));
             offset += parameter.numel();
         }
@@ -64,7 +64,7 @@ internal sealed class ParameterFragment : IDisposable
 
     /// <summary>Each parameter with its parts of the anchor and of the difference.</summary>
     public IEnumerable<ParameterViews> Views =>
-        views.Select((view, i) => new ParameterViews(names[i], optimized(parameters[i]), view.Anchor, view.Difference));
+        views.Select((view, i) => new ParameterViews(names[i], optimizedOf(parameters[i]), view.Anchor, view.Difference));
 
     /// <summary>The parameters' values at the last synchronization.</summary>
     public IEnumerable<(string Name, Tensor Value)> Anchors => Views.Select(static view => (view.Name, view.Anchor));
@@ -97,20 +97,20 @@ internal sealed class ParameterFragment : IDisposable
     public void CopyParametersToAnchor()
     {
         using var noGradient = no_grad();
-        for (int i = 0; i < views.Count; i++) views[i].Anchor.copy_(optimized(parameters[i]));
+        for (int i = 0; i < views.Count; i++) views[i].Anchor.copy_(optimizedOf(parameters[i]));
     }
 
-    /// <summary>Averages the ranks' differences from the anchor, and applies <see cref="Update"/>. Collective.</summary>
+    /// <summary>Averages the ranks' differences from the anchor, and applies <see cref="ApplyOuterStep"/>. Collective.</summary>
     /// <param name="learningRate">The outer learning rate.</param>
-    /// <param name="nesterov">The outer momentum.</param>
+    /// <param name="outerMomentum">The outer momentum.</param>
     /// <param name="weight">This rank's weight in the average; the ranks' weights have a mean of 1.</param>
     /// <param name="stop">Whether this rank wants to stop.</param>
     /// <returns>Whether any rank wants to.</returns>
-    public bool Synchronize(double learningRate, double nesterov, double weight, bool stop)
+    public bool Synchronize(double learningRate, double outerMomentum, double weight, bool stop)
     {
         using DisposeScope scope = NewDisposeScope();
         using var noGradient = no_grad();
-        for (int i = 0; i < views.Count; i++) views[i].Difference.copy_(views[i].Anchor).sub_(optimized(parameters[i]));
+        for (int i = 0; i < views.Count; i++) views[i].Difference.copy_(views[i].Anchor).sub_(optimizedOf(parameters[i]));
         if (weight != 1) difference.Tensor.mul_(weight);
         difference.ToHost();
         difference.Span[^1] = stop ? 1 : 0;
@@ -122,12 +122,12 @@ internal sealed class ParameterFragment : IDisposable
         {
             // A rank that has diverged contributes nothing, and gets the others' parameters.
             Compressed.Average(difference.Span[..^1]);
-            Compressed.Settle(apply: true);
+            Compressed.FinishStep(apply: true);
             group.AllReduce(difference.Span[^1..], ReduceOperation.Average);
         }
 
         difference.ToDevice();
-        Update(learningRate, nesterov);
+        ApplyOuterStep(learningRate, outerMomentum);
         return difference.Span[^1] > 0;
     }
 
@@ -135,26 +135,26 @@ internal sealed class ParameterFragment : IDisposable
     /// Takes a Nesterov step on the anchor, with the mean difference as the gradient, and resets the parameters to the anchor (Douillard et
     /// al. 2023, algorithm 1, lines 12 to 14). Gradients must be disabled.
     /// </summary>
-    public void Update(double learningRate, double nesterov)
+    public void ApplyOuterStep(double learningRate, double outerMomentum)
     {
-        if (nesterov > 0)
+        if (outerMomentum > 0)
         {
-            momentum.mul_(nesterov).add_(difference.Tensor);
-            difference.Tensor.add_(momentum, nesterov);
+            momentum.mul_(outerMomentum).add_(difference.Tensor);
+            difference.Tensor.add_(momentum, outerMomentum);
         }
 
         anchor.add_(difference.Tensor, -learningRate);
-        for (int i = 0; i < views.Count; i++) optimized(parameters[i]).copy_(views[i].Anchor);
+        for (int i = 0; i < views.Count; i++) optimizedOf(parameters[i]).copy_(views[i].Anchor);
         HasStepped = false;
         UnsynchronizedSteps = 0;
     }
 
     public void Dispose()
     {
-        foreach ((Tensor first, Tensor second) in views)
+        foreach ((Tensor differenceView, Tensor anchorView) in views)
         {
-            first.Dispose();
-            second.Dispose();
+            differenceView.Dispose();
+            anchorView.Dispose();
         }
 
         difference.Dispose();

@@ -13,7 +13,7 @@ namespace Skein.Training;
 internal sealed class RoundPacer(ProcessGroup group, TimeProvider time)
 {
     /// <summary>A request takes two checks to reach all ranks, so shorter rounds gain nothing.</summary>
-    public const int FewestLocalSteps = 3;
+    public const int MinLocalSteps = 3;
 
     private const double SecondsBetweenChecks = 0.5;
 
@@ -25,19 +25,19 @@ internal sealed class RoundPacer(ProcessGroup group, TimeProvider time)
 
     private const int RequestSlot = 0, StepSecondsSlot = 1;
 
-    private readonly float[] largest = new float[2];
+    private readonly float[] maxima = new float[2];
     private CollectiveHandle? pending;
     private double slowestStepSeconds;
-    private long interval = 1;
-    private long steps;
+    private long stepsPerCheck = 1;
+    private long stepsSinceCheck;
     private long stepStart = time.GetTimestamp();
-    private TimeSpan busy;
+    private TimeSpan computeTime;
 
     /// <summary>Counts a step. Call it before the step's synchronization, whose time must not count.</summary>
     public void CountStep()
     {
-        steps++;
-        busy += time.GetElapsedTime(stepStart);
+        stepsSinceCheck++;
+        computeTime += time.GetElapsedTime(stepStart);
     }
 
     /// <summary>Ends a step, and waits if this rank is too far ahead. Collective.</summary>
@@ -47,7 +47,7 @@ internal sealed class RoundPacer(ProcessGroup group, TimeProvider time)
     public bool Pace(bool hasRequest, OuterOptimizer outer)
     {
         bool interrupts = false;
-        if (steps >= interval)
+        if (stepsSinceCheck >= stepsPerCheck)
         {
             interrupts = CompleteCheck(outer.StepsToSynchronization);
             StartCheck(hasRequest && !interrupts);
@@ -59,11 +59,11 @@ internal sealed class RoundPacer(ProcessGroup group, TimeProvider time)
 
     private void StartCheck(bool hasRequest)
     {
-        largest[RequestSlot] = hasRequest ? 1 : 0;
-        largest[StepSecondsSlot] = (float)(busy.TotalSeconds / steps);
-        pending = group.AllReduceAsync<float>(largest, ReduceOperation.Max);
-        steps = 0;
-        busy = TimeSpan.Zero;
+        maxima[RequestSlot] = hasRequest ? 1 : 0;
+        maxima[StepSecondsSlot] = (float)(computeTime.TotalSeconds / stepsSinceCheck);
+        pending = group.AllReduceAsync<float>(maxima, ReduceOperation.Max);
+        stepsSinceCheck = 0;
+        computeTime = TimeSpan.Zero;
     }
 
     private bool CompleteCheck(long stepsLeft)
@@ -73,15 +73,15 @@ internal sealed class RoundPacer(ProcessGroup group, TimeProvider time)
         {
             pending.Wait();
         }
-        catch (PeerLostException) when (slowestStepSeconds > 0 && IsNear(stepsLeft))
+        catch (PeerLostException) when (slowestStepSeconds > 0 && IsRoundEndNear(stepsLeft))
         {
             return false;
         }
 
-        slowestStepSeconds = largest[StepSecondsSlot];
-        interval = (long)Math.Clamp(SecondsBetweenChecks / slowestStepSeconds, 1, MaxGrowth * interval);
-        return largest[RequestSlot] > 0 && !IsNear(stepsLeft);
+        slowestStepSeconds = maxima[StepSecondsSlot];
+        stepsPerCheck = (long)Math.Clamp(SecondsBetweenChecks / slowestStepSeconds, 1, MaxGrowth * stepsPerCheck);
+        return maxima[RequestSlot] > 0 && !IsRoundEndNear(stepsLeft);
     }
 
-    private bool IsNear(long stepsLeft) => stepsLeft * slowestStepSeconds <= SecondsOfNearSynchronization;
+    private bool IsRoundEndNear(long stepsLeft) => stepsLeft * slowestStepSeconds <= SecondsOfNearSynchronization;
 }

@@ -21,12 +21,12 @@ internal sealed class BatchOrderCheck(Strategy strategy)
     private const int MaxSamplesPerCall = 8192;
 
     // Sampling with replacement passes both limits in about one of 100,000 comparisons.
-    private const int FewestMoved = 24;
+    private const int MinMoved = 24;
     private const int MovedPerRepeat = 8;
 
     private readonly Lock gate = new();
     private readonly List<(int Thread, double[] Samples)> pending = [];
-    private readonly Dictionary<Place, double[]> batches = [];
+    private readonly Dictionary<CallSite, double[]> batches = [];
     private readonly int[] recorded = new int[MaxCallsPerStep];
     private int steps;
     private int calls;
@@ -56,7 +56,7 @@ internal sealed class BatchOrderCheck(Strategy strategy)
             {
                 // A prefetching thread is ahead by another number of batches on each rank.
                 if (thread != Environment.CurrentManagedThreadId || samples.Length == 0) continue;
-                batches[new Place(steps, call, calls)] = samples;
+                batches[new CallSite(steps, call, calls)] = samples;
                 recorded[call] += samples.Length;
             }
 
@@ -70,10 +70,10 @@ internal sealed class BatchOrderCheck(Strategy strategy)
     public bool FindDifferentOrders()
     {
         if (isDone) return false;
-        Dictionary<Place, double[]> ofFirst = BroadcastBatches();
-        if (ofFirst.Count == 0) return false;
+        Dictionary<CallSite, double[]> rank0Batches = BroadcastBatches();
+        if (rank0Batches.Count == 0) return false;
         // A later epoch repeats the samples, so the first steps must also be compared on their own.
-        bool differs = Enumerable.Range(0, int.Log2(LastStep) + 1).Any(power => DiffersFrom(ofFirst, firstSteps: 1 << power));
+        bool differs = Enumerable.Range(0, int.Log2(LastStep) + 1).Any(power => DiffersFrom(rank0Batches, firstSteps: 1 << power));
         Span<double> differing = [differs ? 1 : 0];
         strategy.Sum(differing);
         isDone = differing[0] > 0;
@@ -82,31 +82,31 @@ internal sealed class BatchOrderCheck(Strategy strategy)
 
     private static int CountRepeats(double[] samples) => samples.Length - samples.Distinct().Count();
 
-    private bool DiffersFrom(Dictionary<Place, double[]> ofFirst, int firstSteps)
+    private bool DiffersFrom(Dictionary<CallSite, double[]> rank0Batches, int firstSteps)
     {
         bool differs = false;
-        IEnumerable<Place> common = batches.Keys
-            .Where(place => place.Step < firstSteps && ofFirst.GetValueOrDefault(place)?.Length == batches[place].Length);
-        foreach (IGrouping<int, Place> call in common.GroupBy(static place => place.Call))
+        IEnumerable<CallSite> common = batches.Keys
+            .Where(place => place.Step < firstSteps && rank0Batches.GetValueOrDefault(place)?.Length == batches[place].Length);
+        foreach (IGrouping<int, CallSite> call in common.GroupBy(static place => place.Call))
         {
             double[] local = [.. call.SelectMany(place => batches[place])];
-            double[] first = [.. call.SelectMany(place => ofFirst[place])];
+            double[] first = [.. call.SelectMany(place => rank0Batches[place])];
             int repeats = CountRepeats(local) + CountRepeats(first);
             // The ranks agree on their samples, so another call's order is something else, such as the partners of mixup.
             if (repeats < local.Length && local.AsSpan().SequenceEqual(first)) return false;
             HashSet<double> known = [.. first];
             int moved = local.Where((sample, index) => sample != first[index] && known.Contains(sample)).Count();
-            differs |= moved >= Math.Max(FewestMoved, MovedPerRepeat * repeats);
+            differs |= moved >= Math.Max(MinMoved, MovedPerRepeat * repeats);
         }
 
         return differs;
     }
 
     /// <summary>Returns rank 0's batches on every rank. Collective.</summary>
-    private Dictionary<Place, double[]> BroadcastBatches()
+    private Dictionary<CallSite, double[]> BroadcastBatches()
     {
         List<double> message = [];
-        foreach ((Place place, double[] samples) in strategy.Rank == 0 ? batches : [])
+        foreach ((CallSite place, double[] samples) in strategy.Rank == 0 ? batches : [])
         {
             message.AddRange([place.Step, place.Call, place.Calls, samples.Length, .. samples]);
         }
@@ -117,10 +117,10 @@ internal sealed class BatchOrderCheck(Strategy strategy)
         Span<double> rest = strategy.Rank == 0 ? CollectionsMarshal.AsSpan(message) : new double[(int)length[0]];
         strategy.Sum(rest);
 
-        Dictionary<Place, double[]> received = [];
+        Dictionary<CallSite, double[]> received = [];
         while (!rest.IsEmpty)
         {
-            var place = new Place((int)rest[0], (int)rest[1], (int)rest[2]);
+            var place = new CallSite((int)rest[0], (int)rest[1], (int)rest[2]);
             double[] samples = rest.Slice(4, (int)rest[3]).ToArray();
             received[place] = samples;
             rest = rest[(4 + samples.Length)..];
@@ -130,5 +130,5 @@ internal sealed class BatchOrderCheck(Strategy strategy)
     }
 
     /// <summary>One of a step's calls. Ranks that made unequally many calls in a step are not compared in it.</summary>
-    private readonly record struct Place(int Step, int Call, int Calls);
+    private readonly record struct CallSite(int Step, int Call, int Calls);
 }

@@ -77,7 +77,7 @@ internal sealed class CustomStepCheck(Strategy strategy)
     {
         bool areReplicas = strategy.Traits.HasReplicas || strategy.Traits.KeepsParametersGathered;
         if (!ComparesAfterSteps || !areReplicas) return null;
-        return model.parameters().Where(static one => !one.IsInvalid).Aggregate(0UL, static (seed, one) => Replicas.Hash(one, seed));
+        return model.parameters().Where(static parameter => !parameter.IsInvalid).Aggregate(0UL, static (seed, parameter) => Replicas.Hash(parameter, seed));
     }
 
     private void CompareReplicas(ulong hash)

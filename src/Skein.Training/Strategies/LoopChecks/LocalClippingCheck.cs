@@ -16,14 +16,14 @@ namespace Skein.Training;
 /// </remarks>
 internal sealed class LocalClippingCheck
 {
-    private const int FewestAtLimit = 3;
+    private const int MinStepsAtLimit = 3;
 
     // The relative rounding error of a float32 norm, and the epsilon of clip_grad_norm_.
     private const double Tolerance = 1e-4;
     private const double Epsilon = 2e-6;
 
     // Below this, the epsilon would make any norm look round.
-    private const double SmallestLimit = 1e-3;
+    private const double MinLimit = 1e-3;
     private const double MinVariation = 1.005;
 
     private readonly List<(double Norm, double AbsoluteSum)> gradients = [];
@@ -47,10 +47,10 @@ internal sealed class LocalClippingCheck
         double largest = gradients.Max(static gradient => gradient.Norm);
         double limit = double.Parse(largest.ToString("G2", CultureInfo.InvariantCulture), CultureInfo.InvariantCulture);
         double margin = (Tolerance * limit) + Epsilon;
-        if (largest > limit + margin || limit < SmallestLimit) return null;
+        if (largest > limit + margin || limit < MinLimit) return null;
         double[] sums = [.. gradients.Where(gradient => gradient.Norm >= limit - margin).Select(static gradient => gradient.AbsoluteSum)];
         // A gradient that is constant, or made of signs, keeps its norm without clipping.
-        bool varies = sums.Length >= FewestAtLimit && sums.Max() > sums.Min() * MinVariation;
+        bool varies = sums.Length >= MinStepsAtLimit && sums.Max() > sums.Min() * MinVariation;
         return varies ? limit : null;
     }
 

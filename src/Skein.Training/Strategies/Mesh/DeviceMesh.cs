@@ -57,7 +57,7 @@ public sealed class DeviceMesh : IAsyncDisposable
         }
         catch
         {
-            await LeaveAsync(world, groups).ConfigureAwait(false);
+            await DisposeSubgroupsAsync(world, groups).ConfigureAwait(false);
             throw;
         }
     }
@@ -80,9 +80,9 @@ public sealed class DeviceMesh : IAsyncDisposable
     }
 
     /// <summary>Disposes the subgroups.</summary>
-    public ValueTask DisposeAsync() => LeaveAsync(world, groups);
+    public ValueTask DisposeAsync() => DisposeSubgroupsAsync(world, groups);
 
-    private static async ValueTask LeaveAsync(ProcessGroup world, IEnumerable<ProcessGroup> groups)
+    private static async ValueTask DisposeSubgroupsAsync(ProcessGroup world, IEnumerable<ProcessGroup> groups)
     {
         foreach (ProcessGroup group in groups.Where(group => group != world)) await group.DisposeAsync().ConfigureAwait(false);
     }

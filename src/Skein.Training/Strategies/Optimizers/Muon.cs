@@ -23,7 +23,7 @@ public sealed class Muon : OptimizerHelper, optim.IBetas
 {
     private readonly MuonOptions options;
     private readonly DistributedAdam adam;
-    private readonly HashSet<Tensor> marked = new(ModelParameters.Identity);
+    private readonly HashSet<Tensor> hiddenMatrices = new(ModelParameters.Identity);
 
     /// <summary>Creates an optimizer for all parameters of a model that no strategy has sharded yet.</summary>
     /// <param name="model">The model to train.</param>
@@ -95,7 +95,7 @@ public sealed class Muon : OptimizerHelper, optim.IBetas
         param_group.Options ??= new AdamW.Options();
         AdamGroups.Clear();
         adam.add_param_group(ExcludeMatrices(param_group));
-        foreach ((Parameter other, TorchState state) in adam.parameters().Zip(adam.state_dict().State)) _state[other.Handle] = state;
+        foreach ((Parameter parameter, TorchState state) in adam.parameters().Zip(adam.state_dict().State)) _state[parameter.Handle] = state;
         foreach (Parameter matrix in param_group.Parameters.Where(IsMatrix)) _state[matrix.Handle] = new MomentumState(matrix);
         _parameter_groups.Add(param_group);
     }
@@ -118,10 +118,10 @@ public sealed class Muon : OptimizerHelper, optim.IBetas
     }
 
     /// <summary>Returns whether a parameter is orthogonalized.</summary>
-    internal bool IsMatrix(Parameter parameter) => marked.Contains(parameter);
+    internal bool IsMatrix(Parameter parameter) => hiddenMatrices.Contains(parameter);
 
     /// <summary>Declares parameters or shards to be matrices, before a group with them is added.</summary>
-    internal void MarkMatrices(IEnumerable<Parameter> matrices) => marked.UnionWith(matrices);
+    internal void MarkMatrices(IEnumerable<Parameter> matrices) => hiddenMatrices.UnionWith(matrices);
 
     /// <summary>Takes a step. Communication comes before the first change, so a lost rank leaves the last step's state intact.</summary>
     /// <param name="orthogonalizer">Divides the work among ranks; null to do it all here.</param>

@@ -67,7 +67,7 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
         // Other shapes may get another plan, for which the trial has proven nothing.
         bool mayRepeat = shapes.AsSpan().SequenceEqual(shapesOfTrial);
         List<MatrixUpdate[]> partitioned = [];
-        foreach (MatrixUpdate[] alike in updates.GroupBy(static one => Foreach.KindOf(one.Parameter), static (_, all) => all.ToArray()))
+        foreach (MatrixUpdate[] alike in updates.GroupBy(static update => Foreach.KindOf(update.Parameter), static (_, all) => all.ToArray()))
         {
             ILookup<bool, MatrixStack> isRepeated = kernels.Stack(alike, group.WorldSize)
                 .ToLookup(stack => mayRepeat && repeated.GetValueOrDefault(alike[stack.Indices[0]].Parameter) == stack.Indices.Length);
@@ -102,7 +102,7 @@ internal sealed class ReplicaOrthogonalizer(ProcessGroup group, Action<TimeSpan>
         CompressesResults = isProbed && CompressedResults.AreNeeded(group, updates, kernels, threads);
         if (!isProbed || CompressesResults is true || !LinkSpeed.HasNetwork(group)) return;
         // A GPU's stacks have other heights than the fixed matrices.
-        beginsByRepeating = Agreement.All(group, Array.TrueForAll(updates, static one => one.Parameter.device_type == DeviceType.CPU));
+        beginsByRepeating = Agreement.All(group, Array.TrueForAll(updates, static update => update.Parameter.device_type == DeviceType.CPU));
         if (!beginsByRepeating) return;
         shapesOfTrial = Array.ConvertAll(updates, static update => update.Shape);
         foreach (MatrixUpdate update in updates) repeated[update.Parameter] = 1;

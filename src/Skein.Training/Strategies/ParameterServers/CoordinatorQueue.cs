@@ -11,29 +11,29 @@ namespace Skein.Training;
 /// <param name="member">The worker.</param>
 /// <param name="settings">The job's settings.</param>
 /// <param name="served">The worker's model.</param>
-/// <param name="waited">Receives the duration of each wait.</param>
+/// <param name="addWait">Receives the duration of each wait.</param>
 internal sealed class CoordinatorQueue(
-    CoordinatorClient coordinator, JobMember member, JobSettings settings, ServedParameters served, Action<TimeSpan> waited) : IStepQueue
+    CoordinatorClient coordinator, JobMember member, JobSettings settings, ServedParameters served, Action<TimeSpan> addWait) : IStepQueue
 {
     // A short fit would be divided badly if its first calls took many chunks.
     private const int ChunksPerIncrease = 16;
 
     // A call costs a few milliseconds of CPU time and a round trip, so it takes chunks for this long.
-    private static readonly TimeSpan BetweenCalls = TimeSpan.FromMilliseconds(250);
+    private static readonly TimeSpan TimeBetweenCalls = TimeSpan.FromMilliseconds(250);
 
     // The chunks that the last call has taken, of which so many are passed on.
     private readonly List<long> reserved = [];
-    private int passedOn;
-    private ChunkGrant? latest;
+    private int consumed;
+    private ChunkGrant? latestGrant;
     private long calledAt;
     private long reservedInFit;
-    private int fit;
+    private int fitNumber;
     private bool isFitPinned;
 
     public IElasticWork? Elastic { get; init; }
 
     /// <summary>Whether the latest fit gives each chunk to the first worker that asks.</summary>
-    public bool BalancesCurrentFit => fit > 0 && !isFitPinned;
+    public bool BalancesCurrentFit => fitNumber > 0 && !isFitPinned;
 
     public int Worker => coordinator.Id;
 
@@ -50,9 +50,9 @@ internal sealed class CoordinatorQueue(
 
     public void Begin(bool isPinned)
     {
-        fit++;
+        fitNumber++;
         reserved.Clear();
-        passedOn = 0;
+        consumed = 0;
         reservedInFit = 0;
         isFitPinned = isPinned;
         member.SynchronizesRequests = true;
@@ -60,25 +60,25 @@ internal sealed class CoordinatorQueue(
 
     public ChunkGrant Take(ChunkRequest request)
     {
-        if (passedOn == reserved.Count) Reserve(request);
-        IEnumerable<long> trained = reserved.Take(passedOn).Where(chunk => chunk < request.FirstUnfinished);
-        return latest! with { Chunk = reserved[passedOn++], Held = [.. latest!.Held.Except(trained)] };
+        if (consumed == reserved.Count) Reserve(request);
+        IEnumerable<long> trained = reserved.Take(consumed).Where(chunk => chunk < request.FirstUnfinished);
+        return latestGrant! with { Chunk = reserved[consumed++], Held = [.. latestGrant!.Held.Except(trained)] };
     }
 
     public ChunkGrant? Salvage()
     {
         if (coordinator.View.Failure is null) return null;
         // In this order, so that the parameters include every chunk that counts as trained.
-        ChunkGrant? progress = coordinator.FindProgressAsync(fit).Block();
+        ChunkGrant? progress = coordinator.FindProgressAsync(fitNumber).Block();
         return progress is not null && served.TryPullAfterFailure() ? progress : null;
     }
 
     public void WaitForAllWorkers()
     {
         long start = Stopwatch.GetTimestamp();
-        member.AddUp([1]);
+        member.AllReduce([1]);
         served.PullLatest();
-        waited(Stopwatch.GetElapsedTime(start));
+        addWait(Stopwatch.GetElapsedTime(start));
     }
 
     public void UpdateRejoinedRanks()
@@ -89,15 +89,15 @@ internal sealed class CoordinatorQueue(
     private void Reserve(ChunkRequest request)
     {
         long max = Math.Min(CoordinatorState.MaxChunks, 1 + (reservedInFit / ChunksPerIncrease));
-        int count = (int)Math.Clamp(reserved.Count * (BetweenCalls / Stopwatch.GetElapsedTime(calledAt)), 1, max);
+        int count = (int)Math.Clamp(reserved.Count * (TimeBetweenCalls / Stopwatch.GetElapsedTime(calledAt)), 1, max);
         calledAt = Stopwatch.GetTimestamp();
-        latest = coordinator.TakeChunkAsync(fit, isFitPinned, request, count).Block();
-        waited(Stopwatch.GetElapsedTime(calledAt));
+        latestGrant = coordinator.TakeChunkAsync(fitNumber, isFitPinned, request, count).Block();
+        addWait(Stopwatch.GetElapsedTime(calledAt));
 
         reserved.Clear();
-        passedOn = 0;
+        consumed = 0;
         reservedInFit += count;
         int stride = isFitPinned ? Workers : 1;
-        for (int before = count - 1; before >= 0; before--) reserved.Add(latest.Chunk - (before * stride));
+        for (int before = count - 1; before >= 0; before--) reserved.Add(latestGrant.Chunk - (before * stride));
     }
 }

@@ -9,17 +9,17 @@ namespace Skein.Training;
 /// </summary>
 internal sealed class EarlyGradients : IDisposable
 {
-    private const int PieceBytes = 256 << 10;
+    private const int BucketBytes = 256 << 10;
 
     private readonly ParameterServerClient client;
-    private readonly IReadOnlyList<IReadOnlyList<NamedParameter>> pieces;
-    private readonly Dictionary<string, int> places;
+    private readonly IReadOnlyList<IReadOnlyList<NamedParameter>> buckets;
+    private readonly Dictionary<string, int> parameterIndices;
     private readonly BackwardObserver? observer;
     private readonly TaskScheduler inOrder = new ConcurrentExclusiveSchedulerPair().ExclusiveScheduler;
-    private readonly List<Task> sending = [];
+    private readonly List<Task> sends = [];
     private readonly List<(NamedParameter Of, Tensor Gradient, Tensor Sent)> detached = [];
     private bool isLastBackward;
-    private int next;
+    private int nextBucket;
     private Exception? failure;
 
     /// <param name="model">The model to observe.</param>
@@ -28,9 +28,9 @@ internal sealed class EarlyGradients : IDisposable
     public EarlyGradients(nn.Module model, HeldParameters held, ParameterServerClient client)
     {
         this.client = client;
-        places = held.All.Index().ToDictionary(static entry => entry.Item.Name, static entry => entry.Index);
-        pieces = BucketPlan.Refine(BucketPlan.Of(model, new DataParallelOptions { BucketBytes = PieceBytes }, smallFirst: false), ranks: 2);
-        if (pieces.Count > 1) observer = new BackwardObserver(model, pieces, SendComplete);
+        parameterIndices = held.All.Index().ToDictionary(static entry => entry.Item.Name, static entry => entry.Index);
+        buckets = BucketPlan.Refine(BucketPlan.Of(model, new DataParallelOptions { BucketBytes = BucketBytes }, smallFirst: false), ranks: 2);
+        if (buckets.Count > 1) observer = new BackwardObserver(model, buckets, SendCompleteBuckets);
     }
 
     /// <summary>The backward pass begins that leaves the step's whole gradients behind.</summary>
@@ -40,9 +40,9 @@ internal sealed class EarlyGradients : IDisposable
     /// <returns>The places of the parameters whose gradients the servers have.</returns>
     public IReadOnlySet<int> End()
     {
-        Task[] all = [.. sending];
-        (isLastBackward, next) = (false, 0);
-        sending.Clear();
+        Task[] all = [.. sends];
+        (isLastBackward, nextBucket) = (false, 0);
+        sends.Clear();
         observer?.Reset();
         Task.WaitAll(all);
         if (failure is not null)
@@ -52,15 +52,15 @@ internal sealed class EarlyGradients : IDisposable
 
         var sent = new HashSet<int>();
         using var noGradient = no_grad();
-        foreach (((string name, Parameter parameter), Tensor gradient, Tensor wide) in detached)
+        foreach (((string name, Parameter parameter), Tensor gradient, Tensor hostCopy) in detached)
         {
-            using (wide)
+            using (hostCopy)
             using (gradient)
-            using (Tensor? late = parameter.grad)
+            using (Tensor? lateGradient = parameter.grad)
             {
                 // Used outside of its own module, it got another part later, and goes with the push.
-                if (late is null) sent.Add(places[name]);
-                else gradient.add_(late);
+                if (lateGradient is null) sent.Add(parameterIndices[name]);
+                else gradient.add_(lateGradient);
                 parameter.grad = gradient;
             }
         }
@@ -72,12 +72,12 @@ internal sealed class EarlyGradients : IDisposable
     public void Dispose() => observer?.Dispose();
 
     // Runs inside the backward pass, where an exception would end the process: it is kept for the end of the step.
-    private void SendComplete(int call)
+    private void SendCompleteBuckets(int call)
     {
         if (!isLastBackward || failure is not null) return;
         try
         {
-            while (next < pieces.Count - 1 && observer!.IsComplete(next, call)) Send(pieces[next++]);
+            while (nextBucket < buckets.Count - 1 && observer!.IsComplete(nextBucket, call)) Send(buckets[nextBucket++]);
         }
         catch (Exception error)
         {
@@ -85,10 +85,10 @@ internal sealed class EarlyGradients : IDisposable
         }
     }
 
-    private void Send(IReadOnlyList<NamedParameter> piece)
+    private void Send(IReadOnlyList<NamedParameter> bucket)
     {
         var gradients = new Dictionary<int, ParameterMemory>();
-        foreach (NamedParameter entry in piece)
+        foreach (NamedParameter entry in bucket)
         {
             Tensor? gradient = entry.Parameter.grad;
             if (gradient is null || gradient.is_sparse || !gradient.is_contiguous())
@@ -100,12 +100,12 @@ internal sealed class EarlyGradients : IDisposable
             // So that a later part can be told from it.
             entry.Parameter.grad = null;
             // A view of the same memory, unless the gradient is in half precision or on an accelerator.
-            using Tensor single = gradient.to(float32);
-            Tensor wide = HostStaging.ToHost(single).DetachFromDisposeScope();
-            detached.Add((entry, gradient.DetachFromDisposeScope(), wide));
-            gradients.Add(places[entry.Name], new ParameterMemory(HostStaging.Address(wide), wide.numel()));
+            using Tensor asFloat32 = gradient.to(float32);
+            Tensor hostCopy = HostStaging.ToHost(asFloat32).DetachFromDisposeScope();
+            detached.Add((entry, gradient.DetachFromDisposeScope(), hostCopy));
+            gradients.Add(parameterIndices[entry.Name], new ParameterMemory(HostStaging.Address(hostCopy), hostCopy.numel()));
         }
 
-        sending.Add(Task.Factory.StartNew(() => client.PushAhead(gradients), CancellationToken.None, TaskCreationOptions.None, inOrder));
+        sends.Add(Task.Factory.StartNew(() => client.PushAhead(gradients), CancellationToken.None, TaskCreationOptions.None, inOrder));
     }
 }

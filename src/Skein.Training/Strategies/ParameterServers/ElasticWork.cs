@@ -15,27 +15,27 @@ namespace Skein.Training;
 /// <param name="member">The worker.</param>
 /// <param name="workers">The number of workers that the job began with, and of chunks in a step.</param>
 /// <param name="pull">Loads the servers' current parameters into the model.</param>
-/// <param name="waited">Receives the duration of each wait.</param>
-internal sealed class ElasticWork(CoordinatorClient coordinator, JobMember member, int workers, Action pull, Action<TimeSpan> waited)
+/// <param name="addWait">Receives the duration of each wait.</param>
+internal sealed class ElasticWork(CoordinatorClient coordinator, JobMember member, int workers, Action pull, Action<TimeSpan> addWait)
     : IElasticWork
 {
     // Servers remember the applied chunks of the last two blocks.
     private const int ChunksPerBlock = 1 << 16;
 
     // The job's state when no lost worker held a chunk.
-    private JobView? settled;
-    private (int Block, int Chunk)? current;
+    private JobView? viewWithoutOrphans;
+    private (int Block, int Chunk)? currentPushId;
     private long chunksOfEarlierFits;
-    private long metAt;
+    private long lastBarrierStep;
     private bool hasJoined;
 
     public bool IsDispensable => member.IsDispensable;
 
     public long Join()
     {
-        chunksOfEarlierFits += metAt * workers;
-        metAt = 0;
-        settled = null;
+        chunksOfEarlierFits += lastBarrierStep * workers;
+        lastBarrierStep = 0;
+        viewWithoutOrphans = null;
         if (hasJoined) return 0;
         hasJoined = true;
         coordinator.KeepsJobOpen = true;
@@ -49,35 +49,35 @@ internal sealed class ElasticWork(CoordinatorClient coordinator, JobMember membe
 
     public void BeginChunk(long chunk)
     {
-        (long block, long place) = Math.DivRem(chunksOfEarlierFits + chunk, ChunksPerBlock);
-        current = ((int)block, (int)place);
+        (long block, long indexInBlock) = Math.DivRem(chunksOfEarlierFits + chunk, ChunksPerBlock);
+        currentPushId = ((int)block, (int)indexInBlock);
     }
 
     /// <summary>Returns the name by which servers recognize the next push if it is repeated; null if it is not of a chunk.</summary>
     public (int Block, int Chunk)? ConsumePushId()
     {
-        (int, int)? name = current;
-        current = null;
-        return name;
+        (int, int)? id = currentPushId;
+        currentPushId = null;
+        return id;
     }
 
     public long[] Adopt(long step)
     {
         JobView view = coordinator.View;
-        if (member.Id != 0 || step == 0 || ReferenceEquals(view, settled)) return [];
+        if (member.Id != 0 || step == 0 || ReferenceEquals(view, viewWithoutOrphans)) return [];
         (long[] chunks, bool hasMore) = coordinator.AdoptChunksAsync(step).Block();
-        settled = hasMore ? null : view;
+        viewWithoutOrphans = hasMore ? null : view;
         return chunks;
     }
 
     public long[] AdoptAll(long step)
     {
         long start = Stopwatch.GetTimestamp();
-        member.AddUp([1]);
-        waited(Stopwatch.GetElapsedTime(start));
-        metAt = step;
+        member.AllReduce([1]);
+        addWait(Stopwatch.GetElapsedTime(start));
+        lastBarrierStep = step;
         // The sum's reply may overtake the view without the lost worker.
-        settled = null;
+        viewWithoutOrphans = null;
         long[] chunks = Adopt(step);
         if (chunks.Length > 0) pull();
         return chunks;

@@ -8,8 +8,8 @@ namespace Skein.Training;
 /// <param name="model">The worker's model.</param>
 /// <param name="served">Its parameters, which are open.</param>
 /// <param name="isSynchronous">Whether the servers add up all workers' gradients before they update.</param>
-/// <param name="waited">Receives the duration of each wait.</param>
-internal sealed class GradientPushes(nn.Module model, ServedParameters served, bool isSynchronous, Action<TimeSpan> waited) : IDisposable
+/// <param name="addWait">Receives the duration of each wait.</param>
+internal sealed class GradientPushes(nn.Module model, ServedParameters served, bool isSynchronous, Action<TimeSpan> addWait) : IDisposable
 {
     private EarlyGradients? early;
     private long clock = served.Client!.StartClock;
@@ -39,7 +39,7 @@ internal sealed class GradientPushes(nn.Module model, ServedParameters served, b
         {
             long start = Stopwatch.GetTimestamp();
             sent = early.End();
-            waited(Stopwatch.GetElapsedTime(start));
+            addWait(Stopwatch.GetElapsedTime(start));
         }
 
         step.Batch?.LocalNorm.Measure(step, local);
@@ -54,7 +54,7 @@ internal sealed class GradientPushes(nn.Module model, ServedParameters served, b
     /// <param name="local">What this worker found.</param>
     /// <param name="weight">This push's part of the weight by which the servers divide a global batch's gradient.</param>
     /// <param name="sentAhead">See <see cref="StepPush.SentAhead"/>.</param>
-    public StepOutcome Exchange(
+    public StepOutcome PushPull(
         TrainingStep step, IReadOnlyList<ParameterMemory> gradients, IReadOnlyList<RowGradients> rows, double learningRate,
         StepOutcome local, double weight, IReadOnlySet<int> sentAhead)
     {
@@ -76,7 +76,7 @@ internal sealed class GradientPushes(nn.Module model, ServedParameters served, b
         };
         long start = Stopwatch.GetTimestamp();
         PullAnswer answer = served.PushPull(push);
-        waited(Stopwatch.GetElapsedTime(start));
+        addWait(Stopwatch.GetElapsedTime(start));
         return isSynchronous ? new StepOutcome((float)answer.Loss, answer.Stop, addsUpToMean ? 1 : (float)answer.Weight) : local;
     }
 

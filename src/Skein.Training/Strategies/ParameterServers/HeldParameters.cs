@@ -22,14 +22,14 @@ internal sealed class HeldParameters
 
     /// <summary>Those of <paramref name="model"/>.</summary>
     /// <param name="model">The model.</param>
-    /// <param name="copies">Returns the copies that stand for parameters in half precision, and others as they are.</param>
+    /// <param name="masterWeightsOf">Returns the copies that stand for parameters in half precision, and others as they are.</param>
     /// <exception cref="NotSupportedException">One that requires a gradient cannot be held; names it.</exception>
-    public static HeldParameters Of(nn.Module model, Func<IReadOnlyList<Parameter>, IReadOnlyList<Parameter>> copies)
+    public static HeldParameters Of(nn.Module model, Func<IReadOnlyList<Parameter>, IReadOnlyList<Parameter>> masterWeightsOf)
     {
         IReadOnlyList<NamedParameter> parameters = ModelParameters.Of(model);
         foreach ((string name, Parameter parameter) in parameters)
         {
-            if (parameter.requires_grad && !CanBe(parameter))
+            if (parameter.requires_grad && !CanBeHeld(parameter))
             {
                 string order = parameter.is_contiguous() ? "" : ", and not contiguous";
                 throw new NotSupportedException(
@@ -39,20 +39,20 @@ internal sealed class HeldParameters
         }
 
         IReadOnlySet<string> frozenBase = Lora.BaseNames(model);
-        NamedParameter[] held = [.. parameters.Where(entry => CanBe(entry.Parameter) && !frozenBase.Contains(entry.Name))];
-        IReadOnlyList<Parameter> values = copies([.. held.Select(static entry => entry.Parameter)]);
+        NamedParameter[] held = [.. parameters.Where(entry => CanBeHeld(entry.Parameter) && !frozenBase.Contains(entry.Name))];
+        IReadOnlyList<Parameter> values = masterWeightsOf([.. held.Select(static entry => entry.Parameter)]);
         return new HeldParameters([.. held.Zip(values, static (entry, value) => entry with { Parameter = value })]);
     }
 
     /// <summary>Tells whether servers can hold a parameter.</summary>
-    public static bool CanBe(Parameter parameter) =>
+    public static bool CanBeHeld(Parameter parameter) =>
         (parameter.dtype == ScalarType.Float32 || MasterWeights.IsNeededFor(parameter)) && parameter.is_contiguous();
 
     /// <summary>Checks that all workers train the same of them. Collective.</summary>
     /// <exception cref="InvalidOperationException">They do not; on every worker, naming the first.</exception>
     public void CheckSameTrainable(JobMember member)
     {
-        SumResult all = member.AddUp([.. All.Select(static entry => entry.Parameter.requires_grad ? 1.0 : 0)]);
+        SumResult all = member.AllReduce([.. All.Select(static entry => entry.Parameter.requires_grad ? 1.0 : 0)]);
         foreach (((string name, Parameter parameter), double trained) in All.Zip(all.Sums))
         {
             if (trained == 0 || trained == all.Workers.Count) continue;

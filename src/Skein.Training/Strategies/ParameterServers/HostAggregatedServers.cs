@@ -30,7 +30,7 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
     private HeldParameters? held;
     private Parameter[] trained = [];
     private SharedBuffer<float>? buffer;
-    private StepOutcome last;
+    private StepOutcome lastOutcome;
 
     private HostAggregatedServers(ProcessGroup world, ProcessGroup host, ParameterServerStrategy? leader, JobSettings settings)
     {
@@ -76,9 +76,9 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
         }
 
         options ??= ParameterServerOptions.FromEnvironment();
-        (int index, int place) = Math.DivRem(world.Rank, ranksPerHost);
+        (int index, int localRank) = Math.DivRem(world.Rank, ranksPerHost);
         ProcessGroup host = (await world.SplitAsync(index, world.Rank).ConfigureAwait(false))!;
-        ParameterServerStrategy? leader = place == 0
+        ParameterServerStrategy? leader = localRank == 0
             ? await ParameterServerStrategy.JoinAsync(options with { Rank = index }, cancellationToken).ConfigureAwait(false)
             : null;
         JobSettings settings = BroadcastSettings(host, leader?.Settings);
@@ -99,21 +99,21 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
         }
 
         VectorLimit.CheckTrainable(model, "gradient aggregation on hosts");
-        var now = HeldParameters.Of(model, OptimizedOf);
-        if (held is not null) ModelParameters.CheckSame(held.All, now.All);
-        Parameter[] trainable = [.. now.Trained.Select(static entry => entry.Parameter)];
+        var current = HeldParameters.Of(model, OptimizedOf);
+        if (held is not null) ModelParameters.CheckSame(held.All, current.All);
+        Parameter[] trainable = [.. current.Trained.Select(static entry => entry.Parameter)];
         if (isChanged) Replicas.Check(world, model);
         bool hasCopies = ShareMasterWeights(leader);
         leader?.Attach(model);
         if (isChanged)
         {
             buffer?.Dispose();
-            buffer = host.AllocateShared<float>(checked((int)trainable.Sum(static parameter => parameter.numel() + 1) + Extra));
+            buffer = host.AllocateShared<float>(checked((int)trainable.Sum(static parameter => parameter.numel() + 1) + ScalarCount));
         }
 
         Replicas.Unify(host, model);
-        if (hasCopies) Replicas.Broadcast(host, now.All.Select(static entry => entry.Parameter));
-        (this.model, held, trained) = (model, now, trainable);
+        if (hasCopies) Replicas.Broadcast(host, current.All.Select(static entry => entry.Parameter));
+        (this.model, held, trained) = (model, current, trainable);
     }
 
     /// <inheritdoc/>
@@ -142,14 +142,14 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
     {
         ArgumentNullException.ThrowIfNull(step);
         leader?.BeginFit();
-        double rate = leader?.Rates.Accept(step.Optimizer) ?? 0;
+        double rate = leader?.Rates.SynchronizeOptimizer(step.Optimizer) ?? 0;
         float loss = step.BackwardMeasured(1).Loss;
         step.Probe?.Check();
         MoveGradientsToMasters();
         step.HasChanged = true;
         long start = Stopwatch.GetTimestamp();
-        Span<float> all = buffer!.GetSpan(), values = all[..^(Extra + trained.Length)];
-        Span<float> present = all[values.Length..^Extra], scalars = all[^Extra..];
+        Span<float> all = buffer!.GetSpan(), values = all[..^(ScalarCount + trained.Length)];
+        Span<float> present = all[values.Length..^ScalarCount], scalars = all[^ScalarCount..];
         Gradients.Flatten(trained, values, present);
         scalars[0] = loss;
         scalars[1] = (float)step.Weight;
@@ -163,13 +163,13 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
         if (!synchronous)
         {
             if (weight == 0) present.Clear();
-            if (part > 0) last = outcome with { Loss = outcome.Loss / part, Weight = step.IsSum ? weight / part : 1 };
-            outcome = last with { Stop = stop };
+            if (part > 0) lastOutcome = outcome with { Loss = outcome.Loss / part, Weight = step.IsSum ? weight / part : 1 };
+            outcome = lastOutcome with { Stop = stop };
         }
 
         if (leader is not null)
         {
-            outcome = leader.Exchange(step, Memory(present), [], rate, outcome, weight, sentAhead: new HashSet<int>());
+            outcome = leader.PushPull(step, LocateGradients(present), [], rate, outcome, weight, sentAhead: new HashSet<int>());
         }
 
         Span<float> hostOutcome = [outcome.Loss, outcome.Weight, outcome.Stop ? 1 : 0];
@@ -184,7 +184,7 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
     {
         leader?.Finish();
         Replicas.Broadcast(world, trained);
-        GiveParameters();
+        CopyMastersToModel();
     }
 
     /// <inheritdoc/>
@@ -203,16 +203,16 @@ public sealed class HostAggregatedServers : Strategy, IServedModel
     }
 
     // After the gradients and how many ranks have one of each: the loss, its weight, the part of the global batch, and the wish to stop.
-    private const int Extra = 4;
+    private const int ScalarCount = 4;
 
     private void BroadcastParametersOnHost()
     {
         Replicas.Broadcast(host, trained);
-        GiveParameters();
+        CopyMastersToModel();
     }
 
     /// <summary>The sums of gradients, one for each parameter that servers hold.</summary>
-    private ParameterMemory[] Memory(ReadOnlySpan<float> present)
+    private ParameterMemory[] LocateGradients(ReadOnlySpan<float> present)
     {
         var memory = new ParameterMemory[held!.All.Count];
         nint address = buffer!.Pointer;

@@ -14,8 +14,8 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
     private Task<bool>? preemption;
     private long sums;
     private long comparisons;
-    private long told;
-    private long rules;
+    private long broadcasts;
+    private long ruleUpdates;
     private volatile bool isAbandoned;
     private bool disposed;
 
@@ -37,21 +37,21 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
     /// <summary>Whether this worker saves after a failure. One that has waited in vain for the others cannot rely on worker 0.</summary>
     public bool SavesLast => isAbandoned || !IsDispensable;
 
-    /// <summary>Whether a queue brings all workers to the same step for <see cref="OfAny"/>.</summary>
+    /// <summary>Whether a queue brings all workers to the same step for <see cref="AllReduceRequests"/>.</summary>
     public bool SynchronizesRequests { get; set; }
 
     /// <summary>
     /// True if a worker that the job cannot do without has asked all to save and end; for workers that do not meet in their steps.
     /// </summary>
-    public bool IsPreempted => !settings.Elastic && (preemption ??= ListenAsync()) is { IsCompletedSuccessfully: true, Result: true };
+    public bool IsPreempted => !settings.Elastic && (preemption ??= WaitForPreemptionAsync()) is { IsCompletedSuccessfully: true, Result: true };
 
     /// <summary>Adds values up over all workers: in an elastic job those that there are.</summary>
     /// <exception cref="ParameterServerException">A worker has left a job that is not elastic, or the job failed.</exception>
-    public SumResult AddUp(double[] local)
+    public SumResult AllReduce(double[] local)
     {
-        SumResult result = Guard(() => coordinator.SumAsync($"sum-{sums++}", local).Block());
-        if (settings.Elastic) Place(result.Workers);
-        else if (result.Workers.Count < WorldSize) throw Missing(result.Workers);
+        SumResult result = FailOnError(() => coordinator.SumAsync($"sum-{sums++}", local).Block());
+        if (settings.Elastic) UpdateRank(result.Workers);
+        else if (result.Workers.Count < WorldSize) throw CreateMissingWorkersError(result.Workers);
         return result;
     }
 
@@ -61,14 +61,14 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
     /// <summary>
     /// Compares what all workers have to have in common, as worker 0 says it. A job that is not elastic ends if it differs.
     /// </summary>
-    /// <param name="facts">As <see cref="IOtherRanks.Difference"/> has them.</param>
+    /// <param name="facts">As <see cref="IOtherRanks.FindDifference"/> has them.</param>
     /// <returns>What differs here; null on worker 0.</returns>
-    public string? Difference(string[] facts)
+    public string? FindDifference(string[] facts)
     {
         string name = $"agreement-{comparisons++}";
-        string? difference = Guard(() =>
+        string? difference = FailOnError(() =>
         {
-            if (Id != 0) return Replicas.Difference([(0, Told(name)), (Id, facts)]);
+            if (Id != 0) return Replicas.Difference([(0, FetchFacts(name)), (Id, facts)]);
             coordinator.KeepAsync(name, Encoding.UTF8.GetBytes(string.Join('\n', facts))).Block();
             return null;
         });
@@ -79,12 +79,12 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
     }
 
     /// <summary>Returns what worker 0 says, and waits for it.</summary>
-    public long OfFirst(long local) => Broadcast($"of-first-{told++}", local);
+    public long BroadcastFromFirst(long local) => Broadcast($"of-first-{broadcasts++}", local);
 
     /// <summary>Waits until worker 0 has set the servers' rules. Counted apart, since an extra worker may take no step in a fit.</summary>
-    public void AwaitRules() => Broadcast($"rules-{rules++}", 0);
+    public void AwaitRules() => Broadcast($"rules-{ruleUpdates++}", 0);
 
-    public ControlRequests OfAny(ControlRequests local)
+    public ControlRequests AllReduceRequests(ControlRequests local)
     {
         if (!SynchronizesRequests && !Consistency.Parse(settings.Consistency).Synchronous)
         {
@@ -95,7 +95,7 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
 
         bool mayLeaveAlone = IsDispensable && local.HasFlag(ControlRequests.Cancel);
         if (mayLeaveAlone) local &= ~ControlRequests.Cancel;
-        var counts = AddUp(
+        var counts = AllReduce(
             [(int)(local & ControlRequests.Cancel), (int)(local & ControlRequests.Save), (int)(local & ControlRequests.Finish)]).Sums;
         if (mayLeaveAlone && counts[0] == 0) coordinator.LeaveAsync().Block();
         // A cancelled fit has not ended well, but one that a callback stops has.
@@ -124,7 +124,7 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
     {
         coordinator.KeepsJobOpen = false;
         SumResult all = coordinator.SumAsync($"meeting-{sums++}", new double[] { 1 }).Block();
-        Place(all.Workers);
+        UpdateRank(all.Workers);
         SynchronizesRequests = false;
     }
 
@@ -132,7 +132,7 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
     public void Fail(string message) => coordinator.FailAsync(message).Block();
 
     /// <summary>Makes a call. Whatever the program makes of its error: a worker of which one failed has not finished well.</summary>
-    public T Guard<T>(Func<T> call)
+    public T FailOnError<T>(Func<T> call)
     {
         try
         {
@@ -145,8 +145,8 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
         }
     }
 
-    /// <inheritdoc cref="Guard{T}"/>
-    public void Guard(Action call) => Guard(() =>
+    /// <inheritdoc cref="FailOnError{T}"/>
+    public void FailOnError(Action call) => FailOnError(() =>
     {
         call();
         return true;
@@ -162,13 +162,13 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
         await coordinator.DisposeAsync().ConfigureAwait(false);
     }
 
-    private async Task<bool> ListenAsync()
+    private async Task<bool> WaitForPreemptionAsync()
     {
         while (!leaving.IsCancellationRequested && !coordinator.JobEnded.IsCancellationRequested)
         {
-            Task asking = coordinator.FetchAsync(CoordinatorClient.Preemption, leaving.Token);
-            await asking.ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
-            if (asking.IsCompletedSuccessfully) return true;
+            Task fetch = coordinator.FetchAsync(CoordinatorClient.Preemption, leaving.Token);
+            await fetch.ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+            if (fetch.IsCompletedSuccessfully) return true;
             // The coordinator ends every wait after the job's timeout. Whatever else is wrong with it, a step tells.
             await Task.Delay(TimeSpan.FromSeconds(1), leaving.Token).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
         }
@@ -176,23 +176,23 @@ internal sealed class JobMember(CoordinatorClient coordinator, JobSettings setti
         return false;
     }
 
-    private long Broadcast(string name, long local) => Guard(() =>
+    private long Broadcast(string name, long local) => FailOnError(() =>
     {
         if (Id != 0) return BitConverter.ToInt64(coordinator.FetchAsync(name).Block().Span);
         coordinator.KeepAsync(name, BitConverter.GetBytes(local)).Block();
         return local;
     });
 
-    private string[] Told(string name) =>
+    private string[] FetchFacts(string name) =>
         Encoding.UTF8.GetString(coordinator.FetchAsync(name).Block().Span).Split('\n');
 
-    private void Place(IReadOnlyList<int> workers)
+    private void UpdateRank(IReadOnlyList<int> workers)
     {
         WorldSize = workers.Count;
         Rank = workers.Index().First(worker => worker.Item == coordinator.Id).Index;
     }
 
-    private ParameterServerException Missing(IReadOnlyList<int> present)
+    private ParameterServerException CreateMissingWorkersError(IReadOnlyList<int> present)
     {
         Failed = true;
         int[] absent = [.. Enumerable.Range(0, WorldSize).Except(present)];

@@ -38,13 +38,13 @@ public static class JobOptimizer
     /// <param name="optimizer">The trainer's.</param>
     /// <param name="job">What the servers run.</param>
     /// <param name="parameters">What they update, by name.</param>
-    /// <param name="copyOf">Returns what stands for a parameter among these; the optimizer may have either.</param>
+    /// <param name="optimizedOf">Returns what stands for a parameter among these; the optimizer may have either.</param>
     /// <exception cref="InvalidOperationException">It is another one, or is over other parameters; says what to do.</exception>
     internal static void Check(
-        optim.Optimizer optimizer, ServerOptimizerOptions job, IReadOnlyList<NamedParameter> parameters, Func<Parameter, Parameter> copyOf)
+        optim.Optimizer optimizer, ServerOptimizerOptions job, IReadOnlyList<NamedParameter> parameters, Func<Parameter, Parameter> optimizedOf)
     {
         ParamGroup[] groups = [.. optimizer.ParamGroups.OfType<ParamGroup>()];
-        HashSet<Tensor> optimized = new(groups.SelectMany(static group => group.Parameters).Select(copyOf), ModelParameters.Identity);
+        HashSet<Tensor> optimized = new(groups.SelectMany(static group => group.Parameters).Select(optimizedOf), ModelParameters.Identity);
         if (parameters.FirstOrDefault(entry => !optimized.Contains(entry.Parameter)) is { Name: { } missing })
         {
             throw new InvalidOperationException(
@@ -82,16 +82,16 @@ public static class JobOptimizer
     /// <param name="job">What the servers run.</param>
     /// <param name="parameters">What they hold, by name; frozen ones too.</param>
     /// <param name="rates">The part of a push's learning rate that each group has.</param>
-    /// <param name="copyOf">As for <see cref="Check"/>.</param>
-    internal static ParameterRule[] Rules(
+    /// <param name="optimizedOf">As for <see cref="Check"/>.</param>
+    internal static ParameterRule[] CreateRules(
         optim.Optimizer optimizer, ServerOptimizerOptions job, IReadOnlyList<NamedParameter> parameters, IReadOnlyList<double> rates,
-        Func<Parameter, Parameter> copyOf)
+        Func<Parameter, Parameter> optimizedOf)
     {
         var rules = new Dictionary<Tensor, ParameterRule>(ModelParameters.Identity);
         foreach ((int index, ParamGroup group) in optimizer.ParamGroups.OfType<ParamGroup>().Index())
         {
             var rule = new ParameterRule(rates[index], Describe(group).Options!.WeightDecay);
-            foreach (Parameter parameter in group.Parameters) rules[copyOf(parameter)] = rule;
+            foreach (Parameter parameter in group.Parameters) rules[optimizedOf(parameter)] = rule;
         }
 
         return [.. parameters.Select(entry => rules.GetValueOrDefault(entry.Parameter, new ParameterRule(1, job.WeightDecay)))];
@@ -111,7 +111,7 @@ public static class JobOptimizer
                 },
                 sgd.maximize == true ? "with maximize enabled"
                     : sgd.nesterov == true ? "with Nesterov momentum"
-                    : sgd.dampening is > 0 and var damped ? $"with dampening {Text(damped)}" : null),
+                    : sgd.dampening is > 0 and var dampening ? $"with dampening {Text(dampening)}" : null),
             ParamGroup<Adam.Options> { Options: var adam } => (
                 OfAdam(adam.beta1, adam.beta2, adam.eps, adam.amsgrad, adam.weight_decay),
                 adam.maximize == true ? "with maximize enabled" : null),
@@ -129,7 +129,7 @@ public static class JobOptimizer
                     Epsilon = adagrad.eps ?? 1e-10,
                     WeightDecay = adagrad.weight_decay ?? 0,
                 },
-                adagrad.lr_decay is > 0 and var falling ? $"with learning-rate decay {Text(falling)}"
+                adagrad.lr_decay is > 0 and var decay ? $"with learning-rate decay {Text(decay)}"
                     : adagrad.initial_accumulator_value is > 0 and var initial ? $"with initial accumulator value {Text(initial)}" : null),
             _ => (default(ServerOptimizerOptions), "(a custom optimizer)"),
         };

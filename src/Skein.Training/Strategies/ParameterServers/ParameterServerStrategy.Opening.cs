@@ -17,13 +17,13 @@ public sealed partial class ParameterServerStrategy
     {
         ArgumentNullException.ThrowIfNull(model);
         pushes?.RemoveHooks();
-        served.LookAhead(null);
-        member.Guard(() =>
+        served.PlanPrefetch(null);
+        member.FailOnError(() =>
         {
             try
             {
-                if (this.model is null) Open(model);
-                else Return(model);
+                if (this.model is null) RegisterModel(model);
+                else Reattach(model);
             }
             catch (Exception error) when (!Settings.Elastic)
             {
@@ -35,13 +35,13 @@ public sealed partial class ParameterServerStrategy
         this.model = model;
     }
 
-    private void Return(nn.Module model)
+    private void Reattach(nn.Module model)
     {
         served.Rebind(HeldParameters.Of(model, OptimizedOf));
         Rates.Invalidate();
 
         // Of a fit that failed, the others are in the middle.
-        if (taking) return;
+        if (isPushing) return;
         if (Settings.Elastic && fits == 0)
         {
             // The others are at work, and more may come.
@@ -54,25 +54,25 @@ public sealed partial class ParameterServerStrategy
         served.BroadcastChanges();
     }
 
-    private void Open(nn.Module model)
+    private void RegisterModel(nn.Module model)
     {
         served.Open(model, HeldParameters.Of(model, OptimizedOf), options);
         UsesNextBatch = served.Embeddings.Count > 0;
         // Overlap hid 44% of a CNN's transfer time at 200 Mbit/s, but cost an MLP 14% of its throughput on a host without a free core.
         bool overlaps = options.Overlap ?? (!served.Client!.IsLocal || Environment.ProcessorCount > Settings.Workers + Settings.Servers);
         pushes = new GradientPushes(model, served, Synchronous, AddWait) { Overlaps = overlaps, Elastic = elastic };
-        using var fixedState = FixedState.Of(model, served.Held!, coordinator.Id);
-        mayStartAlone = Settings.Elastic || BroadcastWhetherToStartAlone(fixedState);
-        if (mayStartAlone) fixedState.BroadcastThroughCoordinator(coordinator);
-        else fixedState.Unify(member.AddUp);
+        using var unservedState = UnservedState.Of(model, served.Held!, coordinator.Id);
+        mayStartAlone = Settings.Elastic || BroadcastWhetherToStartAlone(unservedState);
+        if (mayStartAlone) unservedState.BroadcastThroughCoordinator(coordinator);
+        else unservedState.BroadcastIfDifferent(member.AllReduce);
     }
 
     // A slow host also starts slowly. The workers of one host start at about the same time, and would only divide a short fit badly.
-    private bool BroadcastWhetherToStartAlone(FixedState fixedState)
+    private bool BroadcastWhetherToStartAlone(UnservedState unservedState)
     {
         if (queue is not { AllowsSharing: true }) return false;
         bool isLoopback = IPAddress.TryParse(options.CoordinatorHost, out IPAddress? address) && IPAddress.IsLoopback(address);
-        bool pays = (options.SpansHosts ?? !isLoopback) && IsAttachingForTrainer && fixedState.IsSmall;
-        return member.OfFirst(pays ? 1 : 0) == 1;
+        bool isWorthwhile = (options.SpansHosts ?? !isLoopback) && IsAttachingForTrainer && unservedState.IsSmall;
+        return member.BroadcastFromFirst(isWorthwhile ? 1 : 0) == 1;
     }
 }

@@ -22,7 +22,7 @@ public sealed partial class ParameterServerStrategy
 
     IEnumerable<StateTensor> IServedModel.PullState() => served.PullState();
 
-    void IServedModel.PushState(TrainingState saved) => member.Guard(() =>
+    void IServedModel.PushState(TrainingState saved) => member.FailOnError(() =>
     {
         served.PushState(saved);
         NoteResumed(saved);

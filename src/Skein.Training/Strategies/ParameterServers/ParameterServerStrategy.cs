@@ -66,8 +66,8 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
     private bool mayStartAlone;
     private long? staleness;
     private int fits;
-    private StepOutcome last;
-    private bool taking;
+    private StepOutcome lastOutcome;
+    private bool isPushing;
 
     private ParameterServerStrategy(ParameterServerOptions options, CoordinatorClient coordinator)
     {
@@ -79,7 +79,7 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
         member = new JobMember(coordinator, Settings);
         Others = member;
         coordinator.JobEnded.Register(AnnounceSalvage);
-        served = new ServedParameters(coordinator, member, Settings, GiveParameters);
+        served = new ServedParameters(coordinator, member, Settings, CopyMastersToModel);
         Rates = new ServerRates(served, member, Settings.Optimizer, OptimizedOf);
         if (Settings.Elastic) elastic = new ElasticWork(coordinator, member, Settings.Workers, served.PullLatest, AddWait);
         if (CoordinatorQueue.IsUsed(Settings)) queue = new(coordinator, member, Settings, served, AddWait) { Elastic = elastic };
@@ -136,7 +136,7 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
     public static async Task<ParameterServerStrategy> JoinAsync(
         nn.Module model, optim.Optimizer optimizer, ParameterServerOptions? options = null,
         CancellationToken cancellationToken = default) =>
-        await JoinedAsync(JoinAsync(options, cancellationToken), model, optimizer).ConfigureAwait(false);
+        await AttachWhenJoinedAsync(JoinAsync(options, cancellationToken), model, optimizer).ConfigureAwait(false);
 
     /// <summary>Returns the cumulative statistics of each server shard.</summary>
     public async Task<IReadOnlyList<ShardStatistics>> GetStatisticsAsync(CancellationToken cancellationToken = default)
@@ -180,10 +180,10 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
     protected override StepOutcome Step(TrainingStep step)
     {
         ArgumentNullException.ThrowIfNull(step);
-        return member.Guard(() => Push(step));
+        return member.FailOnError(() => TrainStep(step));
     }
 
-    private StepOutcome Push(TrainingStep step)
+    private StepOutcome TrainStep(TrainingStep step)
     {
         if (Settings.Elastic && step.Batch is null)
         {
@@ -193,7 +193,7 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
         }
 
         BeginFit();
-        double rate = Rates.Accept(step.Optimizer);
+        double rate = Rates.SynchronizeOptimizer(step.Optimizer);
 
         (StepOutcome local, IReadOnlySet<int> sent) = pushes!.Backward(step);
         step.Probe?.Check();
@@ -201,24 +201,24 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
         using var gradients = new StepGradients(served.Held!, served.Embeddings);
         if (step.Weight == 0 && !Synchronous) gradients.Clear();
         step.HasChanged = true;
-        served.LookAhead(step.Batch);
-        long pulled = served.Client!.Updates;
-        StepOutcome outcome = Exchange(step, gradients.Memory, gradients.Rows, rate, local, step.Weight, sent);
+        served.PlanPrefetch(step.Batch);
+        long updatesAtPull = served.Client!.Updates;
+        StepOutcome outcome = PushPull(step, gradients.Memory, gradients.Rows, rate, local, step.Weight, sent);
 
         // Where every worker tells its own loss, one without samples has none in this step.
         if (Synchronous) return outcome;
-        staleness = pulled < 0 ? null : Math.Max(0, served.Client.Updates - pulled - 1);
+        staleness = updatesAtPull < 0 ? null : Math.Max(0, served.Client.Updates - updatesAtPull - 1);
         float scale = (float)step.ScaleOfOwn;
-        if (step.HasSamples) last = local with { Loss = scale * local.Loss, Weight = scale * local.Weight };
-        return last with { Stop = outcome.Stop || member.IsPreempted };
+        if (step.HasSamples) lastOutcome = local with { Loss = scale * local.Loss, Weight = scale * local.Weight };
+        return lastOutcome with { Stop = outcome.Stop || member.IsPreempted };
     }
 
-    /// <inheritdoc cref="GradientPushes.Exchange"/>
-    internal StepOutcome Exchange(
+    /// <inheritdoc cref="GradientPushes.PushPull"/>
+    internal StepOutcome PushPull(
         TrainingStep step, IReadOnlyList<ParameterMemory> gradients, IReadOnlyList<RowGradients> rows, double learningRate,
         StepOutcome local, double weight, IReadOnlySet<int> sentAhead)
     {
-        StepOutcome outcome = pushes!.Exchange(step, gradients, rows, learningRate, local, weight, sentAhead);
+        StepOutcome outcome = pushes!.PushPull(step, gradients, rows, learningRate, local, weight, sentAhead);
         member.ReportProgress();
         // A fit that was cancelled has not ended well; a loop of one's own ends as it wants to.
         member.Failed |= outcome.Stop && IsFitting;
@@ -228,8 +228,8 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
     /// <summary>Takes part in the steps that come, until <see cref="Strategy.Complete"/>.</summary>
     internal void BeginFit()
     {
-        if (taking) return;
-        taking = true;
+        if (isPushing) return;
+        isPushing = true;
 
         // The servers wait for nobody who has completed a fit; now they have to again, before anybody's first push.
         if (fits > 0) pushes!.Resume();
@@ -247,28 +247,28 @@ public sealed partial class ParameterServerStrategy : Strategy, IServedModel, ID
     protected internal override void Finish()
     {
         long start = Stopwatch.GetTimestamp();
-        served.LookAhead(null);
+        served.PlanPrefetch(null);
         served.Client!.Leave();
         member.EndFit();
         served.PullLatest();
-        served.RecordValues();
+        served.RecordDigest();
         CommunicationTime += Stopwatch.GetElapsedTime(start);
-        IsFitting = taking = false;
+        IsFitting = isPushing = false;
     }
 
     /// <inheritdoc/>
     protected override void BroadcastBuffers() => served.BroadcastBuffers();
 
     /// <inheritdoc/>
-    protected internal override void Sum(Span<double> values) => member.AddUp(values.ToArray()).Sums.ToArray().CopyTo(values);
+    protected internal override void Sum(Span<double> values) => member.AllReduce(values.ToArray()).Sums.ToArray().CopyTo(values);
 
     // Waits for at most 5 s until the coordinator knows.
     /// <inheritdoc/>
     protected override async ValueTask OnLeaveAsync()
     {
         member.Failed |= IsFitting;
-        if (taking && !member.Failed) StopPushing();
-        taking = false;
+        if (isPushing && !member.Failed) StopPushing();
+        isPushing = false;
         pushes?.Dispose();
         served.Dispose();
         await member.DisposeAsync().ConfigureAwait(false);

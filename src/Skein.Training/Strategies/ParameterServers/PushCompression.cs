@@ -34,7 +34,7 @@ internal sealed class PushCompression(CompressionSpec spec, IReadOnlyList<NamedP
     }
 
     /// <summary>The servers have what was encoded: the rest is for the next push.</summary>
-    public void Settle()
+    public void CommitResiduals()
     {
         foreach ((int parameter, int start, int length) in encoded)
         {
@@ -57,12 +57,12 @@ internal sealed class PushCompression(CompressionSpec spec, IReadOnlyList<NamedP
 
         var payload = new byte[codec.MaxEncodedLength(gradient.Length)];
         if (!spec.HasErrorFeedback) return payload.AsMemory(0, codec.Encode(gradient, payload));
-        Span<float> wanted = pendingResidual[parameter].AsSpan((int)start, gradient.Length);
-        TensorPrimitives.Add(gradient, residual[parameter].AsSpan((int)start, gradient.Length), wanted);
-        int length = codec.Encode(wanted, payload);
+        Span<float> corrected = pendingResidual[parameter].AsSpan((int)start, gradient.Length);
+        TensorPrimitives.Add(gradient, residual[parameter].AsSpan((int)start, gradient.Length), corrected);
+        int length = codec.Encode(corrected, payload);
         var sent = new float[gradient.Length];
         codec.Decode(payload.AsSpan(0, length), sent);
-        TensorPrimitives.Subtract(wanted, sent, wanted);
+        TensorPrimitives.Subtract(corrected, sent, corrected);
         encoded.Add((parameter, (int)start, gradient.Length));
         return payload.AsMemory(0, length);
     }

@@ -47,7 +47,7 @@ public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>
     public EmbeddingSpec Spec { get; }
 
     /// <summary>The rows that come with the parameters of the step under way, each once, by ascending index; null for none.</summary>
-    internal RowPull? Ahead { get; private set; }
+    internal RowPull? Prefetched { get; private set; }
 
     private ParameterServerClient Servers => client ?? throw new InvalidOperationException(
         $"the table '{Spec.Name}' is on parameter servers: attach a ParameterServerStrategy to the model first");
@@ -67,7 +67,7 @@ public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>
         }
 
         if (input.numel() == 0) return zeros([.. input.shape, Spec.Dimension], type, device: input.device);
-        (Tensor distinct, Tensor? inverse, _) = Flat(input).unique(return_inverse: true);
+        (Tensor distinct, Tensor? inverse, _) = FlattenIndices(input).unique(return_inverse: true);
         long[] ids = distinct.data<long>().ToArray();
         var values = new float[ids.Length * Spec.Dimension];
         if (!training || !TryCopyPrefetched(ids, values)) servers.PullRows(table, ids, values);
@@ -98,7 +98,7 @@ public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>
     }
 
     /// <summary>Returns a model's remote tables, under the parameter names that they would have as local embeddings.</summary>
-    internal static (string Name, RemoteEmbedding Table)[] In(nn.Module model) => model is RemoteEmbedding root
+    internal static (string Name, RemoteEmbedding Table)[] FindAll(nn.Module model) => model is RemoteEmbedding root
         ? [("weight", root)]
         : [.. ModuleTree.Named(model).Where(static entry => entry.Module is RemoteEmbedding)
             .Select(static entry => ($"{entry.Name}.weight", (RemoteEmbedding)entry.Module))];
@@ -108,7 +108,7 @@ public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>
     /// <param name="warn">Is told of each table that is too large, and is left out.</param>
     internal static IEnumerable<(string Name, Tensor Value)> ReadAll(nn.Module model, Action<string> warn)
     {
-        foreach ((string name, RemoteEmbedding table) in In(model))
+        foreach ((string name, RemoteEmbedding table) in FindAll(model))
         {
             if (table.Spec.Rows > MaxValuesInMemory / table.Spec.Dimension)
             {
@@ -134,18 +134,18 @@ public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>
 
     /// <summary>Finds out which rows the next step needs, as far as its batches tell, and forgets those of this one.</summary>
     /// <param name="batches">Parts of this step's batches, each with the same of the next step's; none where that is not known.</param>
-    internal void LookAhead(IReadOnlyList<(Tensor Now, Tensor Next)> batches)
+    internal void PlanPrefetch(IReadOnlyList<(Tensor Now, Tensor Next)> batches)
     {
         using DisposeScope scope = NewDisposeScope();
         Tensor[] next =
-            [.. inputs.SelectMany(input => batches.Select(batch => input.In(batch.Now, batch.Next))).OfType<Tensor>().Select(Flat)];
+            [.. inputs.SelectMany(input => batches.Select(batch => input.FindInNextBatch(batch.Now, batch.Next))).OfType<Tensor>().Select(FlattenIndices)];
         inputs.Clear();
-        Ahead = null;
+        Prefetched = null;
         if (next.Length == 0) return;
         (Tensor distinct, _, _) = cat(next).unique();
         // What is no row may be there for the model to leave out.
         long[] ids = [.. distinct.data<long>().ToArray().Where(id => id >= 0 && id < Spec.Rows)];
-        Ahead = new RowPull(table, ids, new float[ids.Length * Spec.Dimension]);
+        Prefetched = new RowPull(table, ids, new float[ids.Length * Spec.Dimension]);
     }
 
     /// <summary>The gradients since the last call, of which each may name the same rows.</summary>
@@ -165,7 +165,7 @@ public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>
         return gradients;
     }
 
-    private static Tensor Flat(Tensor indices) => indices.reshape(-1).to(ScalarType.Int64).cpu();
+    private static Tensor FlattenIndices(Tensor indices) => indices.reshape(-1).to(ScalarType.Int64).cpu();
 
     // A few megabytes at a time, each with the index of its first row.
     private void PullRows(Action<long, ReadOnlySpan<float>> consume)
@@ -188,13 +188,13 @@ public sealed class RemoteEmbedding : nn.Module<Tensor, Tensor>
     /// <returns>False if one of them has not.</returns>
     private bool TryCopyPrefetched(long[] ids, Span<float> values)
     {
-        if (Ahead is null) return false;
-        int place = 0;
+        if (Prefetched is null) return false;
+        int position = 0;
         for (int i = 0; i < ids.Length; i++)
         {
-            while (place < Ahead.Ids.Length && Ahead.Ids[place] < ids[i]) place++;
-            if (place == Ahead.Ids.Length || Ahead.Ids[place] != ids[i]) return false;
-            Ahead.Rows.AsSpan(place * Spec.Dimension, Spec.Dimension).CopyTo(values[(i * Spec.Dimension)..]);
+            while (position < Prefetched.Ids.Length && Prefetched.Ids[position] < ids[i]) position++;
+            if (position == Prefetched.Ids.Length || Prefetched.Ids[position] != ids[i]) return false;
+            Prefetched.Rows.AsSpan(position * Spec.Dimension, Spec.Dimension).CopyTo(values[(i * Spec.Dimension)..]);
         }
 
         return true;

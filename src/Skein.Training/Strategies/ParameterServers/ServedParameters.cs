@@ -11,8 +11,8 @@ namespace Skein.Training;
 /// <param name="coordinator">The worker's connection.</param>
 /// <param name="member">The worker.</param>
 /// <param name="settings">The job's settings.</param>
-/// <param name="pulled">Called when the parameters have new values.</param>
-internal sealed class ServedParameters(CoordinatorClient coordinator, JobMember member, JobSettings settings, Action pulled) : IDisposable
+/// <param name="onPulled">Called when the parameters have new values.</param>
+internal sealed class ServedParameters(CoordinatorClient coordinator, JobMember member, JobSettings settings, Action onPulled) : IDisposable
 {
     private nn.Module? model;
     private HostParameters? values;
@@ -43,10 +43,10 @@ internal sealed class ServedParameters(CoordinatorClient coordinator, JobMember 
         values = new HostParameters(held);
         Embeddings = [.. ModuleTree.OfType<RemoteEmbedding>(model)];
         var names = Embeddings.GroupBy(static embedding => embedding.Spec.Name);
-        if (names.FirstOrDefault(static same => same.Count() > 1) is { Key: { } twice })
+        if (names.FirstOrDefault(static group => group.Count() > 1) is { Key: { } duplicate })
         {
             throw new ArgumentException(
-                $"two tables of the model are named '{twice}': give each its own name, or use one module twice", nameof(model));
+                $"two tables of the model are named '{duplicate}': give each its own name, or use one module twice", nameof(model));
         }
 
         if (held.All.Count + Embeddings.Count == 0)
@@ -65,7 +65,7 @@ internal sealed class ServedParameters(CoordinatorClient coordinator, JobMember 
         foreach ((int index, RemoteEmbedding embedding) in Embeddings.Index()) embedding.Bind(Client, index);
         if (coordinator.Id == 0) Client.Initialize(values.Memory);
         Client.Pull(Client.StartClock, values.Memory);
-        RecordValues();
+        RecordDigest();
         LoadPulledValues();
     }
 
@@ -80,9 +80,9 @@ internal sealed class ServedParameters(CoordinatorClient coordinator, JobMember 
     }
 
     /// <summary>Records that the current values are those of the servers.</summary>
-    public void RecordValues() => digest = values!.Digest();
+    public void RecordDigest() => digest = values!.Digest();
 
-    /// <summary>Returns whether the parameters have changed since <see cref="RecordValues"/>.</summary>
+    /// <summary>Returns whether the parameters have changed since <see cref="RecordDigest"/>.</summary>
     public bool HasChanged()
     {
         values!.ToHost();
@@ -94,11 +94,11 @@ internal sealed class ServedParameters(CoordinatorClient coordinator, JobMember 
     {
         bool isChanged = HasChanged();
         if (isChanged && coordinator.Id == 0) Client!.Replace(values!.Memory);
-        SumResult changes = member.AddUp([isChanged ? 1 : 0]);
+        SumResult changes = member.AllReduce([isChanged ? 1 : 0]);
         if (changes.Sums[0] > 0)
         {
             Client!.PullAll(values!.Memory);
-            RecordValues();
+            RecordDigest();
             LoadPulledValues();
         }
 
@@ -108,24 +108,24 @@ internal sealed class ServedParameters(CoordinatorClient coordinator, JobMember 
     /// <summary>Gives all workers the buffers of the first. Collective.</summary>
     public void BroadcastBuffers()
     {
-        using var buffers = FixedState.OfBuffers(model!, coordinator.Id);
-        buffers.Unify(member.AddUp);
+        using var buffers = UnservedState.OfBuffers(model!, coordinator.Id);
+        buffers.BroadcastIfDifferent(member.AllReduce);
     }
 
     /// <summary>Lets tables know what the next step needs; null where that is not known, so that they forget what they have.</summary>
-    public void LookAhead(StepBatch? batch)
+    public void PlanPrefetch(StepBatch? batch)
     {
         if (Embeddings.Count == 0) return;
-        IReadOnlyList<(Tensor Now, Tensor Next)> batches = batch?.WithNext() ?? [];
-        foreach (RemoteEmbedding embedding in Embeddings) embedding.LookAhead(batches);
+        IReadOnlyList<(Tensor Now, Tensor Next)> batches = batch?.PairWithNextBatch() ?? [];
+        foreach (RemoteEmbedding embedding in Embeddings) embedding.PlanPrefetch(batches);
     }
 
     /// <summary>Pushes gradients, and pulls the parameters and the next step's rows.</summary>
     public PullAnswer PushPull(StepPush push)
     {
-        PullAnswer answer = Client!.PushPull(push, values!.Memory, [.. Embeddings.Select(static table => table.Ahead).OfType<RowPull>()]);
+        PullAnswer answer = Client!.PushPull(push, values!.Memory, [.. Embeddings.Select(static table => table.Prefetched).OfType<RowPull>()]);
         LoadPulledValues();
-        compression?.Settle();
+        compression?.CommitResiduals();
         return answer;
     }
 
@@ -153,10 +153,10 @@ internal sealed class ServedParameters(CoordinatorClient coordinator, JobMember 
         }
 
         // The others wait here until the servers have it.
-        member.OfFirst(0);
+        member.BroadcastFromFirst(0);
         Client!.PullAll(values!.Memory);
         values.ToDevice();
-        RecordValues();
+        RecordDigest();
     }
 
     /// <summary>Loads a failed job's parameters into the model. Returns false if a server is gone.</summary>
@@ -197,6 +197,6 @@ internal sealed class ServedParameters(CoordinatorClient coordinator, JobMember 
     private void LoadPulledValues()
     {
         values!.ToDevice();
-        pulled();
+        onPulled();
     }
 }

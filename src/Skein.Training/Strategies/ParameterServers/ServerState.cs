@@ -19,7 +19,7 @@ internal sealed class ServerState(ParameterServerClient client, HeldParameters h
     // Of a table in a message.
     private const int MaxValues = 1 << 20;
 
-    private readonly string[] vectors = optimizer.Kind switch
+    private readonly string[] stateNames = optimizer.Kind switch
     {
         ServerOptimizerKind.Momentum => ["momentum_buffer"],
         ServerOptimizerKind.Adam when optimizer.AmsGrad => ["exp_avg", "exp_avg_sq", "max_exp_avg_sq"],
@@ -40,9 +40,9 @@ internal sealed class ServerState(ParameterServerClient client, HeldParameters h
     /// <summary>Reads all of it into this worker's memory.</summary>
     public IEnumerable<StateTensor> Pull()
     {
-        foreach ((int vector, string name) in vectors.Index())
+        foreach ((int vector, string name) in stateNames.Index())
         {
-            Tensor[] values = MakeVectors();
+            Tensor[] values = AllocateState();
             long[] updates = client.PullState(vector, Memory(values));
             foreach (((string parameter, _), Tensor value, long count) in held.All.Zip(values, updates))
             {
@@ -56,12 +56,12 @@ internal sealed class ServerState(ParameterServerClient client, HeldParameters h
 
         foreach ((int index, TableSpec table) in client.Tables.Index())
         {
-            UpdatedRows[] rows = [.. client.PullUpdatedRows(index, vectors.Length)];
+            UpdatedRows[] rows = [.. client.PullUpdatedRows(index, stateNames.Length)];
             if (rows.Length == 0) continue;
             yield return StateTensor.Whole(Ids, tensor(rows.SelectMany(static piece => piece.Ids).ToArray()), table.Name);
             yield return StateTensor.Whole(Updates, tensor(rows.SelectMany(static piece => piece.Updates).ToArray()), table.Name);
             Tensor values = tensor(rows.SelectMany(static piece => piece.Values).ToArray());
-            yield return StateTensor.Whole(Rows, values.reshape(-1, table.Dimension * (1 + vectors.Length)), table.Name);
+            yield return StateTensor.Whole(Rows, values.reshape(-1, table.Dimension * (1 + stateNames.Length)), table.Name);
         }
     }
 
@@ -70,9 +70,9 @@ internal sealed class ServerState(ParameterServerClient client, HeldParameters h
     {
         using DisposeScope scope = NewDisposeScope();
         using var noGradient = no_grad();
-        foreach ((int vector, string name) in vectors.Index())
+        foreach ((int vector, string name) in stateNames.Index())
         {
-            Tensor[] values = MakeVectors();
+            Tensor[] values = AllocateState();
             var updates = new long[values.Length];
             foreach ((int index, (string parameter, _)) in held.All.Index())
             {
@@ -91,22 +91,22 @@ internal sealed class ServerState(ParameterServerClient client, HeldParameters h
     private void PushRows(TrainingState saved, int index, TableSpec table)
     {
         if (saved[StateTensor.NameOf(Ids, table.Name)] is not [var ids, ..]) return;
-        using Tensor numbers = ids.Read(), updates = saved[StateTensor.NameOf(Updates, table.Name)][0].Read();
+        using Tensor rowIds = ids.Read(), updates = saved[StateTensor.NameOf(Updates, table.Name)][0].Read();
         SavedPart rows = saved[StateTensor.NameOf(Rows, table.Name)][0];
         using Tensor values = rows.Read().reshape(rows.Placement.Slice.Shape[0], rows.Placement.Slice.Shape[1]);
         // Of another optimizer the rows alone mean something.
-        int length = table.Dimension * (1 + vectors.Length);
-        bool isSame = values.shape[1] == length;
-        int atOnce = Math.Max(1, MaxValues / length);
-        for (long from = 0; from < numbers.numel(); from += atOnce)
+        int length = table.Dimension * (1 + stateNames.Length);
+        bool hasSameOptimizer = values.shape[1] == length;
+        int rowsPerMessage = Math.Max(1, MaxValues / length);
+        for (long from = 0; from < rowIds.numel(); from += rowsPerMessage)
         {
             using DisposeScope scope = NewDisposeScope();
-            long count = Math.Min(atOnce, numbers.numel() - from);
+            long count = Math.Min(rowsPerMessage, rowIds.numel() - from);
             Tensor piece = values.narrow(0, from, count);
-            if (!isSame) piece = cat([piece.narrow(1, 0, table.Dimension), zeros(count, length - table.Dimension)], 1);
+            if (!hasSameOptimizer) piece = cat([piece.narrow(1, 0, table.Dimension), zeros(count, length - table.Dimension)], 1);
             client.PushUpdatedRows(index, new UpdatedRows(
-                numbers.narrow(0, from, count).data<long>().ToArray(),
-                isSame ? updates.narrow(0, from, count).data<long>().ToArray() : new long[count],
+                rowIds.narrow(0, from, count).data<long>().ToArray(),
+                hasSameOptimizer ? updates.narrow(0, from, count).data<long>().ToArray() : new long[count],
                 piece.contiguous().data<float>().ToArray()));
         }
     }
@@ -117,7 +117,7 @@ internal sealed class ServerState(ParameterServerClient client, HeldParameters h
         return Reshard.Read(name, Placement.Whole(shape), saved[name]);
     }
 
-    private Tensor[] MakeVectors() => [.. held.All.Select(static entry => zeros(entry.Parameter.shape).DetachFromDisposeScope())];
+    private Tensor[] AllocateState() => [.. held.All.Select(static entry => zeros(entry.Parameter.shape).DetachFromDisposeScope())];
 
     private static ParameterMemory[] Memory(IEnumerable<Tensor> values) =>
         [.. values.Select(static value => new ParameterMemory(BorrowedTensor.Address(value), value.numel()))];

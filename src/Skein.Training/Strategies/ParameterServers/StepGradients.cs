@@ -10,7 +10,7 @@ namespace Skein.Training;
 /// <remarks>Creating it takes what the backward passes have left.</remarks>
 internal sealed class StepGradients(HeldParameters held, IEnumerable<RemoteEmbedding> tables) : IDisposable
 {
-    private readonly Tensor?[] gradients = [.. held.All.Select(static entry => Gradient(entry.Parameter))];
+    private readonly Tensor?[] gradients = [.. held.All.Select(static entry => GetHostGradient(entry.Parameter))];
 
     /// <summary>One for each parameter that servers hold; absent for what has none or is frozen.</summary>
     public ParameterMemory[] Memory => [.. gradients.Zip(held.All, static (gradient, entry) =>
@@ -31,7 +31,7 @@ internal sealed class StepGradients(HeldParameters held, IEnumerable<RemoteEmbed
         foreach (Tensor? gradient in gradients) gradient?.Dispose();
     }
 
-    private static Tensor? Gradient(Parameter parameter)
+    private static Tensor? GetHostGradient(Parameter parameter)
     {
         Tensor? gradient = parameter.requires_grad ? parameter.grad : null;
         if (gradient is null || (gradient.is_contiguous() && HostStaging.IsAddressable(gradient))) return gradient;

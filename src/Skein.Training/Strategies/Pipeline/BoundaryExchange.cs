@@ -15,7 +15,7 @@ internal enum Crossing
 /// Carries tensors between a chunk and the next one, boundary b lying after chunk b: of n samples an activation [k · n, …] forward, and its
 /// gradient, of the same shape, back. The first activation over each boundary announces its type, k and the other dimensions; from then on
 /// messages are bytes only, and have to be like it but for n. Sends run in the background; so do receives that were announced with
-/// <see cref="Expect"/>. Not thread-safe.
+/// <see cref="PostReceive"/>. Not thread-safe.
 /// </summary>
 internal sealed class BoundaryExchange(TensorBackend backend, int chunks, Device device)
 {
@@ -24,11 +24,11 @@ internal sealed class BoundaryExchange(TensorBackend backend, int chunks, Device
     private const int DescriptionKind = 2;
 
     /// <summary>The kind of tags that are left for others.</summary>
-    public const int FreeKind = 3;
+    public const int TiedGradientKind = 3;
 
     private readonly Dictionary<int, BoundaryFormat> formats = [];
     private readonly Dictionary<long, Stack<Tensor>> pool = [];
-    private readonly Dictionary<BoundaryMessage, (Tensor Buffer, ITransfer Handle)> expected = [];
+    private readonly Dictionary<BoundaryMessage, (Tensor Buffer, ITransfer Handle)> postedReceives = [];
     private readonly List<(ITransfer Handle, Tensor Value)> sends = [];
     private readonly Dictionary<int, List<(int Round, BoundaryMessage Message)>> orders = [];
     private readonly Queue<(int Round, BoundaryMessage Message, int Samples)> unstarted = [];
@@ -36,7 +36,7 @@ internal sealed class BoundaryExchange(TensorBackend backend, int chunks, Device
     private ProcessGroup Group => backend.Group;
 
     /// <summary>The time that this rank has waited for messages.</summary>
-    public TimeSpan Waited { get; private set; }
+    public TimeSpan WaitTime { get; private set; }
 
     /// <summary>A message tag of a kind; <paramref name="number"/> tells those of one kind apart.</summary>
     public static int Tag(int kind, int number) => checked((number * Kinds) + kind);
@@ -71,17 +71,17 @@ internal sealed class BoundaryExchange(TensorBackend backend, int chunks, Device
         format.Check(value, samples, boundary);
         using Tensor detached = value.detach();
         Tensor sent = detached.contiguous().DetachFromDisposeScope();
-        Reap();
+        ReleaseCompletedSends();
         int round = StartReceivesBefore(message);
         sends.Add((backend.Start(TensorCall.Send(sent, peer, TagOf(message))), sent));
         StartReceivesOf(round);
     }
 
     /// <summary>Begins to receive in the background, if it is known by now what will come.</summary>
-    public void Expect(Crossing crossing, int boundary, int microBatch, int samples)
+    public void PostReceive(Crossing crossing, int boundary, int microBatch, int samples)
     {
         var message = new BoundaryMessage(crossing, boundary, microBatch);
-        if (!backend.MatchesByOrder && formats.ContainsKey(boundary) && !expected.ContainsKey(message)) StartReceive(message, samples);
+        if (!backend.MatchesByOrder && formats.ContainsKey(boundary) && !postedReceives.ContainsKey(message)) StartReceive(message, samples);
     }
 
     /// <summary>
@@ -92,21 +92,21 @@ internal sealed class BoundaryExchange(TensorBackend backend, int chunks, Device
     {
         long start = Stopwatch.GetTimestamp();
         var message = new BoundaryMessage(crossing, boundary, microBatch);
-        if (expected.Remove(message, out var begun))
+        if (postedReceives.Remove(message, out var posted))
         {
-            begun.Handle.Wait();
+            posted.Handle.Wait();
         }
         else
         {
             int round = StartReceivesBefore(message);
             TensorCall call = ReceiveCall(message, samples);
             backend.Run(call);
-            begun.Buffer = call.Output;
+            posted.Buffer = call.Output;
             StartReceivesOf(round);
         }
 
-        Waited += Stopwatch.GetElapsedTime(start);
-        return begun.Buffer;
+        WaitTime += Stopwatch.GetElapsedTime(start);
+        return posted.Buffer;
     }
 
     /// <summary>Takes an activation back, once nothing refers to its memory.</summary>
@@ -128,7 +128,7 @@ internal sealed class BoundaryExchange(TensorBackend backend, int chunks, Device
         }
 
         sends.Clear();
-        Waited += Stopwatch.GetElapsedTime(start);
+        WaitTime += Stopwatch.GetElapsedTime(start);
     }
 
     /// <summary>Frees the pool. What messages still refer to after an error is left to them.</summary>
@@ -164,7 +164,7 @@ internal sealed class BoundaryExchange(TensorBackend backend, int chunks, Device
         // The order also lists the gradients of integer activations, which neither stage exchanges.
         if (message.Crossing == Crossing.Gradient && !is_floating_point(formats[message.Boundary].Type)) return;
         TensorCall call = ReceiveCall(message, samples);
-        expected.Add(message, (call.Output, backend.Start(call)));
+        postedReceives.Add(message, (call.Output, backend.Start(call)));
     }
 
     private TensorCall ReceiveCall(BoundaryMessage message, int samples)
@@ -180,7 +180,7 @@ internal sealed class BoundaryExchange(TensorBackend backend, int chunks, Device
         return TensorCall.Receive(AcquireBuffer(message.Crossing, format, samples), peer, TagOf(message));
     }
 
-    private void Reap()
+    private void ReleaseCompletedSends()
     {
         for (int i = sends.Count - 1; i >= 0; i--)
         {
@@ -207,9 +207,9 @@ internal sealed class BoundaryExchange(TensorBackend backend, int chunks, Device
     private int TagOf(BoundaryMessage message) => Tag((int)message.Crossing, checked((message.MicroBatch * chunks) + message.Boundary));
 
     /// <summary>
-    /// The type and shape of what crosses a boundary: [<paramref name="RowsPerSample"/> · samples, <paramref name="Rest"/>].
+    /// The type and shape of what crosses a boundary: [<paramref name="RowsPerSample"/> · samples, <paramref name="TrailingShape"/>].
     /// </summary>
-    private sealed record BoundaryFormat(ScalarType Type, long RowsPerSample, long[] Rest)
+    private sealed record BoundaryFormat(ScalarType Type, long RowsPerSample, long[] TrailingShape)
     {
         public const int DescriptionLength = MaxDimensions + 2;
 
@@ -235,26 +235,26 @@ internal sealed class BoundaryExchange(TensorBackend backend, int chunks, Device
             description[0] = (long)Type;
             description[1] = RowsPerSample;
             Array.Fill(description, -1, 2, MaxDimensions);
-            Rest.CopyTo(description, 2);
+            TrailingShape.CopyTo(description, 2);
             return description;
         }
 
         public static BoundaryFormat Read(long[] description, int boundary)
         {
-            long[] rest = [.. description.Skip(2).TakeWhile(static length => length >= 0)];
-            double elements = rest.Aggregate((double)description[1], static (product, length) => product * length);
+            long[] trailingShape = [.. description.Skip(2).TakeWhile(static length => length >= 0)];
+            double elements = trailingShape.Aggregate((double)description[1], static (product, length) => product * length);
             if (!Enum.IsDefined((ScalarType)description[0]) || description[1] < 1 || elements > MaxSampleElements)
             {
                 throw new InvalidOperationException(
                     $"chunk {boundary} of the pipeline sent the invalid tensor type and shape [{string.Join(", ", description)}]");
             }
 
-            return new BoundaryFormat((ScalarType)description[0], description[1], rest);
+            return new BoundaryFormat((ScalarType)description[0], description[1], trailingShape);
         }
 
-        public long[] Shape(int samples) => [RowsPerSample * samples, .. Rest];
+        public long[] Shape(int samples) => [RowsPerSample * samples, .. TrailingShape];
 
-        public long Elements(int samples) => Rest.Aggregate(RowsPerSample * samples, static (product, length) => product * length);
+        public long Elements(int samples) => TrailingShape.Aggregate(RowsPerSample * samples, static (product, length) => product * length);
 
         public void Check(Tensor value, int samples, int boundary)
         {

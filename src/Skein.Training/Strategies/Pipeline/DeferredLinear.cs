@@ -42,18 +42,18 @@ internal sealed class DeferredLinear : nn.Module<Tensor, Tensor>, IQuantizableLi
     {
         // [rows, features]
         Tensor rows = input.reshape(-1, input.shape[^1]), gradient = outputGradient.reshape(-1, outputGradient.shape[^1]);
-        using (Tensor? present = weight.grad)
+        using (Tensor? accumulated = weight.grad)
         {
-            if (present is null) weight.grad = gradient.t().mm(rows).to(weight.dtype);
-            else if (present.dtype == rows.dtype) present.addmm_(gradient.t(), rows);
-            else present.add_(gradient.t().mm(rows));
+            if (accumulated is null) weight.grad = gradient.t().mm(rows).to(weight.dtype);
+            else if (accumulated.dtype == rows.dtype) accumulated.addmm_(gradient.t(), rows);
+            else accumulated.add_(gradient.t().mm(rows));
         }
 
         if (bias is not { requires_grad: true }) return;
-        using (Tensor? present = bias.grad)
+        using (Tensor? accumulated = bias.grad)
         {
-            if (present is null) bias.grad = gradient.sum(dim: 0).to(bias.dtype);
-            else present.add_(gradient.sum(dim: 0));
+            if (accumulated is null) bias.grad = gradient.sum(dim: 0).to(bias.dtype);
+            else accumulated.add_(gradient.sum(dim: 0));
         }
     }
 
@@ -103,7 +103,7 @@ internal sealed class DeferredLinear : nn.Module<Tensor, Tensor>, IQuantizableLi
 internal sealed class DeferredGradients
 {
     private readonly Dictionary<(int Chunk, int MicroBatch),
-        List<(DeferredLinear Layer, Tensor Input, Tensor OutputGradient)>> waiting = [];
+        List<(DeferredLinear Layer, Tensor Input, Tensor OutputGradient)>> pending = [];
     private List<(DeferredLinear, Tensor, Tensor)>? collecting;
 
     /// <summary>The error inside a backward pass.</summary>
@@ -124,10 +124,10 @@ internal sealed class DeferredGradients
     }
 
     /// <summary>Backward passes until the result is disposed are of this micro-batch.</summary>
-    public void Collect(int chunk, int microBatch) => waiting.Add((chunk, microBatch), collecting = []);
+    public void BeginBackward(int chunk, int microBatch) => pending.Add((chunk, microBatch), collecting = []);
 
     /// <summary>The backward pass is over.</summary>
-    public void Stop()
+    public void EndBackward()
     {
         collecting = null;
         Failure.ThrowIfAny();
@@ -136,7 +136,7 @@ internal sealed class DeferredGradients
     /// <summary>Computes what was put off of a micro-batch.</summary>
     public void Compute(int chunk, int microBatch)
     {
-        if (!waiting.Remove((chunk, microBatch), out var entries)) return;
+        if (!pending.Remove((chunk, microBatch), out var entries)) return;
         using var noGradient = no_grad();
         foreach ((DeferredLinear layer, Tensor input, Tensor outputGradient) in entries)
         {

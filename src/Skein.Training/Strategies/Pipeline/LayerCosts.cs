@@ -21,18 +21,18 @@ internal static class LayerCosts
     public static (double[] Costs, long[] Bytes) Estimate(IReadOnlyList<nn.Module<Tensor, Tensor>> layers, Tensor? sample, int inFlight)
     {
         double[] costs =
-            [.. layers.Select(static layer => 1.0 + ModuleTree.All(layer).SelectMany(Matrices).Sum(static one => 2.0 * one.numel()))];
+            [.. layers.Select(static layer => 1.0 + ModuleTree.All(layer).SelectMany(ListWeightMatrices).Sum(static matrix => 2.0 * matrix.numel()))];
         long[] bytes = [.. layers.Select(static layer => CopiesOfParameters * layer.parameters()
             .Sum(static parameter => parameter.numel() * parameter.ElementSize))];
         if (sample is null) return (costs, bytes);
 
         using var noGradient = no_grad();
         double cost = 0;
-        long held = 0;
+        long activationBytes = 0;
         foreach ((int index, nn.Module<Tensor, Tensor> layer) in layers.Index())
         {
-            Action[] unhook = [.. ModuleTree.All(layer).OfType<nn.Module<Tensor, Tensor>>().Select(Watch)];
-            (cost, held) = (0, 0);
+            Action[] unhook = [.. ModuleTree.All(layer).OfType<nn.Module<Tensor, Tensor>>().Select(AddCountingHook)];
+            (cost, activationBytes) = (0, 0);
             try
             {
                 sample = layer.call(sample);
@@ -43,15 +43,15 @@ internal static class LayerCosts
             }
 
             costs[index] = cost;
-            bytes[index] += inFlight * held;
+            bytes[index] += inFlight * activationBytes;
         }
 
         return (costs, bytes);
 
-        Action Watch(nn.Module<Tensor, Tensor> module) => module.register_forward_hook((_, _, output) =>
+        Action AddCountingHook(nn.Module<Tensor, Tensor> module) => module.register_forward_hook((_, _, output) =>
         {
-            cost += output.numel() + Matrices(module).Sum(matrix => 2.0 * output.numel() * matrix.numel() / matrix.shape[0]);
-            held += output.numel() * output.ElementSize;
+            cost += output.numel() + ListWeightMatrices(module).Sum(matrix => 2.0 * output.numel() * matrix.numel() / matrix.shape[0]);
+            activationBytes += output.numel() * output.ElementSize;
             return output;
         }).remove;
     }
@@ -85,7 +85,7 @@ internal static class LayerCosts
     }
 
     // An embedding's weights are looked up, not multiplied.
-    private static IEnumerable<Parameter> Matrices(nn.Module module) =>
+    private static IEnumerable<Parameter> ListWeightMatrices(nn.Module module) =>
         module is Embedding ? [] : module.named_parameters(recurse: false).Select(static entry => entry.parameter).Where(
             static parameter => parameter.dim() >= 2);
 }

@@ -7,8 +7,8 @@ internal static class LayerPartition
     public static int[] BalanceStages(double[] costs, int stages, int chunks, long[] bytes, long limit, bool[] isTrained)
     {
         int[] counts = Balance(costs, chunks, bytes, limit);
-        bool spreads = HasIdleStage(counts, stages, isTrained) && isTrained.Count(true) >= chunks;
-        return spreads ? Balance(costs, chunks, bytes, limit, isTrained) : counts;
+        bool needsRebalancing = HasIdleStage(counts, stages, isTrained) && isTrained.Count(true) >= chunks;
+        return needsRebalancing ? Balance(costs, chunks, bytes, limit, isTrained) : counts;
     }
 
     /// <summary>Returns whether chunks of so many layers, dealt to the stages in turn, leave one without a trainable layer.</summary>
@@ -32,11 +32,11 @@ internal static class LayerPartition
     {
         int layers = costs.Count;
         // [chunks used, layers used]: the smallest possible largest cost, and where the last of these chunks begins.
-        var best = new double[chunks + 1, layers + 1];
-        var begin = new int[chunks + 1, layers + 1];
+        var minMaxCost = new double[chunks + 1, layers + 1];
+        var lastChunkStart = new int[chunks + 1, layers + 1];
         for (int used = 0; used <= chunks; used++)
         {
-            for (int end = 0; end <= layers; end++) best[used, end] = used == 0 && end == 0 ? 0 : double.PositiveInfinity;
+            for (int end = 0; end <= layers; end++) minMaxCost[used, end] = used == 0 && end == 0 ? 0 : double.PositiveInfinity;
         }
 
         for (int used = 1; used <= chunks; used++)
@@ -44,24 +44,24 @@ internal static class LayerPartition
             for (int end = used; end <= layers; end++)
             {
                 double cost = 0;
-                long held = 0;
-                bool trains = isTrained is null;
+                long chunkBytes = 0;
+                bool hasTrainableLayer = isTrained is null;
                 for (int first = end - 1; first >= used - 1; first--)
                 {
                     cost += costs[first];
-                    held += bytes[first];
-                    if (held > limit) break;
-                    trains = trains || isTrained![first];
-                    if (!trains) continue;
-                    double largest = Math.Max(best[used - 1, first], cost);
-                    if (largest >= best[used, end]) continue;
-                    best[used, end] = largest;
-                    begin[used, end] = first;
+                    chunkBytes += bytes[first];
+                    if (chunkBytes > limit) break;
+                    hasTrainableLayer = hasTrainableLayer || isTrained![first];
+                    if (!hasTrainableLayer) continue;
+                    double maxCost = Math.Max(minMaxCost[used - 1, first], cost);
+                    if (maxCost >= minMaxCost[used, end]) continue;
+                    minMaxCost[used, end] = maxCost;
+                    lastChunkStart[used, end] = first;
                 }
             }
         }
 
-        if (double.IsPositiveInfinity(best[chunks, layers]))
+        if (double.IsPositiveInfinity(minMaxCost[chunks, layers]))
         {
             throw new ArgumentException(
                 $"cannot split {layers} layers totalling {bytes.Sum():N0} bytes into {chunks} pipeline chunks of at most {limit:N0} bytes "
@@ -69,7 +69,7 @@ internal static class LayerPartition
         }
 
         var counts = new int[chunks];
-        for (int used = chunks, end = layers; used > 0; end = begin[used, end], used--) counts[used - 1] = end - begin[used, end];
+        for (int used = chunks, end = layers; used > 0; end = lastChunkStart[used, end], used--) counts[used - 1] = end - lastChunkStart[used, end];
         return counts;
     }
 }

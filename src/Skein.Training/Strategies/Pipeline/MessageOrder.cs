@@ -17,37 +17,37 @@ internal static class MessageOrder
     /// <summary>Returns the messages that one stage sends or receives, in order.</summary>
     public static List<(int Round, BoundaryMessage Message)> Of(PipelineSchedule schedule, int stages, int stage, int microBatches)
     {
-        Queue<PipelineOperation>[] left =
-            [.. Enumerable.Range(0, stages).Select(each => new Queue<PipelineOperation>(schedule.Operations(stages, each, microBatches)))];
+        Queue<PipelineOperation>[] remaining =
+            [.. Enumerable.Range(0, stages).Select(index => new Queue<PipelineOperation>(schedule.Operations(stages, index, microBatches)))];
         HashSet<BoundaryMessage> arrived = [];
         List<(int, BoundaryMessage)> order = [];
-        for (int round = 0; Array.Exists(left, static operations => operations.Count > 0); round++)
+        for (int round = 0; Array.Exists(remaining, static operations => operations.Count > 0); round++)
         {
             // Even boundaries first, so that pairs of stages exchange at the same time instead of in a chain.
             BoundaryMessage[] sent =
-                [.. Enumerable.Range(0, stages).Select(RunNext).OfType<BoundaryMessage>().OrderBy(static one => one.Boundary % 2)];
+                [.. Enumerable.Range(0, stages).Select(RunNext).OfType<BoundaryMessage>().OrderBy(static message => message.Boundary % 2)];
             arrived.UnionWith(sent);
             order.AddRange(
-                sent.Where(one => one.SourceChunk % stages == stage || one.TargetChunk % stages == stage).Select(one => (round, one)));
+                sent.Where(message => message.SourceChunk % stages == stage || message.TargetChunk % stages == stage).Select(message => (round, message)));
         }
 
         return order;
 
-        BoundaryMessage? RunNext(int at)
+        BoundaryMessage? RunNext(int runningStage)
         {
-            if (!left[at].TryPeek(out PipelineOperation next)) return null;
-            int chunk = (next.Chunk * stages) + at;
+            if (!remaining[runningStage].TryPeek(out PipelineOperation next)) return null;
+            int chunk = (next.Chunk * stages) + runningStage;
             (BoundaryMessage? input, BoundaryMessage? output) = next.Kind switch
             {
-                PipelineOperationKind.Forward => (Over(Crossing.Activation, chunk - 1), Over(Crossing.Activation, chunk)),
+                PipelineOperationKind.Forward => (MessageAt(Crossing.Activation, chunk - 1), MessageAt(Crossing.Activation, chunk)),
                 PipelineOperationKind.BackwardWeight => default,
-                _ => (Over(Crossing.Gradient, chunk), Over(Crossing.Gradient, chunk - 1)),
+                _ => (MessageAt(Crossing.Gradient, chunk), MessageAt(Crossing.Gradient, chunk - 1)),
             };
             if (input is { } needed && !arrived.Contains(needed)) return null;
-            left[at].Dequeue();
+            remaining[runningStage].Dequeue();
             return output;
 
-            BoundaryMessage? Over(Crossing crossing, int boundary) =>
+            BoundaryMessage? MessageAt(Crossing crossing, int boundary) =>
                 boundary >= 0 && boundary < (stages * schedule.Chunks) - 1 ? new(crossing, boundary, next.MicroBatch) : null;
         }
     }

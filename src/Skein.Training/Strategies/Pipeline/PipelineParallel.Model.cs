@@ -10,7 +10,7 @@ namespace Skein.Training;
 public sealed partial class PipelineParallel : IModelLayout
 {
     // What the chunks here were given in a pass, while somebody asks.
-    private List<(int Chunk, Tensor Input)>? given;
+    private List<(int Chunk, Tensor Input)>? capturedInputs;
 
     /// <summary>Returns the modules that this stage runs, by their names in the whole model.</summary>
     IEnumerable<(string Name, nn.Module Module)> IModelLayout.ListLocalModules(nn.Module model)
@@ -65,14 +65,14 @@ public sealed partial class PipelineParallel : IModelLayout
         {
             using Tensor? received = chunk == 0 ? null : messages.Receive(Crossing.Activation, chunk - 1, 0, samples);
             Tensor input = received is null ? features : received.alias();
-            given?.Add((chunk, input.clone().DetachFromDisposeScope()));
+            capturedInputs?.Add((chunk, input.clone().DetachFromDisposeScope()));
             // The inner strategy may have more to do for the output that counts.
             output = chunk == chunks - 1 ? Inner.Layout.Predict(Stage.LastChunk, input) : Stage.Forward(chunk, input);
             if (chunk < chunks - 1) messages.Send(Crossing.Activation, chunk, 0, samples, output!);
         }
 
         messages.Flush();
-        CommunicationTime += messages.Waited;
+        CommunicationTime += messages.WaitTime;
         return Group.Rank == (chunks - 1) % Group.WorldSize ? output : null;
     }
 
@@ -81,7 +81,7 @@ public sealed partial class PipelineParallel : IModelLayout
     void IModelLayout.ExplainNonFinite(Func<bool> isFinite)
     {
         using DisposeScope scope = NewDisposeScope();
-        given = [];
+        capturedInputs = [];
         bool isFirst = true;
         InvalidOperationException? localError = null;
         try
@@ -89,7 +89,7 @@ public sealed partial class PipelineParallel : IModelLayout
             // One pass through all stages tells each what it is given; after that each looks for itself.
             Inner.Layout.ExplainNonFinite(() =>
             {
-                if (!isFirst) return given.TrueForAll(entry => Stage.Forward(entry.Chunk, entry.Input).isfinite().all().ToBoolean());
+                if (!isFirst) return capturedInputs.TrueForAll(entry => Stage.Forward(entry.Chunk, entry.Input).isfinite().all().ToBoolean());
                 isFirst = false;
                 return Agreement.All(Group, isFinite());
             });
@@ -100,13 +100,13 @@ public sealed partial class PipelineParallel : IModelLayout
         }
         finally
         {
-            foreach ((_, Tensor input) in given) input.Dispose();
-            given = null;
+            foreach ((_, Tensor input) in capturedInputs) input.Dispose();
+            capturedInputs = null;
         }
 
         // An error that one stage finds is one of all.
         string[][] errors = Replicas.Exchange(Group, localError is null ? [] : [localError.Message]);
-        if (errors.SelectMany(static told => told).FirstOrDefault() is { } message) throw new InvalidOperationException(message, localError);
+        if (errors.SelectMany(static rankErrors => rankErrors).FirstOrDefault() is { } message) throw new InvalidOperationException(message, localError);
     }
 
     double IModelLayout.SquaredGradientNorm(Func<Parameter, double> weight)
@@ -118,7 +118,7 @@ public sealed partial class PipelineParallel : IModelLayout
 
     Tensor? IModelLayout.EnqueueSquaredGradientNorm(Func<Parameter, double> weight, Device gpu)
     {
-        Tensor? squares = Inner.Layout.EnqueueSquaredGradientNorm(one => tied.IsCountedElsewhere(one) ? 0 : weight(one), gpu);
+        Tensor? squares = Inner.Layout.EnqueueSquaredGradientNorm(parameter => tied.IsCountedElsewhere(parameter) ? 0 : weight(parameter), gpu);
         if (squares is not null) TensorBackend.Of(Group, gpu).Run(TensorCall.AllReduce(squares));
         return squares;
     }
@@ -139,9 +139,9 @@ public sealed partial class PipelineParallel : IModelLayout
         for (int row = 0; row < rows.Length; row++)
         {
             (int data, int part) = Math.DivRem(row, tensors);
-            for (int other = 0; other < Group.WorldSize; other++)
+            for (int stageIndex = 0; stageIndex < Group.WorldSize; stageIndex++)
             {
-                all[(((data * Group.WorldSize) + other) * tensors) + part] = rows[row].AsSpan(other * length, length).ToArray();
+                all[(((data * Group.WorldSize) + stageIndex) * tensors) + part] = rows[row].AsSpan(stageIndex * length, length).ToArray();
             }
         }
 
@@ -151,7 +151,7 @@ public sealed partial class PipelineParallel : IModelLayout
     IEnumerable<(string Name, Tensor Value)> IModelLayout.Parameters(nn.Module model)
     {
         using IEnumerator<(string Name, Tensor Value)> localParameters = Inner.FullParameters(Stage.Module).GetEnumerator();
-        var passed = new Dictionary<string, Tensor>();
+        var readAhead = new Dictionary<string, Tensor>();
         ILookup<Tensor, string> names =
             Stage.Parameters.ToLookup(static entry => (Tensor)entry.Parameter, static entry => entry.Name, ModelParameters.Identity);
         var tiedValues = new Dictionary<Tensor, Tensor>(ModelParameters.Identity);
@@ -162,7 +162,7 @@ public sealed partial class PipelineParallel : IModelLayout
             if (!tiedValues.Remove(parameter.Parameter, out Tensor? value))
             {
                 value = owner == Group.Rank
-                    ? Find(localParameters, name, passed)
+                    ? CopyLocalParameter(localParameters, name, readAhead)
                     : empty(parameter.Shape, parameter.Parameter.dtype).DetachFromDisposeScope();
                 Replicas.Broadcast(Group, [value], owner);
             }
@@ -187,17 +187,17 @@ public sealed partial class PipelineParallel : IModelLayout
     }
 
     // The model's own order may be another one than that of its layers: what comes too early is kept.
-    private static Tensor Find(IEnumerator<(string Name, Tensor Value)> localParameters, string name, Dictionary<string, Tensor> passed)
+    private static Tensor CopyLocalParameter(IEnumerator<(string Name, Tensor Value)> localParameters, string name, Dictionary<string, Tensor> readAhead)
     {
-        if (passed.Remove(name, out Tensor? buffered)) return buffered;
+        if (readAhead.Remove(name, out Tensor? buffered)) return buffered;
         while (localParameters.MoveNext())
         {
-            (string found, Tensor value) = localParameters.Current;
+            (string currentName, Tensor value) = localParameters.Current;
             // On the host, where it is broadcast: the device may have no room for a second embedding.
             using Tensor detached = value.detach();
             Tensor copy = detached.to(CPU, copy: true).DetachFromDisposeScope();
-            if (found == name) return copy;
-            passed.Add(found, copy);
+            if (currentName == name) return copy;
+            readAhead.Add(currentName, copy);
         }
 
         throw new InvalidOperationException($"the inner strategy has no parameter '{name}' of this stage");

@@ -34,8 +34,8 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
     private PipelineStage? stage;
     private TensorBackend? backend;
     private BoundaryExchange? exchange;
-    private StageRun? run;
-    private int microBatches;
+    private StageRun? stageRun;
+    private int maxMicroBatches;
     private bool isTiedComplete;
     private IReadOnlyList<NamedParameter>? attached;
 
@@ -77,14 +77,14 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
     /// communication cost; NaN until measured. If all model chunks cost the same, it equals <see cref="PipelineSchedule.BubbleFraction"/>.
     /// </summary>
     public double SimulatedBubbleFraction =>
-        PipelineSimulation.Run(options.Schedule, Group.WorldSize, microBatches, times.Costs).BubbleFraction;
+        PipelineSimulation.Run(options.Schedule, Group.WorldSize, maxMicroBatches, times.Costs).BubbleFraction;
 
     /// <summary>On the first call, splits rank 0's model into stages and frees the layers that belong to other stages.</summary>
     /// <exception cref="ArgumentException">The model cannot be cut into as many chunks as there are.</exception>
     protected override void Prepare(nn.Module model, bool isChanged)
     {
         ArgumentNullException.ThrowIfNull(model);
-        if (run is not null)
+        if (stageRun is not null)
         {
             AttachStage();
             return;
@@ -109,7 +109,7 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
         deferred?.ReplaceLinearLayers(stage.Module);
         AttachStage();
         exchange = new BoundaryExchange(backend, chunks, device);
-        run = new StageRun(options.Schedule, stage, exchange, times, (Group.Rank, Group.WorldSize))
+        stageRun = new StageRun(options.Schedule, stage, exchange, times, (Group.Rank, Group.WorldSize))
         {
             Deferred = deferred,
             Accumulation = (sums, () => Inner.Trained, Inner.NoSync),
@@ -127,39 +127,39 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
     }
 
     // Other stages' part in them is known only when these are done.
-    private protected override bool Complete(IEnumerable<Parameter> parameters) => isTiedComplete || !parameters.Any(tied.Contains);
+    private protected override bool TryCompleteGradients(IEnumerable<Parameter> parameters) => isTiedComplete || !parameters.Any(tied.Contains);
 
-    private StepOutcome Run(StepBatch batch, double scale, int passes)
+    private StepOutcome RunSchedule(StepBatch batch, double scale, int passes)
     {
         long start = Stopwatch.GetTimestamp();
-        TimeSpan waited = exchange!.Waited;
+        TimeSpan waited = exchange!.WaitTime;
         // Only some stages would see a collective among the replicas, so all assume one.
         passes = Math.Max(passes, batch.HasDummy ? batch.MaxMicroBatches(WorldSize) : batch.MicroBatches);
-        microBatches = Math.Max(microBatches, passes);
+        maxMicroBatches = Math.Max(maxMicroBatches, passes);
         isTiedComplete = false;
-        double loss = run!.Run(batch, scale, passes);
+        double loss = stageRun!.Run(batch, scale, passes);
         DenseGradients.Make(Inner.Trained);
         // Before this stage waits for those that are still at their passes.
         Inner.Layout.SendGradients();
 
         long computed = Stopwatch.GetTimestamp();
-        if (!tied.AreOptimized) tied.SumGradients(backend!);
+        if (!tied.SumsOptimizerGradients) tied.SumGradients(backend!);
         isTiedComplete = true;
         Span<double> shared = stackalloc double[4 + StepTimes.StatisticsLength(chunks)];
         (shared[0], shared[1], shared[2]) = (loss, batch.Weight, batch.StopRequested ? 1 : 0);
         bool computesLoss = Group.Rank == Group.WorldSize - 1;
         shared[3] = computesLoss ? Stage.ClearForeignGradients() : 0;
-        times.Write(shared[4..]);
+        times.WriteLocalStatistics(shared[4..]);
         Group.AllReduce(shared);
-        if (shared[3] >= 0) throw ErrorOfForeignUse(Stage.Parameters[(int)shared[3]].Name);
-        times.Read(shared[4..], Group.WorldSize);
-        TimeSpan idle = exchange.Waited - waited + Stopwatch.GetElapsedTime(computed);
+        if (shared[3] >= 0) throw CreateForeignParameterError(Stage.Parameters[(int)shared[3]].Name);
+        times.ReadSummedStatistics(shared[4..], Group.WorldSize);
+        TimeSpan idle = exchange.WaitTime - waited + Stopwatch.GetElapsedTime(computed);
         times.EndStep(idle, Stopwatch.GetElapsedTime(start));
         CommunicationTime += idle;
         return new StepOutcome((float)shared[0], shared[2] > 0, (float)shared[1]);
     }
 
-    private static InvalidOperationException ErrorOfForeignUse(string name) => new(
+    private static InvalidOperationException CreateForeignParameterError(string name) => new(
         $"the loss uses the parameter '{name}', which is on another pipeline stage: replace a penalty on the weights by the optimizer's "
         + "weight decay, or use DataParallel");
 
@@ -186,17 +186,17 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
 
     private int[] PartitionLayers(nn.Module model, nn.Module<Tensor, Tensor>[] layers)
     {
-        if (options.LayersPerChunk is { } given)
+        if (options.LayersPerChunk is { } requested)
         {
-            long sum = given.Sum(static count => (long)count);
-            if (given.Count != chunks || sum != layers.Length || given.Any(static count => count < 1))
+            long sum = requested.Sum(static count => (long)count);
+            if (requested.Count != chunks || sum != layers.Length || requested.Any(static count => count < 1))
             {
                 throw new ArgumentException(
-                    $"the split is {string.Join(" + ", given)} = {sum} layers in {given.Count} chunks, but the model has {layers.Length} " +
+                    $"the split is {string.Join(" + ", requested)} = {sum} layers in {requested.Count} chunks, but the model has {layers.Length} " +
                     $"layers for {Group.WorldSize} stages * {options.Schedule.Chunks} chunks each = {chunks} chunks");
             }
 
-            return [.. given];
+            return [.. requested];
         }
 
         using var modes = TrainingModes.Evaluate(model);
@@ -204,14 +204,14 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
         (double[] costs, long[] bytes) = LayerCosts.Estimate(layers, sample, inFlight: Group.WorldSize);
         if (options.Balance == PipelineBalance.Profiled)
         {
-            costs = AverageOverRanks(Group.Rank == 0 ? LayerCosts.Measure(layers, sample!) : new double[layers.Length]);
+            costs = SumOverAllRanks(Group.Rank == 0 ? LayerCosts.Measure(layers, sample!) : new double[layers.Length]);
         }
 
         // LoRA freezes whole layers, such as embeddings and the head, and a stage must have something to train.
         bool[] trained = [.. layers.Select(ModuleTree.IsTrained)];
-        bool spreads = Lora.IsApplied(model) && trained.Count(true) >= chunks;
+        bool needsTrainableLayerPerChunk = Lora.IsApplied(model) && trained.Count(true) >= chunks;
         long limit = (options.StageMemoryBytes ?? long.MaxValue) / options.Schedule.Chunks;
-        if (spreads) return LayerPartition.Balance(costs, chunks, bytes, limit, trained);
+        if (needsTrainableLayerPerChunk) return LayerPartition.Balance(costs, chunks, bytes, limit, trained);
         return LayerPartition.BalanceStages(costs, Group.WorldSize, chunks, bytes, limit, trained);
     }
 
@@ -221,32 +221,32 @@ public sealed partial class PipelineParallel : ModelParallelStrategy
         if (attached is not null) ModelParameters.CheckSame(attached, now);
         attached = now;
         Inner.Attach(Stage.Module);
-        tied.Find(Stage.Parameters, Stage.Module, Inner.Layout.OptimizesPieces ? null : Inner.Layout.GetOptimizedParameters());
+        tied.FindLocalCopies(Stage.Parameters, Stage.Module, Inner.Layout.OptimizesPieces ? null : Inner.Layout.GetOptimizedParameters());
     }
 
     // All pipelines have to be cut in the same way.
-    private double[] AverageOverRanks(double[] costs)
+    private double[] SumOverAllRanks(double[] costs)
     {
         double[][] all = Gather(costs);
         return [.. costs.Select((_, layer) => all.Sum(rank => rank[layer]))];
     }
 
     /// <summary>The schedule runs the passes; what they leave is then a stage's.</summary>
-    private sealed class StageStep(PipelineParallel owner, TrainingStep outer) : PartStep(outer)
+    private sealed class StageStep(PipelineParallel owner, TrainingStep outer) : PartitionStep(outer)
     {
-        internal override StepOutcome Run(double scale, Action<Tensor, bool> backward, int passes) => owner.Run(
+        internal override StepOutcome Run(double scale, Action<Tensor, bool> backward, int passes) => owner.RunSchedule(
             Batch ?? throw new NotSupportedException(
                 "pipeline parallelism schedules the backward passes itself, so it needs a Trainer; a custom training loop is not "
                 + "supported"),
             scale,
             passes);
 
-        internal override bool CanAll(bool local) => base.CanAll(Agreement.All(owner.Group, local));
+        internal override bool CanAllPartitionsStep(bool local) => base.CanAllPartitionsStep(Agreement.All(owner.Group, local));
 
         internal override StepOutcome Apply(StepOutcome outcome)
         {
             // Of whatever the inner strategy made of each copy's gradient, so that compression cannot drive the copies apart.
-            if (owner.tied.AreOptimized) owner.tied.SumGradients(owner.backend!);
+            if (owner.tied.SumsOptimizerGradients) owner.tied.SumGradients(owner.backend!);
             return base.Apply(outcome);
         }
     }

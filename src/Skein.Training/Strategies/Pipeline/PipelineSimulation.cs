@@ -48,55 +48,55 @@ public sealed record PipelineSimulation(double Duration, IReadOnlyList<double> B
                 nameof(costs));
         }
 
-        IReadOnlyList<PipelineOperation>[] lists =
+        IReadOnlyList<PipelineOperation>[] operations =
             [.. Enumerable.Range(0, stages).Select(stage => schedule.Operations(stages, stage, microBatches))];
         // [chunk][micro-batch]: when the result is there; infinite before.
         double[][] forward = Unfinished(), backward = Unfinished();
         int[] next = new int[stages];
         double[] time = new double[stages], busy = new double[stages];
-        for (bool moved = true; moved;)
+        for (bool hasProgressed = true; hasProgressed;)
         {
-            moved = false;
+            hasProgressed = false;
             for (int stage = 0; stage < stages; stage++)
             {
-                while (next[stage] < lists[stage].Count && Start(stage, lists[stage][next[stage]]))
+                while (next[stage] < operations[stage].Count && TryRun(stage, operations[stage][next[stage]]))
                 {
                     next[stage]++;
-                    moved = true;
+                    hasProgressed = true;
                 }
             }
         }
 
         for (int stage = 0; stage < stages; stage++)
         {
-            if (next[stage] < lists[stage].Count)
+            if (next[stage] < operations[stage].Count)
             {
                 throw new InvalidOperationException(
                     $"the schedule {schedule} with {stages} stages and {microBatches} micro-batches deadlocks: stage {stage} is blocked at "
-                    + $"{lists[stage][next[stage]]}");
+                    + $"{operations[stage][next[stage]]}");
             }
         }
 
         return new PipelineSimulation(time.Max(), busy);
 
-        bool Start(int stage, PipelineOperation operation)
+        bool TryRun(int stage, PipelineOperation operation)
         {
-            int chunk = (operation.Chunk * stages) + stage, batch = operation.MicroBatch;
+            int chunk = (operation.Chunk * stages) + stage, microBatch = operation.MicroBatch;
             PipelineCosts cost = costs[chunk];
             (double ready, double length) = operation.Kind switch
             {
                 PipelineOperationKind.Forward =>
-                    (chunk == 0 ? 0 : forward[chunk - 1][batch] + costs[chunk - 1].Communication, cost.Forward),
-                PipelineOperationKind.BackwardWeight => (backward[chunk][batch], cost.BackwardWeight),
+                    (chunk == 0 ? 0 : forward[chunk - 1][microBatch] + costs[chunk - 1].Communication, cost.Forward),
+                PipelineOperationKind.BackwardWeight => (backward[chunk][microBatch], cost.BackwardWeight),
                 _ => (
-                    Math.Max(forward[chunk][batch], chunk == chunks - 1 ? 0 : backward[chunk + 1][batch] + costs[chunk + 1].Communication),
+                    Math.Max(forward[chunk][microBatch], chunk == chunks - 1 ? 0 : backward[chunk + 1][microBatch] + costs[chunk + 1].Communication),
                     cost.BackwardInput + (operation.Kind == PipelineOperationKind.Backward ? cost.BackwardWeight : 0)),
             };
             if (double.IsPositiveInfinity(ready)) return false;
             time[stage] = Math.Max(time[stage], ready) + length;
             busy[stage] += length;
-            if (operation.Kind == PipelineOperationKind.Forward) forward[chunk][batch] = time[stage];
-            else if (operation.Kind != PipelineOperationKind.BackwardWeight) backward[chunk][batch] = time[stage];
+            if (operation.Kind == PipelineOperationKind.Forward) forward[chunk][microBatch] = time[stage];
+            else if (operation.Kind != PipelineOperationKind.BackwardWeight) backward[chunk][microBatch] = time[stage];
             return true;
         }
 

@@ -10,11 +10,11 @@ namespace Skein.Training;
 /// </summary>
 internal sealed class PipelineStage
 {
-    private readonly int[] firstEntries;
+    private readonly int[] chunkStarts;
 
     // The indices of the parameters of which this stage has no copy.
-    private readonly int[] foreign;
-    private readonly Dictionary<string, string> names = [];
+    private readonly int[] foreignIndices;
+    private readonly Dictionary<string, string> fullNames = [];
     private ChunkModule? lastChunk;
 
     /// <param name="model">What <see cref="ModuleTree.LayersOf"/> knows to take apart.</param>
@@ -25,13 +25,13 @@ internal sealed class PipelineStage
     {
         IReadOnlyList<(string Name, nn.Module<Tensor, Tensor> Layer)> layers = ModuleTree.LayersOf(model);
         int[] stageOf = [.. layersPerChunk.SelectMany((count, chunk) => Enumerable.Repeat(chunk % stages, count))];
-        int[] mine = [.. Enumerable.Range(0, layers.Count).Where(layer => stageOf[layer] == stage)];
-        Module = nn.Sequential(mine.Select(layer => (Key(layer), layers[layer].Layer)));
+        int[] localLayers = [.. Enumerable.Range(0, layers.Count).Where(layer => stageOf[layer] == stage)];
+        Module = nn.Sequential(localLayers.Select(layer => (Key(layer), layers[layer].Layer)));
 
         // What the model calls a layer itself, without the list that it may be in.
         string Key(int layer) => layers[layer].Name[(layers[layer].Name.LastIndexOf('.') + 1)..];
 
-        firstEntries = [0, .. layersPerChunk.Select((_, chunk) => mine.Count(layer => layer < layersPerChunk.Take(chunk + 1).Sum()))];
+        chunkStarts = [0, .. layersPerChunk.Select((_, chunk) => localLayers.Count(layer => layer < layersPerChunk.Take(chunk + 1).Sum()))];
 
         ILookup<Tensor, (int Layer, string Name)> places = layers
             .SelectMany(static (layer, index) => layer.Layer.named_parameters().Select(entry => (entry.parameter, index, entry.name)))
@@ -60,16 +60,16 @@ internal sealed class PipelineStage
         })];
         foreach (PlacedParameter placed in Parameters)
         {
-            foreach ((int owner, string name) in placed.Copies.Where(copy => copy.Stage == stage)) names.TryAdd(name, placed.Name);
+            foreach ((int owner, string name) in placed.Copies.Where(copy => copy.Stage == stage)) fullNames.TryAdd(name, placed.Name);
         }
 
         foreach ((string name, Tensor buffer) in Module.named_buffers())
         {
-            names.TryAdd(name, Buffers.First(entry => ModelParameters.Identity.Equals(entry.Tensor, buffer)).Name);
+            fullNames.TryAdd(name, Buffers.First(entry => ModelParameters.Identity.Equals(entry.Tensor, buffer)).Name);
         }
 
         int[] idle = [.. Enumerable.Range(0, stages)
-            .Where(each => !Parameters.Any(parameter => parameter.IsTrained && parameter.Copies.Any(copy => copy.Stage == each)))];
+            .Where(candidate => !Parameters.Any(parameter => parameter.IsTrained && parameter.Copies.Any(copy => copy.Stage == candidate)))];
         // Without any the model is there to be evaluated.
         if (idle.Length > 0 && idle.Length < stages)
         {
@@ -82,7 +82,7 @@ internal sealed class PipelineStage
         MissingWeights.Guard(model, module => !local.Contains(module), static parameter => parameter.numel() == 0, static name =>
             $"the parameter '{name}' is on another pipeline stage: run the model with Trainer.FitAsync, PredictAsync or EvaluateAsync, "
             + "or save strategy.FullState(model) before disposing the strategy, and load that into a new model");
-        foreign = [.. Enumerable.Range(0, Parameters.Count).Where(index => Parameters[index].Copies.All(copy => copy.Stage != stage))];
+        foreignIndices = [.. Enumerable.Range(0, Parameters.Count).Where(index => Parameters[index].Copies.All(copy => copy.Stage != stage))];
         Free(layers.Select(static entry => entry.Layer).Where((_, layer) => stageOf[layer] != stage));
     }
 
@@ -99,7 +99,7 @@ internal sealed class PipelineStage
     public IReadOnlyList<(string Name, Tensor Tensor, long[] Shape, int Stage, bool IsCommon)> Buffers { get; }
 
     /// <summary>The name in the whole model of what has that name in <see cref="Module"/>; the same for any other name.</summary>
-    public string NameOf(string name) => names.GetValueOrDefault(name, name);
+    public string NameOf(string name) => fullNames.GetValueOrDefault(name, name);
 
     /// <summary>
     /// Returns the index of a parameter of another stage that has a gradient here, or -1, and discards all such gradients. Such a parameter
@@ -108,7 +108,7 @@ internal sealed class PipelineStage
     public int ClearForeignGradients()
     {
         int first = -1;
-        foreach (int index in foreign)
+        foreach (int index in foreignIndices)
         {
             using Tensor? gradient = Parameters[index].Parameter.grad;
             if (gradient is null) continue;
@@ -124,7 +124,7 @@ internal sealed class PipelineStage
     {
         using DisposeScope scope = NewDisposeScope();
         Tensor output = input;
-        for (int entry = firstEntries[chunk]; entry < firstEntries[chunk + 1]; entry++)
+        for (int entry = chunkStarts[chunk]; entry < chunkStarts[chunk + 1]; entry++)
         {
             Tensor next = ((nn.Module<Tensor, Tensor>)Module[entry]).call(output);
             // The graph has what it needs of it.
@@ -135,11 +135,11 @@ internal sealed class PipelineStage
         return ReferenceEquals(output, input) ? output.alias().MoveToOuterDisposeScope() : output.MoveToOuterDisposeScope();
     }
 
-    private void Free(IEnumerable<nn.Module> others)
+    private void Free(IEnumerable<nn.Module> foreignLayers)
     {
         using var noGradient = no_grad();
         var retained = new HashSet<Tensor>(Module.parameters().Concat(Module.buffers()), ModelParameters.Identity);
-        foreach (nn.Module layer in others)
+        foreach (nn.Module layer in foreignLayers)
         {
             foreach (Tensor tensor in layer.parameters().Cast<Tensor>().Concat(layer.buffers()))
             {
@@ -154,7 +154,7 @@ internal sealed class PipelineStage
 
     private sealed class ChunkModule(PipelineStage stage) : nn.Module<Tensor, Tensor>(nameof(ChunkModule))
     {
-        public override Tensor forward(Tensor input) => stage.Forward(stage.firstEntries.Length - 2, input);
+        public override Tensor forward(Tensor input) => stage.Forward(stage.chunkStarts.Length - 2, input);
     }
 }
 

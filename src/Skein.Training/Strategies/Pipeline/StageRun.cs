@@ -48,8 +48,8 @@ internal sealed class StageRun(
             PipelineOperation operation = operations[i];
             using PassCollectives.Scope pass = batch.BeginPass(operation.MicroBatch);
             int chunk = ChunkOf(operation);
-            if (i + 1 < operations.Count) Announce(operations[i + 1], batch);
-            TimeSpan waited = exchange.Waited;
+            if (i + 1 < operations.Count) PostReceiveFor(operations[i + 1], batch);
+            TimeSpan waited = exchange.WaitTime;
             long start = Stopwatch.GetTimestamp();
             batch.Clock?.Enter(operation.Kind == PipelineOperationKind.Forward ? StepPhase.Forward : StepPhase.Backward);
             // The last pass leaves whole gradients, which may be sent during it, unless that could hold up a stage that waits for the pass.
@@ -73,7 +73,7 @@ internal sealed class StageRun(
             }
 
             if (operation.Kind != PipelineOperationKind.Forward && microBatches > 1) Accumulation.Sums.Take(trained);
-            TimeSpan computed = Stopwatch.GetElapsedTime(start) - (exchange.Waited - waited);
+            TimeSpan computed = Stopwatch.GetElapsedTime(start) - (exchange.WaitTime - waited);
             if (batch.Slowdown > 1)
             {
                 Thread.Sleep(computed * (batch.Slowdown - 1));
@@ -92,18 +92,18 @@ internal sealed class StageRun(
     private int ChunkOf(PipelineOperation operation) => (operation.Chunk * place.Stages) + place.Stage;
 
     // What the next operation needs may arrive while this one computes.
-    private void Announce(PipelineOperation next, StepBatch batch)
+    private void PostReceiveFor(PipelineOperation next, StepBatch batch)
     {
         int chunk = ChunkOf(next);
         if (next.Kind == PipelineOperationKind.Forward && chunk > 0)
         {
-            exchange.Expect(Crossing.Activation, chunk - 1, next.MicroBatch, batch.SizeOf(next.MicroBatch));
+            exchange.PostReceive(Crossing.Activation, chunk - 1, next.MicroBatch, batch.SizeOf(next.MicroBatch));
         }
 
         if (next.Kind is PipelineOperationKind.Backward or PipelineOperationKind.BackwardInput && chunk < lastChunk
-            && inFlight.TryGetValue((chunk, next.MicroBatch), out InFlight? run) && run.GivesGradient)
+            && inFlight.TryGetValue((chunk, next.MicroBatch), out InFlight? saved) && saved.ReceivesGradient)
         {
-            exchange.Expect(Crossing.Gradient, chunk, next.MicroBatch, batch.SizeOf(next.MicroBatch));
+            exchange.PostReceive(Crossing.Gradient, chunk, next.MicroBatch, batch.SizeOf(next.MicroBatch));
         }
     }
 
@@ -144,35 +144,35 @@ internal sealed class StageRun(
 
     private void Backward(int chunk, int microBatch, StepBatch batch)
     {
-        InFlight run = inFlight[(chunk, microBatch)];
+        InFlight saved = inFlight[(chunk, microBatch)];
         int samples = batch.SizeOf(microBatch);
-        Deferred?.Collect(chunk, microBatch);
+        Deferred?.BeginBackward(chunk, microBatch);
         if (chunk == lastChunk)
         {
-            if (run.Output.requires_grad) run.Output.backward();
+            if (saved.Output.requires_grad) saved.Output.backward();
         }
-        else if (run.GivesGradient)
+        else if (saved.ReceivesGradient)
         {
             using Tensor received = exchange.Receive(Crossing.Gradient, chunk, microBatch, samples);
-            if (run.Output.requires_grad) run.Output.backward([received.alias()]);
+            if (saved.Output.requires_grad) saved.Output.backward([received.alias()]);
         }
 
-        Deferred?.Stop();
+        Deferred?.EndBackward();
         foreach (BackwardFailure failure in Failures) failure.ThrowIfAny();
-        if (chunk > 0 && run.Input.requires_grad)
+        if (chunk > 0 && saved.Input.requires_grad)
         {
-            exchange.Send(Crossing.Gradient, chunk - 1, microBatch, samples, run.Input.grad ?? zeros_like(run.Input));
+            exchange.Send(Crossing.Gradient, chunk - 1, microBatch, samples, saved.Input.grad ?? zeros_like(saved.Input));
         }
 
         if (Deferred is null) Release(chunk, microBatch);
-        else run.FreeGraph();
+        else saved.FreeGraph();
     }
 
     private void Release(int chunk, int microBatch)
     {
-        inFlight.Remove((chunk, microBatch), out InFlight? run);
-        run!.FreeGraph();
-        if (run.Received is not null) exchange.Recycle(run.Received);
+        inFlight.Remove((chunk, microBatch), out InFlight? saved);
+        saved!.FreeGraph();
+        if (saved.Received is not null) exchange.Recycle(saved.Received);
     }
 
     /// <summary>
@@ -180,7 +180,7 @@ internal sealed class StageRun(
     /// </summary>
     private sealed record InFlight(Tensor Input, Tensor Output, Tensor? Received)
     {
-        public bool GivesGradient { get; } = Output.is_floating_point();
+        public bool ReceivesGradient { get; } = Output.is_floating_point();
 
         public void FreeGraph()
         {

@@ -17,7 +17,7 @@ internal sealed class TiedParameters(ProcessGroup group)
     /// <summary>
     /// True if an optimizer updates the copies as such, or others in their place: then these have the gradients, once a step is agreed on.
     /// </summary>
-    public bool AreOptimized { get; private set; }
+    public bool SumsOptimizerGradients { get; private set; }
 
     /// <summary>Finds this stage's copies of those that are trained now, by the names that they have in its module.</summary>
     /// <param name="parameters">Of all stages.</param>
@@ -25,13 +25,13 @@ internal sealed class TiedParameters(ProcessGroup group)
     /// <param name="optimized">
     /// What an optimizer updates in the place of each trained parameter of the module; null: pieces of them.
     /// </param>
-    public void Find(IReadOnlyList<PlacedParameter> parameters, nn.Module module, IReadOnlyList<Parameter>? optimized)
+    public void FindLocalCopies(IReadOnlyList<PlacedParameter> parameters, nn.Module module, IReadOnlyList<Parameter>? optimized)
     {
         Parameter[] trained = ModelParameters.Trainable(module);
         tied.Clear();
-        AreOptimized = optimized is not null;
-        IEnumerable<PlacedParameter> each = parameters.DistinctBy(static placed => placed.Parameter, ModelParameters.Identity);
-        foreach ((int number, PlacedParameter placed) in each.Index())
+        SumsOptimizerGradients = optimized is not null;
+        IEnumerable<PlacedParameter> distinct = parameters.DistinctBy(static placed => placed.Parameter, ModelParameters.Identity);
+        foreach ((int number, PlacedParameter placed) in distinct.Index())
         {
             string? name = placed.Copies.Count < 2
                 || !placed.IsTrained ? null : placed.Copies.FirstOrDefault(copy => copy.Stage == group.Rank).Name;
@@ -42,7 +42,7 @@ internal sealed class TiedParameters(ProcessGroup group)
                     $"the parameter '{placed.Name}' is tied across pipeline stages, but this stage's '{name}' has been replaced, so the "
                     + "copies cannot be kept in sync");
             Parameter holder =
-                optimized?[Array.FindIndex(trained, other => ModelParameters.Identity.Equals(other, parameter))] ?? parameter;
+                optimized?[Array.FindIndex(trained, candidate => ModelParameters.Identity.Equals(candidate, parameter))] ?? parameter;
             tied.Add((number, [.. placed.Copies.Select(static copy => copy.Stage)], parameter, holder));
         }
     }
@@ -63,7 +63,7 @@ internal sealed class TiedParameters(ProcessGroup group)
         foreach ((int number, int[] stages, _, Parameter parameter) in tied)
         {
             using DisposeScope scope = NewDisposeScope();
-            int tag = BoundaryExchange.Tag(BoundaryExchange.FreeKind, number);
+            int tag = BoundaryExchange.Tag(BoundaryExchange.TiedGradientKind, number);
             Tensor? sum = parameter.grad?.contiguous();
             if (group.Rank == stages[0])
             {

@@ -7,7 +7,7 @@ namespace Skein.Training;
 internal static class CallOrder
 {
     /// <summary>Lists a module and its descendants depth first, which is the usual order of their calls.</summary>
-    public static IEnumerable<nn.Module> Expect(nn.Module module) => module.children().SelectMany(Expect).Prepend(module);
+    public static IEnumerable<nn.Module> ListInExpectedOrder(nn.Module module) => module.children().SelectMany(ListInExpectedOrder).Prepend(module);
 
     /// <summary>Returns the outermost modules whose own code decides which units run, so that the ranks may call different ones.</summary>
     /// <param name="module">The model, or a part of it.</param>

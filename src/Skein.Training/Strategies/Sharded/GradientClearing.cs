@@ -16,10 +16,10 @@ namespace Skein.Training;
 /// <param name="reducer">May have reductions under way, which must end before a shard is cleared.</param>
 internal sealed class GradientClearing(ProcessGroup group, IReadOnlyList<ShardedUnit> units, GradientReducer reducer) : IDisposable
 {
-    private readonly List<(optim.Optimizer Optimizer, int Groups, OptimizerProbe Probe)> known = [];
+    private readonly List<(optim.Optimizer Optimizer, int Groups, OptimizerProbe Probe)> registered = [];
 
     // Stands for the optimizers that the strategy has not been given yet.
-    private OptimizerProbe? unknown;
+    private OptimizerProbe? unregisteredProbe;
     private bool hasBegunBackward;
 
     /// <summary>Whether a step is running, during which the program clears nothing.</summary>
@@ -33,22 +33,22 @@ internal sealed class GradientClearing(ProcessGroup group, IReadOnlyList<Sharded
     public OptimizerProbe Register(optim.Optimizer optimizer)
     {
         int groups = optimizer.ParamGroups.Count();
-        if (known.Find(entry => entry.Optimizer == optimizer && entry.Groups == groups).Probe is { } found) return found;
+        if (registered.Find(entry => entry.Optimizer == optimizer && entry.Groups == groups).Probe is { } existing) return existing;
         IReadOnlySet<Parameter> updated = OptimizerParameters.Distinct(optimizer);
         ParameterHolder[] holders = [.. Holders.Where(holder => updated.Contains(holder.Parameter))];
         HashSet<string> local = [.. holders.SelectMany(static holder => holder.Pieces, static (_, piece) => piece.Name)];
         bool[] isUpdated = Agreement.Any(group, [.. Names.Select(local.Contains)]);
         HashSet<string> names = [.. Names.Where((_, index) => isUpdated[index])];
         Disarm();
-        known.RemoveAll(entry => entry.Optimizer == optimizer || entry.Probe.Names.Overlaps(names));
-        known.Add((optimizer, groups, new OptimizerProbe([.. holders.Select(static holder => holder.Parameter)], names)));
-        return known[^1].Probe;
+        registered.RemoveAll(entry => entry.Optimizer == optimizer || entry.Probe.Names.Overlaps(names));
+        registered.Add((optimizer, groups, new OptimizerProbe([.. holders.Select(static holder => holder.Parameter)], names)));
+        return registered[^1].Probe;
     }
 
     /// <summary>Makes the next steps register their optimizers again, whose parameters may have changed.</summary>
     public void Invalidate()
     {
-        for (int i = 0; i < known.Count; i++) known[i] = known[i] with { Groups = -1 };
+        for (int i = 0; i < registered.Count; i++) registered[i] = registered[i] with { Groups = -1 };
     }
 
     /// <summary>Starts to watch for <c>optimizer.zero_grad()</c>.</summary>
@@ -56,12 +56,12 @@ internal sealed class GradientClearing(ProcessGroup group, IReadOnlyList<Sharded
     {
         Disarm();
         IEnumerable<Parameter> shards = Holders.Where(static holder => holder.IsTrained).Select(static holder => holder.Parameter)
-            .Except(known.SelectMany(static entry => entry.Probe.Shards), (IEqualityComparer<Parameter>)ModelParameters.Identity);
-        unknown = new OptimizerProbe([.. shards], Names.Except(known.SelectMany(static entry => entry.Probe.Names)).ToHashSet());
-        unknown.Arm();
-        foreach ((optim.Optimizer optimizer, _, OptimizerProbe probe) in known)
+            .Except(registered.SelectMany(static entry => entry.Probe.Shards), (IEqualityComparer<Parameter>)ModelParameters.Identity);
+        unregisteredProbe = new OptimizerProbe([.. shards], Names.Except(registered.SelectMany(static entry => entry.Probe.Names)).ToHashSet());
+        unregisteredProbe.Arm();
+        foreach ((optim.Optimizer optimizer, _, OptimizerProbe probe) in registered)
         {
-            foreach (ParamGroup one in optimizer.ParamGroups.OfType<ParamGroup>()) one.Parameters = Observe([.. one.Parameters], probe);
+            foreach (ParamGroup parameterGroup in optimizer.ParamGroups.OfType<ParamGroup>()) parameterGroup.Parameters = Observe([.. parameterGroup.Parameters], probe);
             probe.Arm();
         }
     }
@@ -70,21 +70,21 @@ internal sealed class GradientClearing(ProcessGroup group, IReadOnlyList<Sharded
     public void BeginBackward()
     {
         if (IsSuspended) return;
-        if (unknown?.ReadAndResetCleared() == true && hasBegunBackward) Clear(unknown.Names);
+        if (unregisteredProbe?.ReadAndResetCleared() == true && hasBegunBackward) Clear(unregisteredProbe.Names);
         hasBegunBackward = true;
     }
 
     /// <summary>Clears the reduced gradients of those parameters whose own gradients the program has cleared.</summary>
-    public void FollowModel(ShardedUnit unit)
+    public void ApplyModelZeroGrad(ShardedUnit unit)
     {
         if (!IsSuspended) Clear(unit, unit.Gradients.IsCleared);
     }
 
     /// <summary>Leaves only real gradients on a unit's parameters.</summary>
-    public void Unmark(ShardedUnit unit)
+    public void RemoveMarkers(ShardedUnit unit)
     {
-        FollowModel(unit);
-        unit.Gradients.Unmark();
+        ApplyModelZeroGrad(unit);
+        unit.Gradients.RemoveMarkers();
     }
 
     /// <summary>Begins a step.</summary>
@@ -109,20 +109,20 @@ internal sealed class GradientClearing(ProcessGroup group, IReadOnlyList<Sharded
         Clear(stepped.Names);
         foreach (Parameter shard in stepped.Shards) shard.grad = null;
         hasBegunBackward = units.Any(static unit => unit.Shard.HasGradient);
-        foreach (ShardedUnit unit in units.Where(static unit => unit.Shard.HasGradient)) unit.Gradients.Mark();
+        foreach (ShardedUnit unit in units.Where(static unit => unit.Shard.HasGradient)) unit.Gradients.AddMarkers();
         Arm();
     }
 
     public void Dispose()
     {
         Disarm();
-        foreach (ShardedUnit unit in units) unit.Gradients.Unmark();
+        foreach (ShardedUnit unit in units) unit.Gradients.RemoveMarkers();
     }
 
     private void Disarm()
     {
-        unknown?.Dispose();
-        foreach ((_, _, OptimizerProbe probe) in known) probe.Dispose();
+        unregisteredProbe?.Dispose();
+        foreach ((_, _, OptimizerProbe probe) in registered) probe.Dispose();
     }
 
     // zero_grad enumerates the parameters, so this sees it at once, even if the next pass calls no module that has hooks.

@@ -12,47 +12,47 @@ namespace Skein.Training;
 internal sealed class GradientReducer : IDisposable
 {
     // On the CPU a piece fits the caches. On an accelerator, each call costs more than its size.
-    private const int PieceElements = 1 << 20, DevicePieceElements = 16 << 20;
+    private const int ChunkElements = 1 << 20, DeviceChunkElements = 16 << 20;
 
     // The trained units size the pieces, but a larger one may be unfrozen later.
-    private const int FrozenPieceElements = 1 << 12;
+    private const int FrozenChunkElements = 1 << 12;
 
     private readonly TensorBackend backend;
-    private readonly Action<TimeSpan> waited;
+    private readonly Action<TimeSpan> addWait;
     private readonly Slot[] slots;
-    private readonly long piece;
+    private readonly long chunkLength;
     private int next;
 
     /// <param name="backend">Connects the ranks.</param>
     /// <param name="units">The units to reduce.</param>
     /// <param name="overlap">Whether reductions run in the background.</param>
-    /// <param name="waited">Told how long the caller has waited for other ranks.</param>
-    public GradientReducer(TensorBackend backend, IReadOnlyList<ShardedUnit> units, bool overlap, Action<TimeSpan> waited)
+    /// <param name="addWait">Told how long the caller has waited for other ranks.</param>
+    public GradientReducer(TensorBackend backend, IReadOnlyList<ShardedUnit> units, bool overlap, Action<TimeSpan> addWait)
     {
         this.backend = backend;
-        this.waited = waited;
+        this.addWait = addWait;
         (int ranks, Device device) = (backend.Group.WorldSize, units[0].Parameters[0].Parameter.device);
-        long longest = units.Max(static unit => unit.IsTrained ? unit.ShardLength : Math.Min(unit.ShardLength, FrozenPieceElements));
-        piece = Math.Min(longest, (HostStaging.IsAddressable(device) ? PieceElements : DevicePieceElements) / ranks);
+        long longest = units.Max(static unit => unit.IsTrained ? unit.ShardLength : Math.Min(unit.ShardLength, FrozenChunkElements));
+        chunkLength = Math.Min(longest, (HostStaging.IsAddressable(device) ? ChunkElements : DeviceChunkElements) / ranks);
         // Host staging need not return the gradient of an offloaded shard to the device.
         Device target = backend is HostBackend ? units[0].Shard.Flat.device : device;
         slots =
         [
             .. Enumerable.Range(0, overlap ? 2 : 1)
-                .Select(_ => new Slot(new(piece * ranks, ScalarType.Float32, device), new(piece, ScalarType.Float32, target))),
+                .Select(_ => new Slot(new(chunkLength * ranks, ScalarType.Float32, device), new(chunkLength, ScalarType.Float32, target))),
         ];
     }
 
     /// <summary>Returns the most memory of the pieces, given the number of elements in the largest trained unit.</summary>
     public static double CountBufferBytes(double unit, int ranks, bool isOnDevice) =>
-        2 * sizeof(float) * Math.Min(unit, isOnDevice ? DevicePieceElements : PieceElements) * (1 + (1.0 / ranks));
+        2 * sizeof(float) * Math.Min(unit, isOnDevice ? DeviceChunkElements : ChunkElements) * (1 + (1.0 / ranks));
 
     /// <summary>
     /// Begins to average a unit's gradients; <see cref="Finish()"/> ends it. All ranks reduce the same units in the same order.
     /// </summary>
     public void Start(ShardedUnit unit)
     {
-        for (long start = 0; start < unit.ShardLength; start += piece) Start(unit, start, Math.Min(start + piece, unit.ShardLength));
+        for (long start = 0; start < unit.ShardLength; start += chunkLength) Start(unit, start, Math.Min(start + chunkLength, unit.ShardLength));
         unit.Gradients.Drop();
         if (slots.Length == 1) Finish();
     }
@@ -82,7 +82,7 @@ internal sealed class GradientReducer : IDisposable
         var call = TensorCall.ReduceScatter(input, output, ReduceOperation.Average);
         if (slots.Length > 1) slot.Pending = backend.Start(call);
         else backend.Run(call);
-        waited(Stopwatch.GetElapsedTime(start));
+        addWait(Stopwatch.GetElapsedTime(start));
     }
 
     private void Finish(Slot slot)
@@ -92,7 +92,7 @@ internal sealed class GradientReducer : IDisposable
         long start = Stopwatch.GetTimestamp();
         slot.Pending?.Wait();
         slot.Pending = null;
-        waited(Stopwatch.GetElapsedTime(start));
+        addWait(Stopwatch.GetElapsedTime(start));
         using Tensor part = slot.Output.Flat.narrow(0, 0, slot.Length);
         unit.Shard.AddGradient(part, slot.From);
     }

@@ -14,7 +14,7 @@ internal sealed class OptimizerProbe(IReadOnlyList<Parameter> shards, IReadOnlyS
     // Too small to move a weight if the loop calls optimizer.step() by mistake.
     private const float Uncleared = 1e-30f;
 
-    private Tensor? flag;
+    private Tensor? sentinel;
     private bool wasCleared;
     private string[]? withoutGradient;
 
@@ -24,17 +24,17 @@ internal sealed class OptimizerProbe(IReadOnlyList<Parameter> shards, IReadOnlyS
 
     public void Arm()
     {
-        flag?.Dispose();
-        flag = full([], Uncleared, float32, CPU).DetachFromDisposeScope();
-        foreach (Parameter shard in shards) shard.grad = flag;
+        sentinel?.Dispose();
+        sentinel = full([], Uncleared, float32, CPU).DetachFromDisposeScope();
+        foreach (Parameter shard in shards) shard.grad = sentinel;
     }
 
     /// <summary>Returns whether the gradients were cleared since the last call, or since <see cref="Arm"/>.</summary>
     public bool ReadAndResetCleared()
     {
-        if (flag is null || shards.Count == 0) return false;
+        if (sentinel is null || shards.Count == 0) return false;
         using Tensor? gradient = shards[0].grad;
-        if (gradient is not null && flag.item<float>() != 0) return false;
+        if (gradient is not null && sentinel.item<float>() != 0) return false;
         Arm();
         wasCleared = true;
         return true;
@@ -57,9 +57,9 @@ internal sealed class OptimizerProbe(IReadOnlyList<Parameter> shards, IReadOnlyS
     /// <summary>Removes the scalar until the next <see cref="Arm"/>.</summary>
     public void Dispose()
     {
-        if (flag is null) return;
+        if (sentinel is null) return;
         foreach (Parameter shard in shards.Where(static shard => !shard.IsInvalid)) shard.grad = null;
-        flag.Dispose();
-        flag = null;
+        sentinel.Dispose();
+        sentinel = null;
     }
 }

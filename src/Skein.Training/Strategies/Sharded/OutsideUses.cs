@@ -28,7 +28,7 @@ internal sealed class OutsideUses(ProcessGroup group, IReadOnlyList<ShardedUnit>
     {
         try
         {
-            foreach (ShardedUnit unit in units) unit.Withhold(1);
+            foreach (ShardedUnit unit in units) unit.FillPlaceholders(1);
             bool curable = isFinite();
             if (!Agreement.Any(group, [curable])[0]) return null;
             bool[] read = Agreement.Any(group, [.. units.Select(unit => curable & IsRead(unit, null))]);
@@ -40,14 +40,14 @@ internal sealed class OutsideUses(ProcessGroup group, IReadOnlyList<ShardedUnit>
         }
         finally
         {
-            foreach (ShardedUnit unit in units) unit.Withhold(float.NaN);
+            foreach (ShardedUnit unit in units) unit.FillPlaceholders(float.NaN);
         }
 
         bool IsRead(ShardedUnit unit, int? parameter)
         {
-            unit.Withhold(float.NaN, parameter);
+            unit.FillPlaceholders(float.NaN, parameter);
             bool finite = isFinite();
-            unit.Withhold(1);
+            unit.FillPlaceholders(1);
             return !finite;
         }
     }

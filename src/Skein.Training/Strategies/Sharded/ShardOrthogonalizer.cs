@@ -53,7 +53,7 @@ internal sealed class ShardOrthogonalizer(ProcessGroup group, IReadOnlyList<Shar
                 .Select((entry, index) => new ShardedMatrix(unit, index, byName.GetValueOrDefault(entry.Name)))),
         ];
         long start = Stopwatch.GetTimestamp();
-        bool[] isUpdated = Agreement.Any(group, Array.ConvertAll(all, static one => one.Local is not null));
+        bool[] isUpdated = Agreement.Any(group, Array.ConvertAll(all, static matrix => matrix.Local is not null));
         addWait(Stopwatch.GetElapsedTime(start));
         return [.. all.Where((_, index) => isUpdated[index])];
     }
@@ -62,9 +62,9 @@ internal sealed class ShardOrthogonalizer(ProcessGroup group, IReadOnlyList<Shar
     {
         OwnedStack[][] exchanges = [.. OwnedStack.SplitIntoExchanges(round, CountLargestPart, OwnedStack.MaxInExchange)];
         TensorCall[] toOwners = Array.ConvertAll(exchanges, exchange => PackDirections(exchange, matrices, kernels));
-        Exchange(toOwners);
+        RunAllToAlls(toOwners);
         foreach ((OwnedStack[] exchange, TensorCall call) in exchanges.Zip(toOwners)) OrthogonalizeLocal(exchange, call, matrices, kernels);
-        Exchange(Array.ConvertAll(toOwners, static call => call.Reverse()));
+        RunAllToAlls(Array.ConvertAll(toOwners, static call => call.Reverse()));
         foreach (TensorCall call in toOwners) call.Output.Dispose();
 
         long CountLargestPart(MatrixStack stack) => stack.Pick(matrices).Sum(static matrix => matrix.LargestPiece);
@@ -136,7 +136,7 @@ internal sealed class ShardOrthogonalizer(ProcessGroup group, IReadOnlyList<Shar
         return [.. pieces];
     }
 
-    private void Exchange(TensorCall[] calls)
+    private void RunAllToAlls(TensorCall[] calls)
     {
         long start = Stopwatch.GetTimestamp();
         TensorBackend backend = NcclDevice is { } gpu ? TensorBackend.Of(group, gpu, TensorCallKind.AllToAll) : new HostBackend(group);

@@ -11,16 +11,16 @@ public sealed partial class ShardedDataParallel
     /// <inheritdoc/>
     protected override IDisposable BeginNoSync()
     {
-        UnitPasses? those = passes;
-        those?.Pause();
-        return new Core.OnDispose(() => those?.Resume());
+        UnitPasses? pausedPasses = passes;
+        pausedPasses?.BeginNoSync();
+        return new Core.OnDispose(() => pausedPasses?.EndNoSync());
     }
 
     /// <inheritdoc/>
     protected override StepOutcome Step(TrainingStep step)
     {
         ArgumentNullException.ThrowIfNull(step);
-        if (units.Any(static unit => unit.IsHeld))
+        if (units.Any(static unit => unit.IsPinned))
         {
             throw new InvalidOperationException($"dispose the result of {nameof(GatherParameters)}() before running a training step");
         }
@@ -40,7 +40,7 @@ public sealed partial class ShardedDataParallel
         using var noGradient = no_grad();
         foreach (ShardedUnit unit in units) unit.AllGatherAfterStep();
         // Freed memory would otherwise stay with the process, beside that of the next gathered unit and its gradient.
-        if (returnsMemory) NativePages.TrimHeap();
+        if (trimsHeap) NativePages.TrimHeap();
         CommunicationTime += Stopwatch.GetElapsedTime(start);
         return outcome;
     }
@@ -53,7 +53,7 @@ public sealed partial class ShardedDataParallel
 
     void IModelLayout.BeginCustomStep()
     {
-        foreach (ShardedUnit unit in units) passes!.Clearing.Unmark(unit);
+        foreach (ShardedUnit unit in units) passes!.Clearing.RemoveMarkers(unit);
     }
 
     void IModelLayout.SendGradients()
@@ -69,7 +69,7 @@ public sealed partial class ShardedDataParallel
 
     void IModelLayout.ExplainNonFinite(Func<bool> isFinite)
     {
-        if (FindOutsideUse(isFinite) is { } found) throw OutsideUses.ErrorOf(found);
+        if (FindOutsideUse(isFinite) is { } usedOutside) throw OutsideUses.ErrorOf(usedOutside);
     }
 
     private StepOutcome StepCustomLoop(TrainingStep step)
@@ -78,7 +78,7 @@ public sealed partial class ShardedDataParallel
         // Only now, because other ranks may have needed this one to finish their backward passes.
         OptimizerProbe optimizer = passes!.Clearing.Register(step.Optimizer);
         unused!.IncludeZeroed(optimizer);
-        foreach (ShardedUnit unit in units) unit.Shard.HandOver(optimizer.Names);
+        foreach (ShardedUnit unit in units) unit.Shard.AssignGradients(optimizer.Names);
         outcome = Update(step, outcome);
         passes.Clearing.EndStep(optimizer);
         return outcome;
@@ -90,9 +90,9 @@ public sealed partial class ShardedDataParallel
         Layout.ReadMissingAsNaN(true);
         try
         {
-            StepOutcome outcome = FreesParameters && HasBlocks ? TryBlocks(step) : ReduceGradients(step);
+            StepOutcome outcome = IsStage3 && HasBlocks ? ReduceGradientsOrMergeBlocks(step) : ReduceGradients(step);
             foreach (ShardedUnit unit in units) unit.CheckNothingWritten();
-            foreach (ShardedUnit unit in units) unit.Shard.HandOver(null);
+            foreach (ShardedUnit unit in units) unit.Shard.AssignGradients(null);
             outcome = Update(step, outcome);
             passes.Clearing.ClearAll();
             return outcome;
@@ -105,7 +105,7 @@ public sealed partial class ShardedDataParallel
 
     // The blocks were chosen from the model's code alone. If the loss reads their parameters too, they are gathered with their outer unit.
     // A penalty may begin in any step.
-    private StepOutcome TryBlocks(TrainingStep step)
+    private StepOutcome ReduceGradientsOrMergeBlocks(TrainingStep step)
     {
         using var buffers = new SavedBuffers(model!.buffers());
         StepOutcome outcome = ReduceGradients(step);
@@ -114,7 +114,7 @@ public sealed partial class ShardedDataParallel
             $"parameter '{used.Name}' is used outside a call of its module, so ZeRO stage 3 cannot gather the model block by block: "
             + "to save memory, use parameters only inside their modules, or choose the units with ShardedOptions.Units");
         passes!.Dispose();
-        foreach (ShardedUnit unit in units) unit.RejoinOuter();
+        foreach (ShardedUnit unit in units) unit.MergeIntoOuterUnit();
         passes = createPasses!();
         passes.Clearing.Suspend();
         passes.Clearing.ClearAll();
@@ -125,13 +125,13 @@ public sealed partial class ShardedDataParallel
 
     private StepOutcome ReduceGradients(TrainingStep step)
     {
-        passes!.Begin();
+        passes!.BeginStep();
         passes.LocalNorm = step.LocalNorm;
         passes.LocalNorm?.Begin(step);
         StepOutcome local = Backward(step);
         passes.LocalNorm?.End(local);
         passes.ThrowIfFailed();
-        passes.End();
+        passes.EndBackward();
         long start = Stopwatch.GetTimestamp();
         StepOutcome mean = unused!.AllReduceOutcomeAndUsage(local);
         ShardedUnit? outside = passes.ReadAndResetUsedOutside();
@@ -158,7 +158,7 @@ public sealed partial class ShardedDataParallel
             {
                 scaled.backward();
                 passes!.ThrowIfFailed();
-                if (!last) passes.End();
+                if (!last) passes.EndBackward();
             },
             step.MaxPasses);
     }
@@ -167,19 +167,19 @@ public sealed partial class ShardedDataParallel
     {
         foreach (ShardedUnit unit in units) unit.CopyParametersToShardIfWritten();
         step.Orthogonalizer = orthogonalizer ??= new(Group, units, waited => CommunicationTime += waited);
-        unused!.Spare(step.Optimizer, () => outcome = step.Update(outcome));
+        unused!.StepAndRestore(step.Optimizer, () => outcome = step.Update(outcome));
         return outcome;
     }
 
     private IReadOnlyList<NamedParameter>? FindOutsideUse(Func<bool> isFinite)
     {
-        if (!FreesParameters) return null;
+        if (!IsStage3) return null;
         using DisposeScope scope = NewDisposeScope();
         using var noGradient = no_grad();
         // A pass in training mode counts into running statistics.
         using var buffers = new SavedBuffers(model!.buffers());
-        IReadOnlyList<NamedParameter>? found = new OutsideUses(Group, units).Find(isFinite);
+        IReadOnlyList<NamedParameter>? usedOutside = new OutsideUses(Group, units).Find(isFinite);
         buffers.Restore();
-        return found;
+        return usedOutside;
     }
 }

@@ -30,7 +30,7 @@ namespace Skein.Training;
 public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, IDeclaresTraits
 {
     // Bytes of a unit from which the heap's holes take more memory than filling them again is worth of time.
-    private const long LargeUnit = 16 << 20;
+    private const long LargeUnitBytes = 16 << 20;
 
     private readonly ShardedOptions options;
     private readonly List<ShardedUnit> units = [];
@@ -39,10 +39,10 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
     private UnusedParameters? unused;
     private ShardOrthogonalizer? orthogonalizer;
     private nn.Module? model;
-    private IReadOnlyList<NamedParameter> attached = [];
-    private bool returnsMemory;
+    private IReadOnlyList<NamedParameter> attachedParameters = [];
+    private bool trimsHeap;
     private Func<UnitPasses>? createPasses;
-    private Action? unguard;
+    private Action? removeGuards;
     private bool isAbandoned;
 
     /// <summary>
@@ -60,7 +60,7 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
 
     bool IModelLayout.OptimizesPieces => true;
 
-    bool IModelLayout.ForwardIsCollective => FreesParameters;
+    bool IModelLayout.ForwardIsCollective => IsStage3;
 
     // A custom unit may be the projection alone, which is not gathered while chunks run backward.
     Objective IModelLayout.LossOf(Objective loss) => loss.OffersLabels && (options.Units is not null || HasBlocks) ? new(loss.Sum!) : loss;
@@ -74,13 +74,13 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
     }
 
     /// <inheritdoc/>
-    protected override bool ReadsDeferredWeights => FreesParameters;
+    protected override bool ReadsDeferredWeights => IsStage3;
 
-    private bool FreesParameters => options.Stage == ZeroStage.Parameters;
+    private bool IsStage3 => options.Stage == ZeroStage.Parameters;
 
-    private bool HasBlocks => units.Exists(static unit => unit.IsFoundBlock);
+    private bool HasBlocks => units.Exists(static unit => unit.IsAutoBlock);
 
-    StrategyTraits IDeclaresTraits.Traits => AddGroupState(DeclaredTraits.ForSharded(FreesParameters));
+    StrategyTraits IDeclaresTraits.Traits => AddGroupState(DeclaredTraits.ForSharded(IsStage3));
 
     /// <summary>Shards the model on the first call; later calls pick up changes to it.</summary>
     /// <exception cref="NotSupportedException">The model's dtype does not support sharding.</exception>
@@ -113,22 +113,22 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
         if (warns && UnitPlan.DescribeOversized(plan) is { } warning) LoopCheck.Warn(warning);
         createPasses = () => new UnitPasses(backend, model, units, follows, overlaps, waited => CommunicationTime += waited)
         {
-            Complete = unit => CompleteGradients?.Invoke(unit.Parameters.Select(static entry => entry.Parameter)) ?? true,
+            TryCompleteGradients = unit => CompleteGradients?.Invoke(unit.Parameters.Select(static entry => entry.Parameter)) ?? true,
             IsNested = isNested,
         };
         passes = createPasses();
         NativeCasts.Disable(ModuleTree.All(model).Select(ModuleTree.Unwrap));
         // A unit's own hooks gather its parameters.
         bool IsInsideUnit(nn.Module module) => !plan.Any(unit => unit.Modules.Contains(module));
-        if (FreesParameters) unguard = MissingWeights.Guard(model, IsInsideUnit, MissingWeights.IsSharded, OutsideUses.Describe);
+        if (IsStage3) removeGuards = MissingWeights.Guard(model, IsInsideUnit, MissingWeights.IsSharded, OutsideUses.Describe);
         names = [.. model.named_parameters().Where(entry => unitOf.ContainsKey(entry.parameter))
             .Select(entry => (entry.name, unitOf[entry.parameter], entry.parameter))];
         unused = new UnusedParameters(Group, units);
         // What a large gradient was in would be of no use to what comes after it.
-        returnsMemory = FreesParameters && units.Max(static unit => unit.ShardLength) * sizeof(float) * WorldSize >= LargeUnit;
-        if (returnsMemory) NativePages.ReturnLargeBlocks();
+        trimsHeap = IsStage3 && units.Max(static unit => unit.ShardLength) * sizeof(float) * WorldSize >= LargeUnitBytes;
+        if (trimsHeap) NativePages.ReturnLargeBlocks();
         this.model = model;
-        attached = ModelParameters.Of(model);
+        attachedParameters = ModelParameters.Of(model);
     }
 
     /// <summary>
@@ -139,7 +139,7 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
     public IDisposable GatherParameters()
     {
         if (model is null) throw new InvalidOperationException("no model is attached; call Attach first");
-        if (units.Any(static unit => unit.IsHeld))
+        if (units.Any(static unit => unit.IsPinned))
         {
             throw new InvalidOperationException(
                 $"the parameters are already gathered: dispose the result of the previous {nameof(GatherParameters)}() call first");
@@ -148,8 +148,8 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
         using var noGradient = no_grad();
         foreach (ShardedUnit unit in units) unit.Unshard();
         ConfirmCollectives();
-        foreach (ShardedUnit unit in units) unit.IsHeld = true;
-        return new Gathering(Group, units);
+        foreach (ShardedUnit unit in units) unit.IsPinned = true;
+        return new GatherScope(Group, units);
     }
 
     /// <summary>
@@ -230,8 +230,8 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
             passes?.Dispose();
             foreach (ShardedUnit unit in units) unit.Dispose();
             units.Clear();
-            unguard?.Invoke();
-            if (FreesParameters && model is not null && !isAbandoned)
+            removeGuards?.Invoke();
+            if (IsStage3 && model is not null && !isAbandoned)
             {
                 MissingWeights.Guard(model, static _ => true, MissingWeights.IsSharded, MissingWeights.DescribeLost);
             }
@@ -243,7 +243,7 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
     private void Reattach()
     {
         passes!.Clearing.Invalidate();
-        ModelParameters.CheckSame(attached, ModelParameters.Of(model!));
+        ModelParameters.CheckSame(attachedParameters, ModelParameters.Of(model!));
         if (WorldSize > 1)
         {
             Replicas.Check(Group, model!);
@@ -253,23 +253,23 @@ public sealed partial class ShardedDataParallel : GroupStrategy, IModelLayout, I
 
         foreach (ShardedUnit unit in units)
         {
-            unit.LookAtTrained();
+            unit.RefreshIsTrained();
             unit.CopyParametersToShard();
         }
     }
 
-    private sealed class Gathering(ProcessGroup group, IReadOnlyList<ShardedUnit> units) : IDisposable
+    private sealed class GatherScope(ProcessGroup group, IReadOnlyList<ShardedUnit> units) : IDisposable
     {
         public void Dispose()
         {
             using var noGradient = no_grad();
-            IEnumerable<Tensor> held = units.Where(static unit => unit.IsHeld)
+            IEnumerable<Tensor> held = units.Where(static unit => unit.IsPinned)
                 .SelectMany(static unit => unit.Parameters, static (_, entry) => entry.Parameter);
             if (group.WorldSize > 1) Replicas.Unify(group, [.. held]);
-            foreach (ShardedUnit unit in units.Where(static unit => unit.IsHeld))
+            foreach (ShardedUnit unit in units.Where(static unit => unit.IsPinned))
             {
                 unit.CopyParametersToShard();
-                unit.IsHeld = false;
+                unit.IsPinned = false;
                 unit.Reshard();
             }
         }

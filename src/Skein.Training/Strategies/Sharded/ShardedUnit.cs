@@ -24,8 +24,8 @@ internal sealed class ShardedUnit : IDisposable
 
     // Views of the memory: this rank's shard, and each parameter's values.
     private readonly Tensor localSlice;
-    private readonly Tensor[] values;
-    private IReadOnlyList<nn.Module>? outer;
+    private readonly Tensor[] parameterViews;
+    private IReadOnlyList<nn.Module>? outerModules;
     private ITransfer? pendingAllGather;
     private long checkedVersion;
     private bool isAbandoned;
@@ -38,7 +38,7 @@ internal sealed class ShardedUnit : IDisposable
     {
         (this.backend, group) = (backend, backend.Group);
         (Name, Modules, Parameters) = plan;
-        outer = plan.Outer;
+        outerModules = plan.Outer;
         FreesParameters = options.Stage == ZeroStage.Parameters && Modules.Count > 0;
         layout = new UnitLayout(group, Parameters);
         Parameter first = Parameters[0].Parameter;
@@ -49,10 +49,10 @@ internal sealed class ShardedUnit : IDisposable
         if (!readsShard) memory.Flat.zero_();
         Gradients = new UnitGradients(layout, Parameters);
         parameters = [.. Parameters.Select(static entry => entry.Parameter)];
-        (localSlice, values) = MakeViews();
+        (localSlice, parameterViews) = MakeViews();
         placeholders = FreesParameters ? new UnitPlaceholders(Parameters, memory.IsOnDevice) : null;
         if (readsShard) LoadDeferredSlice();
-        foreach (((_, Parameter parameter), Tensor value) in Parameters.Zip(values))
+        foreach (((_, Parameter parameter), Tensor value) in Parameters.Zip(parameterViews))
         {
             if (!readsShard) DeferredWeights.Copy(parameter, 0, value);
             DeferredWeights.Forget(parameter);
@@ -63,7 +63,7 @@ internal sealed class ShardedUnit : IDisposable
         Shard = new UnitShard(layout, Parameters, shardAliasesSlice
             ? localSlice.alias()
             : localSlice.to(first.dtype, options.OffloadOptimizer ? CPU : first.device, copy: true));
-        LookAtTrained();
+        RefreshIsTrained();
         Reshard();
     }
 
@@ -74,7 +74,7 @@ internal sealed class ShardedUnit : IDisposable
     public IReadOnlyList<nn.Module> Modules { get; private set; }
 
     /// <summary>True if <see cref="UnitFinder"/> has split it from an outer unit.</summary>
-    public bool IsFoundBlock => outer is not null;
+    public bool IsAutoBlock => outerModules is not null;
 
     /// <summary>The parameters in the order of the memory.</summary>
     public IReadOnlyList<NamedParameter> Parameters { get; }
@@ -97,7 +97,7 @@ internal sealed class ShardedUnit : IDisposable
     public bool IsTrained => Shard.IsTrained;
 
     /// <summary>True if the parameters are to keep their values, whoever releases them.</summary>
-    public bool IsHeld { get; set; }
+    public bool IsPinned { get; set; }
 
     /// <summary>True if the parameters have their values.</summary>
     public bool IsUnsharded { get; private set; } = true;
@@ -109,10 +109,10 @@ internal sealed class ShardedUnit : IDisposable
     public long CountInShard(int parameter, int shard) => layout.CountInShard(parameter, shard);
 
     /// <summary>Makes a block follow the modules of the unit that it was split from. The hooks must then be made anew.</summary>
-    public void RejoinOuter()
+    public void MergeIntoOuterUnit()
     {
-        Modules = outer ?? Modules;
-        outer = null;
+        Modules = outerModules ?? Modules;
+        outerModules = null;
     }
 
     /// <summary>
@@ -121,10 +121,10 @@ internal sealed class ShardedUnit : IDisposable
     public void StartUnshard(bool inBackground)
     {
         if (IsUnshardedOrPending) return;
-        memory.Populate();
+        memory.Allocate();
         CopyShardToSlice();
         if (inBackground) pendingAllGather = backend.Start(TensorCall.AllGather(localSlice, memory.Flat));
-        else Exchange();
+        else RunAllGather();
     }
 
     /// <summary>Gives the parameters their values.</summary>
@@ -135,7 +135,7 @@ internal sealed class ShardedUnit : IDisposable
         if (pendingAllGather is null) return;
         pendingAllGather.Wait();
         pendingAllGather = null;
-        Publish();
+        UseUnshardedViews();
     }
 
     /// <summary>Returns a module's output, or a copy if it is a view of parameters whose memory will be freed.</summary>
@@ -149,9 +149,9 @@ internal sealed class ShardedUnit : IDisposable
     {
         // Whoever was to use what is under way did not come.
         if (pendingAllGather is not null) Unshard();
-        if (!FreesParameters || !IsUnsharded || IsHeld) return;
+        if (!FreesParameters || !IsUnsharded || IsPinned) return;
         placeholders!.Install();
-        memory.Release();
+        memory.Free();
         IsUnsharded = false;
     }
 
@@ -161,10 +161,10 @@ internal sealed class ShardedUnit : IDisposable
         if (!FreesParameters || isAbandoned) return;
         pendingAllGather?.Abandon();
         pendingAllGather = null;
-        if (!IsUnsharded) memory.Populate();
+        if (!IsUnsharded) memory.Allocate();
         using (no_grad()) memory.Flat.zero_();
-        Publish();
-        IsHeld = true;
+        UseUnshardedViews();
+        IsPinned = true;
         isAbandoned = true;
     }
 
@@ -183,11 +183,11 @@ internal sealed class ShardedUnit : IDisposable
     }
 
     /// <inheritdoc cref="UnitPlaceholders.Fill"/>
-    public void Withhold(float value, int? parameter = null) => placeholders?.Fill(value, parameter);
+    public void FillPlaceholders(float value, int? parameter = null) => placeholders?.Fill(value, parameter);
 
     /// <summary>Looks which parameters are trained now.</summary>
     /// <exception cref="InvalidOperationException">Some are and some are not; names one of each.</exception>
-    public void LookAtTrained()
+    public void RefreshIsTrained()
     {
         NamedParameter[] trained = [.. Parameters.Where(static entry => entry.Parameter.requires_grad)];
         if (trained.Length > 0 && trained.Length < Parameters.Count)
@@ -199,7 +199,7 @@ internal sealed class ShardedUnit : IDisposable
         }
 
         Shard.IsTrained = trained.Length > 0;
-        if (IsTrained) Shard.Widen();
+        if (IsTrained) Shard.ConvertToFloat32();
     }
 
     /// <summary>
@@ -213,7 +213,7 @@ internal sealed class ShardedUnit : IDisposable
     /// <summary>Before the shard is updated or saved: if it is a copy, it takes the program's writes, such as clamping.</summary>
     public void CopyParametersToShardIfWritten()
     {
-        if (shardAliasesSlice || (FreesParameters && !IsHeld)) return;
+        if (shardAliasesSlice || (FreesParameters && !IsPinned)) return;
         long version = ParameterData.CountWrites(parameters);
         if (version != checkedVersion) CopyParametersToShard();
         checkedVersion = version;
@@ -232,30 +232,30 @@ internal sealed class ShardedUnit : IDisposable
         Reshard();
         if (!IsUnsharded) return;
         CopyShardToSlice();
-        Exchange();
+        RunAllGather();
     }
 
     /// <summary>All-gathers the shards into the unit's memory, which must already hold this rank's.</summary>
-    public void Exchange()
+    public void RunAllGather()
     {
         if (group.WorldSize > 1) backend.Run(TensorCall.AllGather(localSlice, memory.Flat));
-        Publish();
+        UseUnshardedViews();
     }
 
     /// <summary>The parameters get memory of their own: with their values, or none where those were divided.</summary>
     public void Dispose()
     {
         pendingAllGather?.Abandon();
-        if (placeholders is null || isAbandoned) CopyParameters();
-        else placeholders.InstallLast();
+        if (placeholders is null || isAbandoned) DetachParameters();
+        else placeholders.InstallPermanently();
         Shard.Dispose();
         localSlice.Dispose();
-        foreach (Tensor value in values) value.Dispose();
+        foreach (Tensor value in parameterViews) value.Dispose();
         placeholders?.Dispose();
         memory.Dispose();
     }
 
-    private void CopyParameters()
+    private void DetachParameters()
     {
         using DisposeScope scope = NewDisposeScope();
         foreach (Tensor parameter in parameters.Where(static parameter => !parameter.IsInvalid))
@@ -283,10 +283,10 @@ internal sealed class ShardedUnit : IDisposable
         }
     }
 
-    private void Publish()
+    private void UseUnshardedViews()
     {
         CheckNothingWritten();
-        if (!IsUnsharded) ParameterData.Exchange(parameters, values);
+        if (!IsUnsharded) ParameterData.Exchange(parameters, parameterViews);
         IsUnsharded = true;
     }
 

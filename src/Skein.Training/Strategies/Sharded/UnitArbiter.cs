@@ -19,11 +19,11 @@ internal enum SyncPoint
 /// need one round for each unit and pass.
 /// </remarks>
 /// <param name="group">The ranks.</param>
-/// <param name="visits">One for each unit.</param>
+/// <param name="states">One for each unit.</param>
 /// <param name="uses">The units' indices in the expected order of the forward pass.</param>
 /// <param name="prefetches">Whether to gather the next unit in the background.</param>
 /// <param name="reduce">Starts a unit's reduction.</param>
-internal sealed class UnitArbiter(ProcessGroup group, UnitVisit[] visits, int[] uses, bool prefetches, Action<UnitVisit> reduce)
+internal sealed class UnitArbiter(ProcessGroup group, UnitPassState[] states, int[] uses, bool prefetches, Action<UnitPassState> reduce)
 {
     private const int FirstUse = (int)SyncPoint.Collective + 1;
 
@@ -33,7 +33,7 @@ internal sealed class UnitArbiter(ProcessGroup group, UnitVisit[] visits, int[] 
     // The places of the votes. The all-reduce keeps the largest of each.
     private const int NegatedEarliestPass = 0, LatestPass = 1, MaxUrgency = 2, FirstFlag = 3;
 
-    private readonly int[] votes = new int[FirstFlag + (Flags * visits.Length)];
+    private readonly int[] votes = new int[FirstFlag + (Flags * states.Length)];
     private ShardedUnit? prefetched;
 
     /// <summary>
@@ -58,9 +58,9 @@ internal sealed class UnitArbiter(ProcessGroup group, UnitVisit[] visits, int[] 
             granted = Vote(request);
             bool areInSamePass = -votes[NegatedEarliestPass] == votes[LatestPass];
             bool mayReduce = granted == (int)SyncPoint.StepEnd || areInSamePass;
-            for (int index = visits.Length - 1; mayReduce && index >= 0; index--)
+            for (int index = states.Length - 1; mayReduce && index >= 0; index--)
             {
-                if (IsVoted(index, Finished)) reduce(visits[index]);
+                if (IsVoted(index, Finished)) reduce(states[index]);
             }
 
             if (granted >= FirstUse) Serve(granted - FirstUse - uses.Length, isLocalRequest: granted == request);
@@ -70,12 +70,12 @@ internal sealed class UnitArbiter(ProcessGroup group, UnitVisit[] visits, int[] 
 
     private int Vote(int request)
     {
-        for (int index = 0; index < visits.Length; index++)
+        for (int index = 0; index < states.Length; index++)
         {
-            bool isPresent = visits[index].Unit.IsUnshardedOrPending;
-            votes[PlaceOf(index, Finished)] = visits[index].IsReady ? 1 : 0;
-            votes[PlaceOf(index, Lacked)] = isPresent ? 0 : 1;
-            votes[PlaceOf(index, Present)] = isPresent ? 1 : 0;
+            bool isPresent = states[index].Unit.IsUnshardedOrPending;
+            votes[IndexOfFlag(index, Finished)] = states[index].IsReadyToReduce ? 1 : 0;
+            votes[IndexOfFlag(index, Lacked)] = isPresent ? 0 : 1;
+            votes[IndexOfFlag(index, Present)] = isPresent ? 1 : 0;
         }
 
         votes[NegatedEarliestPass] = -Pass;
@@ -85,27 +85,27 @@ internal sealed class UnitArbiter(ProcessGroup group, UnitVisit[] visits, int[] 
         return votes[MaxUrgency];
     }
 
-    private static int PlaceOf(int unit, int flag) => FirstFlag + (Flags * unit) + flag;
+    private static int IndexOfFlag(int unit, int flag) => FirstFlag + (Flags * unit) + flag;
 
-    private bool IsVoted(int unit, int flag) => votes[PlaceOf(unit, flag)] != 0;
+    private bool IsVoted(int unit, int flag) => votes[IndexOfFlag(unit, flag)] != 0;
 
     // Positions are negative in the forward pass.
     private void Serve(int position, bool isLocalRequest)
     {
         int use = position < 0 ? -1 - position : position;
-        ShardedUnit unit = visits[uses[use]].Unit;
+        ShardedUnit unit = states[uses[use]].Unit;
         if (prefetched is { IsUnsharded: false } && prefetched != unit) prefetched.Reshard();
         prefetched = null;
 
         bool wasUnsharded = unit.IsUnsharded;
         bool isLackedElsewhere = unit.IsUnshardedOrPending && IsVoted(uses[use], Lacked);
         unit.Unshard();
-        if (isLackedElsewhere) unit.Exchange();
+        if (isLackedElsewhere) unit.RunAllGather();
         if (!isLocalRequest && !wasUnsharded) unit.Reshard();
 
         int next = position < 0 ? use + 1 : use - 1;
         if (!prefetches || next < 0 || next >= uses.Length || uses[next] == uses[use] || IsVoted(uses[next], Present)) return;
-        prefetched = visits[uses[next]].Unit;
+        prefetched = states[uses[next]].Unit;
         prefetched.StartUnshard(inBackground: true);
     }
 }

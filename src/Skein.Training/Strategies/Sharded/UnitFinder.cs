@@ -12,7 +12,7 @@ internal static class UnitFinder
     public const long LargeModelBytes = 8 << 20;
 
     // A smaller unit costs more in latency than it saves in memory.
-    private const long SmallestBlockBytes = 256 << 10;
+    private const long MinBlockBytes = 256 << 10;
 
     // A unit is split if it holds more than this part of the model.
     private const int PartOfModel = 4;
@@ -32,9 +32,9 @@ internal static class UnitFinder
         foreach (IGrouping<Tensor, string> paths in places)
         {
             // A block comes before those inside it.
-            int found = Array.FindLastIndex(
+            int innermost = Array.FindLastIndex(
                 blocks, block => paths.All(path => path.StartsWith($"{block.Name}.", StringComparison.Ordinal)));
-            if (found >= 0) owners[paths.Key] = blocks[found];
+            if (innermost >= 0) owners[paths.Key] = blocks[innermost];
         }
 
         return owners;
@@ -53,7 +53,7 @@ internal static class UnitFinder
     {
         // Recomputation would gather each inner unit a third time.
         if (ActivationCheckpointing.Recomputes(parent)) return [];
-        return parent.named_children().Where(static child => CountBytes(child.module) >= SmallestBlockBytes).SelectMany(child =>
+        return parent.named_children().Where(static child => CountBytes(child.module) >= MinBlockBytes).SelectMany(child =>
         {
             string name = prefix.Length == 0 ? child.name : $"{prefix}.{child.name}";
             bool isUnit = ModuleCalls.AreTold(child.module) && !callers.Any(code => code.Bypasses(child.module));

@@ -11,7 +11,7 @@ namespace Skein.Training;
 internal sealed class UnitGradients(UnitLayout layout, IReadOnlyList<NamedParameter> parameters)
 {
     private readonly bool[] isUsed = new bool[parameters.Count];
-    private readonly bool[] isMarked = new bool[parameters.Count];
+    private readonly bool[] hasMarker = new bool[parameters.Count];
 
     /// <summary>Whether a parameter has a gradient other than a marker.</summary>
     public bool HasAny => parameters.Where((entry, index) =>
@@ -73,11 +73,11 @@ internal sealed class UnitGradients(UnitLayout layout, IReadOnlyList<NamedParame
     public void Discard(int index)
     {
         parameters[index].Parameter.grad = null;
-        isUsed[index] = isMarked[index] = false;
+        isUsed[index] = hasMarker[index] = false;
     }
 
     /// <summary>Gives a marker to each parameter, none of which may have a gradient.</summary>
-    public void Mark()
+    public void AddMarkers()
     {
         using var scope = NewDisposeScope();
         foreach ((int index, (_, Parameter parameter)) in parameters.Index())
@@ -88,19 +88,19 @@ internal sealed class UnitGradients(UnitLayout layout, IReadOnlyList<NamedParame
             Tensor row = zeros([1, .. shape.Skip(1)], parameter.dtype, CPU);
             Tensor rowIndex = zeros([Math.Min(1, shape.Length), 1], int64, CPU);
             parameter.grad = sparse_coo_tensor(rowIndex, row, shape, device: CPU);
-            isMarked[index] = true;
+            hasMarker[index] = true;
         }
     }
 
     /// <summary>Removes the markers, and leaves the gradients that have been added to some.</summary>
-    public void Unmark()
+    public void RemoveMarkers()
     {
         foreach ((int index, (_, Parameter parameter)) in parameters.Index())
         {
-            if (!isMarked[index] || parameter.IsInvalid) continue;
+            if (!hasMarker[index] || parameter.IsInvalid) continue;
             using Tensor? gradient = parameter.grad;
             if (gradient is not null && IsMarker(index, gradient)) parameter.grad = null;
-            isMarked[index] = false;
+            hasMarker[index] = false;
         }
     }
 
@@ -109,7 +109,7 @@ internal sealed class UnitGradients(UnitLayout layout, IReadOnlyList<NamedParame
     {
         foreach ((int index, (_, Parameter parameter)) in parameters.Index())
         {
-            if (!isMarked[index] || parameter.device_type == TorchSharp.DeviceType.CPU) continue;
+            if (!hasMarker[index] || parameter.device_type == TorchSharp.DeviceType.CPU) continue;
             using Tensor? gradient = parameter.grad;
             if (gradient is null || !IsMarker(index, gradient)) continue;
             using Tensor onDevice = zeros(parameter.shape, parameter.dtype, parameter.device);
@@ -120,7 +120,7 @@ internal sealed class UnitGradients(UnitLayout layout, IReadOnlyList<NamedParame
     /// <summary>Returns whether the program has cleared a parameter's gradient since it was marked.</summary>
     public bool IsCleared(int index)
     {
-        if (!isMarked[index]) return false;
+        if (!hasMarker[index]) return false;
         using Tensor? gradient = parameters[index].Parameter.grad;
         if (gradient is not { is_sparse: true }) return gradient is null;
         using Tensor rows = gradient.SparseValues;
@@ -129,7 +129,7 @@ internal sealed class UnitGradients(UnitLayout layout, IReadOnlyList<NamedParame
 
     private bool IsMarker(int index, Tensor gradient)
     {
-        if (!isMarked[index] || !gradient.is_sparse) return false;
+        if (!hasMarker[index] || !gradient.is_sparse) return false;
         using Tensor rows = gradient.SparseValues, any = rows.any();
         return !any.item<bool>();
     }

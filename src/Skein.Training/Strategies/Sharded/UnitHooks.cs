@@ -9,7 +9,7 @@ namespace Skein.Training;
 internal sealed class UnitHooks
 {
     // For each running call, the notice of an input that the module does not get; null if there is none.
-    private readonly Stack<Tensor?> entries = [];
+    private readonly Stack<Tensor?> inputNotices = [];
 
     /// <summary>Returns an output in a form that outlasts the end of the forward pass.</summary>
     public Func<Tensor, Tensor> PreserveOutput { get; init; } = static output => output;
@@ -37,9 +37,9 @@ internal sealed class UnitHooks
 
     /// <summary>Hooks a module of which <see cref="ModuleCalls"/> are told.</summary>
     /// <returns>The action that removes the hooks.</returns>
-    public Action Register(nn.Module module) => ModuleCalls.Hook(module, Enter, Leave);
+    public Action Register(nn.Module module) => ModuleCalls.Hook(module, BeforeForward, AfterForward);
 
-    private void Enter(object?[] inputs)
+    private void BeforeForward(object?[] inputs)
     {
         ForwardBegins?.Invoke();
         bool isKnown = true, replaces = is_grad_enabled() && !PreservesInputs;
@@ -52,23 +52,23 @@ internal sealed class UnitHooks
         if (!PreservesInputs) return;
         bool hasGraph = is_grad_enabled() && !ChunkedCrossEntropy.IsRunning;
         Tensor? first = hasGraph ? ModuleCalls.TensorsOf(inputs).FirstOrDefault(static input => input.requires_grad) : null;
-        entries.Push(first is null ? null : BackwardNotice.At(first, BackwardEnds).DetachFromDisposeScope());
+        inputNotices.Push(first is null ? null : BackwardNotice.At(first, BackwardEnds).DetachFromDisposeScope());
     }
 
-    private object? Leave(object? output)
+    private object? AfterForward(object? output)
     {
-        using Tensor? entry = PreservesInputs ? entries.Pop() : null;
-        bool hasGraph = false, isTold = true, isKnown = true;
+        using Tensor? inputNotice = PreservesInputs ? inputNotices.Pop() : null;
+        bool hasGraph = false, canHookBackward = true, isKnown = true;
         output = ModuleCalls.Replace(output, PreserveOutput, ref isKnown);
-        if (is_grad_enabled()) output = ModuleCalls.Replace(output, Notice, ref isTold);
-        ForwardEnds?.Invoke(hasGraph || !isTold, isTold);
+        if (is_grad_enabled()) output = ModuleCalls.Replace(output, HookBackward, ref canHookBackward);
+        ForwardEnds?.Invoke(hasGraph || !canHookBackward, canHookBackward);
         return output;
 
-        Tensor Notice(Tensor result)
+        Tensor HookBackward(Tensor result)
         {
             if (!result.requires_grad) return result;
             hasGraph = true;
-            return entry is null ? BackwardNotice.At(result, BackwardBegins) : BackwardNotice.Before(result, entry, BackwardBegins);
+            return inputNotice is null ? BackwardNotice.At(result, BackwardBegins) : BackwardNotice.Before(result, inputNotice, BackwardBegins);
         }
     }
 }

@@ -29,14 +29,14 @@ internal sealed unsafe class UnitMemory : IDisposable
     public bool IsOnDevice { get; }
 
     /// <summary>Gets memory that was freed, to be written.</summary>
-    public void Populate()
+    public void Allocate()
     {
         if (IsOnDevice) TensorStorage.Allocate(Flat);
         else NativePages.Populate(pages, bytes);
     }
 
     /// <summary>Frees the memory until it is written again; tensors over it must not be read in between.</summary>
-    public void Release()
+    public void Free()
     {
         if (IsOnDevice) TensorStorage.Free(Flat);
         else NativePages.Release(pages, bytes);

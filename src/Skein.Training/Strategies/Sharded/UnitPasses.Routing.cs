@@ -17,7 +17,7 @@ internal sealed partial class UnitPasses
     public bool IsNested { get; init; }
 
     // While the parameters are gathered for the program, a rank may run the model alone.
-    private bool ForwardIsCollective => Array.Exists(visits, static visit => visit.Unit is { FreesParameters: true, IsHeld: false });
+    private bool ForwardIsCollective => Array.Exists(states, static visit => visit.Unit is { FreesParameters: true, IsPinned: false });
 
     private void HookRouters(nn.Module model)
     {
@@ -57,7 +57,7 @@ internal sealed partial class UnitPasses
     // alone, so only a backward pass shows that all ranks do it.
     private void CheckCaller(ShardedUnit unit)
     {
-        isCalledDirectly = isInModel == false && !unit.IsHeld && !IsNested;
+        isCalledDirectly = isInModel == false && !unit.IsPinned && !IsNested;
         arbitrates |= isCalledDirectly && unit.FreesParameters;
     }
 
@@ -68,7 +68,7 @@ internal sealed partial class UnitPasses
     }
 
     private bool NeedsArbiter(ShardedUnit unit, int direction) => arbitrates
-        && (unit is { FreesParameters: true, IsHeld: false } || (direction < 0 && Array.Exists(visits, static visit => visit.IsReady)));
+        && (unit is { FreesParameters: true, IsPinned: false } || (direction < 0 && Array.Exists(states, static visit => visit.IsReadyToReduce)));
 
     private void NegotiateInForward(SyncPoint point)
     {
@@ -77,7 +77,7 @@ internal sealed partial class UnitPasses
 
     private void NegotiateInBackward(SyncPoint point)
     {
-        if (ForwardIsCollective || paused == 0) failure.Run(() => Negotiate(point));
+        if (ForwardIsCollective || noSyncDepth == 0) failure.Run(() => Negotiate(point));
     }
 
     private void Negotiate(SyncPoint point)
@@ -85,6 +85,6 @@ internal sealed partial class UnitPasses
         using var noGradient = no_grad();
         long start = Stopwatch.GetTimestamp();
         arbiter.Negotiate(point);
-        waited(Stopwatch.GetElapsedTime(start));
+        addWait(Stopwatch.GetElapsedTime(start));
     }
 }

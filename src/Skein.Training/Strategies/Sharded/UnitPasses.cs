@@ -11,51 +11,51 @@ namespace Skein.Training;
 /// </summary>
 internal sealed partial class UnitPasses : IDisposable
 {
-    private readonly Action<TimeSpan> waited;
+    private readonly Action<TimeSpan> addWait;
     private readonly bool overlaps;
-    private readonly UnitVisit[] visits;
+    private readonly UnitPassState[] states;
 
     // Which modules need which unit, in the order in which the forward pass is expected to come to them.
-    private readonly (UnitVisit Visit, nn.Module Module)[] uses;
+    private readonly (UnitPassState Visit, nn.Module Module)[] uses;
     private readonly GradientReducer reducer;
     private readonly BackwardFailure failure = new();
     private readonly BackwardObserver? observer;
     private Action? unhook;
-    private int paused;
+    private int noSyncDepth;
     private bool isLastBackward;
     private int reducedEarly;
 
     /// <param name="backend">Connects the ranks.</param>
     /// <param name="model">The model, whose modules are called from now on.</param>
     /// <param name="units">Its units.</param>
-    /// <param name="follows">Whether units follow their modules through a pass; if not, only a step's last pass reduces them.</param>
+    /// <param name="hooksUnits">Whether units follow their modules through a pass; if not, only a step's last pass reduces them.</param>
     /// <param name="overlaps">Whether ranks exchange values and gradients while they compute.</param>
-    /// <param name="waited">Told how long this rank has waited for others.</param>
+    /// <param name="addWait">Told how long this rank has waited for others.</param>
     public UnitPasses(
-        TensorBackend backend, nn.Module model, IReadOnlyList<ShardedUnit> units, bool follows, bool overlaps, Action<TimeSpan> waited)
+        TensorBackend backend, nn.Module model, IReadOnlyList<ShardedUnit> units, bool hooksUnits, bool overlaps, Action<TimeSpan> addWait)
     {
-        this.waited = waited;
+        this.addWait = addWait;
         this.overlaps = overlaps;
-        visits = [.. units.Select(static unit => new UnitVisit(unit))];
-        nn.Module[] order = [.. CallOrder.Expect(model)];
+        states = [.. units.Select(static unit => new UnitPassState(unit))];
+        nn.Module[] order = [.. CallOrder.ListInExpectedOrder(model)];
         uses =
         [
-            .. visits.Where(_ => follows).SelectMany(static visit => visit.Unit.Modules, static (visit, module) => (visit, module))
+            .. states.Where(_ => hooksUnits).SelectMany(static state => state.Unit.Modules, static (state, module) => (state, module))
                 .OrderBy(use => Array.IndexOf(order, use.module)),
         ];
-        foreach ((int index, (UnitVisit visit, nn.Module module)) in uses.Index()) unhook += Hook(index, visit, module, model);
-        reducer = new GradientReducer(backend, units, overlaps, waited);
+        foreach ((int index, (UnitPassState state, nn.Module module)) in uses.Index()) unhook += Hook(index, state, module, model);
+        reducer = new GradientReducer(backend, units, overlaps, addWait);
         Clearing = new GradientClearing(backend.Group, units, reducer);
-        arbiter = new UnitArbiter(backend.Group, visits, [.. uses.Select(use => Array.IndexOf(visits, use.Visit))], overlaps, Reduce);
-        if (follows && backend.Group.WorldSize > 1) HookRouters(model);
-        if (!follows && ModuleCalls.AreTold(model)) unhook += ModuleCalls.Hook(model, static _ => { }, NoticeCustomBackward);
-        if (follows || !overlaps || units.Count == 1) return;
+        arbiter = new UnitArbiter(backend.Group, states, [.. uses.Select(use => Array.IndexOf(states, use.Visit))], overlaps, Reduce);
+        if (hooksUnits && backend.Group.WorldSize > 1) HookRouters(model);
+        if (!hooksUnits && ModuleCalls.AreTold(model)) unhook += ModuleCalls.Hook(model, static _ => { }, HookCustomBackward);
+        if (hooksUnits || !overlaps || units.Count == 1) return;
         IReadOnlyList<NamedParameter>[] buckets = [.. units.Reverse().Select(static unit => unit.Parameters.Reverse().ToArray())];
-        observer = new BackwardObserver(model, buckets, call => failure.Run(() => ReduceComplete(call)));
+        observer = new BackwardObserver(model, buckets, call => failure.Run(() => ReduceCompleteUnits(call)));
     }
 
     /// <summary>Told before a unit is reduced; where it says no, that is left to a later call.</summary>
-    public required Func<ShardedUnit, bool> Complete { get; init; }
+    public required Func<ShardedUnit, bool> TryCompleteGradients { get; init; }
 
     public GradientClearing Clearing { get; }
 
@@ -68,15 +68,15 @@ internal sealed partial class UnitPasses : IDisposable
     public bool IsAbandoned { get; set; }
 
     /// <summary>From now on backward passes only add to this rank's own gradients.</summary>
-    public void Pause() => paused++;
+    public void BeginNoSync() => noSyncDepth++;
 
     /// <summary>Ends such a time.</summary>
-    public void Resume() => paused--;
+    public void EndNoSync() => noSyncDepth--;
 
     /// <summary>Forgets what an evaluation that failed has left.</summary>
-    public void Begin()
+    public void BeginStep()
     {
-        foreach (UnitVisit visit in visits) visit.Calls = 0;
+        foreach (UnitPassState state in states) state.ForwardDepth = 0;
         observer?.Reset();
         isLastBackward = false;
         reducedEarly = 0;
@@ -92,25 +92,25 @@ internal sealed partial class UnitPasses : IDisposable
     public void Reduce()
     {
         using var noGradient = no_grad();
-        foreach (UnitVisit visit in visits.AsEnumerable().Reverse())
+        foreach (UnitPassState state in states.AsEnumerable().Reverse())
         {
-            bool hasGradients = visit.Unit.Gradients.HasAny;
+            bool hasGradients = state.Unit.Gradients.HasAny;
             // What has a gradient by now was used where its values were elsewhere.
-            visit.IsUsedOutside |= visit.Unit.FreesParameters && hasGradients && (visit.IsReduced || !visit.HasBegunBackward);
+            state.IsUsedOutside |= state.Unit.FreesParameters && hasGradients && (state.IsReduced || !state.HasBegunBackward);
             // One that is used outside of its module may get a gradient after that has been reduced.
-            if (hasGradients || !(arbitrates ? visit.IsReducedForAny : visit.IsReduced)) Finish(visit);
+            if (hasGradients || !(arbitrates ? state.IsReducedForAny : state.IsReduced)) MarkReadyToReduce(state);
         }
 
         if (arbitrates) Negotiate(SyncPoint.StepEnd);
     }
 
     /// <summary>Ends a backward pass: everything is reduced, and what is gathered still is freed.</summary>
-    public void End()
+    public void EndBackward()
     {
         isLastBackward = false;
         Reduce();
         using var noGradient = no_grad();
-        foreach (UnitVisit visit in visits) visit.End();
+        foreach (UnitPassState state in states) state.End();
         arbiter.Pass = 0;
         reducer.Finish();
     }
@@ -118,8 +118,8 @@ internal sealed partial class UnitPasses : IDisposable
     /// <summary>A unit that was used where its values were elsewhere since the last call, or null.</summary>
     public ShardedUnit? ReadAndResetUsedOutside()
     {
-        ShardedUnit? first = Array.Find(visits, static visit => visit.IsUsedOutside)?.Unit;
-        foreach (UnitVisit visit in visits) visit.IsUsedOutside = false;
+        ShardedUnit? first = Array.Find(states, static state => state.IsUsedOutside)?.Unit;
+        foreach (UnitPassState state in states) state.IsUsedOutside = false;
         return first;
     }
 
@@ -131,35 +131,35 @@ internal sealed partial class UnitPasses : IDisposable
         reducer.Dispose();
     }
 
-    private Action Hook(int index, UnitVisit visit, nn.Module module, nn.Module model)
+    private Action Hook(int index, UnitPassState state, nn.Module module, nn.Module model)
     {
         // What comes last in the forward pass is first in the backward pass; the model itself is around all others.
         bool keeps = module == uses[^1].Module || module == model;
         // What is looked up needs no values to get its gradient.
-        bool reads = ReadsInBackward(visit.Unit, module);
+        bool reads = ReadsInBackward(state.Unit, module);
         // The gradient of tied parameters is summed up where the backward pass comes to them last.
-        bool isLast = Array.FindIndex(uses, use => use.Visit == visit) == index;
+        bool isLast = Array.FindIndex(uses, use => use.Visit == state) == index;
         return new UnitHooks
         {
-            PreserveOutput = visit.Unit.CopyIfView,
-            PreservesInputs = visit.Unit.IsFoundBlock,
+            PreserveOutput = state.Unit.CopyIfView,
+            PreservesInputs = state.Unit.IsAutoBlock,
             ForwardBegins = () => RunInForward(() =>
             {
-                CheckCaller(visit.Unit);
+                CheckCaller(state.Unit);
                 CountPass(isForward: true);
-                Clearing.FollowModel(visit.Unit);
+                Clearing.ApplyModelZeroGrad(state.Unit);
                 UnshardAndPrefetch(index, 1);
-                visit.Calls++;
+                state.ForwardDepth++;
             }),
             ForwardEnds = (hasGraph, isTold) => RunInForward(() =>
             {
                 // A custom loop that follows a trainer may read a block's weights or gradients after the call.
-                bool mayBeRead = hasGraph && visit.Unit.IsFoundBlock && !Clearing.IsSuspended;
-                if (!isTold || mayBeRead) visit.StaysUnsharded = visit.HasBegunBackward = true;
-                if (--visit.Calls == 0 && !visit.StaysUnsharded && !(hasGraph && keeps)) visit.Unit.Reshard();
+                bool mayBeRead = hasGraph && state.Unit.IsAutoBlock && !Clearing.IsSuspended;
+                if (!isTold || mayBeRead) state.StaysUnsharded = state.HasBegunBackward = true;
+                if (--state.ForwardDepth == 0 && !state.StaysUnsharded && !(hasGraph && keeps)) state.Unit.Reshard();
             }),
             BackwardBegins = () => failure.Run(() => BeforeBackward(index, reads)),
-            BackwardEnds = () => failure.Run(() => AfterBackward(visit, module, isLast)),
+            BackwardEnds = () => failure.Run(() => AfterBackward(state, module, isLast)),
         }.Register(module);
     }
 
@@ -176,10 +176,10 @@ internal sealed partial class UnitPasses : IDisposable
     }
 
     // Stage 1 hooks no unit, but a custom loop's passes must still be told apart.
-    private object? NoticeCustomBackward(object? output)
+    private object? HookCustomBackward(object? output)
     {
         if (Clearing.IsSuspended || !is_grad_enabled()) return output;
-        foreach (UnitVisit visit in visits) Clearing.FollowModel(visit.Unit);
+        foreach (UnitPassState state in states) Clearing.ApplyModelZeroGrad(state.Unit);
         bool isKnown = true;
         return ModuleCalls.Replace(output, Notice, ref isKnown);
 
@@ -193,67 +193,67 @@ internal sealed partial class UnitPasses : IDisposable
         long start = Stopwatch.GetTimestamp();
         if (NeedsArbiter(uses[use].Visit.Unit, direction)) arbiter.Unshard(use, direction);
         else uses[use].Visit.Unit.Unshard();
-        waited(Stopwatch.GetElapsedTime(start));
+        addWait(Stopwatch.GetElapsedTime(start));
         int next = use + direction;
         if (overlaps && !arbitrates && next >= 0 && next < uses.Length) uses[next].Visit.Unit.StartUnshard(inBackground: true);
     }
 
     private void BeforeBackward(int use, bool reads)
     {
-        (UnitVisit visit, nn.Module module) = uses[use];
+        (UnitPassState state, nn.Module module) = uses[use];
         arbitrates |= isCalledDirectly;
         CountPass(isForward: false);
         Clearing.BeginBackward();
-        Clearing.FollowModel(visit.Unit);
-        visit.InBackward.Add(module);
-        visit.IsUsedOutside |= visit.Unit.FreesParameters && !visit.HasBegunBackward && visit.Unit.Gradients.HasAny;
-        visit.HasBegunBackward = true;
+        Clearing.ApplyModelZeroGrad(state.Unit);
+        state.InBackward.Add(module);
+        state.IsUsedOutside |= state.Unit.FreesParameters && !state.HasBegunBackward && state.Unit.Gradients.HasAny;
+        state.HasBegunBackward = true;
         // With create_graph, this pass builds a graph that reads the parameters, and that has none of the hooks.
-        visit.StaysUnsharded |= visit.Unit.FreesParameters && is_grad_enabled();
+        state.StaysUnsharded |= state.Unit.FreesParameters && is_grad_enabled();
         if (reads) UnshardAndPrefetch(use, -1);
-        visit.IsReduced = visit.IsReady = false;
-        visit.Unit.Gradients.MoveMarkersToDevice();
+        state.IsReduced = state.IsReadyToReduce = false;
+        state.Unit.Gradients.MoveMarkersToDevice();
     }
 
-    private void AfterBackward(UnitVisit visit, nn.Module module, bool isLast)
+    private void AfterBackward(UnitPassState state, nn.Module module, bool isLast)
     {
         // Another of its inputs may have told already.
-        if (!visit.InBackward.Remove(module) || visit.StaysUnsharded) return;
+        if (!state.InBackward.Remove(module) || state.StaysUnsharded) return;
         using var noGradient = no_grad();
-        if (isLast && paused == 0) Finish(visit);
-        if (visit.InBackward.Count == 0) visit.Unit.Reshard();
+        if (isLast && noSyncDepth == 0) MarkReadyToReduce(state);
+        if (state.InBackward.Count == 0) state.Unit.Reshard();
     }
 
     // In the order of Reduce, so that a rank whose pass completes nothing, or that has no samples, makes the same calls.
-    private void ReduceComplete(int call)
+    private void ReduceCompleteUnits(int call)
     {
         using var noGradient = no_grad();
-        for (; isLastBackward && reducedEarly < visits.Length - 1; reducedEarly++)
+        for (; isLastBackward && reducedEarly < states.Length - 1; reducedEarly++)
         {
-            UnitVisit visit = visits[^(reducedEarly + 1)];
-            if (visit.Unit.IsTrained && !observer!.IsComplete(reducedEarly, call)) return;
-            Finish(visit);
+            UnitPassState state = states[^(reducedEarly + 1)];
+            if (state.Unit.IsTrained && !observer!.IsComplete(reducedEarly, call)) return;
+            MarkReadyToReduce(state);
         }
     }
 
     // The arbiter reduces it in the next round: a round of its own would make that one wait for the reduction.
-    private void Finish(UnitVisit visit)
+    private void MarkReadyToReduce(UnitPassState state)
     {
-        visit.IsReady = visit.Unit.IsTrained;
-        if (visit.IsReady && !arbitrates) Reduce(visit);
+        state.IsReadyToReduce = state.Unit.IsTrained;
+        if (state.IsReadyToReduce && !arbitrates) Reduce(state);
     }
 
-    private void Reduce(UnitVisit visit)
+    private void Reduce(UnitPassState state)
     {
-        bool isLocallyReady = visit.IsReady;
-        visit.IsReady = false;
-        Clearing.Unmark(visit.Unit);
-        if (!Complete(visit.Unit)) return;
-        LocalNorm?.Add(visit.Unit.Parameters);
-        reducer.Start(visit.Unit);
-        visit.IsReduced |= isLocallyReady;
-        visit.IsReducedForAny = true;
-        if (!Clearing.IsSuspended) visit.Unit.Gradients.Mark();
+        bool isLocallyReady = state.IsReadyToReduce;
+        state.IsReadyToReduce = false;
+        Clearing.RemoveMarkers(state.Unit);
+        if (!TryCompleteGradients(state.Unit)) return;
+        LocalNorm?.Add(state.Unit.Parameters);
+        reducer.Start(state.Unit);
+        state.IsReduced |= isLocallyReady;
+        state.IsReducedForAny = true;
+        if (!Clearing.IsSuspended) state.Unit.Gradients.AddMarkers();
     }
 
     private static bool ReadsInBackward(ShardedUnit unit, nn.Module module) => module.modules().Append(module)

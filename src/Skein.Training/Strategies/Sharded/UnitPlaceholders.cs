@@ -13,7 +13,7 @@ internal sealed class UnitPlaceholders : IDisposable
     private readonly IReadOnlyList<NamedParameter> entries;
     private readonly Tensor[] parameters;
     private readonly Tensor[]? locked;
-    private readonly Tensor[] withheld;
+    private readonly Tensor[] nanPlaceholders;
 
     // Reading a device's placeholders would make the host wait, and clamping a single NaN leaves no trace in its value.
     private readonly bool countsWrites;
@@ -28,7 +28,7 @@ internal sealed class UnitPlaceholders : IDisposable
             ? [.. entries.Select(static entry => LockedTensor.Like(entry.Parameter, MissingWeights.DescribeSharded(entry.Name)))]
             : null;
         ReadAsNaN = locked is null;
-        withheld = Array.ConvertAll(parameters, ParameterData.Withheld);
+        nanPlaceholders = Array.ConvertAll(parameters, ParameterData.Withheld);
         countsWrites = isOnDevice || parameters.Any(static parameter => parameter.numel() == 1);
     }
 
@@ -41,14 +41,14 @@ internal sealed class UnitPlaceholders : IDisposable
     /// <summary>Takes the parameters' values away.</summary>
     public void Install()
     {
-        ParameterData.Exchange(parameters, ReadAsNaN ? withheld : locked!);
+        ParameterData.Exchange(parameters, ReadAsNaN ? nanPlaceholders : locked!);
         if (countsWrites && ReadAsNaN) checkedVersion = ParameterData.CountWrites(parameters);
     }
 
     /// <summary>Takes them away for good, when the strategy is disposed.</summary>
-    public void InstallLast()
+    public void InstallPermanently()
     {
-        foreach (((string name, Tensor parameter), Tensor placeholder) in entries.Zip(locked ?? withheld))
+        foreach (((string name, Tensor parameter), Tensor placeholder) in entries.Zip(locked ?? nanPlaceholders))
         {
             if (CanLock) LockedTensor.ChangeMessage(placeholder, MissingWeights.DescribeLost(name));
             if (!parameter.IsInvalid) ParameterData.Exchange([parameter], [placeholder]);
@@ -58,9 +58,9 @@ internal sealed class UnitPlaceholders : IDisposable
     /// <summary>Replaces the NaN of one parameter, or of all, by a value, to find out whether a pass reads it. NaN ends that.</summary>
     public void Fill(float value, int? parameter = null)
     {
-        for (int i = 0; i < withheld.Length; i++)
+        for (int i = 0; i < nanPlaceholders.Length; i++)
         {
-            using Tensor element = withheld[i].as_strided([1], [1]);
+            using Tensor element = nanPlaceholders[i].as_strided([1], [1]);
             if (parameter is null || parameter == i) element.fill_(value);
         }
 
@@ -72,7 +72,7 @@ internal sealed class UnitPlaceholders : IDisposable
     {
         if (!ReadAsNaN || isProbed) return;
         if (countsWrites && ParameterData.CountWrites(parameters) == checkedVersion) return;
-        int written = Array.FindIndex(withheld, static placeholder => !ParameterData.IsUntouched(placeholder));
+        int written = Array.FindIndex(nanPlaceholders, static placeholder => !ParameterData.IsUntouched(placeholder));
         if (written < 0 && countsWrites) written = Array.FindIndex(parameters, static parameter => parameter.numel() == 1);
         if (written < 0) return;
         throw new InvalidOperationException(
@@ -82,6 +82,6 @@ internal sealed class UnitPlaceholders : IDisposable
 
     public void Dispose()
     {
-        foreach (Tensor placeholder in withheld.Concat(locked ?? [])) placeholder.Dispose();
+        foreach (Tensor placeholder in nanPlaceholders.Concat(locked ?? [])) placeholder.Dispose();
     }
 }

@@ -35,14 +35,14 @@ internal sealed record UnitPlan(string Name, IReadOnlyList<nn.Module> Modules, I
         foreach (IGrouping<(string Owners, string? Block, ScalarType, string, bool), NamedParameter> unit in ModelParameters.Of(model)
             .GroupBy(entry => (
                 string.Join(',', owners.GetValueOrDefault(entry.Parameter, [])), (string?)blocks.GetValueOrDefault(entry.Parameter).Name,
-                Checked(entry), entry.Parameter.device.ToString(), entry.Parameter.requires_grad)))
+                RequireShardableType(entry), entry.Parameter.device.ToString(), entry.Parameter.requires_grad)))
         {
             Parameter first = unit.First().Parameter;
-            List<int> those = owners.GetValueOrDefault(first, []);
-            UnitPlan outer = those.Count > 0
+            List<int> ownerIndices = owners.GetValueOrDefault(first, []);
+            UnitPlan outer = ownerIndices.Count > 0
                 ? new UnitPlan(
-                    string.Join(" and ", those.Select(index => chosen[index].Name)),
-                    [.. those.Select(index => chosen[index].Module)],
+                    string.Join(" and ", ownerIndices.Select(index => chosen[index].Name)),
+                    [.. ownerIndices.Select(index => chosen[index].Module)],
                     [.. unit])
                 : new UnitPlan("the model", ModuleCalls.AreTold(model) ? [model] : [], [.. unit]);
             plan.Add(blocks.TryGetValue(first, out (string Name, nn.Module Module) block)
@@ -105,7 +105,7 @@ internal sealed record UnitPlan(string Name, IReadOnlyList<nn.Module> Modules, I
         _ => [],
     };
 
-    private static ScalarType Checked(NamedParameter entry) =>
+    private static ScalarType RequireShardableType(NamedParameter entry) =>
         entry.Parameter.dtype is ScalarType.Float32 or ScalarType.BFloat16 or ScalarType.Float16
         ? entry.Parameter.dtype
         : throw new NotSupportedException(

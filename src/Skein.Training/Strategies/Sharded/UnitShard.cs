@@ -37,7 +37,7 @@ internal sealed class UnitShard(UnitLayout layout, IReadOnlyList<NamedParameter>
         : [.. pieces.Select(piece => piece with { IsTrained = IsTrained })];
 
     /// <summary>Converts the shard to single precision, in which small updates add up.</summary>
-    public void Widen()
+    public void ConvertToFloat32()
     {
         if (Flat.dtype == float32) return;
         using var scope = NewDisposeScope();
@@ -99,7 +99,7 @@ internal sealed class UnitShard(UnitLayout layout, IReadOnlyList<NamedParameter>
 
     /// <summary>Makes the reduced gradient that of the shard or its pieces, for an optimizer's step.</summary>
     /// <param name="names">The parameters that the optimizer updates; null for all.</param>
-    public void HandOver(IReadOnlySet<string>? names)
+    public void AssignGradients(IReadOnlySet<string>? names)
     {
         if (!HasGradient || !IsTrained) return;
         if (pieces is null)
@@ -122,8 +122,8 @@ internal sealed class UnitShard(UnitLayout layout, IReadOnlyList<NamedParameter>
         if (!HasGradient) yield break;
         foreach ((int index, UnitPart part) in layout.LocalParts.Index())
         {
-            using Tensor? handed = (pieces?[index].Parameter ?? Flat).grad;
-            if (handed is null) continue;
+            using Tensor? assigned = (pieces?[index].Parameter ?? Flat).grad;
+            if (assigned is null) continue;
             using Tensor values = gradient!.narrow(0, part.Start, part.Count);
             yield return (parameters[part.Parameter].Parameter, values);
         }

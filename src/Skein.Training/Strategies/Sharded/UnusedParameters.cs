@@ -12,12 +12,12 @@ namespace Skein.Training;
 /// </summary>
 internal sealed class UnusedParameters(ProcessGroup group, IReadOnlyList<ShardedUnit> units)
 {
-    private readonly HashSet<string> names = [];
+    private readonly HashSet<string> unusedNames = [];
 
     /// <summary>Finds out which those are, once a step's gradients are reduced, and agrees on its outcome. Collective.</summary>
     public StepOutcome AllReduceOutcomeAndUsage(StepOutcome local)
     {
-        names.Clear();
+        unusedNames.Clear();
         bool[] used = [.. units.SelectMany(static unit => unit.Gradients.Used.Select(isUsed => isUsed || !unit.IsTrained))];
         Span<float> scalars = [local.Loss, local.Weight, local.Stop ? 1 : 0, used.Contains(false) ? 1 : 0];
         group.AllReduce(scalars, ReduceOperation.Average);
@@ -26,7 +26,7 @@ internal sealed class UnusedParameters(ProcessGroup group, IReadOnlyList<Sharded
         if (scalars[3] * group.WorldSize > group.WorldSize - 0.5)
         {
             bool[] anywhere = Agreement.Any(group, used);
-            names.UnionWith(units.SelectMany(static unit => unit.Parameters).Zip(anywhere)
+            unusedNames.UnionWith(units.SelectMany(static unit => unit.Parameters).Zip(anywhere)
                 .Where(static entry => !entry.Second).Select(static entry => entry.First.Name));
         }
 
@@ -36,7 +36,7 @@ internal sealed class UnusedParameters(ProcessGroup group, IReadOnlyList<Sharded
     /// <summary>Lets a custom loop's step update the unused parameters whose gradients its optimizer has only zeroed.</summary>
     public void IncludeZeroed(OptimizerProbe optimizer)
     {
-        string[] zeroed = optimizer.RemoveZeroed(names);
+        string[] zeroed = optimizer.RemoveZeroed(unusedNames);
         if (zeroed.Length == 0) return;
         foreach (ShardedUnit unit in units.Where(static unit => !unit.Shard.HasGradient))
         {
@@ -49,9 +49,9 @@ internal sealed class UnusedParameters(ProcessGroup group, IReadOnlyList<Sharded
     /// <summary>
     /// Lets the optimizer make its step, and undoes it for those. The number of steps that it counts is that of the whole unit.
     /// </summary>
-    public void Spare(optim.Optimizer optimizer, Action step)
+    public void StepAndRestore(optim.Optimizer optimizer, Action step)
     {
-        if (names.Count == 0)
+        if (unusedNames.Count == 0)
         {
             step();
             return;
@@ -59,13 +59,13 @@ internal sealed class UnusedParameters(ProcessGroup group, IReadOnlyList<Sharded
 
         using var noGradient = no_grad();
         var before = new Dictionary<string, Tensor>();
-        foreach (StateTensor part in Parts(optimizer))
+        foreach (StateTensor part in ListUnusedState(optimizer))
         {
             using (part.Value) before.Add(part.Name, part.Value.clone().DetachFromDisposeScope());
         }
 
         step();
-        foreach (StateTensor part in Parts(optimizer))
+        foreach (StateTensor part in ListUnusedState(optimizer))
         {
             using (part.Value)
             {
@@ -78,13 +78,13 @@ internal sealed class UnusedParameters(ProcessGroup group, IReadOnlyList<Sharded
     }
 
     /// <summary>This rank's pieces of them, and what the optimizer remembers of each element.</summary>
-    private IEnumerable<StateTensor> Parts(optim.Optimizer optimizer)
+    private IEnumerable<StateTensor> ListUnusedState(optim.Optimizer optimizer)
     {
         ParameterHolder[] holders =
             [.. units.SelectMany(static unit => unit.Shard.Holders)
-                .Where(holder => holder.Pieces.Any(piece => names.Contains(piece.Name)))];
+                .Where(holder => holder.Pieces.Any(piece => unusedNames.Contains(piece.Name)))];
         return holders.SelectMany(static holder => holder.Parts("model", holder.Parameter))
             .Concat(optimizer is OptimizerHelper ? OptimizerState.Of(optimizer, holders) : [])
-            .Where(part => part.FollowsParameter && names.Contains(part.Parameter));
+            .Where(part => part.FollowsParameter && unusedNames.Contains(part.Parameter));
     }
 }

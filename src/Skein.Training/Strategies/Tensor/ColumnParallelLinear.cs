@@ -17,7 +17,7 @@ internal sealed class ColumnParallelLinear : nn.Module<Tensor, Tensor>, IQuantiz
     private readonly Parameter weight;
     private readonly Parameter? bias;
     private readonly bool entersRegion;
-    private readonly long? gathered;
+    private readonly long? gatheredWidth;
 
     /// <param name="region">The ranks that divide it.</param>
     /// <param name="weight">This rank's part, [outputs / T, inputs].</param>
@@ -25,15 +25,15 @@ internal sealed class ColumnParallelLinear : nn.Module<Tensor, Tensor>, IQuantiz
     /// <param name="entersRegion">
     /// Whether its input comes from outside of the region, and not from a module that has it enter for several layers at once.
     /// </param>
-    /// <param name="gathered">The width of the whole output, where every rank is to have it; null to leave it divided.</param>
-    internal ColumnParallelLinear(ParallelRegion region, Parameter weight, Parameter? bias, bool entersRegion, long? gathered)
+    /// <param name="gatheredWidth">The width of the whole output, where every rank is to have it; null to leave it divided.</param>
+    internal ColumnParallelLinear(ParallelRegion region, Parameter weight, Parameter? bias, bool entersRegion, long? gatheredWidth)
         : base(nameof(ColumnParallelLinear))
     {
         this.region = region;
         this.weight = weight;
         this.bias = bias;
         this.entersRegion = entersRegion;
-        this.gathered = gathered;
+        this.gatheredWidth = gatheredWidth;
         RegisterComponents();
     }
 
@@ -46,7 +46,7 @@ internal sealed class ColumnParallelLinear : nn.Module<Tensor, Tensor>, IQuantiz
         using var scope = NewDisposeScope();
         Tensor matrix = QuantizesWeight ? FakeQuantization.Weight(weight) : weight;
         Tensor output = nn.functional.linear(entersRegion ? region.Enter(input) : input, matrix, bias);
-        if (gathered is { } features) output = region.GatherFeatures(output, features);
+        if (gatheredWidth is { } features) output = region.GatherFeatures(output, features);
         return output.MoveToOuterDisposeScope();
     }
 }

@@ -48,18 +48,18 @@ internal sealed class ParallelCrossEntropy : autograd.SingleTensorFunction<Paral
         using DisposeScope scope = NewDisposeScope();
         Tensor logits = ((Tensor)vars[0]).flatten(0, -2);                                              // [p, V / T]
         Tensor ignored = call.Labels.flatten().eq(Ignored);                                            // [p]
-        (Tensor labels, Tensor elsewhere) = new VocabularyPart(collectives, call.Vocabulary).Locate(call.Labels.flatten(), Ignored);
-        Tensor largest = logits.amax(1);                                                               // [p]
-        collectives.AllReduceInPlace(largest, ReduceOperation.Max);
-        Tensor exponentials = logits - largest.unsqueeze(1);
-        Tensor chosen = exponentials.gather(1, labels.unsqueeze(1)).squeeze(1).masked_fill_(elsewhere, 0);
-        Tensor sums = stack([exponentials.exp_().sum(1), chosen]);                                     // [2, p]
+        (Tensor labels, Tensor isOnOtherRank) = new VocabularyShard(collectives, call.Vocabulary).Locate(call.Labels.flatten(), Ignored);
+        Tensor maxLogits = logits.amax(1);                                                               // [p]
+        collectives.AllReduceInPlace(maxLogits, ReduceOperation.Max);
+        Tensor exponentials = logits - maxLogits.unsqueeze(1);
+        Tensor targetLogits = exponentials.gather(1, labels.unsqueeze(1)).squeeze(1).masked_fill_(isOnOtherRank, 0);
+        Tensor sums = stack([exponentials.exp_().sum(1), targetLogits]);                                     // [2, p]
         collectives.AllReduceInPlace(sums);
         Tensor loss = (sums[0].log() - sums[1]).masked_fill(ignored, 0).sum() / call.Divisor;
         Tensor probabilities = exponentials.div_(sums[0].unsqueeze(1));
         ctx.save_data(nameof(Call), call);
         ctx.save_for_backward(
-            [.. new[] { probabilities, labels, elsewhere, ignored }.Select(static tensor => tensor.MoveToOuterDisposeScope())]);
+            [.. new[] { probabilities, labels, isOnOtherRank, ignored }.Select(static tensor => tensor.MoveToOuterDisposeScope())]);
         return loss.MoveToOuterDisposeScope();
     }
 
@@ -67,18 +67,18 @@ internal sealed class ParallelCrossEntropy : autograd.SingleTensorFunction<Paral
     public override List<Tensor> backward(autograd.AutogradContext ctx, Tensor grad_output)
     {
         var call = (Call)ctx.get_data(nameof(Call));
-        return [call.Region.RunBackward(grad_output, gradient => Gradient(ctx, gradient, call), call.Shape), null!];
+        return [call.Region.RunBackward(grad_output, gradient => ComputeGradient(ctx, gradient, call), call.Shape), null!];
     }
 
     // (softmax - onehot) / divisor, of positions that count
-    private static Tensor Gradient(autograd.AutogradContext ctx, Tensor scale, Call call)
+    private static Tensor ComputeGradient(autograd.AutogradContext ctx, Tensor scale, Call call)
     {
         using DisposeScope scope = NewDisposeScope();
         List<Tensor> saved = ctx.get_saved_variables();
-        (Tensor probabilities, Tensor labels, Tensor elsewhere, Tensor ignored) = (saved[0], saved[1], saved[2], saved[3]);
-        Tensor each = (scale / call.Divisor).expand(labels.numel()).masked_fill(ignored, 0);           // [p]
-        Tensor gradient = probabilities * each.unsqueeze(1);
-        gradient.scatter_add_(1, labels.unsqueeze(1), each.neg().masked_fill(elsewhere, 0).unsqueeze(1));
+        (Tensor probabilities, Tensor labels, Tensor isOnOtherRank, Tensor ignored) = (saved[0], saved[1], saved[2], saved[3]);
+        Tensor positionScale = (scale / call.Divisor).expand(labels.numel()).masked_fill(ignored, 0);           // [p]
+        Tensor gradient = probabilities * positionScale.unsqueeze(1);
+        gradient.scatter_add_(1, labels.unsqueeze(1), positionScale.neg().masked_fill(isOnOtherRank, 0).unsqueeze(1));
         return gradient.view(call.Shape).MoveToOuterDisposeScope();
     }
 

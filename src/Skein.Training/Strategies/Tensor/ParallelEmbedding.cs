@@ -10,7 +10,7 @@ namespace Skein.Training;
 internal sealed class ParallelEmbedding : nn.Module<Tensor, Tensor>
 {
     private readonly ParallelRegion region;
-    private readonly VocabularyPart part;
+    private readonly VocabularyShard shard;
     private readonly Parameter weight;
 
     /// <param name="region">The ranks that divide it.</param>
@@ -21,7 +21,7 @@ internal sealed class ParallelEmbedding : nn.Module<Tensor, Tensor>
     {
         this.region = region;
         this.weight = weight;
-        part = new VocabularyPart(region.Collectives, vocabulary);
+        shard = new VocabularyShard(region.Collectives, vocabulary);
         RegisterComponents();
     }
 
@@ -29,8 +29,8 @@ internal sealed class ParallelEmbedding : nn.Module<Tensor, Tensor>
     public override Tensor forward(Tensor input)
     {
         using var scope = NewDisposeScope();
-        (Tensor local, Tensor elsewhere) = part.Locate(input);
+        (Tensor local, Tensor isOnOtherRank) = shard.Locate(input);
         Tensor rows = weight.index_select(0, local.flatten()).view([.. input.shape, weight.shape[1]]);
-        return region.Leave(rows.masked_fill(elsewhere.unsqueeze(-1), 0)).MoveToOuterDisposeScope();
+        return region.Exit(rows.masked_fill(isOnOtherRank.unsqueeze(-1), 0)).MoveToOuterDisposeScope();
     }
 }

@@ -16,9 +16,9 @@ namespace Skein.Training;
 internal sealed class ParallelRegion(TensorCollectives collectives, BackwardFailure failure, bool sequenceParallel)
 {
     /// <summary>The dimension of the sequence in activations, [n, t, w].</summary>
-    private const int Sequence = 1;
+    private const int SequenceDim = 1;
 
-    private Tensor? handedOver;
+    private Tensor? lastGradient;
 
     public TensorCollectives Collectives => collectives;
 
@@ -42,7 +42,7 @@ internal sealed class ParallelRegion(TensorCollectives collectives, BackwardFail
     }
 
     /// <summary>The sum of the ranks' parts of an output. With sequence parallelism this rank's slice of it.</summary>
-    public Tensor Leave(Tensor partial)
+    public Tensor Exit(Tensor partial)
     {
         if (collectives.WorldSize == 1) return partial;
         if (!SequenceParallel)
@@ -52,14 +52,14 @@ internal sealed class ParallelRegion(TensorCollectives collectives, BackwardFail
         }
 
         CheckActivation(partial);
-        CheckLength(partial.shape[Sequence]);
+        CheckLength(partial.shape[SequenceDim]);
         return Conjugate.Apply(this, partial, ScatterSequence, GatherSequence);
     }
 
     /// <summary>The whole output, <paramref name="features"/> wide, of whose features each rank has a part.</summary>
-    public Tensor GatherFeatures(Tensor part, long features) => collectives.WorldSize == 1
-        ? part
-        : Conjugate.Apply(this, part, (region, tensor) => region.Collectives.AllGather(tensor, -1, features), static (region, gradient) =>
+    public Tensor GatherFeatures(Tensor shard, long features) => collectives.WorldSize == 1
+        ? shard
+        : Conjugate.Apply(this, shard, (region, tensor) => region.Collectives.AllGather(tensor, -1, features), static (region, gradient) =>
             region.Collectives.Slice(gradient, -1).contiguous());
 
     /// <summary>This rank's slice, a view, of what is the same on all ranks, without a gradient.</summary>
@@ -87,21 +87,21 @@ internal sealed class ParallelRegion(TensorCollectives collectives, BackwardFail
         }
 
         // The engine has references of its own to what it was given before; dispose scopes would hold all of it until the end of the pass.
-        handedOver?.Dispose();
+        lastGradient?.Dispose();
         if (!ReferenceEquals(gradient, output)) output.Dispose();
-        return handedOver = gradient!;
+        return lastGradient = gradient!;
     }
 
     private static Tensor GatherSequence(ParallelRegion region, Tensor slice) =>
-        region.Collectives.AllGather(slice, Sequence, slice.shape[Sequence] * region.Collectives.WorldSize);
+        region.Collectives.AllGather(slice, SequenceDim, slice.shape[SequenceDim] * region.Collectives.WorldSize);
 
-    private static Tensor ScatterSequence(ParallelRegion region, Tensor full) => region.Collectives.ReduceScatter(full, Sequence);
+    private static Tensor ScatterSequence(ParallelRegion region, Tensor full) => region.Collectives.ReduceScatter(full, SequenceDim);
 
     private static void CheckActivation(Tensor tensor)
     {
         if (tensor.dim() == 3) return;
         throw new ArgumentException(
-            $"sequence parallelism splits dimension {Sequence} of activations shaped [batch, sequence, width], but got the shape "
+            $"sequence parallelism splits dimension {SequenceDim} of activations shaped [batch, sequence, width], but got the shape "
             + $"[{string.Join(", ", tensor.shape)}]: turn it off for this model");
     }
 

@@ -11,33 +11,33 @@ namespace Skein.Training;
 /// </summary>
 /// <param name="collectives">Of the ranks that have them.</param>
 /// <param name="parameters">What has the gradients, and whether each rank's is that of its slice only.</param>
-internal sealed class ReplicatedGradients(TensorCollectives collectives, IEnumerable<(Parameter Parameter, bool Sliced)> parameters)
+internal sealed class ReplicatedGradients(TensorCollectives collectives, IEnumerable<(Parameter Parameter, bool IsPartial)> parameters)
 {
-    private readonly Dictionary<Tensor, bool> sliced =
-        parameters.ToDictionary(static entry => (Tensor)entry.Parameter, static entry => entry.Sliced, ModelParameters.Identity);
+    private readonly Dictionary<Tensor, bool> isPartial =
+        parameters.ToDictionary(static entry => (Tensor)entry.Parameter, static entry => entry.IsPartial, ModelParameters.Identity);
 
     /// <summary>Makes them the same, as far as they are among some parameters. One without a gradient has none on any rank.</summary>
-    public void Synchronize(IEnumerable<Parameter> among)
+    public void Synchronize(IEnumerable<Parameter> candidates)
     {
         using DisposeScope scope = NewDisposeScope();
-        foreach (IGrouping<ScalarType, Parameter> alike in among.Where(sliced.ContainsKey).GroupBy(static parameter => parameter.dtype))
+        foreach (IGrouping<ScalarType, Parameter> sameType in candidates.Where(isPartial.ContainsKey).GroupBy(static parameter => parameter.dtype))
         {
             var gradients = new List<Tensor>();
-            var parts = new List<Tensor>();
-            foreach (Parameter parameter in alike)
+            var contributions = new List<Tensor>();
+            foreach (Parameter parameter in sameType)
             {
                 if (parameter.grad is not { } gradient) continue;
                 gradients.Add(gradient);
-                parts.Add(sliced[parameter] || collectives.Rank == 0 ? gradient.reshape(-1) : zeros_like(gradient).reshape(-1));
+                contributions.Add(isPartial[parameter] || collectives.Rank == 0 ? gradient.reshape(-1) : zeros_like(gradient).reshape(-1));
             }
 
-            if (parts.Count == 0) continue;
-            Tensor memory = cat(parts);
-            collectives.AllReduceInPlace(memory);
+            if (contributions.Count == 0) continue;
+            Tensor flat = cat(contributions);
+            collectives.AllReduceInPlace(flat);
             long start = 0;
             foreach (Tensor gradient in gradients)
             {
-                gradient.copy_(memory.narrow(0, start, gradient.numel()).view(gradient.shape));
+                gradient.copy_(flat.narrow(0, start, gradient.numel()).view(gradient.shape));
                 start += gradient.numel();
             }
         }

@@ -34,9 +34,9 @@ internal sealed class RowParallelLinear : nn.Module<Tensor, Tensor>, IQuantizabl
     {
         using var scope = NewDisposeScope();
         Tensor matrix = QuantizesWeight
-            ? FakeQuantization.Weight(weight, largest => region.Collectives.AllReduceInPlace(largest, ReduceOperation.Max))
+            ? FakeQuantization.Weight(weight, maxima => region.Collectives.AllReduceInPlace(maxima, ReduceOperation.Max))
             : weight;
-        Tensor output = region.Leave(nn.functional.linear(input, matrix));
+        Tensor output = region.Exit(nn.functional.linear(input, matrix));
         return (bias is null ? output : output + bias).MoveToOuterDisposeScope();
     }
 }

@@ -26,7 +26,7 @@ internal sealed class TensorCollectives(ProcessGroup group) : IDisposable
     public Tensor AllReduce(Tensor input)
     {
         using DisposeScope scope = NewDisposeScope();
-        Tensor sum = Stage(scope, input.numel(), input).view(input.shape);
+        Tensor sum = AllocateStaging(scope, input.numel(), input).view(input.shape);
         sum.copy_(input);
         Run(TensorCall.AllReduce(sum));
         // Autograd refuses in-place changes of a view that a custom function has returned.
@@ -41,30 +41,30 @@ internal sealed class TensorCollectives(ProcessGroup group) : IDisposable
     /// The ranks' parts one after the other along a dimension, whose whole length is <paramref name="length"/>: where it does not
     /// divide, the first ranks' parts are one longer.
     /// </summary>
-    public Tensor AllGather(Tensor part, long dimension, long length)
+    public Tensor AllGather(Tensor shard, long dimension, long length)
     {
         using DisposeScope scope = NewDisposeScope();
-        long[] shape = part.shape;
+        long[] shape = shard.shape;
         dimension = dimension < 0 ? dimension + shape.Length : dimension;
-        long others = part.numel() / shape[dimension];
+        long elementsPerIndex = shard.numel() / shape[dimension];
         // NCCL gathers only equal parts, so on a device each part has the room of the first, which is the longest.
-        bool isPadded = !HostStaging.IsAddressable(part);
-        long[] rooms =
-            [.. Enumerable.Range(0, WorldSize).Select(rank => others * EvenParts.Length(length, WorldSize, isPadded ? 0 : rank))];
-        Tensor all = Stage(scope, rooms.Sum(), part);
-        Tensor local = isPadded ? all.narrow(0, Rank * rooms[0], rooms[0]) : part.detach().contiguous();
-        if (isPadded) local.narrow(0, 0, part.numel()).view(shape).copy_(part.detach());
-        Run(TensorCall.AllGather(local, all) with { Counts = isPadded ? null : [.. rooms.Select(room => room * part.ElementSize)] });
-        var parts = new Tensor[WorldSize];
+        bool isPadded = !HostStaging.IsAddressable(shard);
+        long[] slotLengths =
+            [.. Enumerable.Range(0, WorldSize).Select(rank => elementsPerIndex * EvenParts.Length(length, WorldSize, isPadded ? 0 : rank))];
+        Tensor all = AllocateStaging(scope, slotLengths.Sum(), shard);
+        Tensor local = isPadded ? all.narrow(0, Rank * slotLengths[0], slotLengths[0]) : shard.detach().contiguous();
+        if (isPadded) local.narrow(0, 0, shard.numel()).view(shape).copy_(shard.detach());
+        Run(TensorCall.AllGather(local, all) with { Counts = isPadded ? null : [.. slotLengths.Select(slotLength => slotLength * shard.ElementSize)] });
+        var shards = new Tensor[WorldSize];
         long start = 0;
-        for (int rank = 0; rank < parts.Length; rank++)
+        for (int rank = 0; rank < shards.Length; rank++)
         {
-            shape[dimension] = EvenParts.Length(length, parts.Length, rank);
-            parts[rank] = all.narrow(0, start, others * shape[dimension]).view(shape);
-            start += rooms[rank];
+            shape[dimension] = EvenParts.Length(length, shards.Length, rank);
+            shards[rank] = all.narrow(0, start, elementsPerIndex * shape[dimension]).view(shape);
+            start += slotLengths[rank];
         }
 
-        return cat(parts, dimension).MoveToOuterDisposeScope();
+        return cat(shards, dimension).MoveToOuterDisposeScope();
     }
 
     /// <summary>This rank's part, along a dimension that divides by the number of ranks, of the sum over the ranks.</summary>
@@ -75,10 +75,10 @@ internal sealed class TensorCollectives(ProcessGroup group) : IDisposable
         long outer = shape.Take((int)dimension).Aggregate(1L, static (product, size) => product * size);
         shape[dimension] /= WorldSize;
         // Each rank's part in one piece.
-        Tensor parts = Stage(scope, input.numel(), input);
-        parts.view(WorldSize, outer, -1).copy_(input.reshape(outer, WorldSize, -1).transpose(0, 1));
+        Tensor shards = AllocateStaging(scope, input.numel(), input);
+        shards.view(WorldSize, outer, -1).copy_(input.reshape(outer, WorldSize, -1).transpose(0, 1));
         Tensor sum = empty(shape, input.dtype, input.device);
-        Run(TensorCall.ReduceScatter(parts, sum));
+        Run(TensorCall.ReduceScatter(shards, sum));
         return sum.MoveToOuterDisposeScope();
     }
 
@@ -104,16 +104,16 @@ internal sealed class TensorCollectives(ProcessGroup group) : IDisposable
     }
 
     // On the CPU, its memory is the next collective's: nothing of it may be returned.
-    private Tensor Stage(DisposeScope scope, long elements, Tensor like)
+    private Tensor AllocateStaging(DisposeScope scope, long elements, Tensor like)
     {
         long bytes = elements * like.ElementSize;
         bool fitsSharedBuffer = HostStaging.IsAddressable(like) && bytes <= int.MaxValue;
         if (!fitsSharedBuffer) return empty(elements, like.dtype, like.device);
         if (staging is null || staging.Length < bytes)
         {
-            int longer = (int)Math.Min(int.MaxValue, Math.Max(bytes, 2L * (staging?.Length ?? 0)));
+            int capacity = (int)Math.Min(int.MaxValue, Math.Max(bytes, 2L * (staging?.Length ?? 0)));
             staging?.Dispose();
-            staging = group.AllocateShared<byte>(longer);
+            staging = group.AllocateShared<byte>(capacity);
         }
 
         Tensor view = BorrowedTensor.Create(staging.Pointer, elements, like.dtype);

@@ -74,10 +74,10 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
     protected override void Prepare(nn.Module model, bool isChanged)
     {
         ArgumentNullException.ThrowIfNull(model);
-        TensorShardedModel parts = sharded ?? Partition(model, isStage: false);
+        TensorShardedModel shardedModel = sharded ?? ShardModel(model, isStage: false);
         if (this.model is not null && Group.WorldSize > 1 && !Layout.ForwardIsCollective)
         {
-            Replicas.Unify(Group, [.. model.parameters().Where(parameter => !parts.IsSharded(parameter)), .. model.buffers()]);
+            Replicas.Unify(Group, [.. model.parameters().Where(parameter => !shardedModel.IsSharded(parameter)), .. model.buffers()]);
         }
 
         Inner.Attach(model);
@@ -85,11 +85,11 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
         this.model = model;
         if (!isChanged) return;
         replicated = new ReplicatedGradients(collectives, Inner.Trained.Zip(optimized)
-            .Where(pair => !parts.IsSharded(pair.First))
-            .Select(pair => (pair.Second, parts.IsSliced(pair.First))));
+            .Where(pair => !shardedModel.IsSharded(pair.First))
+            .Select(pair => (pair.Second, shardedModel.HasPartialGradient(pair.First))));
     }
 
-    void IModelLayout.ReplaceModules(nn.Module model) => Partition(model, isStage: true);
+    void IModelLayout.ReplaceModules(nn.Module model) => ShardModel(model, isStage: true);
 
     void IModelLayout.SendGradients() => Inner.Layout.SendGradients();
 
@@ -98,15 +98,15 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
     void IModelLayout.BeginCustomStep() => Inner.Layout.BeginCustomStep();
 
     // Before an inner strategy takes them to pieces.
-    private protected override bool Complete(IEnumerable<Parameter> parameters)
+    private protected override bool TryCompleteGradients(IEnumerable<Parameter> parameters)
     {
-        if (!base.Complete(parameters)) return false;
+        if (!base.TryCompleteGradients(parameters)) return false;
         DenseGradients.Make(parameters);
         SynchronizeReplicated(parameters);
         return true;
     }
 
-    private TensorShardedModel Partition(nn.Module model, bool isStage)
+    private TensorShardedModel ShardModel(nn.Module model, bool isStage)
     {
         if (Group.WorldSize > 1)
         {
@@ -123,7 +123,7 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
     /// <inheritdoc/>
     protected override StepOutcome Step(TrainingStep step)
     {
-        StepOutcome outcome = Inner.Run(new Part(this, step));
+        StepOutcome outcome = Inner.Run(new TensorStep(this, step));
         CommunicationTime = collectives.Time + Inner.CommunicationTime;
         return outcome;
     }
@@ -135,12 +135,12 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
     ];
 
     /// <inheritdoc/>
-    public override IEnumerable<StateTensor> State(nn.Module model) => Inner.State(model).Select(Placed);
+    public override IEnumerable<StateTensor> State(nn.Module model) => Inner.State(model).Select(PlaceInFullModel);
 
     /// <inheritdoc/>
     protected internal override void OnRestored(nn.Module model, IReadOnlySet<string> names) => Inner.OnRestored(model, names);
 
-    private StateTensor Placed(StateTensor part)
+    private StateTensor PlaceInFullModel(StateTensor part)
     {
         if (part.FollowsParameter) return part with { Placement = PlaceInFullParameter(part.Parameter, part.Placement) };
         if (ShardingOf(part.Parameter) is null || part.Placement.Slice.Shape.Count == 0) return part;
@@ -149,10 +149,10 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
     }
 
     // To the inner strategy a part is the whole parameter.
-    private Placement PlaceInFullParameter(string name, Placement inPart) =>
+    private Placement PlaceInFullParameter(string name, Placement inShard) =>
         ShardingOf(name) is { } sharding
-            ? inPart with { Slice = inPart.Slice.Within(sharding.SliceOf(inPart.Slice.Shape, Group)) }
-            : inPart;
+            ? inShard with { Slice = inShard.Slice.Within(sharding.SliceOf(inShard.Slice.Shape, Group)) }
+            : inShard;
 
     private ParameterSharding? ShardingOf(string name) => Group.WorldSize > 1 ? sharded!.ShardingOf(name) : null;
 
@@ -230,14 +230,14 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
     /// <inheritdoc/>
     protected override double[][] GatherValues(ReadOnlySpan<double> values)
     {
-        double[] mine = [.. Inner.Gather(values).SelectMany(static row => row)];
-        var all = new double[Group.WorldSize * mine.Length];
-        Group.AllGather(mine, all.AsSpan());
+        double[] local = [.. Inner.Gather(values).SelectMany(static row => row)];
+        var all = new double[Group.WorldSize * local.Length];
+        Group.AllGather(local, all.AsSpan());
         int length = values.Length;
         return [.. Enumerable.Range(0, all.Length / Math.Max(length, 1)).Select(row =>
         {
-            (int copy, int rank) = Math.DivRem(row, Group.WorldSize);
-            return all.AsSpan((rank * mine.Length) + (copy * length), length).ToArray();
+            (int replica, int rank) = Math.DivRem(row, Group.WorldSize);
+            return all.AsSpan((rank * local.Length) + (replica * length), length).ToArray();
         })];
     }
 
@@ -271,22 +271,22 @@ public sealed class TensorParallel : ModelParallelStrategy, IModelLayout, IDecla
     // Sums over the two dimensions may come in either order. After the inner strategy where that leaves gradients of parameters: it may
     // overlap its communication with the backward pass, and has them before. Any rank's wish to stop is known to its copies by then, and
     // here to the ranks of each.
-    private sealed class Part(TensorParallel owner, TrainingStep outer) : PartStep(outer)
+    private sealed class TensorStep(TensorParallel owner, TrainingStep outer) : PartitionStep(outer)
     {
         internal override StepOutcome Run(double scale, Action<Tensor, bool> backward, int passes)
         {
-            StepOutcome local = base.Run(scale, Checked, passes);
+            StepOutcome local = base.Run(scale, BackwardAndCheck, passes);
             owner.failure.ThrowIfAny();
             return local;
 
-            void Checked(Tensor loss, bool last)
+            void BackwardAndCheck(Tensor loss, bool last)
             {
                 backward(loss, last);
                 owner.failure.ThrowIfAny();
             }
         }
 
-        internal override bool CanAll(bool local) => base.CanAll(Agreement.All(owner.Group, local));
+        internal override bool CanAllPartitionsStep(bool local) => base.CanAllPartitionsStep(Agreement.All(owner.Group, local));
 
         internal override StepOutcome Apply(StepOutcome outcome)
         {

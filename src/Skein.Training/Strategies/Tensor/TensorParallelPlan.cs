@@ -92,8 +92,8 @@ public sealed record TensorParallelPlan
                 continue;
             }
 
-            bool alone = !isInputSharded && rules.Count == linears - 1;
-            rules.Add(Rule(name, isInputSharded ? TensorParallelKind.Row : alone ? TensorParallelKind.GatheredColumn : TensorParallelKind.Column));
+            bool isUnpaired = !isInputSharded && rules.Count == linears - 1;
+            rules.Add(Rule(name, isInputSharded ? TensorParallelKind.Row : isUnpaired ? TensorParallelKind.GatheredColumn : TensorParallelKind.Column));
         }
 
         return new TensorParallelPlan(rules.ToArray());

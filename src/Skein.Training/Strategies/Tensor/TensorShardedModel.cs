@@ -15,11 +15,11 @@ internal sealed class TensorShardedModel
     private readonly TensorParallelPlan plan;
     private readonly ParallelRegion region;
     private readonly int ranks;
-    private readonly Dictionary<string, ParameterSharding> partitions = [];
+    private readonly Dictionary<string, ParameterSharding> shardings = [];
     private readonly HashSet<Parameter> sharded = new(ModelParameters.Identity);
-    private readonly HashSet<Parameter> sliced = new(ModelParameters.Identity);
+    private readonly HashSet<Parameter> withPartialGradient = new(ModelParameters.Identity);
     // Parts by the address of the whole, which tied parameters have in common. A deferred parameter has no part yet.
-    private readonly Dictionary<nint, (ParameterSharding Partition, Tensor? Part)> parts = [];
+    private readonly Dictionary<nint, (ParameterSharding Sharding, Tensor? Shard)> shards = [];
 
     /// <summary>Divides a model, or one stage of its pipeline.</summary>
     /// <exception cref="ArgumentException">The plan does not fit the model; the same on every rank.</exception>
@@ -40,14 +40,14 @@ internal sealed class TensorShardedModel
             foreach (Parameter parameter in module.parameters()) fullAddresses[parameter] = BorrowedTensor.Address(parameter);
         }
 
-        string[] entered =
+        string[] regionPrefixes =
             [.. matches.Where(static match => match.Rule.Kind == TensorParallelKind.Region).Select(static match => match.Name + ".")];
         foreach ((string name, nn.Module module, TensorParallelRule rule) in matches)
         {
-            Apply(name, module, rule, fullAddresses, entersRegion: !entered.Any(prefix => name.StartsWith(prefix, StringComparison.Ordinal)));
+            Apply(name, module, rule, fullAddresses, entersRegion: !regionPrefixes.Any(prefix => name.StartsWith(prefix, StringComparison.Ordinal)));
         }
 
-        foreach ((_, Tensor? part) in parts.Values) part?.Dispose();
+        foreach ((_, Tensor? shard) in shards.Values) shard?.Dispose();
     }
 
     /// <summary>
@@ -57,19 +57,19 @@ internal sealed class TensorShardedModel
 
     /// <summary>Returns how the parameter of that name is divided; null if it is whole.</summary>
     public ParameterSharding? ShardingOf(string name) =>
-        partitions.TryGetValue(name, out ParameterSharding partition) ? partition : null;
+        shardings.TryGetValue(name, out ParameterSharding sharding) ? sharding : null;
 
     /// <summary>Tells whether each rank has a part of it.</summary>
     public bool IsSharded(Parameter parameter) => sharded.Contains(parameter);
 
     /// <summary>Tells whether a rank's gradient is that of its slice of the sequence, or of its heads, only.</summary>
-    public bool IsSliced(Parameter parameter) => sliced.Contains(parameter);
+    public bool HasPartialGradient(Parameter parameter) => withPartialGradient.Contains(parameter);
 
     /// <summary>Returns each module that a plan matches, with its first rule.</summary>
     public static (string Name, nn.Module Module, TensorParallelRule Rule)[] Match(nn.Module model, TensorParallelPlan plan) =>
     [
         .. from entry in ModuleTree.Named(model)
-           let rule = plan.Rules.FirstOrDefault(one => one.Matches(entry.Name))
+           let rule = plan.Rules.FirstOrDefault(candidate => candidate.Matches(entry.Name))
            where rule is not null
            select (entry.Name, entry.Module, rule),
     ];
@@ -119,13 +119,13 @@ internal sealed class TensorShardedModel
 
                 CheckShardable(
                     name, rule.Heads > 1 ? rule.Heads : outputs, rule.Heads > 1 ? "heads" : "outputs",
-                    mayDiffer: rule.Kind != TensorParallelKind.Column);
+                    allowsUneven: rule.Kind != TensorParallelKind.Column);
                 break;
             case TensorParallelKind.Row:
-                CheckShardable(name, As<Linear>(name, module, rule).weight.shape[1], "inputs", mayDiffer: false);
+                CheckShardable(name, As<Linear>(name, module, rule).weight.shape[1], "inputs", allowsUneven: false);
                 break;
             case TensorParallelKind.Embedding:
-                CheckShardable(name, As<Embedding>(name, module, rule).parameters().Single().shape[0], "rows", mayDiffer: true);
+                CheckShardable(name, As<Embedding>(name, module, rule).parameters().Single().shape[0], "rows", allowsUneven: true);
                 break;
             case TensorParallelKind.Sequence:
                 if (module.buffers().Any())
@@ -147,13 +147,13 @@ internal sealed class TensorShardedModel
             $"module '{name}' is a {module.GetType().Name}, but the tensor-parallel rule '{rule}' needs "
             + $"{(typeof(T).IsGenericType ? "a module with one input and one output tensor" : $"a {typeof(T).Name}")}");
 
-    private void CheckShardable(string name, long length, string what, bool mayDiffer)
+    private void CheckShardable(string name, long length, string what, bool allowsUneven)
     {
-        if (mayDiffer ? length >= ranks : length % ranks == 0) return;
+        if (allowsUneven ? length >= ranks : length % ranks == 0) return;
         throw new ArgumentException(
-            $"module '{name}' has {length} {what}, which cannot be split across {ranks} ranks{(mayDiffer ? "" : " equally")} ({length} = "
+            $"module '{name}' has {length} {what}, which cannot be split across {ranks} ranks{(allowsUneven ? "" : " equally")} ({length} = "
             + $"{ranks} * {length / ranks} + {length % ranks}): choose "
-            + $"{(mayDiffer ? $"at most {length} ranks" : $"a number of ranks that divides {length}")}, or leave the module out of the "
+            + $"{(allowsUneven ? $"at most {length} ranks" : $"a number of ranks that divides {length}")}, or leave the module out of the "
             + "plan");
     }
 
@@ -182,7 +182,7 @@ internal sealed class TensorShardedModel
             case TensorParallelKind.Row:
                 var row = (Linear)module;
                 ShardParameter($"{name}.weight", row.weight, 1, fullAddresses);
-                if (row.bias is not null && region.SequenceParallel) sliced.Add(row.bias);
+                if (row.bias is not null && region.SequenceParallel) withPartialGradient.Add(row.bias);
                 Replace(name, module, new RowParallelLinear(region, row.weight, row.bias));
                 break;
             case TensorParallelKind.Embedding:
@@ -195,38 +195,38 @@ internal sealed class TensorShardedModel
                 ((nn.Module<Tensor, Tensor>)module).register_forward_pre_hook((_, input) => region.Enter(input));
                 break;
             case TensorParallelKind.Sequence when region.SequenceParallel:
-                sliced.UnionWith(module.parameters());
+                withPartialGradient.UnionWith(module.parameters());
                 if (module is Dropout dropout) Replace(name, module, new SequenceDropout(region, dropout.p));
                 break;
             case TensorParallelKind.Positions when region.SequenceParallel:
-                sliced.UnionWith(module.parameters());
+                withPartialGradient.UnionWith(module.parameters());
                 ((nn.Module<Tensor, Tensor>)module).register_forward_pre_hook((_, input) => region.SliceSequence(input, input.dim() - 1));
                 break;
             case TensorParallelKind.PerHead:
-                sliced.UnionWith(module.parameters());
+                withPartialGradient.UnionWith(module.parameters());
                 break;
             default:
                 break;
         }
     }
 
-    private void Replace(string name, nn.Module present, nn.Module<Tensor, Tensor> replacement)
+    private void Replace(string name, nn.Module original, nn.Module<Tensor, Tensor> replacement)
     {
-        replacement.train(present.training);
+        replacement.train(original.training);
         ModuleTree.Replace(model, name, replacement);
     }
 
     private ParameterSharding ShardParameter(string name, Parameter parameter, int dimension, Dictionary<Parameter, nint> fullAddresses)
     {
         nint fullAddress = fullAddresses[parameter];
-        if (!parts.TryGetValue(fullAddress, out (ParameterSharding Partition, Tensor? Part) known))
+        if (!shards.TryGetValue(fullAddress, out (ParameterSharding Sharding, Tensor? Shard) known))
         {
-            known.Partition = new ParameterSharding(dimension, parameter.shape[dimension]);
-            known.Part = CutPart(parameter, dimension);
-            parts.Add(fullAddress, known);
+            known.Sharding = new ParameterSharding(dimension, parameter.shape[dimension]);
+            known.Shard = CopyLocalShard(parameter, dimension);
+            shards.Add(fullAddress, known);
         }
 
-        if (known.Partition.Dimension != dimension)
+        if (known.Sharding.Dimension != dimension)
         {
             throw new ArgumentException(
                 $"parameter '{name}' is tied to another module, which the tensor-parallel plan shards along a different dimension");
@@ -235,14 +235,14 @@ internal sealed class TensorShardedModel
         using (no_grad())
         {
             parameter.grad = null;
-            if (known.Part is not null) parameter.set_(known.Part);
+            if (known.Shard is not null) parameter.set_(known.Shard);
         }
 
         sharded.Add(parameter);
-        return partitions[name] = known.Partition;
+        return shardings[name] = known.Sharding;
     }
 
-    private Tensor? CutPart(Parameter parameter, int dimension)
+    private Tensor? CopyLocalShard(Parameter parameter, int dimension)
     {
         long first = EvenParts.Start(parameter.shape[dimension], ranks, region.Collectives.Rank);
         long length = EvenParts.Length(parameter.shape[dimension], ranks, region.Collectives.Rank);
@@ -259,10 +259,10 @@ internal sealed class TensorShardedModel
 internal readonly record struct ParameterSharding(int Dimension, long Length)
 {
     /// <summary>Returns this rank's slice of the whole, of which its part has that shape.</summary>
-    public TensorSlice SliceOf(IReadOnlyList<long> part, ProcessGroup group)
+    public TensorSlice SliceOf(IReadOnlyList<long> shardShape, ProcessGroup group)
     {
-        long[] fullShape = [.. part];
+        long[] fullShape = [.. shardShape];
         fullShape[Dimension] = Length;
-        return TensorSlice.Whole(fullShape).Along(Dimension, EvenParts.Start(Length, group.WorldSize, group.Rank), part[Dimension]);
+        return TensorSlice.Whole(fullShape).Along(Dimension, EvenParts.Start(Length, group.WorldSize, group.Rank), shardShape[Dimension]);
     }
 }

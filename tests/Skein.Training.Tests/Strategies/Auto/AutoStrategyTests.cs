@@ -245,7 +245,7 @@ public sealed class AutoStrategyTests : IDisposable
     private static AutoStrategy Follow(ProcessGroup group, params (int Step, string Method)[] script)
     {
         var strategy = new AutoStrategy(group);
-        strategy.Choices.Follow(script.Select(static entry => new TimedChoice(entry.Step, AutoStrategy.ChoiceName, entry.Method)));
+        strategy.Choices.Replay(script.Select(static entry => new TimedChoice(entry.Step, AutoStrategy.ChoiceName, entry.Method)));
         return strategy;
     }
 

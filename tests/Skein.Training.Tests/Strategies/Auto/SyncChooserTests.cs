@@ -190,7 +190,7 @@ public sealed class SyncChooserTests
                 bool isDamaged = unsynchronized == 0 && method.LocalSteps >= HarmfulLocalSteps;
                 double loss = (isDamaged ? 2 : 1) + (0.1 * Math.Sin((7 * Methods.Count) + rank));
                 unsynchronized = (unsynchronized + 1) % method.LocalSteps;
-                Chooser.Add(Compute, Jitter + ComputeWait(), loss, endsRound: method.IsLocal && unsynchronized == 0);
+                Chooser.AddStep(Compute, Jitter + ComputeWait(), loss, endsRound: method.IsLocal && unsynchronized == 0);
                 Methods.Add(method);
             }
         }

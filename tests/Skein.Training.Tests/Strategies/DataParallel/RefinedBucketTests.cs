@@ -72,9 +72,9 @@ public sealed class RefinedBucketTests
             original.WriteTo(log.Add, step: 0);
 
             var replay = new TimedChoices();
-            replay.Follow(log);
+            replay.Replay(log);
             Assert.Equal(BucketLayout.Refined, BucketLayouts.Choose(group, options, overlaps: false, replay));
-            replay.Follow([]);
+            replay.Replay([]);
             Assert.Equal(BucketLayout.Plain, BucketLayouts.Choose(group, options, overlaps: false, replay));
             return Task.FromResult(0);
         }, Tcp);

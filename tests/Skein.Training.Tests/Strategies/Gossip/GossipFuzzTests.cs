@@ -10,34 +10,34 @@ public sealed class GossipFuzzTests
 {
     private const int Mutants = 1000;
 
-    private static readonly byte[] Share = FinalAverage.Encode([1, 2, 3], 0.5);
+    private static readonly byte[] Share = FinalAverage.EncodeContribution([1, 2, 3], 0.5);
 
     [Fact]
-    public void Meeting_frames() => Fuzz.Run([PeerExchange.Frame(1, 2, 3, [4, 5, 6])[FrameWriter.PrefixLength..]], Mutants, static bytes =>
+    public void Meeting_frames() => Fuzz.Run([PeerExchange.EncodeFrame(1, 2, 3, [4, 5, 6])[FrameWriter.PrefixLength..]], Mutants, static bytes =>
     {
-        (byte kind, long number, long incarnation, byte[] content) = PeerExchange.Read(bytes);
-        Assert.Equal(bytes, PeerExchange.Frame(kind, number, incarnation, content)[FrameWriter.PrefixLength..]);
+        (byte kind, long number, long incarnation, byte[] content) = PeerExchange.DecodeFrame(bytes);
+        Assert.Equal(bytes, PeerExchange.EncodeFrame(kind, number, incarnation, content)[FrameWriter.PrefixLength..]);
     });
 
     [Fact]
     public void Admissions() => Fuzz.Run(
         [[0, .. BitConverter.GetBytes(7L), .. BitConverter.GetBytes(0.5), .. new byte[12]]], Mutants, static bytes =>
         {
-            Admission admission = ModelState.ReadAdmission(bytes, modelBytes: 12);
+            Admission admission = ModelHandshake.ReadAdmission(bytes, modelBytes: 12);
             Assert.True(bytes.Length == 29 && admission is { Step: >= 0, Weight: >= 0 } && double.IsFinite(admission.Weight));
         },
         static error => error is InvalidDataException or RendezvousException or InvalidOperationException);
 
     [Fact]
     public void Shares_of_the_final_average() => Fuzz.Run([Share], Mutants, static bytes =>
-        Assert.Equal([0, 2], FinalAverage.OfSlice([Share, null, bytes], 3).Finished));
+        Assert.Equal([0, 2], FinalAverage.OfSlice([Share, null, bytes], 3).Participants));
 
     [Fact]
-    public void Final_averages() => Fuzz.Run([FinalAverage.Answer([FinalAverage.OfSlice([Share, Share], 3)])], Mutants, static bytes =>
+    public void Final_averages() => Fuzz.Run([FinalAverage.EncodeResult([FinalAverage.OfSlice([Share, Share], 3)])], Mutants, static bytes =>
     {
-        FinalAverage average = FinalAverage.Decode(bytes, parameters: 3, peers: 2);
+        FinalAverage average = FinalAverage.DecodeResult(bytes, parameters: 3, peers: 2);
         Assert.Equal(3, average.Mean.Length);
-        Assert.All(average.Finished, static rank => Assert.InRange(rank, 0, 1));
+        Assert.All(average.Participants, static rank => Assert.InRange(rank, 0, 1));
     });
 
     [Fact]

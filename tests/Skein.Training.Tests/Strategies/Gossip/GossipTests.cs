@@ -90,16 +90,16 @@ public class GossipTests
             byte[][] messages = [.. values.Select((one, peer) =>
             {
                 var payload = new byte[copies[peer].Capacity];
-                return payload[..copies[peer].Publish(one, mixing[peer, peer], payload)];
+                return payload[..copies[peer].EncodeDifference(one, mixing[peer, peer], payload)];
             })];
             for (int peer = 0; peer < Peers; peer++)
             {
                 for (int other = 0; other < Peers; other++)
                 {
-                    if (other != peer && mixing[peer, other] > 0) copies[peer].Mix(messages[other], mixing[peer, other]);
+                    if (other != peer && mixing[peer, other] > 0) copies[peer].AddToWeightedSum(messages[other], mixing[peer, other]);
                 }
 
-                copies[peer].Change(step, change);
+                copies[peer].ComputeChange(step, change);
                 for (int i = 0; i < Length; i++) values[peer][i] += change[i];
             }
         }

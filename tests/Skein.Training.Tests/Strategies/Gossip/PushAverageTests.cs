@@ -16,9 +16,9 @@ public sealed class PushAverageTests
         FinalAverage[] averages = await MeetAsync(TimeSpan.FromMinutes(1), static async (network, meeting) =>
         {
             await using var broadcast = new ModelBroadcast(network, meeting);
-            using var exchange = new PushExchange(network, new GossipOptions(), Parameters);
+            using var exchange = new PushMixer(network, new GossipOptions(), Parameters);
             float[] values = [.. Enumerable.Range(network.Rank, Parameters).Select(static value => (float)value)];
-            exchange.Sum.Begin(values, network.Rank == 0 ? 7 : 1);
+            exchange.Sum.Reset(values, network.Rank == 0 ? 7 : 1);
             // The average then reuses this broadcast's connections.
             Assert.Equal(Content, broadcast.Run("the test", static () => Content));
             return exchange.Average(meeting, broadcast, values);
@@ -33,13 +33,13 @@ public sealed class PushAverageTests
     [Fact]
     public void A_rank_that_is_lost_between_slices_leaves_each_a_mean()
     {
-        byte[] share = FinalAverage.Encode([2], 1);
-        FinalAverage[] slices = [FinalAverage.OfSlice([share, FinalAverage.Encode([18], 3)], 1), FinalAverage.OfSlice([share, null], 1)];
+        byte[] share = FinalAverage.EncodeContribution([2], 1);
+        FinalAverage[] slices = [FinalAverage.OfSlice([share, FinalAverage.EncodeContribution([18], 3)], 1), FinalAverage.OfSlice([share, null], 1)];
 
-        FinalAverage average = FinalAverage.Decode(FinalAverage.Answer(slices), parameters: 2, peers: 2);
+        FinalAverage average = FinalAverage.DecodeResult(FinalAverage.EncodeResult(slices), parameters: 2, peers: 2);
 
         Assert.Equal([5f, 2f], average.Mean);
-        Assert.Equal(0, Assert.Single(average.Finished));
+        Assert.Equal(0, Assert.Single(average.Participants));
     }
 
     [Fact]
@@ -79,8 +79,8 @@ public sealed class PushAverageTests
 
             var asked = new TaskCompletionSource<PeerStream>(TaskCreationOptions.RunContinuationsAsynchronously);
             network.Accept(ConnectionPurpose.Data, (_, _, stream) => Task.FromResult(asked.TrySetResult(stream)));
-            meeting.Round("the test", [ModelBroadcast.Lacking], static _ => []);
-            meeting.Round("the test", [ModelBroadcast.Holding], static _ => []);
+            meeting.RunRound("the test", [ModelBroadcast.Lacking], static _ => []);
+            meeting.RunRound("the test", [ModelBroadcast.Holding], static _ => []);
             using PeerStream unanswered = await asked.Task.WaitAsync(TimeSpan.FromMinutes(1));
             if (freezes) Assert.True(others.Wait(TimeSpan.FromMinutes(1)));
             return false;

@@ -31,9 +31,9 @@ public class PushSumTests
             {
                 // Peers are of different speeds.
                 if (time % (1 + (peer % 3)) != 0) continue;
-                sums[peer].Fold(estimate);
+                sums[peer].ComputeEstimate(estimate);
                 var half = new float[Length];
-                if (sums[peer].Split(half) is not (> 0 and var weight)) continue;
+                if (sums[peer].SplitOffHalf(half) is not (> 0 and var weight)) continue;
                 if (random.Next(5) == 0) sums[peer].Receive(half, weight);
                 else
                 {
@@ -47,7 +47,7 @@ public class PushSumTests
 
         foreach (PushSum sum in sums)
         {
-            sum.Fold(estimate);
+            sum.ComputeEstimate(estimate);
             for (int i = 0; i < Length; i++) Assert.Equal(initial.Average(values => values[i]), estimate[i], 1e-4);
         }
     }
@@ -57,12 +57,12 @@ public class PushSumTests
     {
         var sum = new PushSum([2, 4]);
         var half = new float[2];
-        Assert.Equal(0.5, sum.Split(half));
+        Assert.Equal(0.5, sum.SplitOffHalf(half));
         Assert.Equal([1f, 2f], half);
-        Assert.Equal(0.25, sum.Split(half));
-        Assert.Equal(0, sum.Split(half));
+        Assert.Equal(0.25, sum.SplitOffHalf(half));
+        Assert.Equal(0, sum.SplitOffHalf(half));
         var estimate = new float[2];
-        sum.Fold(estimate);
+        sum.ComputeEstimate(estimate);
         Assert.Equal([2f, 4f], estimate);
     }
 
@@ -71,10 +71,10 @@ public class PushSumTests
     {
         var sum = new PushSum([2, 4]);
         var half = new float[2];
-        Assert.Equal(0.5, sum.Split(half));
+        Assert.Equal(0.5, sum.SplitOffHalf(half));
         sum.Rescale();
         Assert.Equal(1, sum.Weight);
-        Assert.Equal(0.5, sum.Split(half));
+        Assert.Equal(0.5, sum.SplitOffHalf(half));
         Assert.Equal([1f, 2f], half);
     }
 
@@ -83,11 +83,11 @@ public class PushSumTests
     {
         var sum = new PushSum([0]);
         var values = new float[1];
-        sum.Split(values);
-        sum.Step([8]);
+        sum.SplitOffHalf(values);
+        sum.AddUpdate([8]);
         for (int arrivals = 0; arrivals < 2; arrivals++)
         {
-            sum.Fold(values);
+            sum.ComputeEstimate(values);
             Assert.Equal([8f], values);
             sum.Receive([0], 0.25);
         }
@@ -101,7 +101,7 @@ public class PushSumTests
     {
         var sum = new PushSum([2, 4]);
         sum.Receive([1, 1], 0.5);
-        sum.Begin([4, 6]);
+        sum.Reset([4, 6]);
         var all = new float[2];
         Assert.Equal(1.5, sum.ReadAndClear(all));
         Assert.Equal([5f, 7f], all);

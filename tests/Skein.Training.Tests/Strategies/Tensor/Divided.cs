@@ -70,7 +70,7 @@ internal static class Divided
                 ParameterSharding? partition = partitioned.ShardingOf(name);
                 Assert.Equal(partition is not null, partitioned.IsSharded(parameter));
                 Tensor mine = actual.Gradients[name];
-                if (partitioned.IsSliced(parameter)) mine = region.Collectives.AllReduce(mine);
+                if (partitioned.HasPartialGradient(parameter)) mine = region.Collectives.AllReduce(mine);
                 AssertClose(partition is { } parts ? Part(gradient, ranks, group.Rank, parts.Dimension) : gradient, mine, tolerance, name);
             }
 

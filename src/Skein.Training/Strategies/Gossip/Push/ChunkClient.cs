@@ -10,29 +10,29 @@ internal sealed class ChunkClient(PeerExchangeClient peerExchange)
 {
     private const int MaxAhead = 16;
 
-    private int ahead;
+    private int pendingRequests;
 
     /// <inheritdoc cref="ChunkQueue.Take"/>
     public ChunkGrant AcquireChunk(ChunkRequest request)
     {
-        int wanted = peerExchange.ArrivedGrants switch
+        int targetPending = peerExchange.ArrivedGrants switch
         {
-            0 => Math.Min(ahead + 1, MaxAhead),
-            1 => ahead,
-            _ => ahead - 1,
+            0 => Math.Min(pendingRequests + 1, MaxAhead),
+            1 => pendingRequests,
+            _ => pendingRequests - 1,
         };
-        if (ahead == 0) Ask(request);
+        if (pendingRequests == 0) SendRequest(request);
         ChunkGrant grant = peerExchange.ReceiveGrant();
-        ahead--;
+        pendingRequests--;
 
         request = request with { FirstUnfinished = Math.Min(request.FirstUnfinished, grant.Chunk) };
-        while (ahead < wanted) Ask(request);
+        while (pendingRequests < targetPending) SendRequest(request);
         return grant;
     }
 
-    private void Ask(ChunkRequest request)
+    private void SendRequest(ChunkRequest request)
     {
         peerExchange.RequestChunk(request);
-        ahead++;
+        pendingRequests++;
     }
 }

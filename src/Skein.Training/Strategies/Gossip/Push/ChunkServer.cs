@@ -21,9 +21,9 @@ internal sealed class ChunkServer(int[] ranks, bool isPinned)
     }
 
     /// <summary>Returns the job's progress as a rank counts it, without granting a chunk.</summary>
-    public ChunkGrant Describe(int rank)
+    public ChunkGrant DescribeProgress(int rank)
     {
-        lock (gate) return CountFrom(firstSteps[Array.IndexOf(ranks, rank)], queue.Describe(chunk: 0)) with { Chunk = 0 };
+        lock (gate) return RelativeTo(firstSteps[Array.IndexOf(ranks, rank)], queue.Describe(chunk: 0)) with { Chunk = 0 };
     }
 
     /// <summary>Records that a restarted rank begins with this step of the fit.</summary>
@@ -41,10 +41,10 @@ internal sealed class ChunkServer(int[] ranks, bool isPinned)
         ChunkGrant grant = queue.Take(worker, request);
         // Its own chunks have piled up while it was away.
         while (isPinned && grant.Chunk < firstChunk + ranks.Length) grant = queue.Take(worker, request);
-        return CountFrom(firstStep, grant);
+        return RelativeTo(firstStep, grant);
     }
 
-    private ChunkGrant CountFrom(long firstStep, ChunkGrant grant)
+    private ChunkGrant RelativeTo(long firstStep, ChunkGrant grant)
     {
         long firstChunk = firstStep * ranks.Length;
         return new(grant.Chunk - firstChunk, grant.MeetingStep - firstStep, Shift(grant.Next), Shift(grant.Held));

@@ -17,21 +17,21 @@ public sealed partial class GossipPush
 
         public void Abandon(string reason) => push.network.Abandon(reason);
 
-        public string? Difference(string[] facts) => null;
+        public string? FindDifference(string[] facts) => null;
 
         public void ExplainLeaving(Exception? error) => push.peerExchange?.ExplainLeaving(error);
 
         public void ReportProgress() => push.peerExchange!.ReportProgress();
 
         // A rank that rejoins a fit has missed this round, and needs no checkpoint.
-        public long OfFirst(long local) =>
-            push.comesBack ? local : new FrameReader(push.peerExchange!.Round(
+        public long BroadcastFromFirst(long local) =>
+            push.isRejoining ? local : new FrameReader(push.peerExchange!.RunRound(
                 "a broadcast from rank 0", [], _ => BitConverter.GetBytes(local))).ReadInt64();
 
-        public ControlRequests OfAny(ControlRequests local)
+        public ControlRequests AllReduceRequests(ControlRequests local)
         {
             PeerExchange peerExchange = push.peerExchange!;
-            if (!peerExchange.SetupsDiffer) return (ControlRequests)peerExchange.CombineFlags("the agreement to save or stop", (int)local);
+            if (!peerExchange.SetupsDiffer) return (ControlRequests)peerExchange.AllReduceFlags("the agreement to save or stop", (int)local);
             peerExchange.Request(local);
             return peerExchange.ConsumeRequests();
         }
@@ -45,9 +45,9 @@ public sealed partial class GossipPush
         private ChunkClient? chunkClient;
         private long reportedStep;
 
-        public int Worker => Array.IndexOf(push.workers, push.network.Rank);
+        public int Worker => Array.IndexOf(push.workerRanks, push.network.Rank);
 
-        public int Workers => push.workers.Length;
+        public int Workers => push.workerRanks.Length;
 
         public bool AllowsSharing => !push.options.EqualShares;
 
@@ -55,23 +55,23 @@ public sealed partial class GossipPush
 
         public bool IsSetupEqualOnAllRanks(string setup)
         {
-            push.training = true;
+            push.isTraining = true;
             push.isCustomLoop = false;
             PeerExchange peerExchange = push.peerExchange!;
             // A rank that rejoins has been told on its admission.
-            if (push.comesBack) return !peerExchange.SetupsDiffer;
-            byte[] answer = peerExchange.Round("the comparison of the setups", Encoding.UTF8.GetBytes(setup), CompareAll);
+            if (push.isRejoining) return !peerExchange.SetupsDiffer;
+            byte[] answer = peerExchange.RunRound("the comparison of the setups", Encoding.UTF8.GetBytes(setup), CompareAll);
             peerExchange.SetupsDiffer = answer is not [1];
             return !peerExchange.SetupsDiffer;
 
-            static byte[] CompareAll(byte[]?[] all) => all.OfType<byte[]>().All(one => one.AsSpan().SequenceEqual(all[0])) ? [1] : [0];
+            static byte[] CompareAll(byte[]?[] all) => all.OfType<byte[]>().All(peerSetup => peerSetup.AsSpan().SequenceEqual(all[0])) ? [1] : [0];
         }
 
         public void Begin(bool isPinned)
         {
             reportedStep = 0;
-            if (!push.comesBack) push.peerExchange!.Round("the start of a fit", [], StartServer);
-            push.exchange!.AllowRelays();
+            if (!push.isRejoining) push.peerExchange!.RunRound("the start of a fit", [], StartServer);
+            push.mixer!.AllowRelays();
             if (push.peerExchange is not PeerExchangeClient client) return;
             // Rank 0 has answered the last fit's requests before that round.
             client.DiscardGrants();
@@ -79,7 +79,7 @@ public sealed partial class GossipPush
 
             byte[] StartServer(byte[]?[] all)
             {
-                push.host!.Chunks = new ChunkServer(push.workers, isPinned);
+                push.server!.Chunks = new ChunkServer(push.workerRanks, isPinned);
                 return [];
             }
         }
@@ -87,14 +87,14 @@ public sealed partial class GossipPush
         public ChunkGrant Take(ChunkRequest request)
         {
             long start = Stopwatch.GetTimestamp();
-            push.host?.DropStalled();
+            push.server?.DropStalled();
             // Before its first step, a fit has collectives that a restarted rank would repeat alone.
-            if (push.host is { IsAsked: true } && request.Step > 0) Admit(request.Step);
-            ChunkGrant grant = chunkClient?.AcquireChunk(request) ?? push.host!.Chunks!.GrantChunk(0, request);
+            if (push.server is { HasRejoinRequest: true } && request.Step > 0) AdmitRestartedRanks(request.Step);
+            ChunkGrant grant = chunkClient?.AcquireChunk(request) ?? push.server!.Chunks!.GrantChunk(0, request);
             if (request.Step >= reportedStep + StepsBetweenReports)
             {
                 reportedStep = request.Step;
-                push.host?.PublishQueue();
+                push.server?.PublishQueue();
             }
 
             push.CommunicationTime += Stopwatch.GetElapsedTime(start);
@@ -104,33 +104,33 @@ public sealed partial class GossipPush
         public void WaitForAllWorkers()
         {
             push.AverageModels();
-            push.exchange!.AllowRelays();
+            push.mixer!.AllowRelays();
         }
 
         public ChunkGrant? Salvage()
         {
-            if (!push.training) return null;
-            ChunkGrant? progress = push.peerExchange is PeerExchangeClient client ? client.LatestProgress : push.host!.Chunks!.Describe(0);
+            if (!push.isTraining) return null;
+            ChunkGrant? progress = push.peerExchange is PeerExchangeClient client ? client.LatestProgress : push.server!.Chunks!.DescribeProgress(0);
             // An interrupted average has taken all weight, and has left the last estimate in place.
-            if (push.exchange!.Sum.Weight > 0) push.exchange.Sum.Fold(push.local);
+            if (push.mixer!.Sum.Weight > 0) push.mixer.Sum.ComputeEstimate(push.local);
             push.parameters!.Write(push.local);
-            push.GiveParameters();
+            push.CopyMastersToModel();
             return progress;
         }
 
         public void UpdateRejoinedRanks()
         {
-            Tensor[] tensors = ModelState.Of(push.model!);
+            Tensor[] tensors = ModelHandshake.ListTensors(push.model!);
             byte[] values = push.broadcast!.Run(
                 "the broadcast of the best model", () => push.Restarts > 0 ? TensorBytes.Read(tensors) : []);
             if (values.Length > 0) TensorBytes.Write(tensors, values);
         }
 
         // No rank can have passed a collective after this step, since rank 0 has not ended it.
-        private void Admit(long step) => push.host!.Admit((peer, fingerprint) =>
+        private void AdmitRestartedRanks(long step) => push.server!.AdmitRestartedRanks((peer, fingerprint) =>
         {
-            push.host.Chunks!.Rejoin(peer, step);
-            return push.Welcome(peer, fingerprint, push.firstStep + step);
+            push.server.Chunks!.Rejoin(peer, step);
+            return push.AnswerRejoinRequest(peer, fingerprint, push.firstStep + step);
         });
     }
 }

@@ -41,44 +41,44 @@ public sealed partial class GossipPush : Strategy
     private readonly GossipOptions options;
     private nn.Module? model;
     private FlatParameters? parameters;
-    private PushExchange? exchange;
+    private PushMixer? mixer;
     private PeerExchange? peerExchange;
-    private PeerExchangeServer? host;
+    private PeerExchangeServer? server;
     private ModelBroadcast? broadcast;
     private float[] local = [];
     private float[] change = [];
 
     // The ranks at the latest meeting, and at the start of the latest fit.
-    private int[] living;
-    private int[] workers;
-    private StepOutcome last;
+    private int[] aliveRanks;
+    private int[] workerRanks;
+    private StepOutcome lastOutcome;
 
     // The job's step at which this rank has begun the latest fit.
     private long firstStep;
-    private bool comesBack;
+    private bool isRejoining;
     private bool isCustomLoop;
     private bool hasUpdates;
-    private volatile bool training;
+    private volatile bool isTraining;
 
     private GossipPush(PushNetwork network, GossipOptions options)
     {
         this.network = network;
         this.options = options;
-        living = workers = [.. Enumerable.Range(0, network.WorldSize)];
-        network.PeerLost += Report;
+        aliveRanks = workerRanks = [.. Enumerable.Range(0, network.WorldSize)];
+        network.PeerLost += LogLostPeer;
         AveragesParameters = true;
         Others = new Peers(this);
         Queue = new StepQueue(this);
     }
 
     /// <inheritdoc/>
-    public override int Rank => Array.IndexOf(living, network.Rank);
+    public override int Rank => Array.IndexOf(aliveRanks, network.Rank);
 
     /// <inheritdoc/>
-    public override int WorldSize => living.Length;
+    public override int WorldSize => aliveRanks.Length;
 
     /// <summary>The bytes that this rank has pushed to others.</summary>
-    public long BytesSent => exchange?.BytesSent ?? 0;
+    public long BytesSent => mixer?.BytesSent ?? 0;
 
     /// <summary>
     /// The RMS distance of the ranks' parameters (each divided by its push-sum weight) from their mean before the latest exact average,
@@ -92,7 +92,7 @@ public sealed partial class GossipPush : Strategy
     public double Weight { get; private set; } = double.NaN;
 
     /// <summary>The number of times a failed rank has rejoined. Counted on rank 0; always 0 on other ranks.</summary>
-    public int Restarts => host?.Restarts ?? 0;
+    public int Restarts => server?.Restarts ?? 0;
 
     /// <summary>
     /// Joins the job described by the process group options in <paramref name="place"/> and returns the strategy, without waiting for the
@@ -134,17 +134,17 @@ public sealed partial class GossipPush : Strategy
         parameters = new FlatParameters(model, OptimizedOf);
         local = parameters.NewVector();
         change = parameters.NewVector();
-        exchange = new PushExchange(network, options, parameters.Length);
-        int longest = Math.Max(exchange.MaximumLength, ModelState.MaximumLength(model));
-        longest = Math.Max(longest, (MaxValuesPerRound + network.WorldSize) * sizeof(double));
-        host = network.Rank == 0 ? new PeerExchangeServer(network, longest) : null;
-        peerExchange = host ?? (PeerExchange)PeerExchangeClient.JoinAsync(network, longest, CancellationToken.None).Block();
+        mixer = new PushMixer(network, options, parameters.Length);
+        int maxMessageLength = Math.Max(mixer.MaximumLength, ModelHandshake.MaximumLength(model));
+        maxMessageLength = Math.Max(maxMessageLength, (MaxValuesPerRound + network.WorldSize) * sizeof(double));
+        server = network.Rank == 0 ? new PeerExchangeServer(network, maxMessageLength) : null;
+        peerExchange = server ?? (PeerExchange)PeerExchangeClient.JoinAsync(network, maxMessageLength, CancellationToken.None).Block();
         broadcast = new ModelBroadcast(network, peerExchange);
-        (firstStep, double weight) = ModelState.Unify(peerExchange, broadcast, model);
+        (firstStep, double weight) = ModelHandshake.Join(peerExchange, broadcast, model);
         parameters.Read(local);
-        exchange.Sum.Begin(local, weight);
+        mixer.Sum.Reset(local, weight);
         // The others wait for who was let in at the end, even when no step is left.
-        if (firstStep > 0) training = comesBack = true;
+        if (firstStep > 0) isTraining = isRejoining = true;
         this.model = model;
     }
 
@@ -152,16 +152,16 @@ public sealed partial class GossipPush : Strategy
     protected internal override FitStart StartFit(TrainingPosition at, DistributedSampler sampler)
     {
         // Who comes back is told rank 0's step from the beginning of the training, which may have gone on from a checkpoint.
-        if (comesBack) return new FitStart(at, at.After(firstStep - at.TotalSteps, sampler));
+        if (isRejoining) return new FitStart(at, at.After(firstStep - at.TotalSteps, sampler));
         firstStep = at.TotalSteps;
-        workers = living;
+        workerRanks = aliveRanks;
         return new FitStart(at, at);
     }
 
     /// <inheritdoc/>
     protected internal override void OnRestored(nn.Module model, IReadOnlySet<string> names)
     {
-        if (comesBack)
+        if (isRejoining)
         {
             throw new InvalidOperationException(
                 $"cannot restore state on rank {network.Rank}: it has rejoined a running fit and already received the model from rank 0");
@@ -175,48 +175,48 @@ public sealed partial class GossipPush : Strategy
     protected override StepOutcome Step(TrainingStep step)
     {
         ArgumentNullException.ThrowIfNull(step);
-        training = true;
-        comesBack = false;
+        isTraining = true;
+        isRejoining = false;
         isCustomLoop = step.Batch is null;
         peerExchange!.ThrowIfLost();
         bool usesQueue = !isCustomLoop && !peerExchange.SetupsDiffer;
         if (step.StopRequested && !usesQueue) peerExchange.Request(step.Batch?.Requests ?? ControlRequests.Cancel);
-        if (step.HasSamples) last = step.BackwardMeasured(step.ScaleOfOwn);
+        if (step.HasSamples) lastOutcome = step.BackwardMeasured(step.ScaleOfOwn);
         bool stop = step.StopRequested || peerExchange.Requests != ControlRequests.None;
         long start = Stopwatch.GetTimestamp();
         parameters!.Read(local);
         CommunicationTime += Stopwatch.GetElapsedTime(start);
-        step.Update(last);
+        step.Update(lastOutcome);
         start = Stopwatch.GetTimestamp();
         parameters.Read(change);
         TensorPrimitives.Subtract(change, local, change);
-        exchange!.Mix(change, local);
+        mixer!.Mix(change, local);
         hasUpdates = true;
         parameters.Write(local);
-        GiveParameters();
+        CopyMastersToModel();
         peerExchange.ReportProgress();
-        if (!usesQueue && host is { IsAsked: true }) AdmitAt(step.Position is { } at ? at.TotalSteps + 1 : StartedSteps);
+        if (!usesQueue && server is { HasRejoinRequest: true }) AdmitRestartedRanks(step.Position is { } at ? at.TotalSteps + 1 : StartedSteps);
         CommunicationTime += Stopwatch.GetElapsedTime(start);
-        return last with { Stop = stop };
+        return lastOutcome with { Stop = stop };
     }
 
     /// <inheritdoc/>
     protected internal override void Finish()
     {
-        if (!training) return;
+        if (!isTraining) return;
         EndAdmission();
         AverageModels();
-        exchange!.Pause(peerExchange!);
+        mixer!.Pause(peerExchange!);
         peerExchange!.SetupsDiffer = false;
-        training = false;
+        isTraining = false;
     }
 
-    private void AdmitAt(long step) => host!.Admit((peer, fingerprint) => Welcome(peer, fingerprint, step));
+    private void AdmitRestartedRanks(long step) => server!.AdmitRestartedRanks((peer, fingerprint) => AnswerRejoinRequest(peer, fingerprint, step));
 
     private void EndAdmission()
     {
-        comesBack = false;
-        host?.Close(ModelState.TooLate(
+        isRejoining = false;
+        server?.CloseAdmission(ModelHandshake.EncodeTooLate(
             "this rank rejoined too late: rank 0 has already finished its first fit, and the other ranks continue without it"));
     }
 
@@ -227,7 +227,7 @@ public sealed partial class GossipPush : Strategy
         if (TryAverage())
         {
             parameters!.Write(local);
-            GiveParameters();
+            CopyMastersToModel();
         }
 
         CommunicationTime += Stopwatch.GetElapsedTime(start);
@@ -236,12 +236,12 @@ public sealed partial class GossipPush : Strategy
     /// <summary>Leaves the ranks' mean in <see cref="local"/>; returns false if no rank has stepped since the last one. Collective.</summary>
     private bool TryAverage()
     {
-        bool areEqual = peerExchange!.CombineFlags("a pause of training", hasUpdates ? 1 : 0) == 0;
+        bool areEqual = peerExchange!.AllReduceFlags("a pause of training", hasUpdates ? 1 : 0) == 0;
         if (areEqual) return false;
-        FinalAverage average = exchange!.Average(peerExchange, broadcast!, local);
+        FinalAverage average = mixer!.Average(peerExchange, broadcast!, local);
         ConsensusDistance = average.Distance;
         Weight = average.Weight;
-        living = average.Finished;
+        aliveRanks = average.Participants;
         hasUpdates = false;
         return true;
     }
@@ -249,7 +249,7 @@ public sealed partial class GossipPush : Strategy
     /// <inheritdoc/>
     protected override void BroadcastBuffers()
     {
-        CheckFitted();
+        ThrowIfRejoining();
         Tensor[] buffers = [.. model!.buffers()];
         if (buffers.Length == 0) return;
         TensorBytes.Write(buffers, broadcast!.Run("the broadcast of rank 0's buffers", () => TensorBytes.Read(buffers)));
@@ -258,7 +258,7 @@ public sealed partial class GossipPush : Strategy
     /// <inheritdoc/>
     protected internal override void Sum(Span<double> values)
     {
-        CheckFitted();
+        ThrowIfRejoining();
         for (int start = 0; start < values.Length; start += MaxValuesPerRound)
         {
             SumInOneRound(values.Slice(start, Math.Min(MaxValuesPerRound, values.Length - start)));
@@ -279,7 +279,7 @@ public sealed partial class GossipPush : Strategy
     private void SumInOneRound(Span<double> values)
     {
         int length = values.Length;
-        byte[] answer = peerExchange!.Round("a sum", MemoryMarshal.AsBytes(values).ToArray(), all =>
+        byte[] answer = peerExchange!.RunRound("a sum", MemoryMarshal.AsBytes(values).ToArray(), all =>
         {
             var total = new double[length];
             foreach (byte[] bytes in all.OfType<byte[]>()) TensorPrimitives.Add(total, MemoryMarshal.Cast<byte, double>(bytes), total);
@@ -287,17 +287,17 @@ public sealed partial class GossipPush : Strategy
         });
         MemoryMarshal.Cast<byte, double>(answer.AsSpan(network.WorldSize)).CopyTo(values);
         // The first fit keeps a place for every rank, since any may rejoin it.
-        if (training || StartedSteps > 0) living = [.. Enumerable.Range(0, network.WorldSize).Where(rank => answer[rank] != 0)];
+        if (isTraining || StartedSteps > 0) aliveRanks = [.. Enumerable.Range(0, network.WorldSize).Where(rank => answer[rank] != 0)];
     }
 
     /// <inheritdoc/>
     protected override async ValueTask OnLeaveAsync()
     {
         // The others need rank 0 until they are done, also where its own loop has ended without a word.
-        if (training && isCustomLoop && host is not null) WaitForOthers();
-        training = false;
-        network.PeerLost -= Report;
-        if (exchange is not null) await exchange.StopPushingAsync().ConfigureAwait(false);
+        if (isTraining && isCustomLoop && server is not null) WaitForOthers();
+        isTraining = false;
+        network.PeerLost -= LogLostPeer;
+        if (mixer is not null) await mixer.StopPushingAsync().ConfigureAwait(false);
         if (peerExchange is not null) await peerExchange.DisposeAsync().ConfigureAwait(false);
         if (broadcast is not null) await broadcast.DisposeAsync().ConfigureAwait(false);
         await network.DisposeAsync().ConfigureAwait(false);
@@ -319,7 +319,7 @@ public sealed partial class GossipPush : Strategy
     /// <inheritdoc/>
     protected override void Dispose(bool disposing)
     {
-        if (disposing) exchange?.Dispose();
+        if (disposing) mixer?.Dispose();
         base.Dispose(disposing);
     }
 
@@ -333,15 +333,15 @@ public sealed partial class GossipPush : Strategy
                 + "freeze or unfreeze parameters before the first fit");
         }
 
-        if (training) return;
+        if (isTraining) return;
         parameters.Read(local);
-        exchange!.Sum.Begin(local);
+        mixer!.Sum.Reset(local);
     }
 
-    private (byte[] Answer, bool Admitted) Welcome(int peer, byte[] fingerprint, long step)
+    private (byte[] Answer, bool Admitted) AnswerRejoinRequest(int peer, byte[] fingerprint, long step)
     {
         (byte[] answer, bool admitted) =
-            ModelState.Welcome(model!, peer, fingerprint, () => new Admission(step, exchange!.Sum.GiveHalf()));
+            ModelHandshake.AnswerRejoinRequest(model!, peer, fingerprint, () => new Admission(step, mixer!.Sum.GiveHalf()));
         if (admitted) network.Options.Logger.LogWarning("rank {Peer} rejoined at step {Step}", peer, step + 1);
         return (answer, admitted);
     }
@@ -350,18 +350,18 @@ public sealed partial class GossipPush : Strategy
     /// Throws if this rank came back into a fit and has not taken part in it yet: the others would take what it brings to a round now for
     /// something else.
     /// </summary>
-    private void CheckFitted()
+    private void ThrowIfRejoining()
     {
-        if (comesBack)
+        if (isRejoining)
         {
             throw new InvalidOperationException(
                 $"rank {network.Rank} has rejoined a running fit, so its program must call Fit before any other use of the strategy");
         }
     }
 
-    private void Report(int peer)
+    private void LogLostPeer(int peer)
     {
-        if (!training || network.Rank != 0) return;
+        if (!isTraining || network.Rank != 0) return;
         network.Options.Logger.LogWarning("rank {Peer} was lost{Reason}; training continues without it", peer, network.ReasonOf(peer));
     }
 }

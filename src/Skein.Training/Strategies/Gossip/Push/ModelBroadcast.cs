@@ -19,13 +19,13 @@ internal sealed class ModelBroadcast(PushNetwork network, PeerExchange peerExcha
     private const int FirstReceivers = 3;
 
     // Content of up to so many bytes is cheaper to send to all than further rounds are.
-    private const int LongestDirect = 256;
+    private const int MaxDirectBytes = 256;
 
     private readonly BroadcastLinks links = new(network, peerExchange);
 
     /// <summary>Returns on every rank the result of <paramref name="read"/>, which only rank 0 calls. Collective.</summary>
     /// <exception cref="InvalidDataException">Rank 0's answer is malformed.</exception>
-    public byte[] Run(string what, Func<byte[]> read)
+    public byte[] Run(string purpose, Func<byte[]> read)
     {
         long number = peerExchange.Rounds;
         byte[]? content = network.Rank == 0 ? read() : null;
@@ -38,7 +38,7 @@ internal sealed class ModelBroadcast(PushNetwork network, PeerExchange peerExcha
                 state = Holding;
             }
 
-            byte[] answer = peerExchange.Scatter(what, [state], states => PlanRound(states, content!));
+            byte[] answer = peerExchange.RunScatterRound(purpose, [state], states => PlanRound(states, content!));
             if (answer is [Deliver or DeliverAndEnd, ..]) content = answer[1..];
             if (answer is [End or DeliverAndEnd, ..] && content is not null)
             {
@@ -60,7 +60,7 @@ internal sealed class ModelBroadcast(PushNetwork network, PeerExchange peerExcha
         int[] sources = FindRanks(states, Holding);
         int[] lacking = FindRanks(states, Lacking);
         int direct = sources.Length == 0 ? FirstReceivers : 0;
-        if (content.Length <= LongestDirect) direct = lacking.Length;
+        if (content.Length <= MaxDirectBytes) direct = lacking.Length;
         bool isLast = lacking.Length <= direct;
 
         byte[] idle = [isLast ? End : Wait];

@@ -11,8 +11,8 @@ namespace Skein.Training;
 /// </summary>
 internal abstract class PeerExchange : IAsyncDisposable
 {
-    private protected const byte Bring = 1;
-    private protected const byte Requested = 2;
+    private protected const byte Contribution = 1;
+    private protected const byte ControlRequest = 2;
     private protected const byte Lost = 3;
     private protected const byte Alive = 4;
     private protected const byte Leaving = 5;
@@ -26,7 +26,7 @@ internal abstract class PeerExchange : IAsyncDisposable
     private const int ReportsPerTimeout = 20;
 
     // A process that ends of its error may do so at once.
-    private static readonly TimeSpan ToSayWhy = TimeSpan.FromSeconds(1);
+    private static readonly TimeSpan LeavingMessageTimeout = TimeSpan.FromSeconds(1);
 
     private int requests;
     private long reportedAt = Stopwatch.GetTimestamp();
@@ -52,9 +52,9 @@ internal abstract class PeerExchange : IAsyncDisposable
     public long Rounds { get; private protected set; }
 
     /// <summary>Sends requests to all peers, unless they are known. From any thread.</summary>
-    public void Request(ControlRequests wanted)
+    public void Request(ControlRequests newRequests)
     {
-        if (TryAddRequests(wanted)) _ = Send(Frame(Requested, (long)Requests));
+        if (TryAddRequests(newRequests)) _ = Send(EncodeFrame(ControlRequest, (long)Requests));
     }
 
     /// <summary>Returns the requests, and clears all but those to stop.</summary>
@@ -66,41 +66,41 @@ internal abstract class PeerExchange : IAsyncDisposable
     {
         if (Stopwatch.GetElapsedTime(reportedAt) < Network.Options.Timeout / ReportsPerTimeout) return;
         reportedAt = Stopwatch.GetTimestamp();
-        _ = Send(Frame(Progress, 0));
+        _ = Send(EncodeFrame(Progress, 0));
     }
 
     /// <summary>Tells why this peer may be lost soon; null takes it back. Returns when it is on its way, or after a second.</summary>
     public void ExplainLeaving(Exception? error)
     {
         string reason = error is null ? "" : LeavingReason.Of(error, Network.Options.Secret);
-        Send(Frame(Leaving, error is DivergenceException ? 1 : 0, content: Encoding.UTF8.GetBytes(reason))).Wait(ToSayWhy);
+        Send(EncodeFrame(Leaving, error is DivergenceException ? 1 : 0, content: Encoding.UTF8.GetBytes(reason))).Wait(LeavingMessageTimeout);
     }
 
     /// <summary>
     /// A wish to stop is not for the next fit. Called between the two rounds at a fit's end: all requests have come before the
     /// first one's answer, and nobody is in the next fit before the second one's.
     /// </summary>
-    public void ForgetStop() => Volatile.Write(ref requests, 0);
+    public void ClearStopRequest() => Volatile.Write(ref requests, 0);
 
     /// <summary>Ends training without rank 0, which would otherwise go on to the end in vain.</summary>
     /// <exception cref="Skein.Collectives.PeerLostException">Rank 0 is lost.</exception>
     public virtual void ThrowIfLost() => Network.ThrowIfAbandoned();
 
     /// <summary>Brings something to a round, and gives rank 0's answer.</summary>
-    /// <param name="what">What the round is for, in errors.</param>
-    /// <param name="mine">What this peer brings.</param>
+    /// <param name="purpose">What the round is for, in errors.</param>
+    /// <param name="contribution">What this peer brings.</param>
     /// <param name="answer">Run on rank 0: makes the answer from what each peer has brought; null for those that are lost.</param>
     /// <exception cref="Skein.Collectives.SkeinException">Somebody did not come in time, or rank 0 is lost.</exception>
-    public byte[] Round(string what, byte[] mine, Func<byte[]?[], byte[]> answer) =>
-        Scatter(what, mine, all => [.. Enumerable.Repeat(answer(all), all.Length)]);
+    public byte[] RunRound(string purpose, byte[] contribution, Func<byte[]?[], byte[]> answer) =>
+        RunScatterRound(purpose, contribution, all => [.. Enumerable.Repeat(answer(all), all.Length)]);
 
-    /// <summary>Runs a <see cref="Round"/> with a separate answer for each rank, and returns this rank's.</summary>
-    public abstract byte[] Scatter(string what, byte[] mine, Func<byte[]?[], byte[][]> answer);
+    /// <summary>Runs a <see cref="RunRound"/> with a separate answer for each rank, and returns this rank's.</summary>
+    public abstract byte[] RunScatterRound(string purpose, byte[] contribution, Func<byte[]?[], byte[][]> answer);
 
     /// <summary>Returns the bitwise OR of all peers' flags, in one round.</summary>
-    public int CombineFlags(string what, int local)
+    public int AllReduceFlags(string purpose, int local)
     {
-        byte[] answer = Round(what, BitConverter.GetBytes(local), static all =>
+        byte[] answer = RunRound(purpose, BitConverter.GetBytes(local), static all =>
             BitConverter.GetBytes(all.OfType<byte[]>().Aggregate(0, static (union, flags) => union | new FrameReader(flags).ReadInt32())));
         return new FrameReader(answer).ReadInt32();
     }
@@ -109,10 +109,10 @@ internal abstract class PeerExchange : IAsyncDisposable
     public abstract ValueTask DisposeAsync();
 
     /// <summary>Records requests, and returns whether any is new.</summary>
-    private protected bool TryAddRequests(ControlRequests wanted)
+    private protected bool TryAddRequests(ControlRequests newRequests)
     {
-        var known = (ControlRequests)Interlocked.Or(ref requests, (int)wanted);
-        return !known.HasFlag(wanted);
+        var known = (ControlRequests)Interlocked.Or(ref requests, (int)newRequests);
+        return !known.HasFlag(newRequests);
     }
 
     /// <summary>Sends a frame to those whom this peer is connected with; ends when it is out, or they are gone.</summary>
@@ -122,7 +122,7 @@ internal abstract class PeerExchange : IAsyncDisposable
     /// <param name="number">The round, the rank that is lost or alive, the requests, or 1 if the leaving peer has diverged.</param>
     /// <param name="incarnation">Which process of that rank.</param>
     /// <param name="content">What is brought, or answered.</param>
-    internal static byte[] Frame(byte kind, long number, long incarnation = 0, ReadOnlySpan<byte> content = default)
+    internal static byte[] EncodeFrame(byte kind, long number, long incarnation = 0, ReadOnlySpan<byte> content = default)
     {
         var frame = new FrameWriter();
         frame.WriteByte(kind);
@@ -133,7 +133,7 @@ internal abstract class PeerExchange : IAsyncDisposable
     }
 
     /// <exception cref="InvalidDataException">It is no such frame.</exception>
-    internal static (byte Kind, long Number, long Incarnation, byte[] Content) Read(byte[] frame)
+    internal static (byte Kind, long Number, long Incarnation, byte[] Content) DecodeFrame(byte[] frame)
     {
         var reader = new FrameReader(frame);
         var read = (reader.ReadByte(), reader.ReadInt64(), reader.ReadInt64(), reader.ReadBytes(frame.Length).ToArray());

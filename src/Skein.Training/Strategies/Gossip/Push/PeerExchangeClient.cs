@@ -10,29 +10,29 @@ namespace Skein.Training;
 /// <summary>The side of a meeting of all ranks but 0.</summary>
 internal sealed class PeerExchangeClient : PeerExchange
 {
-    private readonly FrameConnection host;
+    private readonly FrameConnection server;
     private readonly ConcurrentQueue<(long Round, byte[] Content)> answers = new();
     private readonly ConcurrentQueue<ChunkGrant> grants = new();
     private readonly SemaphoreSlim changed = new(0);
     private readonly Task receiving;
-    private long heardAt;
+    private long lastMessageAt;
     private bool hasTimedOut;
 
     // Why the connection has ended; null while it is open.
-    private volatile string? ending;
-    private volatile bool awaitsPing;
+    private volatile string? disconnectReason;
+    private volatile bool isPingUnanswered;
     private volatile bool isDropped;
-    private volatile bool hasHostDiverged;
+    private volatile bool hasRankZeroDiverged;
 
     private PeerExchangeClient(PushNetwork network, int maximumLength, PeerStream stream)
         : base(network, maximumLength)
     {
-        host = new FrameConnection(stream, MaximumLength);
+        server = new FrameConnection(stream, MaximumLength);
         receiving = Task.Run(ReceiveAsync);
     }
 
     /// <summary>Whether the job has ended with rank 0, and this rank's model is worth saving in its place.</summary>
-    public bool MustSave => (hasTimedOut || ending is not null) && !isDropped && !hasHostDiverged;
+    public bool MustSave => (hasTimedOut || disconnectReason is not null) && !isDropped && !hasRankZeroDiverged;
 
     /// <summary>The number of grants that <see cref="ReceiveGrant"/> would return without waiting.</summary>
     public int ArrivedGrants => grants.Count;
@@ -51,22 +51,22 @@ internal sealed class PeerExchangeClient : PeerExchange
     public override void ThrowIfLost()
     {
         base.ThrowIfLost();
-        if (ending is { } reason) throw Gone("training", reason);
+        if (disconnectReason is { } reason) throw CreateLostError("training", reason);
     }
 
     /// <inheritdoc/>
-    public override byte[] Scatter(string what, byte[] mine, Func<byte[]?[], byte[][]> answer)
+    public override byte[] RunScatterRound(string purpose, byte[] contribution, Func<byte[]?[], byte[][]> answer)
     {
         long round = Rounds++;
-        _ = host.SendAsync(Frame(Bring, round, content: mine));
-        (long answered, byte[] content) = WaitFor(answers, what);
+        _ = server.SendAsync(EncodeFrame(Contribution, round, content: contribution));
+        (long answered, byte[] content) = WaitFor(answers, purpose);
         // Who comes later is told in its first round at which one the others are.
         if (round == 0) Rounds = answered + 1;
-        return answered == Rounds - 1 ? content : throw Gone(what, $"it answered round {answered} instead of {round}");
+        return answered == Rounds - 1 ? content : throw CreateLostError(purpose, $"it answered round {answered} instead of {round}");
     }
 
     /// <summary>Asks rank 0 for a chunk, without waiting.</summary>
-    public void RequestChunk(ChunkRequest request) => _ = host.SendAsync(Frame(Chunk, 0, content: ChunkMessages.Encode(request)));
+    public void RequestChunk(ChunkRequest request) => _ = server.SendAsync(EncodeFrame(Chunk, 0, content: ChunkMessages.Encode(request)));
 
     /// <summary>Waits for the answer to the oldest <see cref="RequestChunk"/>.</summary>
     public ChunkGrant ReceiveGrant() => WaitFor(grants, "training");
@@ -80,7 +80,7 @@ internal sealed class PeerExchangeClient : PeerExchange
     /// <inheritdoc/>
     public override async ValueTask DisposeAsync()
     {
-        await host.DisposeAsync().ConfigureAwait(false);
+        await server.DisposeAsync().ConfigureAwait(false);
         await receiving.ConfigureAwait(false);
     }
 
@@ -88,7 +88,7 @@ internal sealed class PeerExchangeClient : PeerExchange
     {
         try
         {
-            await host.SendAsync(frame).ConfigureAwait(false);
+            await server.SendAsync(frame).ConfigureAwait(false);
         }
         catch (IOException)
         {
@@ -96,7 +96,7 @@ internal sealed class PeerExchangeClient : PeerExchange
         }
     }
 
-    private T WaitFor<T>(ConcurrentQueue<T> messages, string what)
+    private T WaitFor<T>(ConcurrentQueue<T> messages, string purpose)
     {
         TimeSpan limit = Network.Options.Timeout;
         long start = Stopwatch.GetTimestamp();
@@ -104,10 +104,10 @@ internal sealed class PeerExchangeClient : PeerExchange
         while (true)
         {
             // Read first, because rank 0 may answer and then leave.
-            string? reason = ending;
+            string? reason = disconnectReason;
             if (messages.TryDequeue(out T? message)) return message;
-            if (reason is not null) throw Gone(what, reason);
-            TimeSpan silence = Stopwatch.GetElapsedTime(Math.Max(start, Volatile.Read(ref heardAt)));
+            if (reason is not null) throw CreateLostError(purpose, reason);
+            TimeSpan silence = Stopwatch.GetElapsedTime(Math.Max(start, Volatile.Read(ref lastMessageAt)));
             if (silence >= limit) break;
             bool isOverdue = silence >= limit / 2;
             if (isOverdue && !hasPinged) SendPing();
@@ -116,39 +116,39 @@ internal sealed class PeerExchangeClient : PeerExchange
         }
 
         // A rank 0 that is only busy still answers a ping, and may finish the job alone.
-        if (awaitsPing) Network.MarkDropped(0);
+        if (isPingUnanswered) Network.MarkDropped(0);
         hasTimedOut = true;
         throw new CollectiveTimeoutException(
-            $"rank {Network.Rank} waited {limit.TotalSeconds:0.###} s for rank 0 in {what}, without any sign of its progress; if its "
+            $"rank {Network.Rank} waited {limit.TotalSeconds:0.###} s for rank 0 in {purpose}, without any sign of its progress; if its "
             + "steps take that long, raise SKEIN_TIMEOUT_SECONDS");
     }
 
     private void SendPing()
     {
-        awaitsPing = true;
-        _ = Send(Frame(Ping, 0));
+        isPingUnanswered = true;
+        _ = Send(EncodeFrame(Ping, 0));
     }
 
-    private PeerLostException Gone(string what, string reason) => new(isDropped
+    private PeerLostException CreateLostError(string purpose, string reason) => new(isDropped
         ? $"rank {Network.Rank} was dropped, because it made no progress or a restarted process replaced it; the job continues without it"
-        : $"rank 0 was lost ({reason}{Network.ReasonOf(0)}) while rank {Network.Rank} needed it in {what}; stochastic gradient push "
+        : $"rank 0 was lost ({reason}{Network.ReasonOf(0)}) while rank {Network.Rank} needed it in {purpose}; stochastic gradient push "
             + "survives the failure of any rank except 0");
 
     private async Task ReceiveAsync()
     {
         try
         {
-            while (await host.ReceiveAsync().ConfigureAwait(false) is { } frame)
+            while (await server.ReceiveAsync().ConfigureAwait(false) is { } frame)
             {
                 HandleFrame(frame);
                 if (changed.CurrentCount == 0) changed.Release();
             }
 
-            ending = "its connection ended";
+            disconnectReason = "its connection ended";
         }
         catch (InvalidDataException error)
         {
-            ending = error.Message;
+            disconnectReason = error.Message;
         }
 
         changed.Release();
@@ -156,21 +156,21 @@ internal sealed class PeerExchangeClient : PeerExchange
 
     private void HandleFrame(byte[] frame)
     {
-        (byte kind, long number, long incarnation, byte[] content) = Read(frame);
+        (byte kind, long number, long incarnation, byte[] content) = DecodeFrame(frame);
         if (kind is Lost or Alive or Dropped && (number <= 0 || number >= Network.WorldSize))
         {
             throw new InvalidDataException($"received a message about the invalid rank {number}");
         }
 
-        if (kind == Ping) awaitsPing = false;
-        else Volatile.Write(ref heardAt, Stopwatch.GetTimestamp());
+        if (kind == Ping) isPingUnanswered = false;
+        else Volatile.Write(ref lastMessageAt, Stopwatch.GetTimestamp());
 
         if (kind is Chunk or QueueState) LatestProgress = ChunkMessages.ReadGrant(content);
 
         // A save without a stop concerns only rank 0, which writes it.
-        if (kind == Requested && number != (long)ControlRequests.Save) TryAddRequests((ControlRequests)number);
+        if (kind == ControlRequest && number != (long)ControlRequests.Save) TryAddRequests((ControlRequests)number);
         else if (kind == NoQueue) SetupsDiffer = true;
-        else if (kind == Bring) answers.Enqueue((number, content));
+        else if (kind == Contribution) answers.Enqueue((number, content));
         else if (kind == Chunk) grants.Enqueue(LatestProgress!);
         else if (kind == Lost) Network.MarkLost((int)number, incarnation);
         else if (kind == Alive) Network.MarkAlive((int)number, incarnation);
@@ -178,8 +178,8 @@ internal sealed class PeerExchangeClient : PeerExchange
         else if (kind == Dropped) Network.MarkDropped((int)number);
         else if (kind == Leaving)
         {
-            hasHostDiverged = number != 0;
-            Network.Explain(0, Encoding.UTF8.GetString(content));
+            hasRankZeroDiverged = number != 0;
+            Network.RecordLeavingReason(0, Encoding.UTF8.GetString(content));
         }
     }
 }

@@ -16,11 +16,11 @@ internal sealed class PeerExchangeServer : PeerExchange
     private readonly Lock gate = new();
     private readonly Client?[] clients;
     private readonly SemaphoreSlim changed = new(0);
-    private volatile bool asked;
-    private byte[]? farewell;
+    private volatile bool hasRejoinRequest;
+    private byte[]? refusal;
     private long checkedAt;
     private long watchingSince;
-    private bool begun;
+    private bool isFirstRoundComplete;
     private bool disposed;
 
     /// <summary>Lets the others come from now on.</summary>
@@ -34,27 +34,27 @@ internal sealed class PeerExchangeServer : PeerExchange
     /// <summary>The number of times that a rank came that had been there before, and was let in.</summary>
     public int Restarts { get; private set; }
 
-    /// <summary>True if somebody waits for <see cref="Admit"/>.</summary>
-    public bool IsAsked => asked;
+    /// <summary>True if somebody waits for <see cref="AdmitRestartedRanks"/>.</summary>
+    public bool HasRejoinRequest => hasRejoinRequest;
 
     /// <summary>Answers the requests for chunks; null until a trainer's first fit.</summary>
     public ChunkServer? Chunks { get; set; }
 
     /// <inheritdoc/>
-    public override byte[] Scatter(string what, byte[] mine, Func<byte[]?[], byte[][]> answer)
+    public override byte[] RunScatterRound(string purpose, byte[] contribution, Func<byte[]?[], byte[][]> answer)
     {
         var all = new byte[]?[clients.Length];
-        all[0] = mine;
-        Client[] present = WaitForAll(what, all);
+        all[0] = contribution;
+        Client[] present = WaitForContributions(purpose, all);
         byte[][] answers = answer(all);
         lock (gate)
         {
             long round = Rounds++;
             // Guests with the same answer share one frame, since it may hold a model.
-            foreach (IGrouping<byte[], Client> alike in present.GroupBy(client => answers[client.Peer]))
+            foreach (IGrouping<byte[], Client> recipients in present.GroupBy(client => answers[client.Peer]))
             {
-                byte[] frame = Frame(Bring, round, content: alike.Key);
-                foreach (Client client in alike) Answer(client, frame);
+                byte[] frame = EncodeFrame(Contribution, round, content: recipients.Key);
+                foreach (Client client in recipients) SendAnswer(client, frame);
             }
         }
 
@@ -62,19 +62,19 @@ internal sealed class PeerExchangeServer : PeerExchange
     }
 
     /// <summary>Lets those in who have come back. Between rounds, so that they take part in the next one.</summary>
-    /// <param name="welcome">
+    /// <param name="answerRejoinRequest">
     /// From a rank and what it brought to its first round makes the answer to that, and says whether it is let in.
     /// </param>
-    public void Admit(Func<int, byte[], (byte[] Answer, bool Admitted)> welcome)
+    public void AdmitRestartedRanks(Func<int, byte[], (byte[] SendAnswer, bool Admitted)> answerRejoinRequest)
     {
         lock (gate)
         {
-            asked = false;
-            foreach (Client client in Waiting())
+            hasRejoinRequest = false;
+            foreach (Client client in ListClientsAwaitingAdmission())
             {
-                (byte[] answer, bool admitted) = welcome(client.Peer, client.Brought!);
-                if (admitted) Seat(client);
-                Answer(client, Frame(Bring, Rounds - 1, content: answer));
+                (byte[] answer, bool admitted) = answerRejoinRequest(client.Peer, client.PendingContribution!);
+                if (admitted) AddMember(client);
+                SendAnswer(client, EncodeFrame(Contribution, Rounds - 1, content: answer));
             }
         }
     }
@@ -86,9 +86,9 @@ internal sealed class PeerExchangeServer : PeerExchange
         {
             foreach (Client? client in clients)
             {
-                if (client is not { IsSeated: true }) continue;
-                byte[] progress = ChunkMessages.Encode(Chunks!.Describe(client.Peer));
-                _ = client.Connection.SendAsync(Frame(QueueState, 0, content: progress));
+                if (client is not { IsMember: true }) continue;
+                byte[] progress = ChunkMessages.Encode(Chunks!.DescribeProgress(client.Peer));
+                _ = client.Connection.SendAsync(EncodeFrame(QueueState, 0, content: progress));
             }
         }
     }
@@ -103,18 +103,18 @@ internal sealed class PeerExchangeServer : PeerExchange
         checkedAt = now;
         foreach (Client? client in clients)
         {
-            if (client is not { IsSeated: true, Brought: null }) continue;
-            if (Stopwatch.GetElapsedTime(Math.Max(client.HeardAt, watchingSince), now) >= limit) Drop(client);
+            if (client is not { IsMember: true, PendingContribution: null }) continue;
+            if (Stopwatch.GetElapsedTime(Math.Max(client.LastActiveAt, watchingSince), now) >= limit) Drop(client);
         }
     }
 
     /// <summary>From now on nobody is let in; who comes is given this answer to its first round.</summary>
-    public void Close(byte[] answer)
+    public void CloseAdmission(byte[] answer)
     {
         lock (gate)
         {
-            farewell = answer;
-            foreach (Client client in Waiting()) Answer(client, Frame(Bring, Rounds, content: answer));
+            refusal = answer;
+            foreach (Client client in ListClientsAwaitingAdmission()) SendAnswer(client, EncodeFrame(Contribution, Rounds, content: answer));
         }
     }
 
@@ -136,31 +136,31 @@ internal sealed class PeerExchangeServer : PeerExchange
     {
         await using var connection = new FrameConnection(stream, MaximumLength);
         var client = new Client(peer, incarnation, connection);
-        if (!Enter(client)) return;
+        if (!TryRegister(client)) return;
         try
         {
             while (await connection.ReceiveAsync().ConfigureAwait(false) is { } frame) HandleFrame(client, frame);
         }
         finally
         {
-            Leave(client);
+            RemoveMember(client);
         }
     }
 
     /// <summary>Those who came after the first round, and have asked to be let in.</summary>
-    private Client[] Waiting() => [.. clients.OfType<Client>().Where(static client => client is { IsSeated: false, Brought: not null })];
+    private Client[] ListClientsAwaitingAdmission() => [.. clients.OfType<Client>().Where(static client => client is { IsMember: false, PendingContribution: not null })];
 
-    private static void Answer(Client client, byte[] frame)
+    private static void SendAnswer(Client client, byte[] frame)
     {
-        client.HeardAt = Stopwatch.GetTimestamp();
-        client.Brought = null;
+        client.LastActiveAt = Stopwatch.GetTimestamp();
+        client.PendingContribution = null;
         _ = client.Connection.SendAsync(frame);
     }
 
-    /// <param name="what">What the round is for.</param>
-    /// <param name="brought">Gets what each has brought; stays null for those that are lost.</param>
+    /// <param name="purpose">What the round is for.</param>
+    /// <param name="contributions">Gets what each has brought; stays null for those that are lost.</param>
     /// <returns>Those who brought something.</returns>
-    private Client[] WaitForAll(string what, byte[]?[] brought)
+    private Client[] WaitForContributions(string purpose, byte[]?[] contributions)
     {
         TimeSpan limit = Network.Options.Timeout;
         for (long start = Stopwatch.GetTimestamp(); ;)
@@ -169,23 +169,23 @@ internal sealed class PeerExchangeServer : PeerExchange
             lock (gate)
             {
                 missing = [.. Enumerable.Range(1, clients.Length - 1)
-                    .Where(peer => clients[peer] is { } client ? client is { IsSeated: true, Brought: null } : !begun)];
+                    .Where(peer => clients[peer] is { } client ? client is { IsMember: true, PendingContribution: null } : !isFirstRoundComplete)];
                 if (missing.Length == 0)
                 {
-                    begun = true;
-                    Client[] present = [.. clients.OfType<Client>().Where(static client => client.IsSeated)];
-                    foreach (Client client in present) brought[client.Peer] = client.Brought;
+                    isFirstRoundComplete = true;
+                    Client[] present = [.. clients.OfType<Client>().Where(static client => client.IsMember)];
+                    foreach (Client client in present) contributions[client.Peer] = client.PendingContribution;
                     return present;
                 }
             }
 
             ReportProgress();
             Network.WaitBriefly(changed);
-            if (begun) DropStalled();
+            if (isFirstRoundComplete) DropStalled();
             else if (Stopwatch.GetElapsedTime(start) >= limit)
             {
                 throw new CollectiveTimeoutException(
-                    $"rank 0 waited {limit.TotalSeconds:0.###} s for rank {RankList.Format(missing)} in {what}");
+                    $"rank 0 waited {limit.TotalSeconds:0.###} s for rank {RankList.Format(missing)} in {purpose}");
             }
         }
     }
@@ -196,93 +196,93 @@ internal sealed class PeerExchangeServer : PeerExchange
             "rank {Peer} has made no progress for {Seconds:0.###} s, and is dropped; if a step takes so long, raise SKEIN_TIMEOUT_SECONDS",
             client.Peer, Network.Options.Timeout.TotalSeconds);
         Network.MarkDropped(client.Peer);
-        Dismiss(client);
-        Leave(client);
-        Tell(Frame(Dropped, client.Peer, client.Incarnation));
+        Disconnect(client);
+        RemoveMember(client);
+        SendToAll(EncodeFrame(Dropped, client.Peer, client.Incarnation));
     }
 
     // A process that still runs must not conclude from its closed connection that rank 0 is lost, and save.
-    private static void Dismiss(Client client)
+    private static void Disconnect(Client client)
     {
-        client.IsDismissed = true;
-        _ = client.Connection.SendAsync(Frame(Dropped, client.Peer, client.Incarnation));
+        client.IsEvicted = true;
+        _ = client.Connection.SendAsync(EncodeFrame(Dropped, client.Peer, client.Incarnation));
         _ = client.Connection.DisposeAsync().AsTask();
     }
 
     /// <returns>False when there is no place for it: a later process of that rank is here.</returns>
-    private bool Enter(Client client)
+    private bool TryRegister(Client client)
     {
-        Client? former;
+        Client? previous;
         lock (gate)
         {
-            former = clients[client.Peer];
-            if (disposed || client.Incarnation < former?.Incarnation) return false;
+            previous = clients[client.Peer];
+            if (disposed || client.Incarnation < previous?.Incarnation) return false;
             clients[client.Peer] = client;
-            if (!begun)
+            if (!isFirstRoundComplete)
             {
-                client.IsSeated = true;
+                client.IsMember = true;
                 Network.MarkAlive(client.Peer, client.Incarnation);
-                if (former is not null) Restarts++;
+                if (previous is not null) Restarts++;
             }
         }
 
-        if (former is not null) Dismiss(former);
-        if (former is { IsSeated: true } && !client.IsSeated) SayLost(former);
+        if (previous is not null) Disconnect(previous);
+        if (previous is { IsMember: true } && !client.IsMember) AnnounceLoss(previous);
         return true;
     }
 
     /// <summary>Lets a newcomer take part. It hears who the others are before it gets its answer.</summary>
-    private void Seat(Client client)
+    private void AddMember(Client client)
     {
         Restarts++;
-        if (Requests != ControlRequests.None) _ = client.Connection.SendAsync(Frame(Requested, (long)Requests));
-        if (SetupsDiffer) _ = client.Connection.SendAsync(Frame(NoQueue, 0));
-        foreach (Client other in clients.OfType<Client>().Where(other => other != client))
+        if (Requests != ControlRequests.None) _ = client.Connection.SendAsync(EncodeFrame(ControlRequest, (long)Requests));
+        if (SetupsDiffer) _ = client.Connection.SendAsync(EncodeFrame(NoQueue, 0));
+        foreach (Client otherClient in clients.OfType<Client>().Where(otherClient => otherClient != client))
         {
-            _ = client.Connection.SendAsync(Frame(other.IsSeated ? Alive : Lost, other.Peer, other.Incarnation));
+            _ = client.Connection.SendAsync(EncodeFrame(otherClient.IsMember ? Alive : Lost, otherClient.Peer, otherClient.Incarnation));
         }
 
         Network.MarkAlive(client.Peer, client.Incarnation);
-        Tell(Frame(Alive, client.Peer, client.Incarnation));
-        client.IsSeated = true;
+        SendToAll(EncodeFrame(Alive, client.Peer, client.Incarnation));
+        client.IsMember = true;
     }
 
     private void HandleFrame(Client client, byte[] frame)
     {
-        if (client.IsDismissed) return;
-        client.HeardAt = Stopwatch.GetTimestamp();
-        (byte kind, long number, _, byte[] content) = Read(frame);
-        if (kind == Requested) Request((ControlRequests)number);
-        else if (kind == Leaving) Network.Explain(client.Peer, Encoding.UTF8.GetString(content));
-        else if (kind == Chunk) Grant(client, ChunkMessages.ReadRequest(content));
-        else if (kind == Ping) _ = client.Connection.SendAsync(Frame(Ping, 0));
-        else if (kind == Bring) Collect(client, number, content);
+        if (client.IsEvicted) return;
+        client.LastActiveAt = Stopwatch.GetTimestamp();
+        (byte kind, long number, _, byte[] content) = DecodeFrame(frame);
+        if (kind == ControlRequest) Request((ControlRequests)number);
+        else if (kind == Leaving) Network.RecordLeavingReason(client.Peer, Encoding.UTF8.GetString(content));
+        else if (kind == Chunk) GrantChunk(client, ChunkMessages.ReadRequest(content));
+        else if (kind == Ping) _ = client.Connection.SendAsync(EncodeFrame(Ping, 0));
+        else if (kind == Contribution) ReceiveContribution(client, number, content);
         else if (kind != Progress) throw new InvalidDataException($"rank {client.Peer} sent a message of unknown kind {kind}");
     }
 
-    private void Grant(Client client, ChunkRequest request)
+    private void GrantChunk(Client client, ChunkRequest request)
     {
-        if (Chunks is null || !client.IsSeated) throw new InvalidDataException($"rank {client.Peer} asked for work outside a fit");
+        if (Chunks is null || !client.IsMember) throw new InvalidDataException($"rank {client.Peer} asked for work outside a fit");
         ChunkGrant grant = Chunks.GrantChunk(client.Peer, request);
-        _ = client.Connection.SendAsync(Frame(Chunk, 0, content: ChunkMessages.Encode(grant)));
+        _ = client.Connection.SendAsync(EncodeFrame(Chunk, 0, content: ChunkMessages.Encode(grant)));
     }
 
-    private void Collect(Client client, long number, byte[] content)
+    private void ReceiveContribution(Client client, long number, byte[] content)
     {
         lock (gate)
         {
             if (clients[client.Peer] != client) return;
-            if (client.Brought is not null)
+            if (client.PendingContribution is not null)
             {
                 throw new InvalidDataException($"rank {client.Peer} sent its contribution to synchronization round {number} out of order");
             }
 
-            client.Brought = content;
-            if (!client.IsSeated)
+            client.PendingContribution = content;
+            if (!client.IsMember)
             {
-                asked = true;
+                hasRejoinRequest = true;
                 Network.Options.Logger.LogInformation("rank {Peer} has restarted and is asking rank 0 to rejoin", client.Peer);
-                if (farewell is not null) Answer(client, Frame(Bring, Rounds, content: farewell));
+                if (refusal is not null) SendAnswer(client, EncodeFrame(Contribution, Rounds, content: refusal));
                 return;
             }
         }
@@ -290,37 +290,37 @@ internal sealed class PeerExchangeServer : PeerExchange
         changed.Release();
     }
 
-    private void Leave(Client client)
+    private void RemoveMember(Client client)
     {
-        bool wasSeated, wasWaiting;
+        bool wasMember, wasWaiting;
         lock (gate)
         {
-            (wasSeated, wasWaiting) = (client.IsSeated, client.Brought is not null);
-            client.Brought = null;
+            (wasMember, wasWaiting) = (client.IsMember, client.PendingContribution is not null);
+            client.PendingContribution = null;
             if (disposed || clients[client.Peer] != client) return;
-            client.IsSeated = false;
+            client.IsMember = false;
         }
 
-        if (wasSeated) SayLost(client);
+        if (wasMember) AnnounceLoss(client);
         else if (wasWaiting) Network.Options.Logger.LogInformation("rank {Peer} disconnected before it could rejoin", client.Peer);
     }
 
-    private void SayLost(Client client)
+    private void AnnounceLoss(Client client)
     {
         Network.MarkLost(client.Peer, client.Incarnation);
         Network.Options.Logger.LogInformation("rank {Peer} disconnected from rank 0", client.Peer);
-        Tell(Frame(Lost, client.Peer, client.Incarnation));
+        SendToAll(EncodeFrame(Lost, client.Peer, client.Incarnation));
         changed.Release();
     }
 
-    private void Tell(byte[] frame) => _ = Send(frame);
+    private void SendToAll(byte[] frame) => _ = Send(frame);
 
     private protected override Task Send(byte[] frame)
     {
         Task[] sent;
         lock (gate)
         {
-            sent = [.. clients.OfType<Client>().Where(static client => client.IsSeated).Select(client => client.Connection.SendAsync(frame))];
+            sent = [.. clients.OfType<Client>().Where(static client => client.IsMember).Select(client => client.Connection.SendAsync(frame))];
         }
 
         return Task.WhenAny(Task.WhenAll(sent));
@@ -336,15 +336,15 @@ internal sealed class PeerExchangeServer : PeerExchange
         public FrameConnection Connection => connection;
 
         /// <summary>True if the rounds wait for it.</summary>
-        public bool IsSeated { get; set; }
+        public bool IsMember { get; set; }
 
         /// <summary>True if it has been dropped or replaced, after which its messages are ignored.</summary>
-        public bool IsDismissed { get; set; }
+        public bool IsEvicted { get; set; }
 
         /// <summary>The timestamp of its latest message, or of the end of its latest wait.</summary>
-        public long HeardAt { get; set; } = Stopwatch.GetTimestamp();
+        public long LastActiveAt { get; set; } = Stopwatch.GetTimestamp();
 
         /// <summary>The message that it brought to the round that is under way.</summary>
-        public byte[]? Brought { get; set; }
+        public byte[]? PendingContribution { get; set; }
     }
 }

@@ -10,16 +10,16 @@ namespace Skein.Training;
 /// </summary>
 internal sealed class PushNetwork(RankMembership member) : IAsyncDisposable
 {
-    private static readonly TimeSpan LongestConnecting = TimeSpan.FromSeconds(10);
-    private static readonly TimeSpan LongestSleep = TimeSpan.FromMilliseconds(100);
+    private static readonly TimeSpan MaxConnectTime = TimeSpan.FromSeconds(10);
+    private static readonly TimeSpan MaxSleep = TimeSpan.FromMilliseconds(100);
 
     private readonly Lock gate = new();
     private readonly SortedSet<int> dropped = [];
     private readonly bool[] lost = new bool[member.Options.WorldSize];
     private readonly long[] incarnations = new long[member.Options.WorldSize];
     private readonly string[] reasons = new string[member.Options.WorldSize];
-    private readonly EmulatedLink? line = member.Options.Emulation is { } network ? new EmulatedLink(network) : null;
-    private volatile string? abandonment;
+    private readonly EmulatedLink? emulatedLink = member.Options.Emulation is { } network ? new EmulatedLink(network) : null;
+    private volatile string? abandonReason;
 
     /// <summary>Raised on some thread when a peer was found to be lost.</summary>
     public event Action<int>? PeerLost;
@@ -33,15 +33,15 @@ internal sealed class PushNetwork(RankMembership member) : IAsyncDisposable
     /// <summary>The number of this process among those of its rank: from 0, and higher each time that the rank was started again.</summary>
     public long Incarnation => member.Number;
 
-    public bool IsAbandoned => abandonment is not null;
+    public bool IsAbandoned => abandonReason is not null;
 
     /// <summary>Fails this rank's current and future waits, so that it can save alone.</summary>
-    public void Abandon(string reason) => abandonment = reason;
+    public void Abandon(string reason) => abandonReason = reason;
 
     /// <exception cref="PeerLostException">The job is abandoned.</exception>
     public void ThrowIfAbandoned()
     {
-        if (abandonment is { } reason) throw new PeerLostException(reason);
+        if (abandonReason is { } reason) throw new PeerLostException(reason);
     }
 
     /// <summary>Waits a short while for a signal. The caller then checks its condition and its deadline again.</summary>
@@ -49,32 +49,32 @@ internal sealed class PushNetwork(RankMembership member) : IAsyncDisposable
     public void WaitBriefly(SemaphoreSlim signal)
     {
         ThrowIfAbandoned();
-        signal.Wait(LongestSleep);
+        signal.Wait(MaxSleep);
     }
 
     /// <inheritdoc cref="WaitBriefly(SemaphoreSlim)"/>
     public void WaitBriefly(Task signal)
     {
         ThrowIfAbandoned();
-        Task.WaitAny([signal], LongestSleep);
+        Task.WaitAny([signal], MaxSleep);
     }
 
     /// <summary>From now on connections for a purpose go to <paramref name="handler"/>.</summary>
     /// <param name="purpose">A <see cref="ConnectionPurpose"/>: Gossip to push, Lifeline to meet, Data to fetch a broadcast.</param>
     /// <param name="handler">Serves one connection of a peer's incarnation to its end, and owns the stream.</param>
     public void Accept(byte purpose, Func<int, long, PeerStream, Task> handler) =>
-        member.Serve(purpose, (peer, incarnation, stream) => handler(peer, incarnation, Slow(stream)));
+        member.Serve(purpose, (peer, incarnation, stream) => handler(peer, incarnation, ApplyEmulation(stream)));
 
     /// <summary>Connects to a peer that has joined, or for a meeting waits for rank 0 as long as any wait may take.</summary>
     /// <returns>The connection, and which process of that rank it goes to.</returns>
     /// <exception cref="SkeinException">It was not reached.</exception>
     public async Task<(PeerStream Stream, long Incarnation)> ConnectAsync(int peer, byte purpose, CancellationToken cancellationToken)
     {
-        TimeSpan limit = purpose == ConnectionPurpose.Lifeline || Options.Timeout < LongestConnecting ? Options.Timeout : LongestConnecting;
+        TimeSpan limit = purpose == ConnectionPurpose.Lifeline || Options.Timeout < MaxConnectTime ? Options.Timeout : MaxConnectTime;
         (PeerStream stream, long incarnation) =
             await member.ConnectStreamAsync(peer, purpose, limit, cancellationToken).ConfigureAwait(false)
             ?? throw new RendezvousException($"rank {Rank} cannot join: rank {peer} has already exited and training is over");
-        return (Slow(stream), incarnation);
+        return (ApplyEmulation(stream), incarnation);
     }
 
     public bool IsLost(int peer)
@@ -89,7 +89,7 @@ internal sealed class PushNetwork(RankMembership member) : IAsyncDisposable
     }
 
     /// <summary>Takes note of the error that a peer may leave by; none when it is empty.</summary>
-    public void Explain(int peer, string reason)
+    public void RecordLeavingReason(int peer, string reason)
     {
         lock (gate) reasons[peer] = LeavingReason.Clean(reason);
     }
@@ -147,5 +147,5 @@ internal sealed class PushNetwork(RankMembership member) : IAsyncDisposable
         await member.DisposeAsync().ConfigureAwait(false);
     }
 
-    private PeerStream Slow(PeerStream stream) => line?.Carry(stream) ?? stream;
+    private PeerStream ApplyEmulation(PeerStream stream) => emulatedLink?.Carry(stream) ?? stream;
 }

@@ -10,8 +10,8 @@ internal sealed class PushReceiver(PushNetwork network, PushSum sum, PushSender 
 {
     private readonly Lock gate = new();
     private readonly PeerStream?[] links = new PeerStream?[network.WorldSize];
-    private readonly int[] received = new int[network.WorldSize];
-    private readonly bool[] ended = new bool[network.WorldSize];
+    private readonly int[] receivedCounts = new int[network.WorldSize];
+    private readonly bool[] hasEnded = new bool[network.WorldSize];
     private readonly SemaphoreSlim changed = new(0);
     private bool disposed;
 
@@ -24,8 +24,8 @@ internal sealed class PushReceiver(PushNetwork network, PushSum sum, PushSender 
             if (disposed || !network.MarkAlive(peer, incarnation)) return;
             links[peer]?.Dispose();
             links[peer] = stream;
-            received[peer] = 0;
-            ended[peer] = false;
+            receivedCounts[peer] = 0;
+            hasEnded[peer] = false;
         }
 
         var message = new byte[PushSender.MessageLength(sum.Length)];
@@ -40,7 +40,7 @@ internal sealed class PushReceiver(PushNetwork network, PushSum sum, PushSender 
         }
         finally
         {
-            lock (gate) ended[peer] |= links[peer] == stream;
+            lock (gate) hasEnded[peer] |= links[peer] == stream;
             changed.Release();
         }
     }
@@ -55,7 +55,7 @@ internal sealed class PushReceiver(PushNetwork network, PushSum sum, PushSender 
         {
             lock (gate)
             {
-                if (received[peer] >= count || ended[peer]) return;
+                if (receivedCounts[peer] >= count || hasEnded[peer]) return;
             }
 
             network.WaitBriefly(changed);
@@ -92,7 +92,7 @@ internal sealed class PushReceiver(PushNetwork network, PushSum sum, PushSender 
         {
             if (links[peer] != stream || network.IncarnationOf(peer) != incarnation) return false;
             sum.Receive(MemoryMarshal.Cast<byte, float>(message.AsSpan(PushSender.HeaderLength)), weight);
-            received[peer]++;
+            receivedCounts[peer]++;
         }
 
         if (changed.CurrentCount == 0) changed.Release();

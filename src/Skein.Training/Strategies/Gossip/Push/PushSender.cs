@@ -22,7 +22,7 @@ internal sealed class PushSender : IAsyncDisposable
 
     private const double MinToRelay = 1.5;
 
-    private static readonly TimeSpan LongestSending = TimeSpan.FromSeconds(30);
+    private static readonly TimeSpan MaxSendTime = TimeSpan.FromSeconds(30);
 
     private readonly PushNetwork network;
     private readonly PushSum sum;
@@ -31,10 +31,10 @@ internal sealed class PushSender : IAsyncDisposable
     private readonly PeerStream?[] links;
     private readonly Delivery[] delivered;
     private readonly Lock gate = new();
-    private CancellationTokenSource? current;
+    private CancellationTokenSource? currentSend;
     private int currentTarget;
     private Task sending = Task.CompletedTask;
-    private long started;
+    private long startedMessages;
     private bool mayRelay;
 
     /// <param name="network">All peers.</param>
@@ -48,7 +48,7 @@ internal sealed class PushSender : IAsyncDisposable
         message = new byte[MessageLength(sum.Length)];
         links = new PeerStream?[network.WorldSize];
         delivered = new Delivery[network.WorldSize];
-        network.PeerLost += GiveUp;
+        network.PeerLost += CancelSendTo;
     }
 
     public long BytesSent { get; private set; }
@@ -66,7 +66,7 @@ internal sealed class PushSender : IAsyncDisposable
         lock (gate)
         {
             mayRelay = true;
-            Start(isRelayed: false);
+            StartSend(isRelayed: false);
         }
     }
 
@@ -84,7 +84,7 @@ internal sealed class PushSender : IAsyncDisposable
     {
         lock (gate)
         {
-            if (mayRelay && sum.Weight >= MinToRelay) Start(isRelayed: true);
+            if (mayRelay && sum.Weight >= MinToRelay) StartSend(isRelayed: true);
         }
     }
 
@@ -100,28 +100,28 @@ internal sealed class PushSender : IAsyncDisposable
 
     public async ValueTask DisposeAsync()
     {
-        network.PeerLost -= GiveUp;
+        network.PeerLost -= CancelSendTo;
         Task last = Pause();
-        lock (gate) current?.Cancel();
+        lock (gate) currentSend?.Cancel();
         await last.ConfigureAwait(false);
         foreach (PeerStream? link in links) link?.Dispose();
     }
 
-    private void Start(bool isRelayed)
+    private void StartSend(bool isRelayed)
     {
-        if (!sending.IsCompleted || Choose(started) is not { } target) return;
-        double weight = sum.Split(Vector());
+        if (!sending.IsCompleted || ChooseTarget(startedMessages) is not { } target) return;
+        double weight = sum.SplitOffHalf(MessageVector());
         if (weight == 0) return;
-        started++;
+        startedMessages++;
         MemoryMarshal.Write(message, weight);
         MemoryMarshal.Write(message.AsSpan(sizeof(double)), isRelayed ? 1 : 0);
         sending = Task.Run(() => SendAsync(target, weight));
     }
 
-    private Span<float> Vector() => MemoryMarshal.Cast<byte, float>(message.AsSpan(HeaderLength));
+    private Span<float> MessageVector() => MemoryMarshal.Cast<byte, float>(message.AsSpan(HeaderLength));
 
     /// <summary>The out-neighbour, or where it is lost the next one, or where all are lost anyone.</summary>
-    private int? Choose(long step)
+    private int? ChooseTarget(long step)
     {
         int peers = network.WorldSize;
         IEnumerable<int> inOrder = Enumerable.Range(0, peers).Select(ahead => outNeighbour(step + ahead))
@@ -138,11 +138,11 @@ internal sealed class PushSender : IAsyncDisposable
     {
         using var limit = new CancellationTokenSource();
         long incarnation = network.IncarnationOf(target);
-        lock (gate) (current, currentTarget) = (limit, target);
+        lock (gate) (currentSend, currentTarget) = (limit, target);
         try
         {
-            PeerStream link = await LinkAsync(target, limit.Token).ConfigureAwait(false);
-            limit.CancelAfter(LongestSending);
+            PeerStream link = await GetOrConnectAsync(target, limit.Token).ConfigureAwait(false);
+            limit.CancelAfter(MaxSendTime);
             await link.WriteAsync(message, limit.Token).ConfigureAwait(false);
             delivered[target] = delivered[target] with { Count = delivered[target].Count + 1 };
             BytesSent += message.Length;
@@ -153,7 +153,7 @@ internal sealed class PushSender : IAsyncDisposable
             links[target]?.Dispose();
             links[target] = null;
             delivered[target] = default;
-            sum.Receive(Vector(), weight);
+            sum.Receive(MessageVector(), weight);
             if (!network.IsLost(target))
             {
                 network.Options.Logger.LogInformation(
@@ -164,11 +164,11 @@ internal sealed class PushSender : IAsyncDisposable
         }
         finally
         {
-            lock (gate) current = null;
+            lock (gate) currentSend = null;
         }
     }
 
-    private async Task<PeerStream> LinkAsync(int target, CancellationToken cancellationToken)
+    private async Task<PeerStream> GetOrConnectAsync(int target, CancellationToken cancellationToken)
     {
         if (links[target] is { } open)
         {
@@ -185,11 +185,11 @@ internal sealed class PushSender : IAsyncDisposable
         return links[target] = link;
     }
 
-    private void GiveUp(int peer)
+    private void CancelSendTo(int peer)
     {
         lock (gate)
         {
-            if (currentTarget == peer) current?.Cancel();
+            if (currentTarget == peer) currentSend?.Cancel();
         }
     }
 }

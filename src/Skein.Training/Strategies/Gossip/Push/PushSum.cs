@@ -25,13 +25,13 @@ internal sealed class PushSum(ReadOnlySpan<float> initial)
     public int Length => vector.Length;
 
     /// <summary>Begins anew with a weight and an estimate x / w. What has been received meanwhile still counts.</summary>
-    public void Begin(ReadOnlySpan<float> estimate, double itsWeight = 1)
+    public void Reset(ReadOnlySpan<float> estimate, double newWeight = 1)
     {
         lock (gate)
         {
-            TensorPrimitives.Multiply(estimate, (float)itsWeight, vector);
+            TensorPrimitives.Multiply(estimate, (float)newWeight, vector);
             deferred.AsSpan().Clear();
-            weight = itsWeight;
+            weight = newWeight;
         }
     }
 
@@ -55,12 +55,12 @@ internal sealed class PushSum(ReadOnlySpan<float> initial)
         lock (gate)
         {
             AddInbox();
-            double all = weight;
+            double totalWeight = weight;
             TensorPrimitives.Add(vector, deferred, values);
             deferred.AsSpan().Clear();
             vector.AsSpan().Clear();
             weight = 0;
-            return all;
+            return totalWeight;
         }
     }
 
@@ -74,19 +74,19 @@ internal sealed class PushSum(ReadOnlySpan<float> initial)
     }
 
     /// <summary>
-    /// Takes mass from another peer, or back from a connection that could not deliver it. Counts from the next <see cref="Fold"/>.
+    /// Takes mass from another peer, or back from a connection that could not deliver it. Counts from the next <see cref="ComputeEstimate"/>.
     /// </summary>
-    public void Receive(ReadOnlySpan<float> values, double itsWeight)
+    public void Receive(ReadOnlySpan<float> values, double receivedWeight)
     {
         lock (gate)
         {
             TensorPrimitives.Add(inbox, values, inbox);
-            inboxWeight += itsWeight;
+            inboxWeight += receivedWeight;
         }
     }
 
     /// <summary>Adds what was received, and gives the estimate x / w.</summary>
-    public void Fold(Span<float> estimate)
+    public void ComputeEstimate(Span<float> estimate)
     {
         lock (gate)
         {
@@ -100,19 +100,19 @@ internal sealed class PushSum(ReadOnlySpan<float> initial)
     /// optimizer asked for, which diverges. Only w times the update is then added, and the rest as the missing weight arrives, so that
     /// every update counts equally in the mean.
     /// </summary>
-    public void Step(ReadOnlySpan<float> change)
+    public void AddUpdate(ReadOnlySpan<float> change)
     {
         lock (gate)
         {
-            float now = (float)Math.Min(weight, 1);
-            TensorPrimitives.MultiplyAdd(change, now, vector, vector);
-            if (now < 1) TensorPrimitives.MultiplyAdd(change, 1 - now, deferred, deferred);
+            float appliedFraction = (float)Math.Min(weight, 1);
+            TensorPrimitives.MultiplyAdd(change, appliedFraction, vector, vector);
+            if (appliedFraction < 1) TensorPrimitives.MultiplyAdd(change, 1 - appliedFraction, deferred, deferred);
         }
     }
 
     /// <summary>Takes half of x and w out, to be sent to one other peer; the other half stays.</summary>
     /// <returns>The weight that goes with <paramref name="half"/>; 0 when this peer has too little to share.</returns>
-    public double Split(Span<float> half)
+    public double SplitOffHalf(Span<float> half)
     {
         lock (gate)
         {
@@ -140,9 +140,9 @@ internal sealed class PushSum(ReadOnlySpan<float> initial)
     private void AddInbox()
     {
         if (inboxWeight == 0) return;
-        float released = (float)(inboxWeight / Math.Max(inboxWeight, 1 - weight));
-        TensorPrimitives.MultiplyAdd(deferred, released, vector, vector);
-        TensorPrimitives.Multiply(deferred, 1 - released, deferred);
+        float releasedFraction = (float)(inboxWeight / Math.Max(inboxWeight, 1 - weight));
+        TensorPrimitives.MultiplyAdd(deferred, releasedFraction, vector, vector);
+        TensorPrimitives.Multiply(deferred, 1 - releasedFraction, deferred);
         TensorPrimitives.Add(vector, inbox, vector);
         weight += inboxWeight;
         inbox.AsSpan().Clear();

@@ -8,18 +8,18 @@ namespace Skein.Training.Checkpointing;
 /// The whole training state while no step changes it: between the generations of an elastic job, and after a fit. Any thread can save it
 /// at once, without the data and without other ranks, whatever the training thread waits for. Thread-safe.
 /// </summary>
-internal sealed class RestingState
+internal sealed class IdleState
 {
     private const int MaxTurns = 4;
 
     // All survivors try to save. Later ranks wait a little, and then mostly find the work done.
-    private static readonly TimeSpan Turn = TimeSpan.FromMilliseconds(200);
+    private static readonly TimeSpan DelayPerRank = TimeSpan.FromMilliseconds(200);
 
     // Longer than a worker takes to restart. Preemptions come in waves, so a job that waits longer may soon lose the rest.
-    private static readonly TimeSpan LongestUnsavedWait = TimeSpan.FromSeconds(30);
+    private static readonly TimeSpan MaxUnsavedWait = TimeSpan.FromSeconds(30);
 
     private readonly Lock gate = new();
-    private Held? held;
+    private HeldState? held;
 
     /// <summary>This process's rank in its latest group.</summary>
     public int Rank { get; set; }
@@ -46,7 +46,7 @@ internal sealed class RestingState
     public long? Save()
     {
         if (!IsHeld) return null;
-        Task.Delay(Turn * Math.Min(Rank, MaxTurns)).Block();
+        Task.Delay(DelayPerRank * Math.Min(Rank, MaxTurns)).Block();
         lock (gate)
         {
             using var scope = NewDisposeScope();
@@ -62,8 +62,8 @@ internal sealed class RestingState
     {
         if (Volatile.Read(ref held)?.Checkpoint.Options is { Interval: { } interval } options)
         {
-            Task patience = joining.WaitAsync(interval < LongestUnsavedWait ? interval : LongestUnsavedWait);
-            await patience.ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+            Task limitedWait = joining.WaitAsync(interval < MaxUnsavedWait ? interval : MaxUnsavedWait);
+            await limitedWait.ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
             if (!joining.IsCompleted && Save() is { } step) options.Warn($"training waits for more workers, and step {step} is saved");
         }
 
@@ -77,5 +77,5 @@ internal sealed class RestingState
     public static bool IsSoundAfter(Exception error) => error is IOException or UnauthorizedAccessException or InvalidDataException
         or PeerLostException or CollectiveTimeoutException or RendezvousException or ParameterServerException { IsDivergence: false };
 
-    private sealed record Held(EmergencyCheckpoint Checkpoint, TrainingPosition Position, Func<TrainingState> Read);
+    private sealed record HeldState(EmergencyCheckpoint Checkpoint, TrainingPosition Position, Func<TrainingState> Read);
 }

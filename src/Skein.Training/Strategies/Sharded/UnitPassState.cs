@@ -3,14 +3,14 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>The progress of the passes through a unit.</summary>
-internal sealed class UnitVisit(ShardedUnit unit)
+internal sealed class UnitPassState(ShardedUnit unit)
 {
     public ShardedUnit Unit { get; } = unit;
 
     /// <summary>
     /// The number of its modules' calls that are under way, one within the other: the values are needed until the outermost ends.
     /// </summary>
-    public int Calls { get; set; }
+    public int ForwardDepth { get; set; }
 
     /// <summary>The modules in which the backward pass is.</summary>
     public HashSet<nn.Module> InBackward { get; } = new(ReferenceEqualityComparer.Instance);
@@ -25,7 +25,7 @@ internal sealed class UnitVisit(ShardedUnit unit)
     public bool StaysUnsharded { get; set; }
 
     /// <summary>True if this rank's gradients are complete, and wait for the ranks to agree on their reduction.</summary>
-    public bool IsReady { get; set; }
+    public bool IsReadyToReduce { get; set; }
 
     /// <summary>True if this rank's complete gradients have been reduced since the backward pass began.</summary>
     public bool IsReduced { get; set; }
@@ -40,7 +40,7 @@ internal sealed class UnitVisit(ShardedUnit unit)
     public void End()
     {
         IsReduced = IsReducedForAny = HasBegunBackward = StaysUnsharded = false;
-        Calls = 0;
+        ForwardDepth = 0;
         InBackward.Clear();
         Unit.Reshard();
     }

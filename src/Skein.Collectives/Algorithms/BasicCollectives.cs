@@ -5,31 +5,31 @@ namespace Skein.Collectives.Algorithms;
 /// <summary>
 /// The collectives that proceed in rounds of one exchange each: ring, linear and dissemination; or with all others at once.
 /// </summary>
-internal static unsafe class Rounds
+internal static unsafe class BasicCollectives
 {
     // Up to here the network's delay counts most; beyond it the number of connections, and of streams that share a host's line.
-    private const nint LargestAtOnce = 256 * 1024;
+    private const nint MaxDirectPartBytes = 256 * 1024;
     private const int MaxAtOnce = 64;
 
     /// <summary>
     /// All-gather. Small parts of a few ranks go from each to all others at once, and most other parts in log2 N steps. Large parts of
     /// ranks that share hosts go around a ring, in which only one rank of each host sends over the network. The counts may differ.
     /// </summary>
-    public static void AllGather(Links links, CollectiveCall call, int[] all, HostLayout layout)
+    public static void AllGather(Links links, CollectiveCall call, int[] ranks, HostLayout layout)
     {
         int n = links.WorldSize, rank = links.Rank, size = call.ElementSize;
         long[] counts = call.SendCounts;
         byte* localPart = Address(rank);
         if (localPart != call.Input) Copy(localPart, call.Input, Length(rank));
-        if (n <= MaxAtOnce && counts.Max() * size <= LargestAtOnce)
+        if (n <= MaxAtOnce && counts.Max() * size <= MaxDirectPartBytes)
         {
-            AtOnce(links, call, counts, localPart);
+            ExchangeWithAll(links, call, counts, localPart);
             return;
         }
 
-        if (call.Count * size <= n * Bruck.LargestSmallPart || (layout.IsFlat && n > AlgorithmTable.LargestRing))
+        if (call.Count * size <= n * Bruck.MaxSmallPartBytes || (layout.IsFlat && n > AlgorithmTable.LargestRing))
         {
-            Bruck.AllGather(links, call, all);
+            Bruck.AllGather(links, call, ranks);
             return;
         }
 
@@ -59,9 +59,9 @@ internal static unsafe class Rounds
             if (target != Address(receives)) Copy(target, Address(receives), Length(receives));
             links.ExchangeReduce(
                 (rank + 1) % n, partial, Length(sends), (rank + n - 1) % n, target, Length(receives), call, 1, step + 1);
-            byte* spent = partial;
+            byte* sentBuffer = partial;
             partial = next;
-            next = spent;
+            next = sentBuffer;
         }
 
         nint Length(int part) => (nint)(EvenParts.Length(call.Count, n, part) * size);
@@ -82,20 +82,20 @@ internal static unsafe class Rounds
         Copy(
             call.Output + Offset(call, call.ReceiveCounts, rank), call.Input + Offset(call, call.SendCounts, rank),
             (nint)(call.SendCounts[rank] * call.ElementSize));
-        AtOnce(links, call, call.ReceiveCounts, same: null);
+        ExchangeWithAll(links, call, call.ReceiveCounts, broadcastPart: null);
     }
 
-    /// <summary>Sends to every rank <paramref name="same"/>, this rank's part, or if it is null that rank's part of the input.</summary>
-    private static void AtOnce(Links links, CollectiveCall call, long[] receiveCounts, byte* same)
+    /// <summary>Sends to every rank <paramref name="broadcastPart"/>, this rank's part, or if it is null that rank's part of the input.</summary>
+    private static void ExchangeWithAll(Links links, CollectiveCall call, long[] receiveCounts, byte* broadcastPart)
     {
         int n = links.WorldSize, rank = links.Rank, size = call.ElementSize;
         Links.Stream* outgoing = stackalloc Links.Stream[n - 1], arriving = stackalloc Links.Stream[n - 1];
         for (int step = 1; step < n; step++)
         {
             int to = (rank + step) % n, from = (rank + n - step) % n;
-            outgoing[step - 1] = same is null
+            outgoing[step - 1] = broadcastPart is null
                 ? new Links.Stream(to, call.Input + Offset(call, call.SendCounts, to), (nint)(call.SendCounts[to] * size))
-                : new Links.Stream(to, same, (nint)(call.SendCounts[rank] * size));
+                : new Links.Stream(to, broadcastPart, (nint)(call.SendCounts[rank] * size));
             byte* target = call.Output + Offset(call, receiveCounts, from);
             nint bytes = (nint)(receiveCounts[from] * size);
             arriving[step - 1] = call.Layout == CollectiveCall.LimitedCounts
@@ -103,10 +103,10 @@ internal static unsafe class Rounds
                 : new Links.Stream(from, target, bytes);
         }
 
-        bool differ = same is null && call.Layout != 0;
+        bool hasCountPerPeer = broadcastPart is null && call.Layout != 0;
         links.ExchangeAll(
-            new Span<Links.Stream>(outgoing, n - 1), new Span<Links.Stream>(arriving, n - 1), differ ? call.SendCounts : null,
-            differ ? receiveCounts : null);
+            new Span<Links.Stream>(outgoing, n - 1), new Span<Links.Stream>(arriving, n - 1), hasCountPerPeer ? call.SendCounts : null,
+            hasCountPerPeer ? receiveCounts : null);
     }
 
     private static nint Offset(CollectiveCall call, long[] counts, int part)

@@ -13,7 +13,7 @@ namespace Skein.Training;
 internal readonly record struct Admission(long Step, double Weight);
 
 /// <summary>Makes the peers' models equal to that of rank 0, at the start or when one of them comes back.</summary>
-internal static class ModelState
+internal static class ModelHandshake
 {
     private const byte Admitted = 0;
     private const byte Different = 1;
@@ -21,24 +21,24 @@ internal static class ModelState
     private const byte BeginTogether = 3;
 
     /// <summary>The parameters and buffers that peers send to each other.</summary>
-    public static Tensor[] Of(nn.Module model) => [.. Replicas.Sent(model).Concat(model.buffers())];
+    public static Tensor[] ListTensors(nn.Module model) => [.. Replicas.Sent(model).Concat(model.buffers())];
 
     /// <summary>The most bytes of an answer to who comes.</summary>
-    public static int MaximumLength(nn.Module model) => checked(1 + Unsafe.SizeOf<Admission>() + TensorBytes.Length(Of(model)));
+    public static int MaximumLength(nn.Module model) => checked(1 + Unsafe.SizeOf<Admission>() + TensorBytes.Length(ListTensors(model)));
 
     /// <summary>Makes the tensors equal to those of rank 0.</summary>
     /// <exception cref="InvalidOperationException">The peers' models differ in names, types or shapes.</exception>
     /// <exception cref="RendezvousException">Training has ended.</exception>
-    public static Admission Unify(PeerExchange peerExchange, ModelBroadcast broadcast, nn.Module model)
+    public static Admission Join(PeerExchange peerExchange, ModelBroadcast broadcast, nn.Module model)
     {
-        byte[] answer = peerExchange.Round("the model consistency check", Fingerprint(model), all =>
+        byte[] answer = peerExchange.RunRound("the model consistency check", Fingerprint(model), all =>
         {
-            int[] others =
-                [.. Enumerable.Range(0, all.Length).Where(peer => all[peer] is { } print && !print.AsSpan().SequenceEqual(all[0]))];
-            return others.Length == 0 ? [BeginTogether] : AreDifferent(others);
+            int[] mismatchedRanks =
+                [.. Enumerable.Range(0, all.Length).Where(peer => all[peer] is { } fingerprint && !fingerprint.AsSpan().SequenceEqual(all[0]))];
+            return mismatchedRanks.Length == 0 ? [BeginTogether] : EncodeModelMismatch(mismatchedRanks);
         });
-        if (answer is [BeginTogether]) answer = broadcast.Run("the broadcast of rank 0's model", () => Admit(model, new Admission(0, 1)));
-        Tensor[] tensors = Of(model);
+        if (answer is [BeginTogether]) answer = broadcast.Run("the broadcast of rank 0's model", () => EncodeAdmission(model, new Admission(0, 1)));
+        Tensor[] tensors = ListTensors(model);
         Admission admission = ReadAdmission(answer, TensorBytes.Length(tensors));
         TensorBytes.Write(tensors, answer.AsSpan(1 + Unsafe.SizeOf<Admission>()));
         return admission;
@@ -60,16 +60,16 @@ internal static class ModelState
     /// <param name="peer">Who came.</param>
     /// <param name="fingerprint">What it brought.</param>
     /// <param name="admit">Run when it has the same model: what it gets besides that.</param>
-    public static (byte[] Answer, bool Admitted) Welcome(nn.Module model, int peer, byte[] fingerprint, Func<Admission> admit) =>
-        fingerprint.AsSpan().SequenceEqual(Fingerprint(model)) ? (Admit(model, admit()), true) : (AreDifferent([peer]), false);
+    public static (byte[] Answer, bool Admitted) AnswerRejoinRequest(nn.Module model, int peer, byte[] fingerprint, Func<Admission> admit) =>
+        fingerprint.AsSpan().SequenceEqual(Fingerprint(model)) ? (EncodeAdmission(model, admit()), true) : (EncodeModelMismatch([peer]), false);
 
     /// <summary>Rank 0's answer to who comes too late.</summary>
-    public static byte[] TooLate(string reason) => [Ended, .. Encoding.UTF8.GetBytes(reason)];
+    public static byte[] EncodeTooLate(string reason) => [Ended, .. Encoding.UTF8.GetBytes(reason)];
 
-    private static byte[] Admit(nn.Module model, Admission admission) =>
-        [Admitted, .. MemoryMarshal.AsBytes(new ReadOnlySpan<Admission>(in admission)), .. TensorBytes.Read(Of(model))];
+    private static byte[] EncodeAdmission(nn.Module model, Admission admission) =>
+        [Admitted, .. MemoryMarshal.AsBytes(new ReadOnlySpan<Admission>(in admission)), .. TensorBytes.Read(ListTensors(model))];
 
-    private static byte[] AreDifferent(IEnumerable<int> peers) =>
+    private static byte[] EncodeModelMismatch(IEnumerable<int> peers) =>
     [
         Different,
         .. Encoding.UTF8.GetBytes(

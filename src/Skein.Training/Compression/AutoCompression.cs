@@ -13,7 +13,7 @@ namespace Skein.Training.Compression;
 /// only if it is 1.2 times faster. The time that triggers a new benchmark is the best of 16 steps, and benchmarks use at most 2% of
 /// training time. Residuals survive a change of method.
 /// </remarks>
-internal sealed class CompressionChoice
+internal sealed class AutoCompression
 {
     // From the most faithful on; benchmarks/README.md has the accuracy of each but powersgd:4.
     private static readonly CompressionSpec[] Candidates =
@@ -28,27 +28,27 @@ internal sealed class CompressionChoice
     // The quickest of so many steps says what the line can do, whatever else held single ones up.
     private const int Window = 16;
 
-    private const double ChangedLine = 2;
+    private const double NetworkChangeFactor = 2;
 
     // Whatever the line does, no more than a fiftieth of the time goes into choosing.
     private const double MinPause = 50;
 
     private readonly ProcessGroup group;
     private readonly CompressionOptions options;
-    private readonly List<ParameterPlace> places = [];
+    private readonly List<ParameterSlot> slots = [];
     private readonly int length;
     private readonly long largestParameter;
-    private double[] quickest = [];
-    private double expected;
+    private double[] fastestSeconds = [];
+    private double baselineSeconds;
     private int steps;
-    private long chosen;
-    private TimeSpan cost;
+    private long chosenAt;
+    private TimeSpan benchmarkTime;
 
     /// <summary>Chooses. Collective.</summary>
     /// <param name="group">The ranks, which always choose the same.</param>
     /// <param name="options">With auto as the common method.</param>
     /// <param name="model">Says which parameters are averaged.</param>
-    public CompressionChoice(ProcessGroup group, CompressionOptions options, nn.Module model)
+    public AutoCompression(ProcessGroup group, CompressionOptions options, nn.Module model)
     {
         (this.group, this.options) = (group, options);
         foreach ((string name, var parameter) in model.named_parameters())
@@ -56,7 +56,7 @@ internal sealed class CompressionChoice
             if (!parameter.requires_grad || options.Rules.Of(name) != CompressionSpec.Auto) continue;
             largestParameter = Math.Max(largestParameter, parameter.numel());
             if (length + parameter.numel() > MaxValues) continue;
-            places.Add(ParameterPlace.Of("", length, parameter.shape));
+            slots.Add(ParameterSlot.Of("", length, parameter.shape));
             length += (int)parameter.numel();
         }
 
@@ -68,33 +68,33 @@ internal sealed class CompressionChoice
 
     /// <summary>Begins anew to learn how long exchanges take, which are others from now on.</summary>
     /// <param name="exchanges">Their number in each step.</param>
-    public void Expect(int exchanges)
+    public void ResetTimings(int exchanges)
     {
-        quickest = new double[exchanges];
-        (steps, expected) = (0, 0);
+        fastestSeconds = new double[exchanges];
+        (steps, baselineSeconds) = (0, 0);
     }
 
     /// <summary>Looks after each step whether the line is still the one that the method was chosen for. Collective.</summary>
     /// <param name="exchanges">How long each exchange of the step took on this rank.</param>
     /// <returns>Whether the method is another one now: after the same step on all ranks.</returns>
-    public bool Review(IEnumerable<TimeSpan> exchanges)
+    public bool ReselectIfNetworkChanged(IEnumerable<TimeSpan> exchanges)
     {
         foreach ((int i, TimeSpan time) in exchanges.Index())
         {
-            quickest[i] = steps == 0 ? time.TotalSeconds : Math.Min(quickest[i], time.TotalSeconds);
+            fastestSeconds[i] = steps == 0 ? time.TotalSeconds : Math.Min(fastestSeconds[i], time.TotalSeconds);
         }
 
         if (++steps < Window) return false;
         steps = 0;
         // Of all ranks, the last to come to an exchange has waited for nothing but the line.
-        double[] minima = [.. quickest, options.Clock.GetElapsedTime(chosen) / cost];
+        double[] minima = [.. fastestSeconds, options.Clock.GetElapsedTime(chosenAt) / benchmarkTime];
         group.AllReduce(minima.AsSpan(), ReduceOperation.Min);
-        double now = TensorPrimitives.Sum<double>(minima.AsSpan(0, quickest.Length));
-        if (expected == 0) expected = now;
-        if (minima[^1] < MinPause || (now <= expected * ChangedLine && now * ChangedLine >= expected)) return false;
+        double now = TensorPrimitives.Sum<double>(minima.AsSpan(0, fastestSeconds.Length));
+        if (baselineSeconds == 0) baselineSeconds = now;
+        if (minima[^1] < MinPause || (now <= baselineSeconds * NetworkChangeFactor && now * NetworkChangeFactor >= baselineSeconds)) return false;
         CompressionSpec before = Method;
         Method = Choose();
-        Expect(quickest.Length);
+        ResetTimings(fastestSeconds.Length);
         return Method != before;
     }
 
@@ -110,8 +110,8 @@ internal sealed class CompressionChoice
             if (seconds[i] * WorthwhileGain < seconds[best]) best = i;
         }
 
-        chosen = options.Clock.GetTimestamp();
-        cost = options.Clock.GetElapsedTime(start, chosen);
+        chosenAt = options.Clock.GetTimestamp();
+        benchmarkTime = options.Clock.GetElapsedTime(start, chosenAt);
         return Candidates[best];
     }
 
@@ -121,7 +121,7 @@ internal sealed class CompressionChoice
     /// <summary>Returns the seconds of one average of a made-up gradient, the waiting for the network and the computing together.</summary>
     private double Measure(CompressionSpec spec)
     {
-        var average = new CompressedAverage(group, spec, options, places, length, index: 0);
+        var average = new CompressedAverage(group, spec, options, slots, length, index: 0);
         var random = new SplitMix64(options.Seed, group.Rank);
         var values = new float[length];
         double best = double.PositiveInfinity;
@@ -132,7 +132,7 @@ internal sealed class CompressionChoice
             group.Barrier();
             long start = options.Clock.GetTimestamp();
             average.Average(values);
-            average.Settle(true);
+            average.FinishStep(true);
             // The first one compiles code and fills an emulated network's bucket.
             if (i > 0) best = Math.Min(best, options.Clock.GetElapsedTime(start).TotalSeconds);
         }

@@ -10,7 +10,7 @@ namespace Skein.Training;
 /// At a meeting, rank 0 receives every model. It averages them in slices that total four models, or 64 KiB per rank if that is more. A rank
 /// that is lost meanwhile counts in the slices that it has sent.
 /// </remarks>
-internal sealed class PushExchange : IDisposable
+internal sealed class PushMixer : IDisposable
 {
     private const string Averaging = "the average of the models";
 
@@ -20,7 +20,7 @@ internal sealed class PushExchange : IDisposable
     private bool hasLostMass;
 
     /// <summary>Accepts the other ranks' pushes of <paramref name="length"/> parameters from now on.</summary>
-    public PushExchange(PushNetwork network, GossipOptions options, int length)
+    public PushMixer(PushNetwork network, GossipOptions options, int length)
     {
         this.network = network;
         IReadOnlyList<int> neighbours = options.Topology.Neighbours(network.WorldSize, options.Seed)[network.Rank];
@@ -43,10 +43,10 @@ internal sealed class PushExchange : IDisposable
     /// <summary>Adds the optimizer's update, starts a push, and writes the parameters for the next step.</summary>
     public void Mix(ReadOnlySpan<float> update, Span<float> parameters)
     {
-        RescaleAfterLoss();
-        Sum.Step(update);
+        RescaleIfPeerWasLost();
+        Sum.AddUpdate(update);
         if (network.WorldSize > 1) sender.Push();
-        Sum.Fold(parameters);
+        Sum.ComputeEstimate(parameters);
     }
 
     /// <summary>Writes the exact mean of the living ranks, from which all continue with a weight of 1. Collective.</summary>
@@ -54,15 +54,15 @@ internal sealed class PushExchange : IDisposable
     {
         Pause(peerExchange);
         WaitForMessages(peerExchange);
-        RescaleAfterLoss();
-        peerExchange.ForgetStop();
+        RescaleIfPeerWasLost();
+        peerExchange.ClearStopRequest();
         // If rank 0 is lost in the next rounds, this estimate is the model to save.
-        Sum.Fold(parameters);
+        Sum.ComputeEstimate(parameters);
         List<FinalAverage> slices = AverageSlices(peerExchange);
-        byte[] answer = broadcast.Run(Averaging, () => FinalAverage.Answer(slices));
-        FinalAverage average = FinalAverage.Decode(answer, Sum.Length, network.WorldSize);
+        byte[] answer = broadcast.Run(Averaging, () => FinalAverage.EncodeResult(slices));
+        FinalAverage average = FinalAverage.DecodeResult(answer, Sum.Length, network.WorldSize);
         average.Mean.CopyTo(parameters);
-        Sum.Begin(parameters);
+        Sum.Reset(parameters);
         return average;
     }
 
@@ -70,7 +70,7 @@ internal sealed class PushExchange : IDisposable
     public void AllowRelays()
     {
         // After a relay, rescaling would also replace the mass that was only sent away.
-        RescaleAfterLoss();
+        RescaleIfPeerWasLost();
         sender.AllowRelays();
     }
 
@@ -92,7 +92,7 @@ internal sealed class PushExchange : IDisposable
     /// <summary>Stops receiving.</summary>
     public void Dispose() => receiver.Dispose();
 
-    private void RescaleAfterLoss()
+    private void RescaleIfPeerWasLost()
     {
         if (Interlocked.Exchange(ref hasLostMass, false)) Sum.Rescale();
     }
@@ -108,7 +108,7 @@ internal sealed class PushExchange : IDisposable
         do
         {
             int length = Math.Min(FinalAverage.SliceLength(mass.Length, network.WorldSize), mass.Length - start);
-            peerExchange.Round(Averaging, FinalAverage.Encode(mass.AsSpan(start, length), weight), all =>
+            peerExchange.RunRound(Averaging, FinalAverage.EncodeContribution(mass.AsSpan(start, length), weight), all =>
             {
                 slices.Add(FinalAverage.OfSlice(all, length));
                 return [];
@@ -123,7 +123,7 @@ internal sealed class PushExchange : IDisposable
     private void WaitForMessages(PeerExchange peerExchange)
     {
         int peers = network.WorldSize;
-        byte[] answer = peerExchange.Scatter("the count of pushed messages", MemoryMarshal.AsBytes(sender.Delivered).ToArray(), all =>
+        byte[] answer = peerExchange.RunScatterRound("the count of pushed messages", MemoryMarshal.AsBytes(sender.Delivered).ToArray(), all =>
         {
             byte[][] byReceiver = [.. all.Select(_ => new byte[peers * Unsafe.SizeOf<Delivery>()])];
             for (int from = 0; from < peers; from++)
@@ -137,9 +137,9 @@ internal sealed class PushExchange : IDisposable
         ReadOnlySpan<Delivery> deliveries = MemoryMarshal.Cast<byte, Delivery>(answer);
         for (int peer = 0; peer < peers; peer++)
         {
-            Delivery here = deliveries[peer];
+            Delivery delivery = deliveries[peer];
             // Messages to an earlier process of this rank will not arrive.
-            if (here.Incarnation == network.Incarnation) receiver.WaitFor(peer, here.Count);
+            if (delivery.Incarnation == network.Incarnation) receiver.WaitFor(peer, delivery.Count);
         }
     }
 }

@@ -6,7 +6,7 @@ using static TorchSharp.torch;
 namespace Skein.Training.Checkpointing;
 
 /// <summary>A <see cref="StateTensor"/> without its values, as ranks tell each other what they have.</summary>
-internal sealed record HeldPart(
+internal sealed record PartMetadata(
     string Name, ScalarType Type, StateRule Rule, int Copy, int Copies, long[] Shape, long[] Starts, long[] Lengths, long First, long Count)
 {
     /// <summary>The same text for the same elements of the same tensor.</summary>
@@ -18,10 +18,10 @@ internal sealed record HeldPart(
     [JsonIgnore]
     public long Bytes => Count * Type.ElementSize();
 
-    public static HeldPart Of(string name, ScalarType type, Placement placement)
+    public static PartMetadata Of(string name, ScalarType type, Placement placement)
     {
         TensorSlice slice = placement.Slice;
-        return new HeldPart(
+        return new PartMetadata(
             name, type, placement.Rule, placement.Index, placement.Count,
             [.. slice.Shape], [.. slice.Starts], [.. slice.Lengths], slice.First, slice.Count);
     }
@@ -39,11 +39,11 @@ internal sealed record HeldPart(
     public bool IsRankCopy => Rule != StateRule.Placed && Copies > 1;
 
     /// <summary>Renumbers a per-rank copy. Ranks describe theirs as copy 0, which makes their descriptions equal.</summary>
-    public HeldPart ShiftCopy(int distance) =>
+    public PartMetadata ShiftCopy(int distance) =>
         IsRankCopy ? new(Name, Type, Rule, Copy + distance, Copies, Shape, Starts, Lengths, First, Count) : this;
 
     // By value, of which arrays have none.
-    public bool Equals(HeldPart? other) =>
+    public bool Equals(PartMetadata? other) =>
         other is not null && Identity == other.Identity && (Type, Rule, Copies) == (other.Type, other.Rule, other.Copies)
         && Shape.SequenceEqual(other.Shape);
 

@@ -9,48 +9,48 @@ namespace Skein.Training;
 /// </summary>
 /// <param name="state">The training state.</param>
 /// <param name="mirror">Backs up a sharded state on other ranks; null for replicas, each of which keeps a copy.</param>
-internal sealed class RecoveryPoints(TrainerState state, StateMirror? mirror) : IDisposable
+internal sealed class RollbackSnapshots(TrainerState state, StateMirror? mirror) : IDisposable
 {
     // Copies may take 2% of the time, like a mirror's, and a millisecond of each step, so that a small model repeats only one.
-    private const int IntervalsPerCost = 50;
-    private static readonly TimeSpan Allowance = TimeSpan.FromMilliseconds(1);
+    private const int IntervalPerCopyDuration = 50;
+    private static readonly TimeSpan FreeCopyDuration = TimeSpan.FromMilliseconds(1);
 
     private LiveState? copy;
-    private TrainingPosition copied;
-    private long lastEnd;
-    private TimeSpan cost;
+    private TrainingPosition copyPosition;
+    private long lastCopyEnd;
+    private TimeSpan copyDuration;
 
     /// <summary>Whether this generation has no point yet.</summary>
     public bool IsEmpty { get; private set; } = true;
 
     /// <summary>Whether this rank asks the others for a new copy.</summary>
-    public bool IsCopyDue => mirror is null && Stopwatch.GetElapsedTime(lastEnd) >= (cost - Allowance) * IntervalsPerCost;
+    public bool IsCopyDue => mirror is null && Stopwatch.GetElapsedTime(lastCopyEnd) >= (copyDuration - FreeCopyDuration) * IntervalPerCopyDuration;
 
     /// <summary>The copy; null if there is none.</summary>
-    public FitSnapshot? Latest => copy is { Parts: var parts } ? new(copied, IsWhole: true, () => parts) : null;
+    public FitSnapshot? Latest => copy is { Parts: var parts } ? new(copyPosition, IsFull: true, () => parts) : null;
 
     /// <summary>Returns whether the mirror is due, which all ranks know alike.</summary>
-    public bool IsMirrorDue(long tick) => mirror?.IsDue(tick) == true;
+    public bool IsMirrorDue(long logicalTime) => mirror?.IsDue(logicalTime) == true;
 
     /// <summary>Keeps the state of the mark. Collective.</summary>
-    /// <param name="tick">The boundary.</param>
+    /// <param name="logicalTime">The boundary.</param>
     /// <param name="waits">Whether a failure right after the call must already return here.</param>
-    public void Capture(long tick, bool waits)
+    public void Capture(long logicalTime, bool waits)
     {
         IsEmpty = false;
         if (mirror is not null)
         {
-            mirror.Snapshot(tick, state.Snapshot);
+            mirror.Snapshot(logicalTime, state.Snapshot);
             if (waits) mirror.Wait();
             return;
         }
 
         long start = Stopwatch.GetTimestamp();
         copy?.Dispose();
-        copy = LiveState.Of(state.Snapshot(), state.Position.TotalSteps);
-        copied = state.Position;
-        lastEnd = Stopwatch.GetTimestamp();
-        cost = Stopwatch.GetElapsedTime(start, lastEnd);
+        copy = LiveState.CopyFrom(state.Snapshot(), state.Position.TotalSteps);
+        copyPosition = state.Position;
+        lastCopyEnd = Stopwatch.GetTimestamp();
+        copyDuration = Stopwatch.GetElapsedTime(start, lastCopyEnd);
     }
 
     public void Dispose() => copy?.Dispose();

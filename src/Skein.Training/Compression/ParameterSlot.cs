@@ -9,15 +9,15 @@ namespace Skein.Training.Compression;
 /// <param name="Offset">Where it begins.</param>
 /// <param name="Rows">Those of the matrix.</param>
 /// <param name="Columns">Those of the matrix.</param>
-internal readonly record struct ParameterPlace(string Name, long[] Shape, int Offset, int Rows, int Columns)
+internal readonly record struct ParameterSlot(string Name, long[] Shape, int Offset, int Rows, int Columns)
 {
     public int Length => Rows * Columns;
 
-    public static ParameterPlace Of(string name, long offset, long[] shape)
+    public static ParameterSlot Of(string name, long offset, long[] shape)
     {
         long rows = shape.Length < 2 ? 1 : shape[0];
         long columns = 1;
         foreach (long size in shape[(shape.Length < 2 ? 0 : 1)..]) columns *= size;
-        return new ParameterPlace(name, shape, checked((int)offset), checked((int)rows), checked((int)columns));
+        return new ParameterSlot(name, shape, checked((int)offset), checked((int)rows), checked((int)columns));
     }
 }

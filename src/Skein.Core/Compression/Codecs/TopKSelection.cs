@@ -12,7 +12,7 @@ namespace Skein.Training.Compression.Codecs;
 /// selection"): what reaches the lower one is collected, and the exact border sought among the few between both. Where the
 /// sample misled, more is searched.
 /// </remarks>
-internal readonly ref struct Largest : IDisposable
+internal readonly ref struct TopKSelection : IDisposable
 {
     private const int LargestSample = 1 << 14;
     private const int ValuesPerSample = 64;
@@ -25,7 +25,7 @@ internal readonly ref struct Largest : IDisposable
     /// <summary>
     /// Finds the <paramref name="wanted"/> values of largest magnitude; of equal ones at the border the first. Zeros are left out.
     /// </summary>
-    public Largest(ReadOnlySpan<float> values, int wanted)
+    public TopKSelection(ReadOnlySpan<float> values, int wanted)
     {
         // A vector is stored whole, whatever part of it was wanted.
         indices = ArrayPool<int>.Shared.Rent(values.Length + Vector512<uint>.Count);
@@ -33,16 +33,16 @@ internal readonly ref struct Largest : IDisposable
         if (wanted == 0) return;
         uint[] scratch = ArrayPool<uint>.Shared.Rent(Math.Max(values.Length, LargestSample));
         // As integers, magnitudes of finite values have the same order.
-        ReadOnlySpan<uint> all = MemoryMarshal.Cast<float, uint>(values);
-        (uint lower, uint upper) = Enclose(all, wanted, scratch);
-        count = Collect(all, lower);
+        ReadOnlySpan<uint> valueBits = MemoryMarshal.Cast<float, uint>(values);
+        (uint lower, uint upper) = EstimateThresholdBounds(valueBits, wanted, scratch);
+        count = Collect(valueBits, lower);
         if (count < wanted && lower > 1)
         {
-            count = Collect(all, 1);
+            count = Collect(valueBits, 1);
             upper = lower - 1;
         }
 
-        if (count > wanted) count = Cut(wanted, upper, scratch);
+        if (count > wanted) count = TrimToLargest(wanted, upper, scratch);
         ArrayPool<uint>.Shared.Return(scratch);
     }
 
@@ -59,15 +59,15 @@ internal readonly ref struct Largest : IDisposable
     }
 
     /// <summary>Returns bounds, from 1 up, between which the border is likely.</summary>
-    private static (uint Lower, uint Upper) Enclose(ReadOnlySpan<uint> all, int wanted, Span<uint> scratch)
+    private static (uint Lower, uint Upper) EstimateThresholdBounds(ReadOnlySpan<uint> valueBits, int wanted, Span<uint> scratch)
     {
-        Span<uint> sample = scratch[..Math.Min(all.Length / ValuesPerSample, LargestSample)];
+        Span<uint> sample = scratch[..Math.Min(valueBits.Length / ValuesPerSample, LargestSample)];
         if (sample.IsEmpty) return (1, MagnitudeMask);
-        int stride = all.Length / sample.Length;
-        for (int i = 0; i < sample.Length; i++) sample[i] = all[(int)(((long)i * stride) + (i * 7919L % stride))] & MagnitudeMask;
+        int stride = valueBits.Length / sample.Length;
+        for (int i = 0; i < sample.Length; i++) sample[i] = valueBits[(int)(((long)i * stride) + (i * 7919L % stride))] & MagnitudeMask;
 
         // The rank in the sample is nearly Poisson distributed: four deviations, and a little for small numbers.
-        double rank = (double)wanted / all.Length * sample.Length;
+        double rank = (double)wanted / valueBits.Length * sample.Length;
         double margin = (4 * Math.Sqrt(rank)) + 8;
         int low = (int)(rank + margin), high = (int)(rank - margin);
         if (low >= sample.Length) return (1, MagnitudeMask);
@@ -78,60 +78,60 @@ internal readonly ref struct Largest : IDisposable
 
     /// <summary>Takes the values whose magnitude is at least <paramref name="bound"/>.</summary>
     /// <returns>How many there are.</returns>
-    private int Collect(ReadOnlySpan<uint> all, uint bound)
+    private int Collect(ReadOnlySpan<uint> valueBits, uint bound)
     {
-        int found = 0, i = 0;
+        int collected = 0, i = 0;
 #if NET10_0_OR_GREATER
         if (Avx512F.IsSupported)
         {
-            for (; i <= all.Length - Vector512<uint>.Count; i += Vector512<uint>.Count)
+            for (; i <= valueBits.Length - Vector512<uint>.Count; i += Vector512<uint>.Count)
             {
-                Vector512<uint> next = Vector512.Create(all[i..]);
+                Vector512<uint> next = Vector512.Create(valueBits[i..]);
                 Vector512<uint> reached = Vector512.GreaterThanOrEqual(next & Vector512.Create(MagnitudeMask), Vector512.Create(bound));
-                Avx512F.Compress(Vector512<uint>.Zero, reached, next).CopyTo(bits, found);
+                Avx512F.Compress(Vector512<uint>.Zero, reached, next).CopyTo(bits, collected);
                 Avx512F.Compress(Vector512<int>.Zero, reached.AsInt32(), Vector512<int>.Indices + Vector512.Create(i))
-                    .CopyTo(indices, found);
-                found += BitOperations.PopCount(reached.ExtractMostSignificantBits());
+                    .CopyTo(indices, collected);
+                collected += BitOperations.PopCount(reached.ExtractMostSignificantBits());
             }
         }
 #endif
 
         // No branch depends on the values: it could not be predicted.
-        for (; i < all.Length; i++)
+        for (; i < valueBits.Length; i++)
         {
-            bits[found] = all[i];
-            indices[found] = i;
-            found += (all[i] & MagnitudeMask) >= bound ? 1 : 0;
+            bits[collected] = valueBits[i];
+            indices[collected] = i;
+            collected += (valueBits[i] & MagnitudeMask) >= bound ? 1 : 0;
         }
 
-        return found;
+        return collected;
     }
 
     /// <summary>Leaves of the collected values, which are too many, the wanted ones.</summary>
-    private int Cut(int wanted, uint upper, Span<uint> scratch)
+    private int TrimToLargest(int wanted, uint upper, Span<uint> scratch)
     {
-        int found = count, above = 0;
-        for (int i = 0; i < found; i++) above += (bits[i] & MagnitudeMask) > upper ? 1 : 0;
+        int collected = count, above = 0;
+        for (int i = 0; i < collected; i++) above += (bits[i] & MagnitudeMask) > upper ? 1 : 0;
         bool isAbove = above >= wanted;
         int between = 0;
-        for (int i = 0; i < found; i++)
+        for (int i = 0; i < collected; i++)
         {
             uint magnitude = bits[i] & MagnitudeMask;
             scratch[between] = magnitude;
             between += (magnitude > upper) == isAbove ? 1 : 0;
         }
 
-        uint border = NthLargest(scratch[..between], isAbove ? wanted : wanted - above);
-        int atBorder = wanted;
-        for (int i = 0; i < found; i++) atBorder -= (bits[i] & MagnitudeMask) > border ? 1 : 0;
+        uint threshold = NthLargest(scratch[..between], isAbove ? wanted : wanted - above);
+        int tiesToSelect = wanted;
+        for (int i = 0; i < collected; i++) tiesToSelect -= (bits[i] & MagnitudeMask) > threshold ? 1 : 0;
         int selected = 0;
-        for (int i = 0; i < found; i++)
+        for (int i = 0; i < collected; i++)
         {
             uint magnitude = bits[i] & MagnitudeMask;
             bits[selected] = bits[i];
             indices[selected] = indices[i];
-            if (magnitude == border) selected += atBorder-- > 0 ? 1 : 0;
-            else selected += magnitude > border ? 1 : 0;
+            if (magnitude == threshold) selected += tiesToSelect-- > 0 ? 1 : 0;
+            else selected += magnitude > threshold ? 1 : 0;
         }
 
         return selected;

@@ -7,25 +7,25 @@ namespace Skein.Training.Checkpointing;
 /// <remarks>
 /// Above 32 ranks, per-rank copies and slices of less than 1/32 of their tensor have one checksum, and are read whole.
 /// </remarks>
-internal static class BlockSums
+internal static class BlockChecksums
 {
     public const int MaxBlocks = 32;
 
-    private const long Unit = 16 << 10;
+    private const long BlockAlignment = 16 << 10;
 
     /// <summary>The length of each block but the last, in a slice of so many bytes.</summary>
-    public static long BlockBytes(long bytes) => (((bytes - 1) / (MaxBlocks * Unit)) + 1) * Unit;
+    public static long BlockBytes(long bytes) => (((bytes - 1) / (MaxBlocks * BlockAlignment)) + 1) * BlockAlignment;
 
     /// <summary>The number of blocks, 1 or more.</summary>
     public static int Count(long bytes) => (int)((bytes - 1) / BlockBytes(bytes)) + 1;
 
     /// <summary>Returns those of a slice in memory.</summary>
-    public static unsafe uint[] Of(byte* memory, long bytes)
+    public static unsafe uint[] Compute(byte* memory, long bytes)
     {
-        var sums = new uint[Count(bytes)];
+        var checksums = new uint[Count(bytes)];
         long block = BlockBytes(bytes);
-        uint sum = 0;
-        for (int i = 0; i < sums.Length; i++) sums[i] = sum = Crc32C.Of(memory + (i * block), Math.Min(block, bytes - (i * block)), sum);
-        return sums;
+        uint checksum = 0;
+        for (int i = 0; i < checksums.Length; i++) checksums[i] = checksum = Crc32C.Of(memory + (i * block), Math.Min(block, bytes - (i * block)), checksum);
+        return checksums;
     }
 }

@@ -11,37 +11,37 @@ namespace Skein.Collectives.Rendezvous;
 /// A worker is dropped after missing heartbeats for 1/150 of <c>SKEIN_TIMEOUT_SECONDS</c>, clamped to 1–10 seconds. If its heartbeats were
 /// regular and no other worker is missing, the limit is four times its longest recent interval, half a second in a small job.
 /// </remarks>
-internal sealed class Punctuality
+internal sealed class AdaptiveTimeout
 {
     // Fewer say nothing.
     private const int MinSigns = 50;
 
     // With ten signs a second, a delay counts half after half a minute.
-    private const double Fading = 0.998;
+    private const double Decay = 0.998;
 
     // With ten signs a second, this outlasts a packet that TCP sends again.
     private const int Margin = 4;
 
-    private static readonly ConditionalWeakTable<TimeProvider, Punctuality> ByClock = [];
+    private static readonly ConditionalWeakTable<TimeProvider, AdaptiveTimeout> ByClock = [];
 
     private readonly Lock gate = new();
-    private TimeSpan longest;
-    private long signs;
+    private TimeSpan longestGap;
+    private long heartbeats;
 
     /// <summary>Returns that of the process with this clock. It outlasts the generations.</summary>
-    public static Punctuality Of(TimeProvider clock) => ByClock.GetValue(clock, static _ => new Punctuality());
+    public static AdaptiveTimeout Of(TimeProvider clock) => ByClock.GetValue(clock, static _ => new AdaptiveTimeout());
 
     /// <summary>Counts a sign, and returns the time after which the next one is overdue.</summary>
     /// <param name="gap">The time since the sign before.</param>
-    /// <param name="silence">The longest that anybody waits.</param>
-    public TimeSpan Promise(TimeSpan gap, TimeSpan silence)
+    /// <param name="silenceTimeout">The longest that anybody waits.</param>
+    public TimeSpan RecordHeartbeat(TimeSpan gap, TimeSpan silenceTimeout)
     {
         lock (gate)
         {
-            longest *= Fading;
+            longestGap *= Decay;
             // Beyond that it was an absence, for which nobody would have waited, and no delay.
-            if (gap > longest && gap < silence) longest = gap;
-            return ++signs >= MinSigns && Margin * longest < silence ? Margin * longest : silence;
+            if (gap > longestGap && gap < silenceTimeout) longestGap = gap;
+            return ++heartbeats >= MinSigns && Margin * longestGap < silenceTimeout ? Margin * longestGap : silenceTimeout;
         }
     }
 }

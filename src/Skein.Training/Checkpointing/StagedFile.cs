@@ -10,18 +10,18 @@ namespace Skein.Training.Checkpointing;
 /// A rank's file of a checkpoint in memory, byte for byte: training waits only until its tensors are copied here. The memory is used again
 /// for the next checkpoint of the same plan. Not thread-safe.
 /// </summary>
-internal sealed unsafe class PartImage : IDisposable
+internal sealed unsafe class StagedFile : IDisposable
 {
     private readonly IReadOnlyList<PlannedSlice> slices;
-    private readonly IReadOnlyList<SafeTensor> places;
-    private readonly long values;
+    private readonly IReadOnlyList<SafeTensor> entries;
+    private readonly long valuesOffset;
     private byte* memory;
 
-    public PartImage(IReadOnlyList<PlannedSlice> slices)
+    public StagedFile(IReadOnlyList<PlannedSlice> slices)
     {
         this.slices = slices;
         long end = 0;
-        places =
+        entries =
         [
             .. slices.Select(slice =>
             {
@@ -30,9 +30,9 @@ internal sealed unsafe class PartImage : IDisposable
                 return new SafeTensor(slice.Key, slice.Part.Type, [.. slice.Box.Lengths], begin, end);
             }),
         ];
-        byte[] header = SafeTensorsHeader.Write(places);
-        values = sizeof(ulong) + header.Length;
-        Length = values + end;
+        byte[] header = SafeTensorsHeader.Write(entries);
+        valuesOffset = sizeof(ulong) + header.Length;
+        Length = valuesOffset + end;
         memory = NativePages.Allocate((nint)Length);
         BinaryPrimitives.WriteUInt64LittleEndian(new Span<byte>(memory, sizeof(ulong)), (ulong)header.Length);
         header.CopyTo(new Span<byte>(memory + sizeof(ulong), header.Length));
@@ -46,24 +46,24 @@ internal sealed unsafe class PartImage : IDisposable
     public void CopyValues(Func<int, Tensor> valueOf)
     {
         using var noGradient = no_grad();
-        foreach ((PlannedSlice slice, SafeTensor place) in slices.Zip(places))
+        foreach ((PlannedSlice slice, SafeTensor entry) in slices.Zip(entries))
         {
-            if (place.End == place.Begin) continue;
+            if (entry.End == entry.Begin) continue;
             using var scope = NewDisposeScope();
             Tensor source = HostStaging.ToHost(valueOf(slice.Index));
             Buffer.MemoryCopy(
-                (byte*)HostStaging.Address(source) + (slice.From * source.ElementSize), memory + values + place.Begin,
-                place.End - place.Begin, place.End - place.Begin);
+                (byte*)HostStaging.Address(source) + (slice.From * source.ElementSize), memory + valuesOffset + entry.Begin,
+                entry.End - entry.Begin, entry.End - entry.Begin);
         }
     }
 
     /// <summary>The checksums of each slice, in order.</summary>
-    public uint[] Checksums()
+    public uint[] ComputeChecksums()
     {
         List<uint> checksums = [];
-        foreach ((PlannedSlice slice, SafeTensor place) in slices.Zip(places))
+        foreach ((PlannedSlice slice, SafeTensor entry) in slices.Zip(entries))
         {
-            uint[] blocks = BlockSums.Of(memory + values + place.Begin, place.End - place.Begin);
+            uint[] blocks = BlockChecksums.Compute(memory + valuesOffset + entry.Begin, entry.End - entry.Begin);
             checksums.AddRange(slice.HasBlocks ? blocks : blocks[^1..]);
         }
 
@@ -74,14 +74,14 @@ internal sealed unsafe class PartImage : IDisposable
     /// <param name="mustBeFinite">The names of the tensors that are known not to be masks; null if none is.</param>
     public bool HasNonFiniteWeights(IReadOnlySet<string>? mustBeFinite)
     {
-        foreach ((PlannedSlice slice, SafeTensor place) in slices.Zip(places))
+        foreach ((PlannedSlice slice, SafeTensor entry) in slices.Zip(entries))
         {
-            HeldPart part = slice.Part;
+            PartMetadata part = slice.Part;
             bool isWeight = part.Name.Split('.') is ["model", ..] or ["strategy", "table", ..];
             // The model ends with the buffers of the first rank.
             if (!isWeight || slice is { Part.Rule: StateRule.PerRank, Copy: > 0 }) continue;
             bool mayBeMask = mustBeFinite?.Contains(part.Name) != true;
-            if (NonFiniteScan.Finds(memory + values + place.Begin, place.End - place.Begin, part.Type, mayBeMask)) return true;
+            if (NonFiniteScan.ContainsNonFinite(memory + valuesOffset + entry.Begin, entry.End - entry.Begin, part.Type, mayBeMask)) return true;
         }
 
         return false;

@@ -5,7 +5,7 @@ using static TorchSharp.torch;
 namespace Skein.Training;
 
 /// <summary>The ids of a vocabulary that one rank has: a run of them, one longer on the first ranks where they do not divide.</summary>
-internal readonly struct VocabularyPart(TensorCollectives collectives, long vocabulary)
+internal readonly struct VocabularyShard(TensorCollectives collectives, long vocabulary)
 {
     public long Start { get; } = EvenParts.Start(vocabulary, collectives.WorldSize, collectives.Rank);
 
@@ -15,11 +15,11 @@ internal readonly struct VocabularyPart(TensorCollectives collectives, long voca
     /// <param name="ids">Ids in the whole vocabulary.</param>
     /// <param name="ignored">An id outside the vocabulary that is treated as 0.</param>
     /// <exception cref="ArgumentOutOfRangeException">An id is not in the vocabulary; the same on all ranks.</exception>
-    public (Tensor Local, Tensor Elsewhere) Locate(Tensor ids, long? ignored = null)
+    public (Tensor Local, Tensor IsOnOtherRank) Locate(Tensor ids, long? ignored = null)
     {
-        Tensor known = PinnedMemory.PreferHost(ids);
-        if (ignored is { } id) (ids, known) = (ids.masked_fill(ids.eq(id), 0), known.masked_fill(known.eq(id), 0));
-        (long smallest, long largest) = ids.numel() == 0 ? (0, 0) : (known.min().ToInt64(), known.max().ToInt64());
+        Tensor hostIds = PinnedMemory.PreferHost(ids);
+        if (ignored is { } id) (ids, hostIds) = (ids.masked_fill(ids.eq(id), 0), hostIds.masked_fill(hostIds.eq(id), 0));
+        (long smallest, long largest) = ids.numel() == 0 ? (0, 0) : (hostIds.min().ToInt64(), hostIds.max().ToInt64());
         if (smallest < 0 || largest >= vocabulary)
         {
             throw new ArgumentOutOfRangeException(
@@ -28,7 +28,7 @@ internal readonly struct VocabularyPart(TensorCollectives collectives, long voca
         }
 
         Tensor local = ids - Start;
-        Tensor elsewhere = local.lt(0).logical_or(local.ge(Length));
-        return (local.masked_fill_(elsewhere, 0), elsewhere);
+        Tensor isOnOtherRank = local.lt(0).logical_or(local.ge(Length));
+        return (local.masked_fill_(isOnOtherRank, 0), isOnOtherRank);
     }
 }

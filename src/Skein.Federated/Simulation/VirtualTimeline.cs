@@ -11,11 +11,11 @@ namespace Skein.Federated;
 /// <param name="perRound">How many train at once.</param>
 /// <param name="dropout">The probability that one sends no update.</param>
 /// <param name="profiles">What each is like; null: all are alike.</param>
-/// <param name="seconds">How long each trains.</param>
-internal sealed class Timeline(
-    long seed, int clients, int perRound, double dropout, Func<int, ClientProfile>? profiles, Func<int, double> seconds)
+/// <param name="trainingSeconds">How long each trains.</param>
+internal sealed class VirtualTimeline(
+    long seed, int clients, int perRound, double dropout, Func<int, ClientProfile>? profiles, Func<int, double> trainingSeconds)
 {
-    private readonly PriorityQueue<Begun, (double End, int Client)> training = new();
+    private readonly PriorityQueue<RunningClient, (double End, int Client)> training = new();
     private readonly HashSet<int> busy = [];
     private double now;
 
@@ -23,16 +23,16 @@ internal sealed class Timeline(
     /// <param name="drawn">Who begins, and which of them drop out.</param>
     /// <param name="model">What they begin with.</param>
     /// <param name="max">For how many it waits; it goes on with fewer when the others have dropped out.</param>
-    public Turn Wait(IReadOnlyList<(int Client, bool DropsOut)> drawn, float[] model, int max)
+    public RoundSelection RunSynchronous(IReadOnlyList<(int Client, bool DropsOut)> drawn, float[] model, int max)
     {
-        (int Client, double Seconds)[] first =
+        (int Client, double Seconds)[] finishers =
         [
-            .. drawn.Where(static entry => !entry.DropsOut).Select(entry => (entry.Client, Seconds: seconds(entry.Client)))
+            .. drawn.Where(static entry => !entry.DropsOut).Select(entry => (entry.Client, Seconds: trainingSeconds(entry.Client)))
                 .OrderBy(static entry => entry.Seconds).ThenBy(static entry => entry.Client).Take(max),
         ];
-        if (first.Length > 0) now += first[^1].Seconds;
-        int[] asked = [.. drawn.Select(static entry => entry.Client)], arrived = [.. first.Select(static entry => entry.Client).Order()];
-        return new Turn(asked, [.. asked.Except(arrived)], [.. arrived.Select(client => new Arrival(client, model, 0))], now)
+        if (finishers.Length > 0) now += finishers[^1].Seconds;
+        int[] selected = [.. drawn.Select(static entry => entry.Client)], arrived = [.. finishers.Select(static entry => entry.Client).Order()];
+        return new RoundSelection(selected, [.. selected.Except(arrived)], [.. arrived.Select(client => new Arrival(client, model, 0))], now)
         {
             Late = drawn.Count(static entry => !entry.DropsOut) - arrived.Length,
         };
@@ -42,7 +42,7 @@ internal sealed class Timeline(
     /// <param name="round">The round's number.</param>
     /// <param name="model">What those begin with who begin now.</param>
     /// <param name="updates">How many are waited for; fewer come when nobody trains any more.</param>
-    public Turn Collect(int round, float[] model, int updates)
+    public RoundSelection RunBuffered(int round, float[] model, int updates)
     {
         // Whoever is not done with it when the round ends has to find it as it is.
         float[] newest = [.. model];
@@ -56,18 +56,18 @@ internal sealed class Timeline(
             while (training.Count < perRound && next.TryDequeue(out (int Client, bool DropsOut) one))
             {
                 busy.Add(one.Client);
-                training.Enqueue(new Begun(one.DropsOut, newest, round), (now + seconds(one.Client), one.Client));
+                training.Enqueue(new RunningClient(one.DropsOut, newest, round), (now + trainingSeconds(one.Client), one.Client));
             }
 
-            if (!training.TryDequeue(out Begun begun, out (double End, int Client) done)) break;
+            if (!training.TryDequeue(out RunningClient running, out (double End, int Client) done)) break;
             now = done.End;
             busy.Remove(done.Client);
-            if (begun.DropsOut) dropped.Add(done.Client);
-            else arrivals.Add(new Arrival(done.Client, begun.Model, round - begun.Round));
+            if (running.DropsOut) dropped.Add(done.Client);
+            else arrivals.Add(new Arrival(done.Client, running.Model, round - running.Round));
         }
 
-        IEnumerable<int> asked = drawn[..^next.Count].Select(static entry => entry.Client).Order();
-        return new Turn([.. asked], [.. dropped.Order()], [.. arrivals.OrderBy(static one => one.Client)], now);
+        IEnumerable<int> selected = drawn[..^next.Count].Select(static entry => entry.Client).Order();
+        return new RoundSelection([.. selected], [.. dropped.Order()], [.. arrivals.OrderBy(static one => one.Client)], now);
     }
 
     /// <summary>
@@ -84,8 +84,8 @@ internal sealed class Timeline(
         for (int client = 0; client < clients; client++)
         {
             ClientProfile? profile = profiles?.Invoke(client);
-            double reached = random.NextDouble(), key = Math.Log(1 - random.NextDouble()) / (profile?.Weight ?? 1);
-            if (busy.Contains(client) || reached >= (profile?.Availability ?? 1)) continue;
+            double availabilityDraw = random.NextDouble(), key = Math.Log(1 - random.NextDouble()) / (profile?.Weight ?? 1);
+            if (busy.Contains(client) || availabilityDraw >= (profile?.Availability ?? 1)) continue;
             if (drawn.Count < count) drawn.Enqueue(client, key);
             else drawn.EnqueueDequeue(client, key);
         }
@@ -93,15 +93,15 @@ internal sealed class Timeline(
         return ClientSampler.DropOut(ref random, [.. drawn.UnorderedItems.Select(static item => item.Element).Order()], dropout);
     }
 
-    private readonly record struct Begun(bool DropsOut, float[] Model, int Round);
+    private readonly record struct RunningClient(bool DropsOut, float[] Model, int Round);
 }
 
 /// <summary>The events until the server makes the next model.</summary>
-/// <param name="Asked">The clients that have got a model, in ascending order.</param>
+/// <param name="Selected">The clients that have got a model, in ascending order.</param>
 /// <param name="Dropped">Those whose updates have not come, or too late.</param>
 /// <param name="Arrivals">Whose updates have come, in the order of their numbers.</param>
 /// <param name="Seconds">The virtual time at its end.</param>
-internal sealed record Turn(IReadOnlyList<int> Asked, IReadOnlyList<int> Dropped, IReadOnlyList<Arrival> Arrivals, double Seconds)
+internal sealed record RoundSelection(IReadOnlyList<int> Selected, IReadOnlyList<int> Dropped, IReadOnlyList<Arrival> Arrivals, double Seconds)
 {
     /// <summary>The number of the dropped whose updates come too late.</summary>
     public int Late { get; init; }

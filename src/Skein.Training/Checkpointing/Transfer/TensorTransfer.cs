@@ -8,37 +8,37 @@ namespace Skein.Training.Checkpointing;
 /// <param name="Target">The rank that receives them.</param>
 /// <param name="Parts">Their descriptions, which every rank knows.</param>
 /// <param name="Tensors">The sender's values, or the target's buffers. Other ranks need none.</param>
-internal sealed record StateShipment(int Sender, int Target, PartDescription[] Parts, StateTensor[]? Tensors)
+internal sealed record TensorTransfer(int Sender, int Target, PartDescription[] Parts, StateTensor[]? Tensors)
 {
     /// <summary>
     /// Runs all shipments concurrently. The group synchronizes whenever a rank has sent or received
-    /// <see cref="TransferPace.StretchBytes"/>, so that idle ranks do not time out. Collective.
+    /// <see cref="PeriodicBarrier.IntervalBytes"/>, so that idle ranks do not time out. Collective.
     /// </summary>
-    public static void DeliverAll(ProcessGroup group, List<StateShipment> shipments)
+    public static void RunAll(ProcessGroup group, List<TensorTransfer> transfers)
     {
         var sent = new long[group.WorldSize];
         var received = new long[group.WorldSize];
         List<CollectiveHandle> sends = [];
         List<(Tensor Buffer, int Sender)> receives = [];
-        foreach (((int sender, int target, PartDescription[] parts, StateTensor[]? tensors), int position) in Interleave(shipments))
+        foreach (((int sender, int target, PartDescription[] parts, StateTensor[]? tensors), int position) in Interleave(transfers))
         {
-            if (Math.Max(sent[sender], received[target]) >= TransferPace.StretchBytes)
+            if (Math.Max(sent[sender], received[target]) >= PeriodicBarrier.IntervalBytes)
             {
-                CompleteStretch();
+                CompletePending();
                 group.Barrier();
             }
 
             sent[sender] += parts[position].Held.Bytes;
             received[target] += parts[position].Held.Bytes;
-            if (sender == group.Rank) sends.AddRange(StateMessages.Post(tensors![position].Value, new(group, target)));
+            if (sender == group.Rank) sends.AddRange(StateMessages.BeginSend(tensors![position].Value, new(group, target)));
             if (target == group.Rank) receives.Add((tensors![position].Value, sender));
         }
 
-        CompleteStretch();
+        CompletePending();
 
-        void CompleteStretch()
+        void CompletePending()
         {
-            foreach ((Tensor buffer, int sender) in receives) StateMessages.Pass(buffer, new(group, sender), null);
+            foreach ((Tensor buffer, int sender) in receives) StateMessages.Relay(buffer, new(group, sender), null);
             foreach (CollectiveHandle send in sends) send.Wait();
             receives.Clear();
             sends.Clear();
@@ -48,14 +48,14 @@ internal sealed record StateShipment(int Sender, int Target, PartDescription[] P
     }
 
     /// <summary>Lists the first tensor of every shipment, then the second, and so on, which keeps all links busy in a stretch.</summary>
-    private static IEnumerable<(StateShipment Shipment, int Position)> Interleave(List<StateShipment> shipments)
+    private static IEnumerable<(TensorTransfer Shipment, int Position)> Interleave(List<TensorTransfer> transfers)
     {
-        int longest = shipments.Select(static shipment => shipment.Parts.Length).DefaultIfEmpty().Max();
+        int longest = transfers.Select(static transfer => transfer.Parts.Length).DefaultIfEmpty().Max();
         for (int position = 0; position < longest; position++)
         {
-            foreach (StateShipment shipment in shipments)
+            foreach (TensorTransfer transfer in transfers)
             {
-                if (position < shipment.Parts.Length) yield return (shipment, position);
+                if (position < transfer.Parts.Length) yield return (transfer, position);
             }
         }
     }

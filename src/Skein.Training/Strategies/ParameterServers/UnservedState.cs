@@ -15,7 +15,7 @@ namespace Skein.Training;
 /// The part of a model that servers do not hold: its buffers, and frozen parameters of other types. All workers get those of the first one,
 /// bit by bit; usually they have them, as after one seed, and nothing has to travel but digests. To be disposed by the thread that made it.
 /// </summary>
-internal sealed class FixedState : IDisposable
+internal sealed class UnservedState : IDisposable
 {
     private const string StorageKey = "fixed state";
     private const int PieceBytes = 1 << 20;
@@ -24,17 +24,17 @@ internal sealed class FixedState : IDisposable
     private readonly int worker;
     private readonly (string Name, Tensor Value)[] state;
     private readonly string description;
-    private readonly byte[] form;
+    private readonly byte[] layoutDigest;
     private readonly byte[] digest;
 
-    private FixedState(int worker, IEnumerable<(string Name, Tensor Value)> state, IEnumerable<string> frozen)
+    private UnservedState(int worker, IEnumerable<(string Name, Tensor Value)> state, IEnumerable<string> frozen)
     {
         this.worker = worker;
         this.state = [.. state];
         description = string.Join(';', this.state.Select(Describe).Concat(frozen));
-        form = SHA256.HashData(Encoding.UTF8.GetBytes(description));
+        layoutDigest = SHA256.HashData(Encoding.UTF8.GetBytes(description));
         using var hash = IncrementalHash.CreateHash(HashAlgorithmName.SHA256);
-        hash.AppendData(form);
+        hash.AppendData(layoutDigest);
         foreach ((_, Tensor value) in this.state) TensorStream.Write(value, hash.AppendData);
         digest = hash.GetHashAndReset();
     }
@@ -45,32 +45,32 @@ internal sealed class FixedState : IDisposable
     private Tensor[] Values => [.. state.Select(static entry => entry.Value)];
 
     /// <summary>All of a model's, and which of the parameters that servers hold are frozen.</summary>
-    public static FixedState Of(nn.Module model, HeldParameters held, int worker) => new(
+    public static UnservedState Of(nn.Module model, HeldParameters held, int worker) => new(
         worker,
-        ModelParameters.Of(model).Where(static entry => !HeldParameters.CanBe(entry.Parameter))
+        ModelParameters.Of(model).Where(static entry => !HeldParameters.CanBeHeld(entry.Parameter))
             .Select(static entry => (entry.Name, (Tensor)entry.Parameter))
             .Concat(model.named_buffers().Select(static entry => (entry.name, entry.buffer))),
         held.All.Where(static entry => !entry.Parameter.requires_grad).Select(static entry => $"{entry.Name} frozen")
             .Concat(DescribeLoraBase(model)));
 
     /// <summary>A model's buffers.</summary>
-    public static FixedState OfBuffers(nn.Module model, int worker) =>
+    public static UnservedState OfBuffers(nn.Module model, int worker) =>
         new(worker, model.named_buffers().Select(static entry => (entry.name, entry.buffer)), []);
 
     /// <summary>Takes over that of the first worker that takes part. Collective.</summary>
-    /// <param name="addUp">Adds values up over all workers that take part.</param>
+    /// <param name="allReduce">Adds values up over all workers that take part.</param>
     /// <exception cref="ParameterServerException">This worker's is of another form.</exception>
-    public void Unify(Func<double[], SumResult> addUp)
+    public void BroadcastIfDifferent(Func<double[], SumResult> allReduce)
     {
-        double[] words = [.. Words(form, sizeof(ushort)), .. Words(digest, sizeof(ushort))];
-        SumResult all = addUp([.. words, .. words.Select(static word => word * word)]);
+        double[] words = [.. SplitIntoWords(layoutDigest, sizeof(ushort)), .. SplitIntoWords(digest, sizeof(ushort))];
+        SumResult all = allReduce([.. words, .. words.Select(static word => word * word)]);
         int first = all.Workers[0], count = all.Workers.Count;
         if (AreEqual(all.Sums, words.Length, count)) return;
-        byte[] told = (byte[])form.Clone();
-        Send(told, first, addUp);
-        CheckForm(told, first);
+        byte[] reference = (byte[])layoutDigest.Clone();
+        BroadcastBytes(reference, first, allReduce);
+        CheckLayout(reference, first);
         byte[] values = worker == first ? TensorBytes.Read(Values) : new byte[TensorBytes.Length(Values)];
-        Send(values, first, addUp);
+        BroadcastBytes(values, first, allReduce);
         if (worker != first) TensorBytes.Write(Values, values);
     }
 
@@ -88,36 +88,36 @@ internal sealed class FixedState : IDisposable
     {
         foreach ((int index, byte[] piece) in TensorBytes.Read(Values).Chunk(PieceBytes).Index())
         {
-            coordinator.KeepAsync(Piece(index), piece).Block();
+            coordinator.KeepAsync(KeyOfPiece(index), piece).Block();
         }
 
         // Last, so that who sees it finds the rest.
-        coordinator.KeepAsync(StorageKey, (byte[])[.. digest, .. form]).Block();
+        coordinator.KeepAsync(StorageKey, (byte[])[.. digest, .. layoutDigest]).Block();
     }
 
     private void Fetch(CoordinatorClient coordinator)
     {
-        byte[] told = coordinator.FetchAsync(StorageKey).Block().ToArray();
-        if (told.AsSpan(0, digest.Length).SequenceEqual(digest)) return;
-        CheckForm(told.AsSpan(digest.Length), first: 0);
+        byte[] reference = coordinator.FetchAsync(StorageKey).Block().ToArray();
+        if (reference.AsSpan(0, digest.Length).SequenceEqual(digest)) return;
+        CheckLayout(reference.AsSpan(digest.Length), first: 0);
         byte[] values = new byte[TensorBytes.Length(Values)];
         for (int offset = 0; offset < values.Length; offset += PieceBytes)
         {
-            coordinator.FetchAsync(Piece(offset / PieceBytes)).Block().Span.CopyTo(values.AsSpan(offset));
+            coordinator.FetchAsync(KeyOfPiece(offset / PieceBytes)).Block().Span.CopyTo(values.AsSpan(offset));
         }
 
         TensorBytes.Write(Values, values);
     }
 
     /// <summary>Gives all workers the bytes of the first, since the others add zeros to them.</summary>
-    private void Send(byte[] bytes, int first, Func<double[], SumResult> addUp)
+    private void BroadcastBytes(byte[] bytes, int first, Func<double[], SumResult> allReduce)
     {
         for (int offset = 0; offset < bytes.Length; offset += PieceBytes)
         {
             Span<byte> piece = bytes.AsSpan(offset, Math.Min(PieceBytes, bytes.Length - offset));
-            double[] words = Words(piece, sizeof(uint));
+            double[] words = SplitIntoWords(piece, sizeof(uint));
             if (worker != first) Array.Clear(words);
-            SumResult sum = addUp(words);
+            SumResult sum = allReduce(words);
             if (sum.Workers[0] != first)
             {
                 throw new ParameterServerException($"worker {first} left the job while broadcasting its buffers to the other workers");
@@ -128,9 +128,9 @@ internal sealed class FixedState : IDisposable
         }
     }
 
-    private void CheckForm(ReadOnlySpan<byte> told, int first)
+    private void CheckLayout(ReadOnlySpan<byte> reference, int first)
     {
-        if (told.SequenceEqual(form)) return;
+        if (reference.SequenceEqual(layoutDigest)) return;
         throw new ParameterServerException(
             $"the frozen parameters or buffers of worker {worker} differ from those of worker {first}: it has "
             + $"{(description.Length == 0 ? "none" : description)}");
@@ -140,7 +140,7 @@ internal sealed class FixedState : IDisposable
     private static bool AreEqual(IReadOnlyList<double> sums, int words, int workers) =>
         Enumerable.Range(0, words).All(i => sums[words + i] * workers == sums[i] * sums[i]);
 
-    private static double[] Words(ReadOnlySpan<byte> bytes, int width)
+    private static double[] SplitIntoWords(ReadOnlySpan<byte> bytes, int width)
     {
         var words = new double[(bytes.Length + width - 1) / width];
         Span<byte> padded = stackalloc byte[sizeof(uint)];
@@ -172,5 +172,5 @@ internal sealed class FixedState : IDisposable
         return [$"a LoRA base with the digest {digest} (every worker must load the same base weights)"];
     }
 
-    private static string Piece(int index) => $"{StorageKey} {index}";
+    private static string KeyOfPiece(int index) => $"{StorageKey} {index}";
 }

@@ -1,11 +1,11 @@
 namespace Skein.Training.Compression.AllReduce;
 
 /// <summary>Checks the payload lengths that other ranks announce.</summary>
-internal static class Lengths
+internal static class PayloadLengths
 {
     /// <summary>Returns the sum of the lengths.</summary>
     /// <exception cref="InvalidDataException">One is out of range; names the rank.</exception>
-    public static int Check(ReadOnlySpan<int> lengths, int max)
+    public static int CheckAndSum(ReadOnlySpan<int> lengths, int max)
     {
         for (int rank = 0; rank < lengths.Length; rank++)
         {

@@ -9,7 +9,7 @@ namespace Skein.Training;
 /// The model that the ranks have in common while they train: where each trains by itself, the mean of theirs. Can be kept, and be put back
 /// after the fit. Not thread-safe.
 /// </summary>
-internal sealed class CommonModel : IDisposable
+internal sealed class ConsensusModel : IDisposable
 {
     /// <summary>The kind of state that a kept model is.</summary>
     public const string Kind = StateKinds.Best;
@@ -20,7 +20,7 @@ internal sealed class CommonModel : IDisposable
 
     /// <summary>The attached model's.</summary>
     /// <exception cref="NotSupportedException">The ranks never meet while they train.</exception>
-    public CommonModel(Strategy strategy, nn.Module model)
+    public ConsensusModel(Strategy strategy, nn.Module model)
     {
         (this.strategy, this.model) = (strategy, model);
         if (strategy.AssignsSamplesDynamically || (ReplicasDiffer && strategy.Others.Groups.Count == 0))
@@ -31,7 +31,7 @@ internal sealed class CommonModel : IDisposable
         }
     }
 
-    /// <summary>Whether a model has been kept, which <see cref="Restore"/> would put back.</summary>
+    /// <summary>Whether a model has been kept, which <see cref="RestoreBest"/> would put back.</summary>
     public bool HasBest => best is not null;
 
     // Looked up each time, because a strategy may change its method during a fit. Ranks with a queue validate only after they have met.
@@ -44,15 +44,15 @@ internal sealed class CommonModel : IDisposable
     public T Run<T>(Func<T> body)
     {
         if (!ReplicasDiffer) return body();
-        Tensor[] values = Parameters(), own = Copies(values);
+        Tensor[] values = ListParameters(), own = CopyToHost(values);
         try
         {
-            AverageTrained();
+            AverageTrainableParameters();
             return body();
         }
         finally
         {
-            PutBack(own, values);
+            CopyBackAndDispose(own, values);
         }
     }
 
@@ -60,7 +60,7 @@ internal sealed class CommonModel : IDisposable
     public void CaptureBest()
     {
         Dispose();
-        StateTensor[] parts = Parts();
+        StateTensor[] parts = ListModelState();
         best = [.. parts.Select(static part => part.Copy())];
         Dispose(parts);
     }
@@ -78,10 +78,10 @@ internal sealed class CommonModel : IDisposable
         best?.Select(static part => part with { Value = part.Value.alias().DetachFromDisposeScope() }) ?? [];
 
     /// <summary>Gives the model what was kept, if anything was. Collective; not within a fit.</summary>
-    public void Restore()
+    public void RestoreBest()
     {
         if (best is null) return;
-        StateTensor[] parts = Parts();
+        StateTensor[] parts = ListModelState();
         new TrainingState([best]).Restore(parts);
         Dispose(parts);
         Dispose();
@@ -100,30 +100,30 @@ internal sealed class CommonModel : IDisposable
         foreach (StateTensor part in parts) part.Value.Dispose();
     }
 
-    private StateTensor[] Parts() =>
+    private StateTensor[] ListModelState() =>
     [
-        .. strategy.LearnedHolders(model).SelectMany(static holder => holder.Parts(Kind, holder.Parameter)).Select(AsCommon),
+        .. strategy.LearnedHolders(model).SelectMany(static holder => holder.Parts(Kind, holder.Parameter)).Select(AsReplicated),
         .. strategy.State(model).Where(static part => part.Kind == "buffer").Select(static part => part with { Kind = Kind }),
     ];
 
     // Ranks with weights of their own keep their average, which therefore needs to be saved and recovered only once.
-    private StateTensor AsCommon(StateTensor part) =>
+    private StateTensor AsReplicated(StateTensor part) =>
         strategy.Queue is null && part.Placement.Rule == StateRule.Averaged ? part with { Placement = new(part.Placement.Slice) } : part;
 
     // Where ranks have whole models of their own, also what the optimizer's values are rounded to.
-    private Tensor[] Parameters()
+    private Tensor[] ListParameters()
     {
         IEnumerable<Tensor> held = strategy.Layout.Holders(model).Select(static holder => holder.Parameter);
         return [.. held.Concat(model.parameters()).Distinct(ModelParameters.Identity)];
     }
 
-    private static Tensor[] Copies(Tensor[] values)
+    private static Tensor[] CopyToHost(Tensor[] values)
     {
         using DisposeScope scope = NewDisposeScope();
         return [.. values.Select(static value => value.detach().to(CPU, copy: true).DetachFromDisposeScope())];
     }
 
-    private static void PutBack(Tensor[] copies, Tensor[] values)
+    private static void CopyBackAndDispose(Tensor[] copies, Tensor[] values)
     {
         using var noGradient = no_grad();
         foreach ((Tensor copy, Tensor value) in copies.Zip(values))
@@ -134,7 +134,7 @@ internal sealed class CommonModel : IDisposable
     }
 
     // The model has rounded what its optimizer has in single precision.
-    private void AverageTrained()
+    private void AverageTrainableParameters()
     {
         using var noGradient = no_grad();
         IEnumerable<Tensor> parameters = ModelParameters.Of(model).Select(static entry => entry.Parameter);
