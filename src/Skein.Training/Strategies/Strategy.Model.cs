@@ -15,6 +15,9 @@ public abstract partial class Strategy
 {
     private ReplicatedLayout? replicatedLayout;
 
+    // Cached, so that timing a collective allocates no delegate.
+    private Action<TimeSpan>? addCommunicationTime;
+
     /// <summary>The way in which the attached model lies on the ranks, and is run there.</summary>
     internal IModelLayout Layout => this as IModelLayout ?? (replicatedLayout ??= new ReplicatedLayout(this));
 
@@ -89,6 +92,9 @@ public abstract partial class Strategy
 
     /// <summary>Counts a wait for the other ranks that happened outside this strategy.</summary>
     internal void AddCommunicationTime(TimeSpan waited) => CommunicationTime += waited;
+
+    /// <summary>Returns a scope whose duration is added to <see cref="CommunicationTime"/> when it is disposed.</summary>
+    internal CommunicationTimer TimeCommunication() => new(addCommunicationTime ??= AddCommunicationTime);
 
     /// <summary>The total time that this rank has spent copying gradients into send buffers, for the step's time breakdown.</summary>
     protected internal virtual TimeSpan GradientCopyTime => TimeSpan.Zero;
