@@ -60,8 +60,8 @@ internal static class Commands
     // The others wait less for a process whose earlier heartbeats were regular.
     private static void ForgetHeartbeats()
     {
-        Type punctuality = Type.GetType("Skein.Collectives.Rendezvous.Punctuality, Skein.Collectives", throwOnError: true)!;
-        object histories = punctuality.GetField("ByClock", BindingFlags.NonPublic | BindingFlags.Static)!.GetValue(null)!;
+        Type timeout = Type.GetType("Skein.Collectives.Rendezvous.AdaptiveTimeout, Skein.Collectives", throwOnError: true)!;
+        object histories = timeout.GetField("ByClock", BindingFlags.NonPublic | BindingFlags.Static)!.GetValue(null)!;
         histories.GetType().GetMethod("Clear")!.Invoke(histories, null);
     }
 
