@@ -16,6 +16,9 @@ namespace Skein.Collectives.Rendezvous;
 /// </remarks>
 public static class LauncherEnvironment
 {
+    /// <summary>Skein's launcher, and no other, sets this variable for its ranks, whose store it hosts.</summary>
+    internal const string LauncherStoreVariable = "SKEIN_LAUNCHER_STORE";
+
     // A longer wait does not fit the timers of the runtime.
     private const double MaximumTimeoutSeconds = 4_000_000;
 
@@ -122,7 +125,7 @@ public static class LauncherEnvironment
                     : options.Agent is null || port == 65535 ? port : port + 1,
                 Ports = node.Ports,
                 AdvertisedHost = node.AdvertisedHost,
-                StoreHostedByLauncher = Optional(read, "SKEIN_LAUNCHER_STORE", 0, 1) == 1,
+                StoreHostedByLauncher = Optional(read, LauncherStoreVariable, 0, 1) == 1,
                 Elastic = read("SKEIN_ELASTIC") is { } size ? ElasticSize.Parse(size) : null,
                 Restarts = Optional(read, "SKEIN_RESTARTS", 0, int.MaxValue) ?? 0,
                 RedisStore = read("SKEIN_REDIS_STORE"),

@@ -20,7 +20,7 @@ public static partial class WorkerEnvironment
         environment["LOCAL_WORLD_SIZE"] = Number(options.ProcessesPerNode);
         environment["MASTER_ADDR"] = store.Host;
         environment["MASTER_PORT"] = Number(store.Port);
-        environment["SKEIN_LAUNCHER_STORE"] = "1";
+        environment[LauncherEnvironment.LauncherStoreVariable] = "1";
         if (options.Elastic is { } size) environment["SKEIN_ELASTIC"] = size.ToString();
         if (options.SurvivesLossOf(rank)) environment[Core.WorkerEvents.DispensableVariable] = "1";
         if (restarts > 0) environment["SKEIN_RESTARTS"] = Number(restarts);

@@ -1,3 +1,5 @@
+using Skein.Collectives.Rendezvous;
+using Skein.Core.Platform;
 using Skein.Training.LibTorch;
 
 /// <summary>
@@ -8,6 +10,8 @@ internal static class StartupHook
 {
     public static void Initialize()
     {
+        // Skein's launcher reads the output of its ranks as UTF-8.
+        if (Environment.GetEnvironmentVariable(LauncherEnvironment.LauncherStoreVariable) == "1") SystemProcesses.Current.UseUtf8Console();
         if (NativeLibTorch.Status.Problem is not { } problem) return;
 
         // An exception here would end in the runtime's own lines and a core dump.
