@@ -20,8 +20,9 @@ jobs:
       matrix:
         part: [lint, quick, training, tasks, faults, clusters, packages, platforms, gpu]
     runs-on: ubuntu-24.04
-    timeout-minutes: 30
-    # .ci/run installs Debian packages, and some tests create network and mount namespaces.
+    # The part platforms also builds Skein with the Windows SDK under Wine.
+    timeout-minutes: ${{ matrix.part == 'platforms' && 60 || 30 }}
+    # .ci/run installs Debian packages, and some tests create network and mount namespaces, or mount a FUSE file system.
     container:
       image: debian:12
       options: --privileged --init --shm-size 4g
@@ -43,16 +44,15 @@ jobs:
           name: test-results-${{ matrix.part }}
           path: artifacts/test-results
 
-  # These jobs have never run: Windows has been tested only under Wine, and macOS not at all. Remove continue-on-error once they pass.
+  # These jobs have never run: Windows has been tested only under Wine, and macOS not at all.
   other-systems:
     strategy:
       fail-fast: false
       matrix:
         os: [windows-2025, macos-15]
     runs-on: ${{ matrix.os }}
-    continue-on-error: true
     timeout-minutes: 45
-    # PowerShell resolves ./skein to skein.cmd on Windows.
+    # PowerShell resolves ./skein to skein.cmd on Windows. It reports only the exit code of a step's last command, so each step has one.
     defaults:
       run:
         shell: pwsh
@@ -61,6 +61,10 @@ jobs:
       - uses: actions/setup-dotnet@v4
         with:
           global-json-file: global.json
+      # Windows needs the Visual C++ Redistributable, which its runner has.
+      - if: runner.os == 'macOS'
+        run: brew install lightgbm
+      - run: ./skein train digits --workers 2 --run-dir artifacts/digits
       - run: ./skein doctor
       - run: ./skein train data/penguins.csv --target species --workers 2 --run-dir artifacts/run
       - run: ./skein predict artifacts/run data/penguins.csv --output artifacts/species.csv

@@ -55,6 +55,9 @@ jobs:
       - uses: actions/setup-dotnet@v4
         with:
           dotnet-version: 10.0.x
+      # Without it, --model auto would leave out the trees.
+      - if: runner.os == 'macOS'
+        run: brew install lightgbm
       - run: dotnet tool install Skein.Cli --prerelease --source packages --tool-path tool
       - run: tool/skein train checkout/data/penguins.csv --target species --model auto --workers 2
 
