@@ -6,12 +6,18 @@
 #   wine.sh test [PROJECT...] [XUNIT OPTION...]
 #                                   runs the quick tests that Windows would run; logs go to artifacts/test-results/wine
 #   wine.sh stop                    ends the prefix's processes
+# A second prefix, artifacts/wine/user, belongs to a Windows user who has only the SDK, and builds everything with it.
+#   wine.sh user clone              creates that prefix anew, with a clone of the last commit in C:\skein; needs root
+#   wine.sh user run COMMAND...     runs a command of cmd.exe in the current folder, as in: wine.sh user run '.\skein' doctor
+#   wine.sh user stop               ends that prefix's processes
 set -euo pipefail
 root=$(realpath "$(dirname "$0")/../..")
 work=$root/artifacts/wine
 sdk=$root/artifacts/windows-sdk/dotnet
+user_prefix=$work/user
 export WINEPREFIX=$work/prefix WINEARCH=win64 WINEDEBUG=${WINEDEBUG:--all} LC_ALL=C.UTF-8
 export WINEDLLOVERRIDES="mshtml=;winemenubuilder.exe=${WINEDLLOVERRIDES:+;$WINEDLLOVERRIDES}"
+export DOTNET_CLI_TELEMETRY_OPTOUT=1 DOTNET_NOLOGO=1 DOTNET_GENERATE_ASPNET_CERTIFICATE=false
 
 # Debian's Wine has no preloader, so a randomly placed heap can occupy an address that Windows fixes, and the program then dies silently.
 if (((0x$(</proc/self/personality) & 0x40000) == 0)) && setarch -R true 2>/dev/null; then exec setarch -R "$0" "$@"; fi
@@ -27,24 +33,34 @@ create_prefix() {
     # The share that Windows has for each drive, so that tests can use UNC paths.
     mkdir -p "$WINEPREFIX/dosdevices/unc/localhost"
     ln -s "$WINEPREFIX/drive_c" "$WINEPREFIX/dosdevices/unc/localhost/c\$"
+    stop_server
+    touch "$WINEPREFIX/complete"
+}
+
+stop_server() {
     wineserver -k || true
     wineserver -w
-    touch "$WINEPREFIX/complete"
 }
 
 exec_windows() {
     # Wine 8 lacks a function that OpenMP calls to place its threads, and .NET 10's protection of generated code fails under it.
-    export KMP_AFFINITY=disabled DOTNET_EnableWriteXorExecute=0 DOTNET_ROOT_X64="Z:${sdk//\//\\}" \
-        NUGET_PACKAGES="Z:${work//\//\\}\\packages"
+    export KMP_AFFINITY=disabled DOTNET_EnableWriteXorExecute=0 DOTNET_ROOT_X64="Z:${sdk//\//\\}"
     # On a busy machine, Wine 8 sometimes breaks a thread that .NET suspends. With these settings, short programs are not suspended.
     export DOTNET_GCgen0size=20000000 DOTNET_GCgen0MaxBudget=20000000 DOTNET_GCLOHThreshold=1000000 DOTNET_gcConcurrent=0 \
         DOTNET_TC_DeleteCallCountingStubsAfter=0
-    WINEPATH=$DOTNET_ROOT_X64 exec wine "$@"
+    # The user writes to a package folder of their own, because an installation replaces Skein's packages there.
+    local packages="Z:${work//\//\\}\\packages"
+    if [ "$WINEPREFIX" = "$user_prefix" ]; then
+        unset NUGET_PACKAGES
+        export NUGET_FALLBACK_PACKAGES=$packages
+    else
+        export NUGET_PACKAGES=$packages
+    fi
+    WINEPATH="$DOTNET_ROOT_X64${WINEPATH:+;$WINEPATH}" exec wine "$@"
 }
 
 install_tool() (
     cd "$work"
-    export DOTNET_CLI_TELEMETRY_OPTOUT=1 DOTNET_NOLOGO=1 DOTNET_GENERATE_ASPNET_CERTIFICATE=false
     exec_windows "$sdk/dotnet.exe" tool install Skein.Cli --prerelease --source feed --tool-path skein
 )
 
@@ -127,6 +143,53 @@ run_suite() (
     return "$code"
 )
 
+# Git is a Linux program, so it needs a file system that ignores case. The files are then copied to the prefix, where Wine ignores case.
+clone_as_on_windows() (
+    local disk
+    disk=$(mktemp -d)
+    trap '! mountpoint -q "$disk/files" || umount "$disk/files"; rm -rf --one-file-system "$disk"' EXIT
+    mkdir "$disk/files"
+    truncate -s 2G "$disk/image"
+    mkntfs --fast --force --quiet "$disk/image" 2>"$disk/log" || { cat "$disk/log" >&2 && exit 1; }
+    lowntfs-3g -o ignore_case,windows_names "$disk/image" "$disk/files"
+    # The defaults of Git for Windows.
+    git clone --quiet --depth 1 -c core.autocrlf=true -c core.symlinks=false "file://$root" "$disk/files/skein"
+    umount "$disk/files"
+    # With ignore_case, the driver lists every name in lower case, which Windows does not.
+    ntfs-3g -o ro "$disk/image" "$disk/files"
+    cp -r "$disk/files/skein" "$WINEPREFIX/drive_c"
+)
+
+as_user() {
+    local account
+    account=$(id -un)
+    WINEPREFIX=$user_prefix
+    case ${1-} in
+        clone)
+            stop_server 2>/dev/null || true
+            rm -rf "$WINEPREFIX"
+            lay_out
+            clone_as_on_windows
+            # Every package comes from the Linux SDK's folder; see Runtime.proj.
+            mkdir -p "$WINEPREFIX/drive_c/users/$account/AppData/Roaming/NuGet"
+            printf '<configuration>\n  <packageSources />\n</configuration>\n' \
+                >"$WINEPREFIX/drive_c/users/$account/AppData/Roaming/NuGet/NuGet.Config"
+            ;;
+        run)
+            # Wine 8's named pipes fail MSBuild's nodes and the compiler's server, so one process builds everything.
+            export MSBUILDDISABLENODEREUSE=1 UseSharedCompilation=false DOTNET_PROCESSOR_COUNT=${DOTNET_PROCESSOR_COUNT:-1}
+            WINEPATH="C:\\users\\$account\\.dotnet\\tools" exec_windows cmd /c "${@:2}"
+            ;;
+        stop) stop_server ;;
+        *) show_usage ;;
+    esac
+}
+
+show_usage() {
+    sed -n '2,12s/^# //p' "$0" >&2
+    exit 2
+}
+
 case ${1-} in
     prepare)
         lay_out "${@:2}" &
@@ -157,12 +220,7 @@ case ${1-} in
         "$0" stop
         exit "$status"
         ;;
-    stop)
-        wineserver -k || true
-        wineserver -w
-        ;;
-    *)
-        sed -n '2,8s/^# //p' "$0" >&2
-        exit 2
-        ;;
+    stop) stop_server ;;
+    user) as_user "${@:2}" ;;
+    *) show_usage ;;
 esac

@@ -5,6 +5,7 @@ using Skein.TestKit;
 namespace Skein.EndToEnd.Platforms;
 
 /// <summary>The installed Windows tool under Wine, in a folder whose name has spaces and letters beyond ASCII.</summary>
+[Collection(nameof(Wine))]
 [Trait("Platform", "Wine")]
 [Trait("Platform", "Linux")]
 public sealed class WindowsTests(Wine wine) : IClassFixture<Wine>, IDisposable

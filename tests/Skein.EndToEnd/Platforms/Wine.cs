@@ -9,7 +9,7 @@ public sealed class Wine : IAsyncDisposable
     /// <summary>The test projects that have classes with the trait <c>Kind=System</c>.</summary>
     public static readonly string[] PortableTests = ["Skein.Collectives.Tests", "Skein.Data.Tests"];
 
-    private static readonly string Script = Repository.PathOf("tests/wine/wine.sh");
+    internal static readonly string Script = Repository.PathOf("tests/wine/wine.sh");
 
     private readonly Lazy<Task> prepared = new(static () => ScriptAsync(["prepare", .. PortableTests]));
 
@@ -36,21 +36,23 @@ public sealed class Wine : IAsyncDisposable
         return Directory.GetFiles(Repository.PathOf("artifacts/wine/feed"), $"Skein.Cli.{runtime}.*.nupkg").Single();
     }
 
-    private Task PrepareAsync()
-    {
-        Assert.SkipUnless(
-            File.Exists("/usr/bin/wine") && File.Exists("/usr/bin/ld") && Directory.Exists(Repository.PathOf("artifacts/windows-sdk")),
-            "needs Wine, binutils and the .NET SDK for Windows, which .ci/install installs");
-        return prepared.Value;
-    }
+    internal static void SkipUnlessInstalled() => Assert.SkipUnless(
+        File.Exists("/usr/bin/wine") && File.Exists("/usr/bin/ld") && Directory.Exists(Repository.PathOf("artifacts/windows-sdk")),
+        "needs Wine, binutils and the .NET SDK for Windows, which .ci/install installs");
 
     // Not a SkeinProcess, which would kill the server that the script leaves running.
-    private static async Task ScriptAsync(params string[] arguments)
+    internal static async Task ScriptAsync(params string[] arguments)
     {
         using var limit = new CancellationTokenSource(TimeSpan.FromMinutes(10));
         using Process process = Process.Start(new ProcessStartInfo(Script, arguments) { RedirectStandardError = true })!;
         string errors = await process.StandardError.ReadToEndAsync(limit.Token);
         await process.WaitForExitAsync(limit.Token);
         Assert.True(process.ExitCode == 0, errors);
+    }
+
+    private Task PrepareAsync()
+    {
+        SkipUnlessInstalled();
+        return prepared.Value;
     }
 }
