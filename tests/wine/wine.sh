@@ -176,8 +176,8 @@ as_user() {
                 >"$WINEPREFIX/drive_c/users/$account/AppData/Roaming/NuGet/NuGet.Config"
             ;;
         run)
-            # Wine 8's named pipes fail MSBuild's nodes and the compiler's server, so one process builds everything.
-            export MSBUILDDISABLENODEREUSE=1 UseSharedCompilation=false DOTNET_PROCESSOR_COUNT=${DOTNET_PROCESSOR_COUNT:-1}
+            # One MSBuild process, which ends with its command.
+            export MSBUILDDISABLENODEREUSE=1 DOTNET_PROCESSOR_COUNT=${DOTNET_PROCESSOR_COUNT:-1}
             WINEPATH="C:\\users\\$account\\.dotnet\\tools" exec_windows cmd /c "${@:2}"
             ;;
         stop) stop_server ;;

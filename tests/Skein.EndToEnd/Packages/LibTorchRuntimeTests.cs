@@ -131,7 +131,10 @@ public sealed partial class LibTorchRuntimeTests : IDisposable
         File.WriteAllText(project, $"""
             <Project Sdk="Microsoft.NET.Sdk">
               <PropertyGroup><OutputType>Exe</OutputType><TargetFramework>net10.0</TargetFramework></PropertyGroup>
-              <ItemGroup><PackageReference Include="Skein.Training" Version="{PackageFeed.Version}" />{string.Concat(references)}</ItemGroup>
+              <ItemGroup>
+                <PackageReference Include="Skein.Training" Version="{PackageFeed.Version}" />
+                {string.Concat(references)}
+              </ItemGroup>
             </Project>
             """);
     }
