@@ -66,6 +66,7 @@ public sealed partial class LibTorchRuntimeTests : IDisposable
     }
 
     [Fact]
+    [Trait("Duration", "Long")]
     public async Task An_image_with_the_LibTorch_of_Linux_is_for_x64_even_on_Apple_silicon()
     {
         WriteProject(Mac, Linux);
@@ -78,6 +79,7 @@ public sealed partial class LibTorchRuntimeTests : IDisposable
     [Theory]
     [InlineData("RuntimeIdentifier=linux-arm64")]
     [InlineData("ContainerRuntimeIdentifier=linux-musl-x64")]
+    [Trait("Duration", "Long")]
     public async Task An_image_for_a_system_without_LibTorch_is_refused(string property)
     {
         WriteTemplate();
