@@ -12,7 +12,7 @@ try
     {
         ["is-current"] => Repository.HasChangedSince(typeof(Repository).Assembly.Location, "eng/Checkout/*.cs*") ? 1 : 0,
         ["build-command"] => CommandBuild.Update(),
-        ["build-tests"] => TestBuild.Precompiled(),
+        ["build-tests"] => TestBuild.Precompiled(TestBuild.Solution),
         ["build-tests", "--analyze"] => TestBuild.Analyzed(isSmoke: false),
         ["build-tests", "--analyze", "--smoke"] => TestBuild.Analyzed(isSmoke: true),
         ["quick-dotnet", .. var arguments] => QuickDotnet.Command(arguments).Run(),

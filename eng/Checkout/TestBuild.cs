@@ -3,9 +3,11 @@ using System.Reflection.PortableExecutable;
 
 namespace Skein.Checkout;
 
-/// <summary>Builds the solution for the tests.</summary>
+/// <summary>Builds the solution, or some of its test projects.</summary>
 internal static class TestBuild
 {
+    public const string Solution = "Skein.slnx";
+
     // These run the most of Skein's code. The projects that CI also runs under Wine must not get code for Linux.
     private static readonly string[] Sharing =
     [
@@ -21,13 +23,24 @@ internal static class TestBuild
     ];
 
     /// <summary>Builds, and uses the assemblies that are already precompiled. Precompiling pays off only for the slower parts.</summary>
-    public static int Quick() => Build(QuickDotnet.Command("build", "-p:SkipsNet8=true"));
+    /// <param name="targets">The solution, or folders of projects.</param>
+    public static int Quick(params string[] targets)
+    {
+        foreach (string target in targets)
+        {
+            int code = Build(QuickDotnet.Command("build", target, "-p:SkipsNet8=true"));
+            if (code != 0) return code;
+        }
+
+        return 0;
+    }
 
     /// <summary>Builds and precompiles.</summary>
-    public static int Precompiled()
+    /// <param name="targets">The solution, or folders of projects.</param>
+    public static int Precompiled(params string[] targets)
     {
         RequestPrecompiling();
-        return Quick();
+        return Quick(targets);
     }
 
     /// <summary>Builds and precompiles, and does all that <c>dotnet build</c> does: analyzers, nullable warnings and .NET 8.</summary>

@@ -62,7 +62,7 @@ internal static class TestGpus
     {
         string version = (string)XDocument.Load(Repository.PathOf("Directory.Packages.props")).Descendants("PackageVersion")
             .Single(static package => (string?)package.Attribute("Include") == Package).Attribute("Version")!;
-        string caches = new Command("dotnet", "msbuild", "src/Skein.Cli", "-getProperty:NuGetPackageFolders")
+        string caches = new Command("dotnet", "msbuild", "src/Skein.Training/Skein.Training.csproj", "-getProperty:NuGetPackageFolders")
             .Require("find the packages")[0];
         return caches.Split(';').Select(cache => Path.Combine(cache, Package, version, "runtimes", "linux-x64", "native"))
             .FirstOrDefault(Directory.Exists) ?? throw new ScriptException($"the package {Package} is missing: run dotnet restore");

@@ -33,6 +33,9 @@ internal static class TestParts
     public static string[] ForeignTraits { get; } =
         OperatingSystem.IsLinux() ? [] : ["Platform=Linux", OperatingSystem.IsWindows() ? "Platform=Unix" : "Platform=x64"];
 
+    /// <summary>The projects that have tests.</summary>
+    public static IEnumerable<string> AllProjects => Projects.Prepend(EndToEnd);
+
     // The longest first, so that the short ones fill the gaps at the end.
     private static IEnumerable<string> Projects =>
         ((string[])[Cli, TrainingTests, Workloads, Federated, Export])

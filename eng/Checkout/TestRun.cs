@@ -24,6 +24,7 @@ internal sealed class TestRun(List<string> parts, bool isSmoke, bool checksSkips
         --smoke repeats only a few tests on other instruction sets, under Wine and on GPUs, and leaves out those marked as long.
         --no-build uses the last build. With --check-skips, a skipped test fails unless {AllowedSkips} lists it.
         Other arguments go to xUnit: ./test all --filter-class '*.CheckpointTests'
+        A filter by class, method or namespace builds and starts only the projects that have such tests.
         """;
 
     // The tests start about a thousand short processes. Many ranks are threads of one process, where a team of OpenMP threads for each
@@ -69,8 +70,16 @@ internal sealed class TestRun(List<string> parts, bool isSmoke, bool checksSkips
         Environment.SetEnvironmentVariable("AWS_EC2_METADATA_DISABLED", "true");
         Environment.SetEnvironmentVariable("ORT_DISABLE_TELEMETRY", "1");
         if (parts is []) parts = [TestParts.Quick];
-        int code = !builds ? 0 : parts is [TestParts.Quick] ? TestBuild.Quick() : TestBuild.Precompiled();
-        return code != 0 ? code : new TestRun(parts, isSmoke, checksSkips, options).RunSuites();
+        var scope = new TestScope(options);
+        if (scope.IsEmpty) throw new ScriptException($"no test matches {string.Join(' ', options)}", ScriptException.BadUsage);
+        if (builds)
+        {
+            string[] targets = scope.ListBuildTargets();
+            int code = parts is [TestParts.Quick] ? TestBuild.Quick(targets) : TestBuild.Precompiled(targets);
+            if (code != 0) return code;
+        }
+
+        return new TestRun(parts, isSmoke, checksSkips, options).RunSuites(scope);
     }
 
     /// <summary>Reads the full names of test methods from a list that gives a reason after each.</summary>
@@ -82,7 +91,7 @@ internal sealed class TestRun(List<string> parts, bool isSmoke, bool checksSkips
                 : throw new ScriptException($"{path} gives no reason for {line}: add it after the name")),
     ];
 
-    private int RunSuites()
+    private int RunSuites(TestScope scope)
     {
         foreach (string trait in TestParts.ForeignTraits)
         {
@@ -91,7 +100,8 @@ internal sealed class TestRun(List<string> parts, bool isSmoke, bool checksSkips
         }
 
         if (isSmoke) options.AddRange("--filter-not-trait", "Duration=Long");
-        TestSuite[] suites = TestParts.Plan(parts, isSmoke);
+        TestSuite[] suites = [.. TestParts.Plan(parts, isSmoke).Where(scope.Contains)];
+        Directory.CreateDirectory(Results);
         foreach (string results in suites.Select(static suite => $"{Results}/{suite.Part}").Distinct())
         {
             if (Directory.Exists(results)) Directory.Delete(results, recursive: true);
@@ -110,7 +120,7 @@ internal sealed class TestRun(List<string> parts, bool isSmoke, bool checksSkips
         File.WriteAllLines($"{Results}/costs.txt", costs.Describe());
         string[] failed = [.. counts.Keys.Where(name => counts[name].Failed > 0).Order()];
         if (failed.Length > 0) Console.WriteLine($"Failed: {string.Join(' ', failed)}. The logs are in {Results}.");
-        TestCounts total = counts.Values.Aggregate(static (a, b) => a + b);
+        TestCounts total = counts.Values.Aggregate(default(TestCounts), static (a, b) => a + b);
         Console.WriteLine(total);
         return total is { Failed: 0, Passed: > 0 } ? 0 : 1;
     }
