@@ -1,5 +1,7 @@
 using System.Diagnostics;
+using Skein.Collectives;
 using Skein.Training;
+using Skein.Training.Data;
 using TorchSharp;
 using static TorchSharp.torch;
 
@@ -48,11 +50,13 @@ internal static class LoopProgram
     }
 
     /// <summary>Trains like a program that knows only one GPU, and prints where its tensors were, and its losses.</summary>
-    public static void RunOn(Device device)
+    public static async Task RunOnAsync(Device device)
     {
         random.manual_seed(1);
         Tensor x = randn(40, 4), y = x.square().sum(1, keepdim: true);
-        using var loader = utils.data.DataLoader(utils.data.TensorDataset(x, y), 13, shuffle: true, device: device);
+        // Only the model may name a GPU, from which the loop moves it.
+        var anyOfType = new Device(device.type);
+        using var loader = utils.data.DataLoader(utils.data.TensorDataset(x, y), 13, shuffle: true, device: anyOfType);
         using var model = nn.Sequential(nn.Linear(4, 8, hasBias: false), nn.BatchNorm1d(8), nn.Tanh(), nn.Linear(8, 1)).to(device);
         using var optimizer = optim.AdamW(model.parameters(), 0.02);
         using var loop = new DistributedLoop(model, optimizer);
@@ -60,11 +64,35 @@ internal static class LoopProgram
         {
             foreach (IList<Tensor> batch in loop.Batches(loader))
             {
+                await MoveToNewThread();
                 using var scope = NewDisposeScope();
-                Tensor targets = batch[1] + ones(1).to(device);
+                Tensor targets = batch[1] + ones(1).to(anyOfType);
                 float loss = loop.Step(nn.functional.mse_loss(model.call(batch[0]), targets), maxNorm: 1);
                 Console.WriteLine(loop.IsMain ? $"loss {loss}" : $"rank {loop.Rank} uses {targets.device}");
             }
         }
+    }
+
+    /// <summary>Trains with a <see cref="Trainer"/> on the device "cuda", and prints where the model was.</summary>
+    public static async Task RunTrainerOnGpuAsync()
+    {
+        await using ProcessGroup group = await ProcessGroup.InitializeAsync();
+        using var model = nn.Linear(4, 1).to(CUDA);
+        using var strategy = new DataParallel(group);
+        using var data = new InMemoryDataset(randn(16, 4), randn(16, 1));
+        var trainer = new Trainer(model, static all => optim.SGD(all, 0.1), static (output, y) => nn.functional.mse_loss(output, y))
+        {
+            Strategy = strategy,
+        };
+        await trainer.FitAsync(data, epochs: 1);
+        Console.WriteLine($"rank {strategy.Rank} uses {model.weight.device}");
+    }
+
+    // The continuation runs on the thread that completes the task. A thread of the pool may have had its device set before.
+    private static Task MoveToNewThread()
+    {
+        var moved = new TaskCompletionSource();
+        new Thread(moved.SetResult).UnsafeStart();
+        return moved.Task;
     }
 }

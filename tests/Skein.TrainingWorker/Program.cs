@@ -11,7 +11,13 @@ if (args is ["plain", string program, string mode])
 
 if (args is ["loop-on", string device])
 {
-    LoopProgram.RunOn(TorchSharp.torch.device(device));
+    await LoopProgram.RunOnAsync(TorchSharp.torch.device(device));
+    return 0;
+}
+
+if (args is ["trainer-on-gpu"])
+{
+    await LoopProgram.RunTrainerOnGpuAsync();
     return 0;
 }
 

@@ -41,11 +41,11 @@ public sealed class DistributedLoop : IDisposable
     private readonly LoopResults results;
 
     /// <summary>Joins the launcher's job, or else runs alone. The caller keeps ownership of the arguments.</summary>
-    /// <param name="model">The model. If it is on the first GPU, it moves to this rank's GPU.</param>
+    /// <param name="model">The model, on the CPU or on a CUDA device. If it is on GPU 0, it moves to this rank's GPU.</param>
     /// <param name="optimizer">An optimizer over the model's parameters.</param>
     /// <param name="scheduler">The optimizer's scheduler, which the program steps itself, and the loop saves; or null.</param>
     /// <param name="options">Settings that replace the launcher's, as for <c>torchrun</c> or <c>mpirun</c>; or null.</param>
-    /// <exception cref="NotSupportedException">The strategy cannot serve a custom loop.</exception>
+    /// <exception cref="NotSupportedException">The strategy cannot serve a custom loop, or the model is on another device.</exception>
     public DistributedLoop(
         nn.Module model, optim.Optimizer optimizer, LRScheduler? scheduler = null, DistributedLoopOptions? options = null)
     {

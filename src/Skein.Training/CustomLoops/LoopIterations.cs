@@ -87,6 +87,8 @@ internal sealed class LoopIterations(LoopJob job, LoopNegotiator negotiator, Loo
     private bool BeginIteration<T>(LoopLevel level, LoopSource<T> source, out T item)
     {
         StepClock? clock = job.Generation.State?.Clock;
+        // The program may iterate on a thread that did not inherit the rank's GPU, such as that of a service's request.
+        job.Models.SelectGpu();
         level.HasIterated = true;
         job.Generation.IsAtResumePoint = false;
         SeedGenerator(isLocal: level.Kind == LoopKind.Batches, key: 0);

@@ -16,6 +16,9 @@ internal sealed class LoopModel(nn.Module module)
     /// <summary>The strategy; null between generations.</summary>
     public Strategy? Strategy { get; private set; }
 
+    /// <summary>The GPU that holds the model; null if the model is on the CPU or on several GPUs.</summary>
+    public Device? Gpu { get; private set; }
+
     /// <summary>The model's parameters, frozen or not.</summary>
     public Parameter[] Parameters { get; private set; } = [];
 
@@ -32,8 +35,8 @@ internal sealed class LoopModel(nn.Module module)
     }
 
     /// <summary>
-    /// Moves a model from the first GPU to this rank's, and makes that the current device, which <c>torch.CUDA</c> stands for. The
-    /// parameters stay the same objects, because the optimizer holds them.
+    /// Makes the model's GPU the current device, which <c>torch.CUDA</c> stands for. A model on GPU 0 first moves to this rank's GPU: the
+    /// program named <c>cuda:0</c>, or ran without the startup hook. The parameters stay the same objects, which the optimizer holds.
     /// </summary>
     public void MoveToRankDevice(optim.Optimizer optimizer)
     {
@@ -48,9 +51,10 @@ internal sealed class LoopModel(nn.Module module)
 
         int index = tensors[0].device_index;
         if (Array.Exists(tensors, tensor => tensor.device_index != index)) return;
-        CudaRuntime.SetDevice(index);
+        Gpu = tensors[0].device;
+        CurrentGpu.Select(Gpu);
         using DisposeScope moved = NewDisposeScope();
-        (optimizer as OptimizerHelper)?.to(tensors[0].device);
+        (optimizer as OptimizerHelper)?.to(Gpu);
         moved.Detach(moved.DisposablesView);
     }
 

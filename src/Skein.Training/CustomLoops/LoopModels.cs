@@ -40,10 +40,17 @@ internal sealed class LoopModels
             throw new ArgumentException("the loop has this optimizer already: put its models into one module", nameof(optimizer));
         }
 
+        ModelParameters.CheckSupportedDevices(module);
         LoopModel model = models.Find(known => known.Module == module) ?? AddModel(module);
         model.MoveToRankDevice(optimizer);
         optimizers.Add(new LoopOptimizer(model, optimizer, scheduler));
         model.Optimizers.Add(optimizers[^1]);
+    }
+
+    /// <summary>Makes the models' GPU the calling thread's current device.</summary>
+    public void SelectGpu()
+    {
+        if (models.FindLast(static model => model.Gpu is not null)?.Gpu is { } gpu) CurrentGpu.Select(gpu);
     }
 
     public int IndexOf(optim.Optimizer optimizer)

@@ -15,25 +15,34 @@ public sealed unsafe class Autocast : IDisposable
     private static Autocast? current;
 
     private readonly Autocast? outer = current;
-    private readonly (bool IsEnabled, ScalarType Type, bool Caches) before;
+    private readonly Setting? cpuBefore, cudaBefore;
+    private readonly bool cachedBefore;
     private bool isDisposed;
 
-    /// <summary>Enables autocast on this thread until the scope is disposed.</summary>
+    /// <summary>Enables autocast on this thread until the scope is disposed, whether the model is on the CPU or on a GPU.</summary>
     /// <param name="type">BFloat16 or Float16.</param>
-    /// <param name="device">The kind of device whose operators are cast.</param>
     /// <exception cref="NotSupportedException">This build of LibTorch does not export autocast.</exception>
+    public Autocast(ScalarType type) : this(type, castsCpu: true, castsCuda: true) { }
+
+    /// <summary>Enables autocast for one kind of device on this thread, until the scope is disposed.</summary>
+    /// <param name="type">BFloat16 or Float16.</param>
+    /// <param name="device">The kind of device whose operators are cast: CPU or CUDA.</param>
+    /// <exception cref="NotSupportedException">The device is another one, or this build of LibTorch does not export autocast.</exception>
     public Autocast(ScalarType type, DeviceType device = DeviceType.CPU)
+        : this(type, castsCpu: CheckSupported(device) == DeviceType.CPU, castsCuda: device == DeviceType.CUDA) { }
+
+    private Autocast(ScalarType type, bool castsCpu, bool castsCuda)
     {
         if (type is not (ScalarType.BFloat16 or ScalarType.Float16))
         {
             throw new ArgumentOutOfRangeException(nameof(type), type, "autocast computes in BFloat16 or Float16");
         }
 
-        (Type, Device) = (type, device);
-        Exports native = Exports.Instance.Value;
-        before = (native.IsEnabled((int)device) != 0, (ScalarType)native.TypeOf((int)device), native.IsCaching() != 0);
-        // A cached copy of a weight would outlive its ZeRO shard, and would have no graph if it was first made without gradients.
-        Set(true, type, caches: false);
+        Type = type;
+        if (castsCpu) cpuBefore = Setting.Read(DeviceType.CPU);
+        if (castsCuda) cudaBefore = Setting.Read(DeviceType.CUDA);
+        cachedBefore = Exports.Instance.Value.IsCaching() != 0;
+        SetEnabled(true);
         current = this;
     }
 
@@ -44,31 +53,57 @@ public sealed unsafe class Autocast : IDisposable
 
     internal ScalarType Type { get; }
 
-    internal DeviceType Device { get; }
-
     /// <summary>Restores the thread's previous setting.</summary>
     public void Dispose()
     {
         if (isDisposed) return;
-        (isDisposed, current) = (true, outer);
-        Set(before.IsEnabled, before.Type, before.Caches);
+        isDisposed = true;
+        current = outer;
+        Exports.Instance.Value.SetCaching(cachedBefore ? 1 : 0);
+        cpuBefore?.Write(DeviceType.CPU);
+        cudaBefore?.Write(DeviceType.CUDA);
     }
 
     /// <exception cref="NotSupportedException">This build of LibTorch does not export autocast.</exception>
     internal static void Probe() => _ = Exports.Instance.Value;
 
+    /// <summary>Opens a new scope with this scope's type and devices.</summary>
+    internal Autocast Reopen() => new(Type, castsCpu: cpuBefore is not null, castsCuda: cudaBefore is not null);
+
     /// <summary>Turns this scope off until the result is disposed.</summary>
     internal IDisposable Suspend()
     {
-        Set(false, Type, caches: false);
-        return new Core.OnDispose(() => Set(true, Type, caches: false));
+        SetEnabled(false);
+        return new Core.OnDispose(() => SetEnabled(true));
     }
 
-    private void Set(bool isEnabled, ScalarType type, bool caches)
+    private static DeviceType CheckSupported(DeviceType device) => device is DeviceType.CPU or DeviceType.CUDA
+        ? device
+        : throw new NotSupportedException($"autocast was asked for the device {device}, but Skein supports only CPU and CUDA");
+
+    private void SetEnabled(bool isEnabled)
     {
-        Exports.Instance.Value.SetCaching(caches ? 1 : 0);
-        Exports.Instance.Value.SetType((int)Device, (int)type);
-        Exports.Instance.Value.SetEnabled((int)Device, isEnabled ? 1 : 0);
+        // A cached copy of a weight would outlive its ZeRO shard, and would have no graph if it was first made without gradients.
+        Exports.Instance.Value.SetCaching(0);
+        var setting = new Setting(isEnabled, Type);
+        if (cpuBefore is not null) setting.Write(DeviceType.CPU);
+        if (cudaBefore is not null) setting.Write(DeviceType.CUDA);
+    }
+
+    /// <summary>LibTorch's autocast state for one kind of device, on this thread.</summary>
+    private readonly record struct Setting(bool IsEnabled, ScalarType Type)
+    {
+        public static Setting Read(DeviceType device)
+        {
+            Exports native = Exports.Instance.Value;
+            return new Setting(native.IsEnabled((int)device) != 0, (ScalarType)native.TypeOf((int)device));
+        }
+
+        public void Write(DeviceType device)
+        {
+            Exports.Instance.Value.SetType((int)device, (int)Type);
+            Exports.Instance.Value.SetEnabled((int)device, IsEnabled ? 1 : 0);
+        }
     }
 
     /// <summary>The functions of <c>at::autocast</c>, which TorchSharp does not wrap.</summary>

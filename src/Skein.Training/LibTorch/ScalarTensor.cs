@@ -14,7 +14,9 @@ public static class ScalarTensor
     public static double ReadNumber(this Tensor tensor)
     {
         if (tensor.numel() != 1) throw new ArgumentException($"the tensor has {tensor.numel()} elements; expected 1", nameof(tensor));
-        using Tensor wide = tensor.to(ScalarType.Float64, CPU);
+        // Copied before the cast, because some devices have no float64.
+        using Tensor onHost = tensor.cpu();
+        using Tensor wide = onHost.to(ScalarType.Float64);
         return MemoryMarshal.Read<double>(wide.bytes);
     }
 }

@@ -1,5 +1,6 @@
 using Skein.Collectives.Rendezvous;
 using Skein.Core.Platform;
+using Skein.Training;
 using Skein.Training.LibTorch;
 
 /// <summary>
@@ -12,10 +13,14 @@ internal static class StartupHook
     {
         // Skein's launcher reads the output of its ranks as UTF-8.
         if (Environment.GetEnvironmentVariable(LauncherEnvironment.LauncherStoreVariable) == "1") SystemProcesses.Current.UseUtf8Console();
-        if (NativeLibTorch.Status.Problem is not { } problem) return;
+        if (NativeLibTorch.Status.Problem is { } problem)
+        {
+            // An exception here would end in the runtime's own lines and a core dump.
+            Console.Error.WriteLine($"skein: {problem}");
+            Environment.Exit(1);
+        }
 
-        // An exception here would end in the runtime's own lines and a core dump.
-        Console.Error.WriteLine($"skein: {problem}");
-        Environment.Exit(1);
+        // Otherwise model.to(CUDA) would put every rank's model on GPU 0, whose allocator never returns that memory.
+        CurrentGpu.SelectForRank();
     }
 }

@@ -35,6 +35,7 @@ internal sealed class TrainerCalls(TrainerState state)
     {
         if (hasReportedFailure) state.Strategy.Others.ExplainLeaving(null);
         hasReportedFailure = false;
+        CurrentGpu.Select(state.Device);
         // Afterwards the program may shuffle or split its data, which needs the same numbers on all ranks.
         using IDisposable? generator = state.RandomPerRank ? DeviceGenerator.Preserve() : null;
         using IDisposable? deadline = Preemption.StartDeadline(state, cancellationToken);

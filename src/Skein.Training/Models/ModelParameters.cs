@@ -1,4 +1,5 @@
 using System.Runtime.CompilerServices;
+using TorchSharp;
 using TorchSharp.Modules;
 using static TorchSharp.torch;
 
@@ -55,6 +56,19 @@ internal static unsafe class ModelParameters
         throw new NotSupportedException(
             $"{strategy} needs all parameters of a rank on one device, but '{first.Name}' is on {first.Parameter.device} and "
             + $"'{second.Name}' is on {second.Parameter.device}: call model.to(device) first");
+    }
+
+    /// <summary>Checks that all parameters are on the CPU or on CUDA devices.</summary>
+    /// <exception cref="NotSupportedException">One is not; names that parameter and its device.</exception>
+    public static void CheckSupportedDevices(nn.Module model)
+    {
+        foreach ((string name, Parameter parameter) in model.named_parameters())
+        {
+            if (parameter.device_type is DeviceType.CPU or DeviceType.CUDA) continue;
+            throw new NotSupportedException(
+                $"the parameter '{name}' is on the device {parameter.device}, but Skein trains only on the CPU and on CUDA "
+                + "devices: create the model on one of those");
+        }
     }
 
     // A step updates a parameter once; with two over one memory it would be twice, or once and forgotten where one of them moves.

@@ -124,7 +124,7 @@ internal sealed class RecomputedCall
         if (generator is not null) RestoreGenerator(generator, inputs);
         try
         {
-            using Autocast? cast = precision is null ? null : new(precision.Type, precision.Device);
+            using Autocast? cast = precision?.Reopen();
             return recompute!(inputs);
         }
         catch (ExternalException error) when (error.Message.Contains("in-place", StringComparison.Ordinal))

@@ -365,6 +365,8 @@ public abstract partial class Strategy : IDisposable, IAsyncDisposable
                 $"the layer '{name}' is on {adapter.Weight.device}, but its LoRA adapter is on {adapter.A.device}: call model.to(device) "
                 + "before Lora.Apply");
         }
+
+        ModelParameters.CheckSupportedDevices(model);
     }
 
     private void CheckAdapters(nn.Module model)

@@ -2,37 +2,75 @@ using System.Globalization;
 
 namespace Skein.EndToEnd.Platforms;
 
-/// <summary>A program with a <c>DistributedLoop</c> that names no GPU but "cuda". Only <c>./test gpu</c> runs this class.</summary>
+/// <summary>Programs that name no GPU but "cuda". Only <c>./test gpu</c> runs this class.</summary>
 [Trait("Device", "Gpu")]
 [Trait("Workers", "Cold")]
-public sealed class GpuLoopTests
+public sealed class GpuLoopTests : IDisposable
 {
-    [Theory]
-    [InlineData("--strategy", "ddp")]
-    [InlineData("--strategy", "sharded", "--backend", "nccl")]
-    public async Task Each_rank_trains_on_its_own_GPU_with_the_losses_of_the_CPU(params string[] options)
+    private static readonly string Worker = Path.Combine(AppContext.BaseDirectory, "Skein.TrainingWorker.dll");
+
+    private readonly DirectoryInfo folder;
+
+    public GpuLoopTests()
     {
         Assert.SkipUnless(Environment.GetEnvironmentVariable("SKEIN_TEST_DEVICE") == "cuda", "./test gpu runs this class");
+        folder = Directory.CreateTempSubdirectory("skein-gpu-loop-");
+    }
 
-        string[] onCpu = await LaunchAsync([], "cpu");
-        string[] onGpus = await LaunchAsync(options, "cuda");
+    public void Dispose() => folder.Delete(recursive: true);
+
+    [Theory]
+    [InlineData("cuda", "--strategy", "ddp")]
+    [InlineData("cuda", "--strategy", "sharded", "--backend", "nccl")]
+    [InlineData("cuda:0", "--strategy", "ddp")]
+    public async Task Each_rank_trains_on_its_own_GPU_with_the_losses_of_the_CPU(string device, params string[] options)
+    {
+        string[] onCpu = await LaunchAsync("-n", "2", "--", "dotnet", Worker, "loop-on", "cpu");
+        string[] onGpus = await LaunchAsync(["-n", "2", .. options, "--", "dotnet", Worker, "loop-on", device]);
 
         Assert.Equal(8, ReadLosses(onCpu).Length);
         Assert.Equal(ReadLosses(onCpu), ReadLosses(onGpus), static (cpu, gpu) => Math.Abs(cpu - gpu) < 1e-3 * cpu);
         Assert.Equal(8, onGpus.Count(static line => line.EndsWith("rank 1 uses cuda:1", StringComparison.Ordinal)));
     }
 
-    private static double[] ReadLosses(string[] output) =>
+    [Theory]
+    [InlineData("loop-on cuda", Traits = ["Smoke", "Gpu"])]
+    [InlineData("trainer-on-gpu")]
+    [Trait("Platform", "Linux")]
+    public async Task Rank_allocates_only_on_its_own_GPU(string program)
+    {
+        string command = $"SIMULATED_GPU_PEAKS='{folder.FullName}'/$RANK exec dotnet '{Worker}' {program}";
+
+        await LaunchAsync("-n", "2", "--", "sh", "-c", command);
+
+        Assert.SkipWhen(folder.GetFiles() is [], "only the simulated GPUs record their allocations");
+        foreach (string rank in (string[])["0", "1"])
+        {
+            // Each line has a device and its new peak.
+            IEnumerable<string> devices = File.ReadLines(Path.Combine(folder.FullName, rank)).Select(static line => line.Split(' ')[0]);
+            Assert.Equal([rank], devices.Distinct());
+        }
+    }
+
+    [Fact]
+    public async Task Program_on_the_CPU_may_have_more_ranks_than_GPUs()
+    {
+        await using var job = SkeinProcess.Start(
+            [("CUDA_VISIBLE_DEVICES", "0,1")], "launch", "-n", "3", "--", "dotnet", Worker, "loop-on", "cpu");
+
+        Assert.Equal(0, await job.ExitAsync());
+        Assert.Equal(8, ReadLosses(job.Output).Length);
+    }
+
+    private static double[] ReadLosses(IEnumerable<string> output) =>
     [
         .. output.SelectMany(static line => line.Split("loss ").Skip(1))
             .Select(static text => double.Parse(text, CultureInfo.InvariantCulture)),
     ];
 
-    private static async Task<string[]> LaunchAsync(string[] options, string device)
+    private static async Task<string[]> LaunchAsync(params string[] arguments)
     {
-        string worker = Path.Combine(AppContext.BaseDirectory, "Skein.TrainingWorker.dll");
-        string[] command = ["launch", "-n", "2", .. options, "--", "dotnet", worker, "loop-on", device];
-        var (code, output, errors) = await SkeinProcess.RunAsync(command);
+        var (code, output, errors) = await SkeinProcess.RunAsync(["launch", .. arguments]);
         Assert.True(code == 0, string.Join('\n', errors));
         return output;
     }

@@ -75,21 +75,23 @@ public sealed class DevicePlacementTests
     });
 
     [Fact]
-    public async Task Batches_of_a_stream_move_to_the_device_of_the_model()
+    public async Task Model_on_an_unsupported_device_is_refused_by_name()
     {
-        using var model = nn.Linear(4, 2, device: META);
-        var stream = new IterableDataset<(Tensor, Tensor)>(Enumerable.Range(0, 1).Select(static _ => (ones(3, 4), ones(3))), static _ => 3);
-        (DeviceType, DeviceType)? seen = null;
-        var trainer = new Trainer(model, static parameters => optim.SGD(parameters, 0.1), Observe);
-        await Assert.ThrowsAsync<EndOfStreamException>(() => trainer.FitAsync(stream));
-        Assert.Equal((DeviceType.META, DeviceType.META), seen);
+        using var model = nn.Sequential(nn.Linear(4, 4), nn.Linear(4, 2, device: META));
+        using var optimizer = optim.SGD(model.parameters(), 0.1);
+        using var strategy = new SingleProcess();
+        var trainer = new Trainer(model, static parameters => optim.SGD(parameters, 0.1), static (output, _) => output.sum());
+        var stream = new IterableDataset<(Tensor, Tensor)>([(ones(3, 4), ones(3))], static _ => 3);
 
-        // A loss on the meta device has no value to train with.
-        Tensor Observe(Tensor output, Tensor labels)
-        {
-            seen = (output.device_type, labels.device_type);
-            throw new EndOfStreamException();
-        }
+        NotSupportedException[] errors =
+        [
+            Assert.Throws<NotSupportedException>(() => strategy.Attach(model)),
+            Assert.Throws<NotSupportedException>(() => new DistributedLoop(model, optimizer)),
+            await Assert.ThrowsAsync<NotSupportedException>(() => trainer.FitAsync(stream)),
+        ];
+
+        Assert.All(errors, static error => Assert.Contains("'1.weight' is on the device meta", error.Message));
+        Assert.Contains("MPS", Assert.Throws<NotSupportedException>(static () => new Autocast(bfloat16, DeviceType.MPS)).Message);
     }
 
     private static async Task<float> SeenByHostAsync(bool forced)

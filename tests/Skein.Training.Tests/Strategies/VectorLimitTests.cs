@@ -77,5 +77,6 @@ public sealed class VectorLimitTests
 
     // Each layer has 1.8 billion parameters, without memory.
     private static Sequential CreateModel(int layers) => nn.Sequential(Enumerable.Range(0, layers)
-        .Select(static nn.Module<Tensor, Tensor> (_) => nn.Linear(new Parameter(empty([30_000, 60_000], device: META)))));
+        .Select(static nn.Module<Tensor, Tensor> (_) =>
+            nn.Linear(new Parameter(sparse_coo_tensor(zeros(2, 0, int64), zeros(0), [30_000, 60_000])))));
 }

@@ -15,6 +15,13 @@ internal static unsafe class CudaRuntime
     /// <summary>Sets the thread's current device. Callers do not restore it, since that would create a context on GPU 0.</summary>
     public static void SetDevice(int device) => Check(((delegate* unmanaged<int, int>)Library["cudaSetDevice"])(device), device);
 
+    /// <summary>Sets the thread's current device if CUDA allows it. Never throws: the first operator on an unusable GPU does.</summary>
+    public static void TrySetDevice(int device)
+    {
+        var setDevice = (delegate* unmanaged<int, int>)Library.Find("cudaSetDevice");
+        if (setDevice is not null) _ = setDevice(device);
+    }
+
     /// <summary>Returns the bytes that all processes together have reserved on a GPU.</summary>
     public static long UsedMemory(int device) => ReadMemory(device).Used;
 
