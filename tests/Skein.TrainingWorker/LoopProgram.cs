@@ -77,6 +77,7 @@ internal static class LoopProgram
     public static async Task RunTrainerOnGpuAsync()
     {
         await using ProcessGroup group = await ProcessGroup.InitializeAsync();
+        random.manual_seed(1);
         using var model = nn.Linear(4, 1).to(CUDA);
         using var strategy = new DataParallel(group);
         using var data = new InMemoryDataset(randn(16, 4), randn(16, 1));

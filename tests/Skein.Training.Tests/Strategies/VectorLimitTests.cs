@@ -1,3 +1,4 @@
+using System.Runtime.CompilerServices;
 using Skein.Collectives;
 using Skein.Training.Compression;
 using TorchSharp.Modules;
@@ -25,14 +26,14 @@ public sealed class VectorLimitTests
     public Task Gossip_names_its_limit() => RefusesAsync("limit of gossip is 535,000,000", static (group, model) =>
     {
         using var strategy = new Gossip(group);
-        strategy.Attach(model);
+        Prepare(strategy, model, isChanged: true);
     });
 
     [Fact]
     public Task Backup_workers_name_their_limit() => RefusesAsync("7,200,000,000 trainable parameters", static (group, model) =>
     {
         using BackupWorkers strategy = BackupWorkers.CreateAsync(group, backups: 1).GetAwaiter().GetResult();
-        strategy.Attach(model);
+        Prepare(strategy, model, isChanged: true);
     });
 
     [Fact]
@@ -75,8 +76,11 @@ public sealed class VectorLimitTests
         Assert.All(messages, message => Assert.Contains(expected, message, StringComparison.Ordinal));
     }
 
+    // The strategy's own part of Attach, which would refuse the meta device first.
+    [UnsafeAccessor(UnsafeAccessorKind.Method)]
+    private static extern void Prepare(Strategy strategy, nn.Module model, bool isChanged);
+
     // Each layer has 1.8 billion parameters, without memory.
     private static Sequential CreateModel(int layers) => nn.Sequential(Enumerable.Range(0, layers)
-        .Select(static nn.Module<Tensor, Tensor> (_) =>
-            nn.Linear(new Parameter(sparse_coo_tensor(zeros(2, 0, int64), zeros(0), [30_000, 60_000])))));
+        .Select(static nn.Module<Tensor, Tensor> (_) => nn.Linear(new Parameter(empty([30_000, 60_000], device: META)))));
 }
