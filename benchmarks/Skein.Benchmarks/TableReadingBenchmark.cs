@@ -4,7 +4,9 @@ using Skein.Data;
 
 namespace Skein.Benchmarks;
 
-/// <summary>Reads a numeric table into float32 columns, and prints the CPU seconds of each round. See benchmarks/read_table.py.</summary>
+/// <summary>
+/// Reads a numeric table into float32 columns, and prints the CPU seconds of each round. See benchmarks/tables/read_table.py.
+/// </summary>
 internal static class TableReadingBenchmark
 {
     // The process's CPU time includes background compilation, which starts after a method's 30th call.

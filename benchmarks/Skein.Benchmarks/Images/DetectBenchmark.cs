@@ -5,7 +5,7 @@ using Skein.Edge;
 
 namespace Skein.Benchmarks.Images;
 
-/// <summary>Times an exported detector on one thread, for <c>benchmarks/video.py</c>.</summary>
+/// <summary>Times an exported detector on one thread, for <c>benchmarks/images/video.py</c>.</summary>
 internal static class DetectBenchmark
 {
     private const int Calls = 300, WarmUpFrames = 50;

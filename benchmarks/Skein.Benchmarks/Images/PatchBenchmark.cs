@@ -9,7 +9,7 @@ using static TorchSharp.torch;
 
 namespace Skein.Benchmarks.Images;
 
-/// <summary>Times a segmenter's augmentation, for <c>benchmarks/full_size.py</c>.</summary>
+/// <summary>Times a segmenter's augmentation, for <c>benchmarks/images/full_size.py</c>.</summary>
 internal static class PatchBenchmark
 {
     private const int Side = 512, BatchSize = 8, Batches = 24;

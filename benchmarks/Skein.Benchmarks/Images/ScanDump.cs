@@ -4,7 +4,7 @@ using Skein.Data.Images;
 
 namespace Skein.Benchmarks.Images;
 
-/// <summary>Writes what Skein reads of each file in a folder, for <c>benchmarks/scan_agreement.py</c>.</summary>
+/// <summary>Writes what Skein reads of each file in a folder, for <c>benchmarks/images/scan_agreement.py</c>.</summary>
 internal static class ScanDump
 {
     public static Command Command()

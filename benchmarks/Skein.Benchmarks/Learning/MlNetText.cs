@@ -5,7 +5,7 @@ using Microsoft.ML.Data;
 
 namespace Skein.Benchmarks.Learning;
 
-/// <summary>The peer of <c>benchmarks/texts.py</c>: ML.NET's text features under averaged perceptrons.</summary>
+/// <summary>The peer of <c>benchmarks/language/texts.py</c>: ML.NET's text features under averaged perceptrons.</summary>
 internal static class MlNetText
 {
     public static Command Command()

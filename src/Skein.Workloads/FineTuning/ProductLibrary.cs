@@ -7,7 +7,8 @@ namespace Skein.Workloads.FineTuning;
 /// <summary>Decides whether a fine-tune gains from <see cref="OneDnnMatmul"/>, which pays only for few, large products.</summary>
 /// <remarks>
 /// On an AMD processor with AVX-512, a fine-tune uses oneDNN unless its layers are small, or it needs flash attention on fewer than 768
-/// tokens. So decoders on up to 256 tokens use it, as do models with attention dropout, such as BERT. <c>benchmarks/cpu_products.py</c>
+/// tokens. So decoders on up to 256 tokens use it, as do models with attention dropout, such as BERT.
+/// <c>benchmarks/training/cpu_products.py</c>
 /// measures the gain. A run records <c>fine-tune-onednn=True</c>, and a run of 0.4.0 or earlier keeps MKL.
 /// </remarks>
 internal static class ProductLibrary

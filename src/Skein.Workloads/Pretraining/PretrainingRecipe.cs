@@ -3,7 +3,9 @@ using Skein.Workloads.Tasks;
 
 namespace Skein.Workloads.Pretraining;
 
-/// <summary>The defaults of pretraining: Muon, or AdamW for a job that cannot use it. benchmarks/pretraining.py measures them.</summary>
+/// <summary>
+/// The defaults of pretraining: Muon, or AdamW for a job that cannot use it. benchmarks/language/pretraining.py measures them.
+/// </summary>
 internal static class PretrainingRecipe
 {
     /// <summary>The compute-optimal ratio (Hoffmann et al. 2022, "Training compute-optimal large language models").</summary>

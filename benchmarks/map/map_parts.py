@@ -1,6 +1,6 @@
 """Measures how MapAsync divides a slow function, what it repeats, and what small files cost. Needs Linux and pyarrow.
 
-Usage: python benchmarks/map_parts.py, after ./skein has built the checkout. pyarrow checks the rows of every output.
+Usage: python benchmarks/map/map_parts.py, after ./skein has built the checkout. pyarrow checks the rows of every output.
 """
 
 import resource

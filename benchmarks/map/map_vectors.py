@@ -1,6 +1,6 @@
 """Measures the peak memory of MapAsync for ten times the vectors of 768 floats. Needs Linux, pandas and pyarrow.
 
-Usage: python benchmarks/map_vectors.py, after ./skein has built the checkout.
+Usage: python benchmarks/map/map_vectors.py, after ./skein has built the checkout.
 """
 
 import tempfile

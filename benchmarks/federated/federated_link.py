@@ -1,6 +1,6 @@
 """Times federated trees with secure aggregation, on real clients behind a relay on loopback that delays every byte.
 
-    python3 benchmarks/federated_link.py TABLE.csv TARGET
+    python3 benchmarks/federated/federated_link.py TABLE.csv TARGET
 """
 
 import argparse

@@ -20,7 +20,7 @@ from pathlib import Path
 import numpy as np
 from PIL import Image
 
-BENCHMARKS = Path(__file__).resolve().parent.parent / "artifacts/bin/Skein.Benchmarks/release/Skein.Benchmarks.dll"
+BENCHMARKS = Path(__file__).resolve().parents[2] / "artifacts/bin/Skein.Benchmarks/release/Skein.Benchmarks.dll"
 MIB = 1 << 20
 COCO_IMAGES = 5000
 

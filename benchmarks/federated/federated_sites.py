@@ -1,6 +1,6 @@
 """Compares federated trees with LightGBM on the pooled rows, on tables that a column divides into sites. Needs pandas and lightgbm.
 
-    python3 benchmarks/federated_sites.py TABLE.csv,TARGET,SITE_COLUMN ... [--real] [-- OPTIONS OF THE FEDERATION]
+    python3 benchmarks/federated/federated_sites.py TABLE.csv,TARGET,SITE_COLUMN ... [--real] [-- OPTIONS OF THE FEDERATION]
 
 A random fifth of each table is kept from both. LightGBM has its defaults, stops early on 15 % of the other rows, and is then fitted to
 all of them. With --real, each site is a process, and its warnings about differences are listed.

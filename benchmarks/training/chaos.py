@@ -1,6 +1,6 @@
 """Disturbs real training jobs at a random step, and counts those that end right. It needs Linux.
 
-    python3 benchmarks/chaos.py NEW_FOLDER
+    python3 benchmarks/training/chaos.py NEW_FOLDER
 
 A trial ends right if its job finishes, or saves near the fault's step and finishes with --resume. The model must be accurate, the exit
 code and status.json must be true, and no process may remain. Each trial's output and run directory stay in the folder.

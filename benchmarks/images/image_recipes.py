@@ -1,6 +1,6 @@
 """Compares the default recipe for image folders with AdamW's: the CPU time of the whole command on one thread, and the test scores.
 
-    python3 benchmarks/image_recipes.py fashion signs scenes
+    python3 benchmarks/images/image_recipes.py fashion signs scenes
 
 Each folder has `train` and `test`, with class folders in both. The figures are medians over the seeds.
 """

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures an exported detector on a clip: the cost of resizing, the speed against Python, and the growth of memory.
 
-usage: benchmarks/video.py DETECTOR.onnx CLIP [--rounds 3] [--parts frame speed memory]
+usage: benchmarks/images/video.py DETECTOR.onnx CLIP [--rounds 3] [--parts frame speed memory]
 
 Needs Linux, ffmpeg, numpy, Pillow, onnxruntime, and a release build of Skein.Benchmarks. The network has one thread on every side, and
 times include starting ffmpeg, but neither loading the model nor warming it up on 50 frames. One peer resizes with Pillow, which has the
@@ -17,7 +17,7 @@ import tempfile
 import time
 from pathlib import Path
 
-BUILT = Path(__file__).resolve().parent.parent / "artifacts/bin"
+BUILT = Path(__file__).resolve().parents[2] / "artifacts/bin"
 DETECT = ["dotnet", str(BUILT / "Skein.Benchmarks/release/Skein.Benchmarks.dll"), "detect"]
 PREDICT = ["dotnet", str(BUILT / "Skein.Cli/release/Skein.Cli.dll"), "predict"]
 FFMPEG = ["ffmpeg", "-nostdin", "-v", "error"]

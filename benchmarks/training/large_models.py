@@ -15,7 +15,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[1]
+ROOT = Path(__file__).resolve().parents[2]
 TOKENIZER = ROOT / "tests" / "Skein.Workloads.Tests" / "Pretrained" / "fixtures" / "llama3"
 LAYERS, TINY_WIDTH, RANKS = 16, 16, 4
 LAYOUTS = {

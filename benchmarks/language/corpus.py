@@ -19,7 +19,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-FIXTURE = Path(__file__).resolve().parents[1] / "tests" / "Skein.Workloads.Tests" / "Pretrained" / "fixtures" / "qwen3"
+FIXTURE = Path(__file__).resolve().parents[2] / "tests" / "Skein.Workloads.Tests" / "Pretrained" / "fixtures" / "qwen3"
 VOCABULARY = 8192
 
 # The fixture's vocabulary is tiny, and its truncation and padding would slow only the peer.

@@ -1,6 +1,6 @@
 """Scores a segmenter on whole and cropped copies of real MRI volumes. It needs nibabel, NumPy, Pillow and SciPy.
 
-    python3 benchmarks/cropped_scans.py Task04_Hippocampus
+    python3 benchmarks/images/cropped_scans.py Task04_Hippocampus
 
 It trains like `segmentation.py hippocampus`. Each crop removes three eighths of the test volumes from one side, and so cuts the organ.
 """

@@ -1,6 +1,6 @@
 """Compares each lossy strategy's model with that of one process, on a table, images and a corpus, with the strategy's default options.
 
-    python3 benchmarks/lossy_quality.py fraud_oracle.csv results.jsonl
+    python3 benchmarks/training/lossy_quality.py fraud_oracle.csv results.jsonl
 
 The table is Kaggle's "Vehicle Claim Fraud Detection". Each run is appended to the results file, and a run that is already there is not
 repeated, so delete the file after a change to Skein.
@@ -19,7 +19,7 @@ import tempfile
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 CORPUS_BYTES = 120_000
 TIMEOUT_SECONDS = 1800
 SINGLE = "single"

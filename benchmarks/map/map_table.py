@@ -1,6 +1,6 @@
 """Compares MapAsync with Dask's map_partitions on 10 million rows and two workers. Needs Linux, dask and pyarrow.
 
-Usage: python benchmarks/map_table.py [ROWS], after ./skein has built the checkout.
+Usage: python benchmarks/map/map_table.py [ROWS], after ./skein has built the checkout.
 
 Every run is a new process on two cores, and the result compares whole processes. "call" leaves out Python's imports and
 loading LibTorch, but includes .NET's JIT. Dask runs with threads and with processes, and the faster one counts.
@@ -23,7 +23,7 @@ import pyarrow.parquet as pq
 
 ROWS, GROUP_ROWS, ROUNDS = 10_000_000, 500_000, 3
 HERE = Path(__file__).resolve().parent
-BUILT = HERE.parent / "artifacts/bin/Skein.Cli/release"
+BUILT = HERE.parents[1] / "artifacts/bin/Skein.Cli/release"
 PROJECT = f"""<Project Sdk="Microsoft.NET.Sdk">
   <PropertyGroup>
     <OutputType>Exe</OutputType>

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Publishes samples/EdgeDevice, and measures its size, memory and time to finish a one-round federation.
 
-usage: benchmarks/edge-device.py [--skein COMMAND] [--published FOLDER]
+usage: benchmarks/federated/edge-device.py [--skein COMMAND] [--published FOLDER]
 """
 import argparse
 import gzip
@@ -14,7 +14,7 @@ import tempfile
 import time
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 
 
 def publish(runtime: str, folder: Path) -> None:

@@ -1,7 +1,7 @@
 """Measures fine-tuning MiniLM: tokens per second against transformers with peft, and the accuracy on Banking77.
 
-Usage: python benchmarks/fine-tune.py speed MINILM [--skein COMMAND] [--steps N]
-       python benchmarks/fine-tune.py accuracy MINILM BANKING77 [--skein COMMAND] [-- OPTIONS OF SKEIN TRAIN]
+Usage: python benchmarks/language/fine-tune.py speed MINILM [--skein COMMAND] [--steps N]
+       python benchmarks/language/fine-tune.py accuracy MINILM BANKING77 [--skein COMMAND] [-- OPTIONS OF SKEIN TRAIN]
 
 speed needs torch, transformers and peft. Both sides train on one thread, on batches of the same shape, with AdamW and clipping; the
 figure is tokens per second of CPU time, from the median step.

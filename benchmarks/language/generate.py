@@ -1,6 +1,6 @@
 """Measures greedy generation beside transformers, on a Llama of 110 million random float32 parameters.
 
-Usage: python benchmarks/generate.py {limit,one,batch,workers} FOLDER [--skein COMMAND] [--tokens N] [--runs N]
+Usage: python benchmarks/language/generate.py {limit,one,batch,workers} FOLDER [--skein COMMAND] [--tokens N] [--runs N]
 
 limit    the tokens per second that reading the weights once for each token allows
 one      skein generate and transformers continue one prompt

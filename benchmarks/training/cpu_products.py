@@ -18,7 +18,7 @@ from pathlib import Path
 import numpy
 from safetensors.numpy import load_file, save_file
 
-ROOT = Path(__file__).resolve().parents[1]
+ROOT = Path(__file__).resolve().parents[2]
 TINY_BERT = ROOT / "tests" / "Skein.Workloads.Tests" / "Pretrained" / "fixtures" / "bert"
 MINILM_SIZES = {"hidden_size": 384, "intermediate_size": 1536}
 WARM_STEPS = 3

@@ -1,6 +1,6 @@
 """Compares a federation of three unequal sites with pooled training and with each site alone, on detection. Needs numpy.
 
-    python3 benchmarks/federated_cameras.py traffic [-- OPTIONS OF THE SERVER]
+    python3 benchmarks/federated/federated_cameras.py traffic [-- OPTIONS OF THE SERVER]
 
 The dataset is in YOLO's format: data.yaml, images/CLIP and labels/CLIP. Every fourth clip gives every model's score, and each seed deals
 the others to the sites again. The sites are processes, and use secure aggregation. With --tuning, those test clips are not read, and

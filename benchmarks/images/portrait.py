@@ -1,6 +1,6 @@
 """Trains a detector on landscape frames, and scores the same scenes in landscape and in portrait frames.
 
-    python3 benchmarks/portrait.py DATA WORK [TRAIN OPTION...]
+    python3 benchmarks/images/portrait.py DATA WORK [TRAIN OPTION...]
 
 DATA is a YOLO set of landscape frames: data.yaml, images/CLIP/*, and labels/CLIP/*.txt. Every fourth clip is held out, and the middle
 square of its frames is centered on a gray frame of each shape. It needs Pillow and a release build, and WORK must not exist.

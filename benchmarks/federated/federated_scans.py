@@ -1,6 +1,6 @@
 """Compares a federation of three unequal sites with pooled training and with each site alone, on images. Needs numpy.
 
-    python3 benchmarks/federated_scans.py pneumoniamnist.npz /usr/share/datasets/fashion-mnist [-- OPTIONS OF THE SERVER]
+    python3 benchmarks/federated/federated_scans.py pneumoniamnist.npz /usr/share/datasets/fashion-mnist [-- OPTIONS OF THE SERVER]
 
 Of Fashion-MNIST, it tells T-shirts from shirts. The sites are processes, and each seed draws their images anew. Every model is trained with
 the set's own test images as --test-data, and is scored on them.

@@ -1,8 +1,8 @@
 """Measures `--task segmentation` with default options, on one thread.
 
-    python3 benchmarks/segmentation.py hippocampus Task04_Hippocampus
-    python3 benchmarks/segmentation.py cracks CrackForest-dataset
-    python3 benchmarks/segmentation.py memory
+    python3 benchmarks/images/segmentation.py hippocampus Task04_Hippocampus
+    python3 benchmarks/images/segmentation.py cracks CrackForest-dataset
+    python3 benchmarks/images/segmentation.py memory
 
 `hippocampus` trains on the first 24 volumes of the Medical Segmentation Decathlon, and tests on the next six. `cracks` tests on every
 fourth photo of CrackForest, and gives a plain PyTorch U-Net's training loop the CPU time of Skein's whole command. `memory` compares
@@ -27,7 +27,7 @@ from PIL import Image
 from scipy.io import loadmat
 
 TIMEOUT_SECONDS = 3600
-PEER = Path(__file__).parent / "peers" / "unet.py"
+PEER = Path(__file__).parents[1] / "peers" / "unet.py"
 VOLUME_SHAPE = (64, 128, 128)
 
 

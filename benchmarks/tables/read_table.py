@@ -1,6 +1,6 @@
 """Compares the CPU time of reading a table into float32 memory with pandas and pyarrow.
 
-Usage: python benchmarks/read_table.py COMMAND..., where COMMAND starts Skein.Benchmarks.
+Usage: python benchmarks/tables/read_table.py COMMAND..., where COMMAND starts Skein.Benchmarks.
 """
 
 import statistics

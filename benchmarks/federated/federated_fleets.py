@@ -1,6 +1,6 @@
 """Measures the default recipes of simulated fleets on tables with two classes. Needs pandas and scikit-learn.
 
-    python3 benchmarks/federated_fleets.py TABLE.csv,TARGET ... [--epsilons 1 3 8] [--seeds 3] [-- OPTIONS OF THE FLEET]
+    python3 benchmarks/federated/federated_fleets.py TABLE.csv,TARGET ... [--epsilons 1 3 8] [--seeds 3] [-- OPTIONS OF THE FLEET]
 
 Each seed keeps a random fifth of the table for the test. Without privacy, 300 devices with 12 training rows each are compared with three
 sites that have the same rows. With client-level privacy, 1,000 devices share up to 12,000 rows, and are compared with logistic regression

@@ -1,6 +1,6 @@
 """Measures a trained detector: its int8 export against float32, and its boxes on an empty road.
 
-    python3 benchmarks/detection.py RUN CLIP [--lane]
+    python3 benchmarks/images/detection.py RUN CLIP [--lane]
 
 Times are the network's, for the first frame of CLIP on one thread. With `--lane`, CLIP is car-detection.mp4 of
 intel-iot-devkit/sample-videos (CC BY 4.0). It needs ffmpeg and a release build of Skein.Benchmarks, and writes its files into RUN.
@@ -13,7 +13,7 @@ import statistics
 import subprocess
 from pathlib import Path
 
-BUILT = Path(__file__).resolve().parent.parent / "artifacts/bin"
+BUILT = Path(__file__).resolve().parents[2] / "artifacts/bin"
 SKEIN = ["dotnet", str(BUILT / "Skein.Cli/release/Skein.Cli.dll")]
 DETECT = ["dotnet", str(BUILT / "Skein.Benchmarks/release/Skein.Benchmarks.dll"), "detect"]
 TIMEOUT_SECONDS = 600

@@ -1,6 +1,6 @@
 """Compares a federation of three unequal sites with pooled training and with each site alone, on segmentation. Needs numpy.
 
-    python3 benchmarks/federated_masks.py Task04_Hippocampus [-- OPTIONS OF THE SERVER]
+    python3 benchmarks/federated/federated_masks.py Task04_Hippocampus [-- OPTIONS OF THE SERVER]
 
 Of the first 30 volumes, the last six give every model's score, two in the intensities of each site. Each seed deals the others to the sites
 again. The sites are processes, and use secure aggregation. With --tuning, the first six volumes are scored, and the last six are not read.
