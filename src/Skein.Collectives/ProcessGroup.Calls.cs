@@ -79,7 +79,8 @@ public sealed unsafe partial class ProcessGroup
             outputLength, EvenParts.Length(inputLength, WorldSize, Rank), "the output of a reduce-scatter",
             "this rank's part of the input");
         CollectiveCall call = NewCall(CollectiveCode.ReduceScatter, ElementTypes.Of<T>(), input, output, inputLength, operation);
-        if (connections is { Direct: null } && algorithms.UsesBruckReduceScatter(call, communicator.KeepsRings)) call.Algorithm = AllReduceAlgorithm.Bruck;
+        bool usesBruck = connections is { Direct: null } && algorithms.UsesBruckReduceScatter(call, communicator.KeepsRings);
+        if (usesBruck) call.Algorithm = AllReduceAlgorithm.Bruck;
         return call;
     }
 
@@ -208,7 +209,8 @@ public sealed unsafe partial class ProcessGroup
         }
         catch (PeerUnreachable error)
         {
-            throw communicator.Fail(communicator.Unreachable(members[error.Peer], error.Message, connections!.InGroup(signature.ToString())));
+            throw communicator.Fail(
+                communicator.Unreachable(members[error.Peer], error.Message, connections!.InGroup(signature.ToString())));
         }
         catch (SkeinException error)
         {

@@ -38,7 +38,9 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     private CollectiveCall? spare;
     private volatile bool disposed;
 
-    private ProcessGroup(Communicator communicator, string context, int[] members, GroupConnections? connections, AlgorithmTable? calibrated, bool ownsCommunicator)
+    private ProcessGroup(
+        Communicator communicator, string context, int[] members, GroupConnections? connections, AlgorithmTable? calibrated,
+        bool ownsCommunicator)
     {
         this.communicator = communicator;
         this.context = context;
@@ -115,7 +117,8 @@ public sealed partial class ProcessGroup : IAsyncDisposable
     /// Whether the group's collectives wait for a real or emulated link. Containers of one machine look like one host, but have launchers
     /// of their own.
     /// </summary>
-    internal bool UsesNetwork => !SharesMemory && (JobSpansHosts || communicator.Options.Emulation is not null || communicator.Options.StandsForCluster);
+    internal bool UsesNetwork =>
+        !SharesMemory && (JobSpansHosts || communicator.Options.Emulation is not null || communicator.Options.StandsForCluster);
 
     /// <summary>The mean number of times that a byte of an all-to-all is sent on its way to another rank.</summary>
     internal double AllToAllHops => connections is not null && Algorithms.RelayedAllToAll.IsUsedBy(connections.Links)
@@ -233,7 +236,8 @@ public sealed partial class ProcessGroup : IAsyncDisposable
                 .OrderBy(rank => all[(2 * rank) + 1]).ThenBy(rank => rank),
         ];
         return await CreateAsync(
-            communicator, $"{context}.{number}:{color}", Array.ConvertAll(ranks, rank => members[rank]), ownsCommunicator: false).ConfigureAwait(false);
+            communicator, $"{context}.{number}:{color}", Array.ConvertAll(ranks, rank => members[rank]),
+            ownsCommunicator: false).ConfigureAwait(false);
     }
 
     /// <summary>
@@ -320,7 +324,8 @@ public sealed partial class ProcessGroup : IAsyncDisposable
             {
                 communicator = await Communicator.JoinAsync(options, cancellationToken).ConfigureAwait(false);
                 ProcessGroup world = await CreateAsync(
-                    communicator, WorldName, [.. Enumerable.Range(0, communicator.WorldSize)], ownsCommunicator: true).ConfigureAwait(false);
+                    communicator, WorldName, [.. Enumerable.Range(0, communicator.WorldSize)],
+                    ownsCommunicator: true).ConfigureAwait(false);
                 communicator.EndJoining();
                 return world;
             }

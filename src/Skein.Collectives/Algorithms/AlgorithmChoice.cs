@@ -1,9 +1,13 @@
 namespace Skein.Collectives.Algorithms;
 
-/// <summary>Chooses the algorithms that decide how a group's sums are rounded, from nothing but what all its ranks know.</summary>
+/// <summary>
+/// Chooses the algorithm of each all-reduce and reduce-scatter in a process group. The algorithm fixes the order of additions, and so the
+/// rounding. The choice uses only facts that all ranks know, so they choose alike without communicating.
+/// </summary>
 /// <remarks>
-/// A run records its choice as the resolved value <c>ring-collectives=False</c>. A run of 0.3.0 or earlier resumes and replays with
-/// <c>True</c>. It then never takes <c>bruck</c>, and applies the rules for up to four ranks to any number of ranks.
+/// Runs of release 0.3.0 or earlier must resume and replay with their original rounding. They pass <c>keepsRings</c> (the resolved value
+/// <c>ring-collectives=True</c>), under which <c>auto</c> never chooses <c>bruck</c>, and applies the rules for up to four ranks to any
+/// number of ranks.
 /// </remarks>
 internal sealed class AlgorithmChoice
 {
@@ -18,24 +22,26 @@ internal sealed class AlgorithmChoice
         requested = options.Algorithm;
         isFlat = layout.IsFlat;
         ranks = layout.Sizes.Sum();
-        // Not from the transport in use: a rank that is alone on its host has another than the rest.
+        // This follows from the options, not from the transport in use, which differs on a rank that is alone on its host.
         bool hasSharedHostsAndNetwork = options.Transport == TransportKind.Auto && !isFlat;
         table = calibrated ?? AlgorithmTable.Default(sharesMemory, hasSharedHostsAndNetwork, layout);
         ringTable = calibrated ?? AlgorithmTable.CreateRingTable(sharesMemory, hasSharedHostsAndNetwork);
     }
 
+    /// <summary>Returns the algorithm that the user requested, or under <c>auto</c> the table's algorithm for this buffer size.</summary>
     public AllReduceAlgorithm ChooseAllReduce(long bytes, bool keepsRings)
     {
         if (requested != AllReduceAlgorithm.Auto) return requested;
         return keepsRings ? ringTable.Choose(bytes) : table.Choose(bytes);
     }
 
-    /// <summary>Returns whether a reduce-scatter over streams is Bruck's, instead of a ring.</summary>
+    /// <summary>Returns whether a reduce-scatter uses Bruck's algorithm instead of a ring.</summary>
     public bool UsesBruckReduceScatter(CollectiveCall call, bool keepsRings)
     {
         bool isDefault = requested == AllReduceAlgorithm.Auto && !keepsRings && ranks > AlgorithmTable.LargestRing;
         if (!isDefault && requested != AllReduceAlgorithm.Bruck) return false;
-        // Where ranks share hosts, the ring sends half as many bytes. But it rounds at every rank, which 16 bits cannot afford.
+        // If ranks share hosts, the ring sends half as many bytes. But it rounds the sum at every rank, which is too lossy for 16-bit
+        // types.
         bool isSmall = call.Count * call.ElementSize <= ranks * Bruck.MaxSmallPartBytes;
         return isFlat || isSmall || call.Type is ElementType.Float16 or ElementType.BFloat16;
     }

@@ -30,7 +30,7 @@ public sealed partial class AlgorithmTable
     private AlgorithmTable(IEnumerable<(long UpToBytes, AllReduceAlgorithm Algorithm)> rows) =>
         this.rows = [.. rows.OrderBy(row => row.UpToBytes)];
 
-    /// <summary>The file of calibrated tables: one per user.</summary>
+    /// <summary>The path of the user's calibration file, which has one row for each transport and world size.</summary>
     internal static string FilePath => System.IO.Path.Combine(
         UserCache.Usual() ?? System.IO.Path.Combine(".cache", "skein"), "algorithms.json");
 
@@ -45,7 +45,7 @@ public sealed partial class AlgorithmTable
         return rows[^1].Algorithm;
     }
 
-    /// <summary>Returns the table for ranks that were never calibrated.</summary>
+    /// <summary>Returns the table for a transport and world size that were never calibrated.</summary>
     internal static AlgorithmTable Default(bool sharedMemory, bool severalRanksOnSeveralHosts, HostLayout layout)
     {
         AlgorithmTable ringTable = CreateRingTable(sharedMemory, severalRanksOnSeveralHosts);
@@ -61,7 +61,10 @@ public sealed partial class AlgorithmTable
         ]);
     }
 
-    /// <summary>Returns the table for a few ranks. Runs of releases up to 0.3.0 depend on its rounding, on any number of ranks.</summary>
+    /// <summary>
+    /// Returns the default table for up to four ranks. Runs of releases up to 0.3.0 use it on any number of ranks, and depend on its
+    /// rounding.
+    /// </summary>
     internal static AlgorithmTable CreateRingTable(bool sharedMemory, bool severalRanksOnSeveralHosts)
     {
         if (sharedMemory) return new([(long.MaxValue, AllReduceAlgorithm.Direct)]);
@@ -70,7 +73,7 @@ public sealed partial class AlgorithmTable
             : new([(64 << 10, AllReduceAlgorithm.HalvingDoubling), (long.MaxValue, AllReduceAlgorithm.Ring)]);
     }
 
-    /// <summary>The row that calibration has written for this transport and world size, or null.</summary>
+    /// <summary>Reads the calibration file's row for this transport and world size; null if there is none.</summary>
     internal static string? ReadCalibrated(string transport, int worldSize)
     {
         try
@@ -87,7 +90,7 @@ public sealed partial class AlgorithmTable
         }
     }
 
-    /// <summary>Reads a row such as <c>65536:halving-doubling max:ring</c>.</summary>
+    /// <summary>Parses a row such as <c>65536:halving-doubling max:ring</c>.</summary>
     internal static AlgorithmTable Parse(string row)
     {
         try
@@ -117,7 +120,7 @@ public sealed partial class AlgorithmTable
         {
             bool last = i == fastest.Count - 1;
             if (!last && fastest[i + 1].Algorithm == fastest[i].Algorithm) continue;
-            // Between two measured sizes the change-over is put at their geometric middle.
+            // The algorithm changes at the geometric mean of two measured sizes.
             string upTo = last ? "max" : ((long)Math.Sqrt((double)fastest[i].Bytes * fastest[i + 1].Bytes)).ToString();
             cells.Add($"{upTo}:{OptionNames.Of(fastest[i].Algorithm)}");
         }

@@ -2,14 +2,17 @@ using Skein.Collectives.Transports;
 
 namespace Skein.Collectives.Algorithms;
 
-/// <summary>Runs the all-reduce that a call names, over streams.</summary>
+/// <summary>
+/// Dispatches an all-reduce to the implementation of its algorithm. Ranks that all share memory can bypass these algorithms, and reduce
+/// each other's buffers directly.
+/// </summary>
 internal static unsafe class AllReduce
 {
-    /// <param name="links">The streams of this call.</param>
-    /// <param name="call">The buffer to reduce in place is its output.</param>
-    /// <param name="ranks">The ranks: 0, 1, 2, …</param>
+    /// <param name="links">This rank's connections to its peers.</param>
+    /// <param name="call">The collective: its algorithm, and its output buffer, which is reduced in place.</param>
+    /// <param name="ranks">All ranks of the group: 0, 1, 2, …</param>
     /// <param name="hosts">The ranks of each host, in rank order.</param>
-    /// <param name="layout">This rank's view of them.</param>
+    /// <param name="layout">The same grouping by host, relative to this rank.</param>
     public static void Run(Links links, CollectiveCall call, int[] ranks, int[][] hosts, HostLayout layout)
     {
         switch (call.Algorithm)
@@ -27,7 +30,7 @@ internal static unsafe class AllReduce
                 Hierarchical.AllReduce(links, call, hosts);
                 break;
             default:
-                RingAllReduce.Run(links, call, ranks);
+                new RingAllReduce(links, call, ranks).Run();
                 break;
         }
     }

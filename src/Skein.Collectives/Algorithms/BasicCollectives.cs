@@ -3,17 +3,20 @@ using Skein.Collectives.Transports;
 namespace Skein.Collectives.Algorithms;
 
 /// <summary>
-/// The collectives that proceed in rounds of one exchange each: ring, linear and dissemination; or with all others at once.
+/// The collectives other than all-reduce, reduce and broadcast: all-gather, reduce-scatter, all-to-all, gather, scatter and barrier. A
+/// "part" is the range of a buffer that belongs to one rank.
 /// </summary>
 internal static unsafe class BasicCollectives
 {
-    // Up to here the network's delay counts most; beyond it the number of connections, and of streams that share a host's line.
+    // Up to these limits, latency dominates, so an all-gather sends to all ranks at once. Beyond them, the number of connections matters
+    // more, and so does the number of streams that share a host's network link.
     private const nint MaxDirectPartBytes = 256 * 1024;
     private const int MaxAtOnce = 64;
 
     /// <summary>
-    /// All-gather. Small parts of a few ranks go from each to all others at once, and most other parts in log2 N steps. Large parts of
-    /// ranks that share hosts go around a ring, in which only one rank of each host sends over the network. The counts may differ.
+    /// All-gather of parts that may differ in length. A few ranks send small parts to all others at once. Large parts go around a ring if
+    /// the ranks are few or share hosts, because only one rank of each host then sends over the network. All other cases use Bruck's
+    /// algorithm.
     /// </summary>
     public static void AllGather(Links links, CollectiveCall call, int[] ranks, HostLayout layout)
     {
@@ -35,8 +38,10 @@ internal static unsafe class BasicCollectives
 
         for (int step = 0; step < n - 1; step++)
         {
-            int sends = (rank - step + n) % n, receives = (rank - step - 1 + n) % n;
-            links.Exchange((rank + 1) % n, Address(sends), Length(sends), (rank + n - 1) % n, Address(receives), Length(receives));
+            int sentPart = (rank - step + n) % n, receivedPart = (rank - step - 1 + n) % n;
+            links.Exchange(
+                to: (rank + 1) % n, Address(sentPart), Length(sentPart),
+                from: (rank + n - 1) % n, Address(receivedPart), Length(receivedPart));
         }
 
         nint Length(int part) => (nint)(counts[part] * size);
@@ -44,21 +49,22 @@ internal static unsafe class BasicCollectives
         byte* Address(int part) => call.Output + Offset(call, counts, part);
     }
 
-    /// <summary>Ring reduce-scatter: N - 1 steps; the partial sum of each part travels to the rank that keeps it.</summary>
+    /// <summary>Ring reduce-scatter: N - 1 steps; the partial sum of each part travels to the rank that owns it.</summary>
     public static void ReduceScatter(Links links, CollectiveCall call)
     {
         int n = links.WorldSize, rank = links.Rank, size = call.ElementSize;
-        nint longest = (nint)(EvenParts.Length(call.Count, n, 0) * size);
-        byte* partial = links.Workspace(2 * longest), next = partial + longest;
+        nint maxPartBytes = (nint)(EvenParts.Length(call.Count, n, 0) * size);
+        // Two buffers take turns: one holds the partial sum being sent, and the other the partial sum being built.
+        byte* partial = links.Workspace(2 * maxPartBytes), next = partial + maxPartBytes;
         Copy(partial, Address((rank + n - 1) % n), Length((rank + n - 1) % n));
         for (int step = 0; step < n - 1; step++)
         {
-            int sends = (rank - step - 1 + n) % n, receives = (rank - step - 2 + (2 * n)) % n;
-            bool last = step == n - 2;
-            byte* target = last ? call.Output : next;
-            if (target != Address(receives)) Copy(target, Address(receives), Length(receives));
+            int sentPart = (rank - step - 1 + n) % n, receivedPart = (rank - step - 2 + (2 * n)) % n;
+            bool isLastStep = step == n - 2;
+            byte* target = isLastStep ? call.Output : next;
+            if (target != Address(receivedPart)) Copy(target, Address(receivedPart), Length(receivedPart));
             links.ExchangeReduce(
-                (rank + 1) % n, partial, Length(sends), (rank + n - 1) % n, target, Length(receives), call, 1, step + 1);
+                (rank + 1) % n, partial, Length(sentPart), (rank + n - 1) % n, target, Length(receivedPart), call, 1, step + 1);
             byte* sentBuffer = partial;
             partial = next;
             next = sentBuffer;
@@ -69,7 +75,7 @@ internal static unsafe class BasicCollectives
         byte* Address(int part) => call.Input + (EvenParts.Start(call.Count, n, part) * size);
     }
 
-    /// <summary>All-to-all: every rank exchanges with all others at once, unless that takes too many sockets.</summary>
+    /// <summary>All-to-all: every rank exchanges with all others at once, unless that needs too many sockets.</summary>
     public static void AllToAll(Links links, CollectiveCall call)
     {
         if (RelayedAllToAll.IsUsedBy(links))
@@ -85,7 +91,10 @@ internal static unsafe class BasicCollectives
         ExchangeWithAll(links, call, call.ReceiveCounts, broadcastPart: null);
     }
 
-    /// <summary>Sends to every rank <paramref name="broadcastPart"/>, this rank's part, or if it is null that rank's part of the input.</summary>
+    /// <summary>
+    /// Exchanges with all other ranks at once. Each gets <paramref name="broadcastPart"/> (all-gather), or if that is null, its own part of
+    /// the input (all-to-all).
+    /// </summary>
     private static void ExchangeWithAll(Links links, CollectiveCall call, long[] receiveCounts, byte* broadcastPart)
     {
         int n = links.WorldSize, rank = links.Rank, size = call.ElementSize;

@@ -2,18 +2,23 @@ using Skein.Collectives.Transports;
 
 namespace Skein.Collectives.Algorithms;
 
-/// <summary>The collectives that consist of <see cref="BruckExchange"/>s, and so take a logarithmic number of steps.</summary>
+/// <summary>
+/// All-reduce, reduce-scatter and all-gather in O(log N) steps for N ranks, where a ring needs O(N). Each is built from the two phases of
+/// <see cref="BruckExchange"/>. A "part" is the range of the buffer that one rank reduces or contributes.
+/// </summary>
 internal static unsafe class Bruck
 {
-    /// <summary>Up to this mean part, the number of steps counts more than the bytes that leave a host.</summary>
+    /// <summary>The mean part size up to which the number of steps matters more than the bytes that leave a host.</summary>
     public const long MaxSmallPartBytes = 64 * 1024;
 
     /// <summary>
-    /// Each host reduces the buffer into one slice for each of its ranks. These all-reduce their slices with their counterparts on the
-    /// other hosts, so a host sends less than twice the buffer, over several connections. Then each host gathers the slices.
+    /// All-reduces in three phases. (1) The ranks of each host reduce-scatter the buffer, so that each holds one slice. (2) Each rank
+    /// all-reduces its slice with the ranks that hold the same slice on the other hosts. (3) The ranks of each host all-gather the slices.
+    /// A host thus sends less than twice the buffer, over several connections.
     /// </summary>
     public static void AllReduce(Links links, CollectiveCall call, byte* buffer, HostLayout layout)
     {
+        // A short buffer is bound by latency, so it stays one slice.
         bool isShort = call.Count * call.ElementSize <= HalvingDoublingAllReduce.MaxRecursiveDoublingBytes;
         int slices = isShort ? 1 : layout.SmallestSize;
         Span<nint> starts = stackalloc nint[layout.Local.Length + 1];
@@ -30,7 +35,7 @@ internal static unsafe class Bruck
         withinHost.AllGather();
     }
 
-    /// <summary>Reduces a copy of the input, and keeps this rank's part.</summary>
+    /// <summary>Reduces a copy of the input over all ranks, and writes this rank's part of the result to the output.</summary>
     public static void ReduceScatter(Links links, CollectiveCall call, HostLayout layout)
     {
         Span<nint> starts = stackalloc nint[links.WorldSize + 1];
@@ -44,7 +49,7 @@ internal static unsafe class Bruck
         BasicCollectives.Copy(call.Output, copy + starts[links.Rank], starts[links.Rank + 1] - starts[links.Rank]);
     }
 
-    /// <summary>Completes an output that already has this rank's part.</summary>
+    /// <summary>Fills the output, which already holds this rank's part, with the parts of the other ranks.</summary>
     public static void AllGather(Links links, CollectiveCall call, int[] ranks)
     {
         Span<nint> starts = stackalloc nint[ranks.Length + 1];
@@ -53,6 +58,7 @@ internal static unsafe class Bruck
         new BruckExchange(links, ranks, call.Output, starts).AllGather();
     }
 
+    /// <summary>All-reduces this rank's slice across the hosts, as a reduce-scatter and an all-gather.</summary>
     private static void AllReduceSlice(Links links, CollectiveCall call, byte* slice, HostLayout layout)
     {
         long count = EvenParts.Length(call.Count, layout.SmallestSize, layout.LocalRank);
@@ -63,7 +69,10 @@ internal static unsafe class Bruck
         acrossHosts.AllGather();
     }
 
-    /// <summary>Writes the byte offsets of so many even parts. Any further parts are empty.</summary>
+    /// <summary>
+    /// Splits <paramref name="count"/> elements evenly into <paramref name="parts"/> parts, and writes the byte offset of each part. If
+    /// <paramref name="starts"/> has room for more parts, those are empty.
+    /// </summary>
     private static void ComputePartOffsets(long count, int elementSize, int parts, Span<nint> starts)
     {
         for (int i = 0; i < starts.Length; i++) starts[i] = (nint)(EvenParts.Start(count, parts, Math.Min(i, parts)) * elementSize);

@@ -4,18 +4,24 @@ using Skein.Collectives.Transports;
 namespace Skein.Collectives.Algorithms;
 
 /// <summary>
-/// All-gather in place, in log2 N steps, rounded up, each of which doubles a member's parts (Bruck et al. 1997, "Efficient algorithms for
-/// all-to-all communications in multiport message-passing systems"). The same steps in reverse are a reduce-scatter. For any N, each sends
-/// as many parts as a ring.
+/// Bruck's all-gather and reduce-scatter, in place, in ⌈log2 N⌉ steps for N members (Bruck et al. 1997, "Efficient algorithms for
+/// all-to-all communications in multiport message-passing systems"). The buffer has one part for each member. In the all-gather's step with
+/// distance d = 1, 2, 4, …, member i sends the d parts that it holds (those ending at part i) to member i + d, and receives d parts from
+/// member i - d. The same steps in reverse, adding instead of copying, are the reduce-scatter. For any N, a member sends as many parts as
+/// in a ring.
 /// </summary>
-/// <param name="links">The streams of this call.</param>
-/// <param name="members">The ranks that take part. Each has one part of the buffer, and the last precedes the first.</param>
-/// <param name="buffer">All parts.</param>
-/// <param name="starts">The byte offset of each part, and then that of the end. Parts may be empty.</param>
+/// <param name="links">This rank's connections to its peers.</param>
+/// <param name="members">The participating ranks. Indices of members and parts wrap around, modulo N.</param>
+/// <param name="buffer">The parts of all members, one after another.</param>
+/// <param name="starts">The byte offset of each part, followed by the buffer's length. Parts may be empty.</param>
 internal readonly unsafe ref struct BruckExchange(Links links, int[] members, byte* buffer, ReadOnlySpan<nint> starts)
 {
-    /// <summary>Up to this many bytes, three members take both steps at once, because neither forwards the other's data.</summary>
-    /// <remarks>Above it, a ring is as fast on nearby hosts, and within 1.5 times a tree on distant ones.</remarks>
+    /// <summary>
+    /// The buffer size up to which three members run both steps at once. They can, because neither step forwards the other's data.
+    /// </summary>
+    /// <remarks>
+    /// For larger buffers, a ring is as fast on nearby hosts, and takes at most 1.5 times as long as a tree on distant hosts.
+    /// </remarks>
     public const int MaxSingleStepBytes = 544 << 10;
 
     private readonly ReadOnlySpan<nint> starts = starts;
@@ -34,17 +40,24 @@ internal readonly unsafe ref struct BruckExchange(Links links, int[] members, by
         }
 
         Connect(direction: 1);
-        // The first step has the ring's neighbours, so ranks that disagree on the algorithm still see each other's signatures.
+        // The first step uses a ring's neighbours. Ranks that disagree on the algorithm thus still exchange call signatures, and report the
+        // mismatch.
         for (int distance = 1; distance < members.Length; distance *= 2)
         {
             int from = Wrap(local - distance);
-            Exchange(PlanMessage(Wrap(local + distance), local, distance), PlanMessage(from, from, distance), reduction: null);
+            Message sent = PlanMessage(Wrap(local + distance), lastPart: local, distance);
+            Message received = PlanMessage(from, lastPart: from, distance);
+            Exchange(sent, received, reduction: null);
         }
     }
 
-    /// <summary>Leaves each member with the result in its own part. Sums are pairwise, so a value is rounded only once a step.</summary>
-    /// <param name="call">Names the type and the operation.</param>
-    /// <param name="rankCounts">How many ranks' contributions each member brings; one by default.</param>
+    /// <summary>
+    /// Leaves each member with the reduced values of its part. Sums are pairwise, so a value is rounded only once a step.
+    /// </summary>
+    /// <param name="call">The collective, which gives the element type and the reduction.</param>
+    /// <param name="rankCounts">
+    /// The number of ranks already reduced into each member's buffer, which an average needs; null for one each.
+    /// </param>
     public void ReduceScatter(CollectiveCall call, int[]? rankCounts = null)
     {
         if (UsesSingleStep)
@@ -57,7 +70,9 @@ internal readonly unsafe ref struct BruckExchange(Links links, int[] members, by
         for (int distance = (int)BitOperations.RoundUpToPowerOf2((uint)members.Length) / 2; distance > 0; distance /= 2)
         {
             int to = Wrap(local - distance);
-            Exchange(PlanMessage(to, to, distance), PlanMessage(Wrap(local + distance), local, distance), new Reduction(call, rankCounts, distance));
+            Message sent = PlanMessage(to, lastPart: to, distance);
+            Message received = PlanMessage(Wrap(local + distance), lastPart: local, distance);
+            Exchange(sent, received, new Reduction(call, rankCounts, distance));
         }
     }
 
@@ -71,14 +86,16 @@ internal readonly unsafe ref struct BruckExchange(Links links, int[] members, by
             [OpenPart(next, next), OpenPart(previous, previous)],
             [new(members[previous], fromPrevious, length), new(members[next], fromNext, length)]);
 
-        // The order is that of two steps, so the rounding is too.
+        // Add in the order of the two separate steps, so that the rounding is the same.
         int localRanks = rankCounts?[local] ?? 1, previousRanks = rankCounts?[previous] ?? 1;
         links.Accumulate(call, buffer + starts[local], fromPrevious, length, localRanks, previousRanks);
         links.Accumulate(call, buffer + starts[local], fromNext, length, localRanks + previousRanks, rankCounts?[next] ?? 1);
     }
 
+    /// <summary>Returns a stream that sends a part to a member, or receives it from that member.</summary>
     private Links.Stream OpenPart(int member, int part) => new(members[member], buffer + starts[part], starts[part + 1] - starts[part]);
 
+    /// <summary>Opens the connections to the receivers of all steps at once, so that their handshakes overlap.</summary>
     private void Connect(int direction)
     {
         Span<int> peers = stackalloc int[32];
@@ -89,15 +106,22 @@ internal readonly unsafe ref struct BruckExchange(Links links, int[] members, by
 
     private int Wrap(int member) => (member + members.Length) % members.Length;
 
-    /// <summary>Returns the message of a step: consecutive parts, up to a given one.</summary>
+    /// <summary>
+    /// Returns the message that a step exchanges with a member: the consecutive parts that end at <paramref name="lastPart"/>.
+    /// </summary>
     private Message PlanMessage(int member, int lastPart, int distance)
     {
         int firstPart = lastPart + 1 - Math.Min(distance, members.Length - distance);
         nint start = starts[Wrap(firstPart)];
         nint end = starts[lastPart + 1];
-        return firstPart >= 0 ? new(members[member], start, end - start, 0) : new(members[member], start, starts[^1] - start, end);
+        if (firstPart >= 0) return new Message(members[member], start, end - start, WrappedLength: 0);
+        return new Message(members[member], start, starts[^1] - start, WrappedLength: end);
     }
 
+    /// <summary>
+    /// Runs one step: sends a message while receiving another. With a reduction, the received bytes arrive in scratch memory, and are added
+    /// to the buffer piece by piece.
+    /// </summary>
     private void Exchange(Message sent, Message received, Reduction? reduction)
     {
         bool reduces = reduction is not null;
@@ -114,6 +138,7 @@ internal readonly unsafe ref struct BruckExchange(Links links, int[] members, by
                 Accumulate(step, received.Start + pieceStart, received.Start + arriving.Done);
             }
 
+            // A message that wraps around the buffer's end continues as a second stream.
             bool isSent = links.Sent(outgoing);
             bool isReceived = links.Received(arriving);
             if (isSent && sent.WrappedLength > 0)
@@ -139,7 +164,9 @@ internal readonly unsafe ref struct BruckExchange(Links links, int[] members, by
     private Links.Stream Open(Message message, bool reduces) =>
         new(message.Peer, reduces ? links.Scratch : buffer + message.Start, message.Length) { Wraps = reduces };
 
-    /// <summary>Adds the piece that has arrived, part by part, because the parts may stand for different numbers of ranks.</summary>
+    /// <summary>
+    /// Adds a received piece to the buffer. It goes part by part, because the parts may be sums over different numbers of ranks.
+    /// </summary>
     private void Accumulate(Reduction step, nint pieceStart, nint pieceEnd)
     {
         for (int back = 0; back < step.Distance; back++)
@@ -154,7 +181,10 @@ internal readonly unsafe ref struct BruckExchange(Links links, int[] members, by
         }
     }
 
-    /// <summary>Counts the ranks in the partial result of the member that is so many places after a part's owner.</summary>
+    /// <summary>
+    /// Counts the ranks in the partial sum of a part, as held by the member that is <paramref name="places"/> places after the part's
+    /// owner.
+    /// </summary>
     private int CountRanks(Reduction step, int part, int places)
     {
         int ranks = 0;
@@ -162,9 +192,10 @@ internal readonly unsafe ref struct BruckExchange(Links links, int[] members, by
         return ranks;
     }
 
+    /// <summary>One step of a reduce-scatter.</summary>
     private readonly record struct Reduction(CollectiveCall Call, int[]? RankCounts, int Distance);
 
-    /// <summary>A range of bytes, which may continue at the start of the buffer.</summary>
+    /// <summary>A byte range of the buffer. If it wraps around, it continues with the buffer's first <c>WrappedLength</c> bytes.</summary>
     private readonly record struct Message(int Peer, nint Start, nint Length, nint WrappedLength)
     {
         public Message WrappedPart => new(Peer, 0, WrappedLength, 0);

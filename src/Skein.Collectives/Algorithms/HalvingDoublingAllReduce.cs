@@ -4,30 +4,37 @@ using Skein.Collectives.Transports;
 namespace Skein.Collectives.Algorithms;
 
 /// <summary>
-/// Recursive halving and doubling (Thakur, Rabenseifner and Gropp 2005): log2 N exchanges in which partners halve
-/// what they are responsible for, and log2 N more to collect the results. Short buffers are exchanged whole in
-/// log2 N steps instead (recursive doubling). Where N is no power of two, the ranks beyond it fold into a neighbour.
+/// All-reduce by recursive halving and doubling (Thakur, Rabenseifner and Gropp 2005). In each of log2 N steps, two partners swap halves of
+/// their current range and each reduces one half: a reduce-scatter. The same steps in reverse all-gather the result. For short buffers,
+/// partners instead swap and reduce the whole buffer, which needs only log2 N steps (recursive doubling).
 /// </summary>
+/// <remarks>
+/// The exchanges need a power of two of participants. Each excess member is therefore "folded" into a neighbour: it sends its buffer there
+/// first, and receives the result last. The remaining members are numbered by "position", and partners' positions differ in one bit.
+/// </remarks>
 internal static unsafe class HalvingDoublingAllReduce
 {
-    /// <summary>The bytes up to which a step costs its latency rather than its bytes.</summary>
+    /// <summary>The buffer size up to which latency dominates a step's cost, so that recursive doubling is faster.</summary>
     public const int MaxRecursiveDoublingBytes = 16 * 1024;
 
     /// <summary>All-reduces the call's output among all ranks.</summary>
     public static void Run(Links links, CollectiveCall call, int[] ranks) => Run(links, call, call.Output, ranks, rankCounts: null);
 
-    /// <summary>All-reduces up to <see cref="MaxRecursiveDoublingBytes"/> among members that each bring so many ranks' contributions.</summary>
+    /// <summary>
+    /// All-reduces a buffer of up to <see cref="MaxRecursiveDoublingBytes"/> among some ranks. <paramref name="rankCounts"/> is the number
+    /// of ranks already reduced into each member's buffer, which an average needs.
+    /// </summary>
     public static void RunRecursiveDoubling(Links links, CollectiveCall call, byte* buffer, int[] members, int[] rankCounts) =>
         Run(links, call, buffer, members, rankCounts);
 
     private static void Run(Links links, CollectiveCall call, byte* buffer, int[] members, int[]? rankCounts)
     {
         int local = Array.IndexOf(members, links.Rank);
-        int power = 1 << BitOperations.Log2((uint)members.Length);
-        int folded = members.Length - power;
+        int participants = 1 << BitOperations.Log2((uint)members.Length);
+        int folded = members.Length - participants;
         nint bytes = (nint)(call.Count * call.ElementSize);
 
-        // The first 2 × folded members pair up: the even ones hand their values to the odd ones and wait for the result.
+        // The first 2 × folded members pair up: each even one sends its values to the odd one, and waits for the result.
         bool isPaired = local < 2 * folded;
         if (isPaired && local % 2 == 0)
         {
@@ -37,26 +44,33 @@ internal static unsafe class HalvingDoublingAllReduce
         }
 
         int position = isPaired ? local / 2 : local - folded;
-        Span<int> partners = stackalloc int[BitOperations.Log2((uint)power)];
+        Span<int> partners = stackalloc int[BitOperations.Log2((uint)participants)];
         for (int level = 0; level < partners.Length; level++) partners[level] = members[MemberAt(position ^ (1 << level), folded)];
         links.Prepare(partners);
-        if (isPaired) links.ExchangeReduce(-1, null, 0, members[local - 1], buffer, bytes, call, rankCounts?[local] ?? 1, rankCounts?[local - 1] ?? 1);
+        if (isPaired)
+        {
+            links.ExchangeReduce(
+                to: -1, send: null, sendBytes: 0, from: members[local - 1], buffer, bytes, call,
+                localRanks: rankCounts?[local] ?? 1, arrivingRanks: rankCounts?[local - 1] ?? 1);
+        }
+
         if (bytes <= MaxRecursiveDoublingBytes) RecursiveDoubling(links, call, buffer, members, rankCounts, position, folded);
-        else HalveAndDouble(links, call, position, power, folded);
+        else HalveAndDouble(links, call, position, participants, folded);
         if (isPaired) links.Send(members[local - 1], buffer, bytes);
     }
 
-    private static void RecursiveDoubling(Links links, CollectiveCall call, byte* buffer, int[] members, int[]? rankCounts, int position, int folded)
+    private static void RecursiveDoubling(
+        Links links, CollectiveCall call, byte* buffer, int[] members, int[]? rankCounts, int position, int folded)
     {
         nint bytes = (nint)(call.Count * call.ElementSize);
-        byte* theirs = links.ReserveScratch(MaxRecursiveDoublingBytes);
+        byte* received = links.ReserveScratch(MaxRecursiveDoublingBytes);
         for (int mask = 1; mask < members.Length - folded; mask <<= 1)
         {
             int partner = members[MemberAt(position ^ mask, folded)];
-            links.Exchange(partner, buffer, bytes, partner, theirs, bytes);
-            links.Accumulate(call, buffer, theirs, bytes, CountRanks(position & -mask), CountRanks((position ^ mask) & -mask));
+            links.Exchange(partner, buffer, bytes, partner, received, bytes);
+            links.Accumulate(call, buffer, received, bytes, CountRanks(position & -mask), CountRanks((position ^ mask) & -mask));
 
-            // So far each block of mask positions has exchanged within itself.
+            // Counts the ranks in a partial sum. So far, each aligned block of mask positions has been reduced within itself.
             int CountRanks(int block)
             {
                 int end = block + mask + Math.Min(block + mask, folded);
@@ -67,15 +81,18 @@ internal static unsafe class HalvingDoublingAllReduce
         }
     }
 
-    private static void HalveAndDouble(Links links, CollectiveCall call, int position, int power, int folded)
+    private static void HalveAndDouble(Links links, CollectiveCall call, int position, int participants, int folded)
     {
         int size = call.ElementSize;
-        int depth = BitOperations.Log2((uint)power);
+        // ranges[level] holds the elements that this rank is responsible for before that level.
+        int depth = BitOperations.Log2((uint)participants);
         Span<(long Low, long High)> ranges = stackalloc (long, long)[depth + 1];
         ranges[0] = (0, call.Count);
+
+        // Reduce-scatter: send one half of the range to the partner, and add the partner's values to the other half.
         for (int level = 0; level < depth; level++)
         {
-            int mask = power >> (level + 1);
+            int mask = participants >> (level + 1);
             int partner = MemberAt(position ^ mask, folded);
             (long low, long high) = ranges[level];
             long middle = low + ((high - low) / 2);
@@ -88,23 +105,26 @@ internal static unsafe class HalvingDoublingAllReduce
                 call, CountRanks(position), CountRanks(position ^ mask));
             ranges[level + 1] = retained;
 
-            // So far the members have exchanged whose distance is a multiple of 2 × mask.
-            int CountRanks(int member)
+            // Counts the ranks in a position's partial sum: the positions a multiple of 2 × mask away from it, and the members folded into
+            // those.
+            int CountRanks(int holder)
             {
-                int apart = 2 * mask, first = member % apart;
-                return (power / apart) + ((Math.Max(0, folded - first) + apart - 1) / apart);
+                int stride = 2 * mask, first = holder % stride;
+                return (participants / stride) + ((Math.Max(0, folded - first) + stride - 1) / stride);
             }
         }
 
+        // All-gather: send the finished half of each range to the partner, and receive the other half.
         for (int level = depth - 1; level >= 0; level--)
         {
-            int partner = MemberAt(position ^ (power >> (level + 1)), folded);
-            (long Low, long High) mine = ranges[level + 1], whole = ranges[level];
-            bool keepsLow = (position & (power >> (level + 1))) == 0;
-            (long Low, long High) theirs = keepsLow ? (mine.High, whole.High) : (whole.Low, mine.Low);
+            int mask = participants >> (level + 1);
+            int partner = MemberAt(position ^ mask, folded);
+            (long Low, long High) sent = ranges[level + 1], full = ranges[level];
+            bool keepsLow = (position & mask) == 0;
+            (long Low, long High) received = keepsLow ? (sent.High, full.High) : (full.Low, sent.Low);
             links.Exchange(
-                partner, call.Output + (mine.Low * size), (nint)((mine.High - mine.Low) * size),
-                partner, call.Output + (theirs.Low * size), (nint)((theirs.High - theirs.Low) * size));
+                partner, call.Output + (sent.Low * size), (nint)((sent.High - sent.Low) * size),
+                partner, call.Output + (received.Low * size), (nint)((received.High - received.Low) * size));
         }
     }
 

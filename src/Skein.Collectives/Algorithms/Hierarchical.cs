@@ -3,14 +3,14 @@ using Skein.Collectives.Transports;
 namespace Skein.Collectives.Algorithms;
 
 /// <summary>
-/// All-reduce in two levels: a binomial tree inside each host reduces to the host's first rank, these leaders
-/// all-reduce around a ring, and a tree inside each host broadcasts. Only 2(H - 1)/H of the buffer per host crosses
-/// the network, however many ranks a host has.
+/// All-reduce in two levels: a binomial tree inside each host reduces to the host's first rank, these leaders all-reduce around a ring, and
+/// a tree inside each host broadcasts. With H hosts, only 2(H - 1)/H of the buffer per host crosses the network, however many ranks a host
+/// has.
 /// </summary>
 internal static class Hierarchical
 {
-    /// <param name="links">The streams of this call.</param>
-    /// <param name="call">The buffer to reduce in place is its output.</param>
+    /// <param name="links">This rank's connections to its peers.</param>
+    /// <param name="call">The collective, whose output buffer is reduced in place.</param>
     /// <param name="hosts">The ranks of each host, in rank order.</param>
     public static void AllReduce(Links links, CollectiveCall call, int[][] hosts)
     {
@@ -18,8 +18,9 @@ internal static class Hierarchical
         Tree.Reduce(links, call, localRanks, 0);
         if (hosts.Length > 1 && localRanks[0] == links.Rank)
         {
-            int[] leaders = Array.ConvertAll(hosts, static host => host[0]), rankCounts = Array.ConvertAll(hosts, static host => host.Length);
-            RingAllReduce.Run(links, call, leaders, rankCounts);
+            int[] leaders = Array.ConvertAll(hosts, static host => host[0]);
+            int[] rankCounts = Array.ConvertAll(hosts, static host => host.Length);
+            new RingAllReduce(links, call, leaders, rankCounts).Run();
         }
 
         Tree.Broadcast(links, call, localRanks, 0);

@@ -1,6 +1,9 @@
 namespace Skein.Collectives.Algorithms;
 
-/// <summary>The ranks of a group by host, as one rank sees them. If all share a host, each counts as a host of its own.</summary>
+/// <summary>
+/// How the ranks of a process group are spread over hosts, for algorithms that reduce within each host before they cross the network. If
+/// all ranks share one host, each rank counts as a separate host.
+/// </summary>
 internal sealed class HostLayout
 {
     /// <param name="hosts">The ranks of each host, in rank order.</param>
@@ -19,16 +22,18 @@ internal sealed class HostLayout
     /// <summary>The ranks on this host.</summary>
     public int[] Local { get; }
 
+    /// <summary>This rank's index in <see cref="Local"/>.</summary>
     public int LocalRank { get; }
 
     /// <summary>The number of ranks on each host.</summary>
     public int[] Sizes { get; }
 
+    /// <summary>The number of ranks on the host that has the fewest.</summary>
     public int SmallestSize { get; }
 
-    /// <summary>Whether no two ranks share a host's link to the others.</summary>
+    /// <summary>Whether every host has exactly one rank.</summary>
     public bool IsFlat { get; }
 
-    /// <summary>The rank of each host that has this <see cref="LocalRank"/>; empty if some host has none.</summary>
+    /// <summary>For each host, the rank that has the same <see cref="LocalRank"/> as this one; empty if a host has too few ranks.</summary>
     public int[] Counterparts { get; }
 }

@@ -4,13 +4,14 @@ using Skein.Collectives.Transports;
 namespace Skein.Collectives.Algorithms;
 
 /// <summary>
-/// All-to-all in two hops, so that a rank connects to about 2√N peers instead of all, and sends up to twice the bytes. The distance that a
-/// part has to travel is a number of two digits, and each hop covers one (Bruck et al. 1997, with a radix near √N).
+/// All-to-all in two hops, so that each of N ranks connects to about 2√N peers instead of all, and sends up to twice the bytes. A "part" is
+/// the data from one rank to another, and its "distance" is (receiver - sender) mod N. The distance is written with two digits in a radix
+/// near √N. The first hop moves each part by its low digit, and the second by its high digit (Bruck et al. 1997).
 /// </summary>
 /// <remarks>
 /// All spans are indexed by the distance from a part's sender to its receiver.
 /// <para>
-/// Two steps carry the lengths, and two the parts. The buffer is about three times the input. Above 64 ranks, <c>int8</c>, <c>qsgd</c>,
+/// Two steps carry the lengths, and two the parts. The workspace is about three times the input. Above 64 ranks, <c>int8</c>, <c>qsgd</c>,
 /// <c>signsgd</c> and custom codecs therefore send up to 50% more, but need fewer sockets.
 /// </para>
 /// </remarks>
@@ -18,10 +19,12 @@ internal static unsafe class RelayedAllToAll
 {
     private const int MaxDirectRanks = 64;
 
-    /// <summary>Returns whether a group on these links relays. Shared memory and MPI need no descriptor for a peer.</summary>
+    /// <summary>
+    /// Returns whether a group relays its all-to-all. Only sockets cost a file descriptor for each peer; shared memory and MPI do not.
+    /// </summary>
     public static bool IsUsedBy(Links links) => links.UsesSockets && links.WorldSize > MaxDirectRanks;
 
-    /// <summary>Returns the parts that a rank sends in both hops together.</summary>
+    /// <summary>Returns the number of parts that a rank sends in both hops together.</summary>
     public static int CountSentParts(int ranks)
     {
         int radix = ChooseRadix(ranks);
@@ -32,6 +35,7 @@ internal static unsafe class RelayedAllToAll
     public static void Run(Links links, CollectiveCall call)
     {
         int n = links.WorldSize, radix = ChooseRadix(n);
+        // Connect to the receivers of both hops.
         Span<int> peers = stackalloc int[2 * radix];
         for (int digit = 0; digit < radix; digit++)
         {
@@ -60,6 +64,7 @@ internal static unsafe class RelayedAllToAll
         Hop(links, parts, stride: 1, relayed, packed, packed + packedBytes);
         Hop(links, parts, stride: radix, received, packed, packed + packedBytes + relayedBytes);
 
+        // Every part has reached its receiver. Write the parts in the order of their senders.
         byte* output = call.Output;
         for (int from = 0; from < n; from++)
         {
@@ -72,10 +77,14 @@ internal static unsafe class RelayedAllToAll
     // With a power of two, the peers include those of the barrier and the all-gather.
     private static int ChooseRadix(int ranks) => (int)BitOperations.RoundUpToPowerOf2((uint)Math.Ceiling(Math.Sqrt(ranks)));
 
-    /// <summary>Finds the lengths of the parts that this rank will hold after the first hop, and after the second.</summary>
+    /// <summary>
+    /// Sends the parts' lengths along both hops. It fills <paramref name="relayed"/> with the lengths of the parts that this rank will hold
+    /// after the first hop, and <paramref name="received"/> with those after the second.
+    /// </summary>
     private static void AnnounceLengths(Links links, ReadOnlySpan<Part> parts, Span<long> relayed, Span<long> received)
     {
         int n = parts.Length;
+        // The workspace holds four arrays of n lengths: the local ones, the send buffer, and the arrivals of each hop.
         var lengths = (long*)links.Workspace(4 * n * sizeof(long));
         var packed = (byte*)(lengths + n);
         Span<Part> lengthParts = stackalloc Part[n];
@@ -93,6 +102,7 @@ internal static unsafe class RelayedAllToAll
         for (int distance = 0; distance < n; distance++) received[distance] = *(long*)lengthParts[distance].Bytes;
     }
 
+    /// <summary>Validates the announced lengths, before any memory is allocated for them.</summary>
     private static void CheckLengths(Links links, CollectiveCall call, ReadOnlySpan<long> relayed, ReadOnlySpan<long> received)
     {
         int n = links.WorldSize, radix = ChooseRadix(n);
@@ -114,13 +124,13 @@ internal static unsafe class RelayedAllToAll
         }
     }
 
-    /// <summary>Sends each part on by one digit of its distance, and replaces it by the arriving part of the same distance.</summary>
-    /// <param name="links">The streams.</param>
+    /// <summary>Forwards each part by one digit of its distance, and replaces it by the arriving part of the same distance.</summary>
+    /// <param name="links">This rank's connections to its peers.</param>
     /// <param name="parts">The parts that this rank holds. Those whose digit is 0 stay.</param>
-    /// <param name="stride">The digit's weight.</param>
+    /// <param name="stride">The place value of the digit: 1 or the radix.</param>
     /// <param name="lengths">The lengths of the parts after the hop.</param>
-    /// <param name="packed">Room for the parts that leave, since each peer gets one message.</param>
-    /// <param name="arrived">Room for the parts that arrive.</param>
+    /// <param name="packed">The send buffer, in which the parts for each peer are packed into one message.</param>
+    /// <param name="arrived">The receive buffer.</param>
     private static void Hop(Links links, Span<Part> parts, int stride, ReadOnlySpan<long> lengths, byte* packed, byte* arrived)
     {
         int n = parts.Length, radix = ChooseRadix(n);

@@ -3,93 +3,145 @@ using Skein.Collectives.Transports;
 namespace Skein.Collectives.Algorithms;
 
 /// <summary>
-/// Ring all-reduce (Patarasuk and Yuan 2009): the buffer is cut into one segment per rank. In N - 1 steps each segment travels
-/// once around the ring and is reduced on the way, and in N - 1 more the results travel around.
+/// Ring all-reduce (Patarasuk and Yuan 2009), as in Gloo and NCCL. The buffer is split into one chunk for each of the N ranks. In every
+/// step, each rank sends one chunk to its right neighbour and receives one from its left neighbour.
 /// </summary>
 /// <remarks>
-/// Pipelined: the 2(N - 1) steps form one stream to the right and one from the left. Bytes are reduced and passed on
-/// as they arrive, so the socket always has a segment's worth to send. The link then stays busy during the network's
-/// delay, and while this thread waits for a core that the backward pass uses.
-/// Each segment is summed in ring order, starting with its own rank: the same on all ranks, whatever the timing.
+/// In step s, the rank at position p of the ring sends chunk p - s and receives chunk p - s - 1 (modulo N), which it sends on in the next
+/// step. The first N - 1 steps are a reduce-scatter, and add the received chunk to the local one. The last N - 1 steps are an all-gather,
+/// and overwrite the local chunk. With three ranks, rank 0 does this:
+/// <code>
+/// step   sends     receives
+///  0     chunk 0   chunk 2, and adds it
+///  1     chunk 2   chunk 1, and adds it: chunk 1 is now the sum over all ranks
+///  2     chunk 1   chunk 0, the final sum
+///  3     chunk 0   chunk 2, the final sum
+/// </code>
+/// <para>
+/// The steps are pipelined: a rank forwards the start of a chunk while the rest is still arriving, so sending and receiving count their
+/// steps separately. That keeps the link busy during the network's latency, and while this thread waits for a core that the backward pass
+/// uses. Chunk c is always summed in ring order from position c, so the result does not depend on timing.
+/// </para>
 /// </remarks>
-internal static unsafe class RingAllReduce
+/// <param name="links">This rank's nonblocking connections to its peers.</param>
+/// <param name="call">The collective, whose output buffer is reduced in place.</param>
+/// <param name="ring">The participating ranks, in ring order.</param>
+/// <param name="rankCounts">
+/// The number of ranks already reduced into each participant's buffer, as in a hierarchical all-reduce; null for one each.
+/// </param>
+internal unsafe ref struct RingAllReduce(Links links, CollectiveCall call, int[] ring, int[]? rankCounts = null)
 {
-    // Large enough for a system call of its own. As a multiple of every vector's size, it cannot change the result.
-    private const int GranuleBytes = 32 << 10;
+    // Received bytes are reduced and forwarded in multiples of this size, which is worth a system call. It is a multiple of every SIMD
+    // width, so it cannot change the result.
+    private const int BlockBytes = 32 << 10;
 
-    /// <param name="links">The streams of this call.</param>
-    /// <param name="call">The buffer to reduce in place is its output.</param>
-    /// <param name="ring">The ranks that take part, in ring order.</param>
-    /// <param name="rankCounts">How many ranks' contributions each of them brings; one by default.</param>
-    public static void Run(Links links, CollectiveCall call, int[] ring, int[]? rankCounts = null)
+    private readonly int position = Array.IndexOf(ring, links.Rank);
+    private readonly int steps = 2 * (ring.Length - 1);
+    private int sendStep, receiveStep;
+    private Links.Stream outgoing, arriving;
+
+    // The bytes at the start of the arriving chunk that are already in the buffer, and so can be forwarded.
+    private nint readyBytes;
+
+    // The number of ranks summed into the arriving chunk. An average is divided once a sum covers all ranks.
+    private int arrivingRanks;
+
+    private readonly bool IsSending => sendStep < steps;
+
+    private readonly bool IsReceiving => receiveStep < steps;
+
+    private readonly bool IsReduceScatterStep => receiveStep < ring.Length - 1;
+
+    /// <summary>Runs all steps, alternating between sending and receiving whatever the connections allow without blocking.</summary>
+    public void Run()
     {
-        int n = ring.Length;
-        int me = Array.IndexOf(ring, links.Rank);
-        int right = ring[(me + 1) % n], left = ring[(me + n - 1) % n];
+        int right = ring[Wrap(position + 1)], left = ring[Wrap(position - 1)];
         links.Prepare(right);
-        int steps = 2 * (n - 1);
-        byte* scratch = links.Scratch;
-        nint piece = links.PieceBytes;
-        int sendStep = 0, receiveStep = 0, arrivingRanks = Held(me - 1);
-
-        // The bytes of the arriving segment that are ready to be passed on.
-        nint ready = 0;
-        Links.Stream outgoing = Segment(me, right, false), arriving = Segment(me - 1, left, true);
-        while (sendStep < steps || receiveStep < steps)
+        BeginSendStep(right);
+        BeginReceiveStep(left);
+        while (IsSending || IsReceiving)
         {
-            bool moved = false;
-            nint available = 0;
-            if (sendStep < steps)
-            {
-                // A step sends the segment that the step before received; the first sends the own one.
-                if (sendStep == 0 || sendStep <= receiveStep) available = outgoing.Length;
-                else if (sendStep == receiveStep + 1) available = ready;
-                moved = links.Push(ref outgoing, available);
-                if (available == outgoing.Length && links.Sent(outgoing))
-                {
-                    moved = true;
-                    if (++sendStep < steps) outgoing = Segment(me - sendStep, right, false);
-                }
-            }
+            nint sendableBytes = CountSendableBytes();
+            bool progressed = false;
+            if (IsSending) progressed |= Send(sendableBytes);
+            if (IsReceiving) progressed |= Receive();
 
-            if (receiveStep < steps)
-            {
-                moved |= links.Pull(ref arriving);
-                nint arrived = CountWholeGranules(arriving, piece);
-                if (arriving.Wraps && arrived > ready)
-                {
-                    byte* accumulator = Address(me - receiveStep - 1) + ready;
-                    links.Accumulate(call, accumulator, scratch + (ready % piece), arrived - ready, Held(me), arrivingRanks);
-                }
-
-                ready = arrived;
-                if (links.Received(arriving))
-                {
-                    moved = true;
-                    ready = 0;
-                    if (++receiveStep < steps) arriving = Segment(me - receiveStep - 1, left, receiveStep < n - 1);
-                    arrivingRanks += Held(me - receiveStep - 1);
-                }
-            }
-
-            if (moved) links.Progressed();
-            else links.Idle(available > outgoing.Done ? right : -1, receiveStep < steps ? left : -1);
-        }
-
-        int Wrap(int segment) => (segment + (2 * n)) % n;
-
-        int Held(int member) => rankCounts is null ? 1 : rankCounts[Wrap(member)];
-
-        byte* Address(int segment) => call.Output + (EvenParts.Start(call.Count, n, Wrap(segment)) * call.ElementSize);
-
-        Links.Stream Segment(int segment, int peer, bool reducing)
-        {
-            nint length = (nint)(EvenParts.Length(call.Count, n, Wrap(segment)) * call.ElementSize);
-            return new Links.Stream(peer, reducing ? scratch : Address(segment), length) { Wraps = reducing };
+            // Without progress, wait until the right neighbour can take bytes or the left one has sent some. -1 stands for no peer.
+            bool hasUnsentBytes = sendableBytes > outgoing.Done;
+            if (progressed) links.Progressed();
+            else links.Idle(sendPeer: hasUnsentBytes ? right : -1, receivePeer: IsReceiving ? left : -1);
         }
     }
 
-    // The end of a piece counts in any case, because the next piece overwrites it.
-    private static nint CountWholeGranules(in Links.Stream stream, nint piece) =>
-        stream.AtPieceEnd(piece) ? stream.Done : stream.Done - (stream.Done % piece % GranuleBytes);
+    private void BeginSendStep(int right)
+    {
+        int chunk = position - sendStep;
+        outgoing = new Links.Stream(right, ChunkAddress(chunk), ChunkBytes(chunk));
+    }
+
+    /// <summary>Returns how much of the outgoing chunk is ready. Each step but the first sends what the previous step received.</summary>
+    private readonly nint CountSendableBytes()
+    {
+        if (!IsSending) return 0;
+        if (sendStep <= receiveStep) return outgoing.Length;
+        bool isChunkArriving = sendStep == receiveStep + 1;
+        return isChunkArriving ? readyBytes : 0;
+    }
+
+    /// <summary>Sends bytes of the outgoing chunk, and starts the next step once all are sent. Returns whether it progressed.</summary>
+    private bool Send(nint sendableBytes)
+    {
+        bool progressed = links.Push(ref outgoing, sendableBytes);
+        if (sendableBytes != outgoing.Length || !links.Sent(outgoing)) return progressed;
+        sendStep++;
+        if (IsSending) BeginSendStep(outgoing.Peer);
+        return true;
+    }
+
+    private void BeginReceiveStep(int left)
+    {
+        // The all-gather receives straight into the buffer. The reduce-scatter receives into scratch memory, which holds only one piece
+        // of the chunk (Links.PieceBytes), so the stream wraps around in it.
+        int chunk = position - receiveStep - 1;
+        byte* target = IsReduceScatterStep ? links.Scratch : ChunkAddress(chunk);
+        arriving = new Links.Stream(left, target, ChunkBytes(chunk)) { Wraps = IsReduceScatterStep };
+        arrivingRanks += RankCountAt(chunk);
+        readyBytes = 0;
+    }
+
+    /// <summary>Receives and reduces bytes, and starts the next step once the chunk is complete. Returns whether it progressed.</summary>
+    private bool Receive()
+    {
+        bool progressed = links.Pull(ref arriving);
+        nint arrivedBytes = CountArrivedBytesInBlocks();
+        if (IsReduceScatterStep && arrivedBytes > readyBytes)
+        {
+            byte* localValues = ChunkAddress(position - receiveStep - 1) + readyBytes;
+            byte* receivedValues = arriving.Bytes + (readyBytes % links.PieceBytes);
+            links.Accumulate(call, localValues, receivedValues, arrivedBytes - readyBytes, RankCountAt(position), arrivingRanks);
+        }
+
+        readyBytes = arrivedBytes;
+        if (!links.Received(arriving)) return progressed;
+        receiveStep++;
+        if (IsReceiving) BeginReceiveStep(arriving.Peer);
+        return true;
+    }
+
+    /// <summary>Rounds the received bytes down to whole blocks, except at the end of a piece, which the next piece overwrites.</summary>
+    private readonly nint CountArrivedBytesInBlocks()
+    {
+        if (arriving.AtPieceEnd(links.PieceBytes)) return arriving.Done;
+        return arriving.Done - (arriving.Done % links.PieceBytes % BlockBytes);
+    }
+
+    // Indices of chunks and positions go down to -2N.
+    private readonly int Wrap(int index) => (index + (2 * ring.Length)) % ring.Length;
+
+    private readonly int RankCountAt(int ringPosition) => rankCounts?[Wrap(ringPosition)] ?? 1;
+
+    private readonly byte* ChunkAddress(int chunk) =>
+        call.Output + (EvenParts.Start(call.Count, ring.Length, Wrap(chunk)) * call.ElementSize);
+
+    private readonly nint ChunkBytes(int chunk) => (nint)(EvenParts.Length(call.Count, ring.Length, Wrap(chunk)) * call.ElementSize);
 }

@@ -3,9 +3,9 @@ using System.Runtime.CompilerServices;
 namespace Skein.Collectives.Rendezvous;
 
 /// <summary>
-/// The regularity of a process's signs of life, from which follows how long others are to wait for its next one: briefly where it has
-/// always been on time, longer after collections, busy cores or a slow network have delayed some (an adaptive failure detector, as in
-/// Chen, Toueg and Aguilera 2002, "On the quality of service of failure detectors"). Thread-safe.
+/// Computes how long peers should wait for this process's next heartbeat. The timeout is short while heartbeats are regular, and grows
+/// after garbage collections, busy cores or a slow network have delayed some (an adaptive failure detector, as in Chen, Toueg and Aguilera
+/// 2002, "On the quality of service of failure detectors"). Thread-safe.
 /// </summary>
 /// <remarks>
 /// A worker is dropped after missing heartbeats for 1/150 of <c>SKEIN_TIMEOUT_SECONDS</c>, clamped to 1–10 seconds. If its heartbeats were
@@ -13,13 +13,13 @@ namespace Skein.Collectives.Rendezvous;
 /// </remarks>
 internal sealed class AdaptiveTimeout
 {
-    // Fewer say nothing.
-    private const int MinSigns = 50;
+    // Fewer heartbeats give no reliable estimate.
+    private const int MinHeartbeats = 50;
 
-    // With ten signs a second, a delay counts half after half a minute.
+    // At ten heartbeats a second, a past delay has a half-life of about half a minute.
     private const double Decay = 0.998;
 
-    // With ten signs a second, this outlasts a packet that TCP sends again.
+    // At ten heartbeats a second, this factor outlasts a TCP retransmission.
     private const int Margin = 4;
 
     private static readonly ConditionalWeakTable<TimeProvider, AdaptiveTimeout> ByClock = [];
@@ -28,20 +28,23 @@ internal sealed class AdaptiveTimeout
     private TimeSpan longestGap;
     private long heartbeats;
 
-    /// <summary>Returns that of the process with this clock. It outlasts the generations.</summary>
+    /// <summary>
+    /// Returns the instance of the process that uses this clock. It keeps its history when an elastic job's ranks change.
+    /// </summary>
     public static AdaptiveTimeout Of(TimeProvider clock) => ByClock.GetValue(clock, static _ => new AdaptiveTimeout());
 
-    /// <summary>Counts a sign, and returns the time after which the next one is overdue.</summary>
-    /// <param name="gap">The time since the sign before.</param>
-    /// <param name="silenceTimeout">The longest that anybody waits.</param>
+    /// <summary>Records a heartbeat, and returns the time after which the next one is overdue.</summary>
+    /// <param name="gap">The time since the previous heartbeat.</param>
+    /// <param name="silenceTimeout">The upper limit of the result, after which peers treat the process as lost anyway.</param>
     public TimeSpan RecordHeartbeat(TimeSpan gap, TimeSpan silenceTimeout)
     {
         lock (gate)
         {
             longestGap *= Decay;
-            // Beyond that it was an absence, for which nobody would have waited, and no delay.
+            // A gap beyond the upper limit was an outage, not a delay that peers should wait for.
             if (gap > longestGap && gap < silenceTimeout) longestGap = gap;
-            return ++heartbeats >= MinSigns && Margin * longestGap < silenceTimeout ? Margin * longestGap : silenceTimeout;
+            if (++heartbeats < MinHeartbeats) return silenceTimeout;
+            return Margin * longestGap < silenceTimeout ? Margin * longestGap : silenceTimeout;
         }
     }
 }

@@ -7,14 +7,15 @@ using Skein.Core.Platform;
 namespace Skein.Collectives.Rendezvous;
 
 /// <summary>
-/// Lets the ranks that torchrun started on one host find each other. <c>MASTER_PORT</c> is held by torchrun's own store, so
-/// rank 0 listens at a free port. It leaves that port, with the job's secret, in a file that only this user can read.
+/// The rendezvous of ranks that torchrun's agent started on one host. torchrun's own store occupies <c>MASTER_PORT</c>, so rank 0 starts
+/// Skein's store on a free port. It writes that port and the job's secret to a file that only this user can read, and the other ranks poll
+/// that file.
 /// </summary>
 internal static class AgentRendezvous
 {
     private static readonly TimeSpan PollInterval = TimeSpan.FromMilliseconds(50);
 
-    /// <summary>Tells whether the ranks meet this way. The same on all ranks of a job.</summary>
+    /// <summary>Returns whether the job uses this rendezvous. The result is the same on all ranks.</summary>
     public static bool Applies(ProcessGroupOptions options) =>
         options is { Agent: not null, WorldSize: > 1, RedisStore: null, StoreHostedByLauncher: false }
         && options.LocalWorldSize == options.WorldSize;
@@ -37,7 +38,7 @@ internal static class AgentRendezvous
         limit.CancelAfter(options.Timeout);
         while (true)
         {
-            // A file of a process that is gone is an earlier job's, which rank 0 is about to replace.
+            // If the file's writer has exited, the file is left from an earlier job, and rank 0 is about to replace it.
             if (Read(path) is [var process, var start, var port, var secret] && StartOf(int.Parse(process)) == start)
             {
                 return (WithStoreEndpoint(options, int.Parse(port), JobSecret.FromHex(secret)), null);
@@ -56,7 +57,7 @@ internal static class AgentRendezvous
         }
     }
 
-    /// <summary>Deletes the file. Called on rank 0, once all ranks have joined: nobody reads it any more.</summary>
+    /// <summary>Deletes the port file. Rank 0 calls this once all ranks have joined, when no rank reads the file any more.</summary>
     public static void DeletePortFile(ProcessGroupOptions options)
     {
         if (!Applies(options)) return;
@@ -66,7 +67,7 @@ internal static class AgentRendezvous
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException)
         {
-            // The next job replaces it.
+            // A stale file is harmless: the next job replaces it.
         }
     }
 
@@ -83,7 +84,7 @@ internal static class AgentRendezvous
                 + "exchange another port: set HOME, or start the job with 'skein launch'");
         }
 
-        // A home may be shared by many hosts.
+        // Several hosts may share a home directory, so the name includes the host.
         byte[] name = SHA256.HashData(Encoding.UTF8.GetBytes($"{agent} {RankAddress.LocalHostId()}"));
         return Path.Combine(home, "skein", "rendezvous", Convert.ToHexStringLower(name.AsSpan(0, 16)));
     }
@@ -115,6 +116,6 @@ internal static class AgentRendezvous
         }
     }
 
-    // Process numbers are used again, but not with the same start.
+    // Process ids are reused, so a process is identified by its id and its start time.
     private static string? StartOf(int process) => SystemProcesses.Current.StartOf(process);
 }

@@ -1,16 +1,22 @@
 namespace Skein.Collectives.Rendezvous;
 
-/// <summary>The processes that wait in an elastic generation or are missing from it, and the rule that chooses its ranks.</summary>
+/// <summary>
+/// A snapshot of which processes wait to form an elastic job's next generation (a period with one fixed set of ranks), and which are still
+/// missing. It decides whether the generation can form, and with which ranks. A "survivor" was a rank of the previous generation, and a
+/// "newcomer" was not.
+/// </summary>
 internal sealed class Attendance
 {
     private readonly Dictionary<(int Process, int Restarts), int> previousRankOf;
+
+    // The missing processes: those that the generation still waits for, and those that it treats as lost.
     private readonly List<int> awaited = [];
-    private readonly List<int> silent = [];
+    private readonly List<int> lost = [];
     private readonly bool hasOnlyNewcomers;
 
-    /// <param name="previousRanks">The ranks of the generation before; none for the first.</param>
-    /// <param name="present">The living processes that have entered, in order of their numbers.</param>
-    /// <param name="absent">The other expected processes.</param>
+    /// <param name="previousRanks">The ranks of the previous generation; empty for the first generation.</param>
+    /// <param name="present">The live processes that have entered the generation, in order of their numbers.</param>
+    /// <param name="absent">The expected processes that are not present, each with the state of its heartbeat.</param>
     public Attendance(Entrant[] previousRanks, Entrant[] present, (int Process, Liveness State)[] absent)
     {
         Present = present;
@@ -19,14 +25,16 @@ internal sealed class Attendance
         foreach ((int process, Liveness state) in absent)
         {
             if (state == Liveness.Ended) continue;
-            // Leaving out one that was only late costs a regroup. Together with another, it may take the last copy of some state along.
+            // Dropping one process that is merely late costs only another rendezvous. Dropping several may lose the last copy of some
+            // state, so then each must be silent for the full timeout.
             bool isLost = state == Liveness.Silent || (state == Liveness.Overdue && absent.Length == 1);
             // A process of the first generation sends no heartbeat before it arrives.
-            if (isLost && previousRanks.Length > 0) silent.Add(process);
+            if (isLost && previousRanks.Length > 0) lost.Add(process);
             else awaited.Add(process);
         }
     }
 
+    /// <summary>The live processes that have entered the generation.</summary>
     public Entrant[] Present { get; }
 
     /// <summary>Whether a present process has <see cref="ProcessGroupOptions.AcceptFewerRanks"/> set.</summary>
@@ -36,24 +44,25 @@ internal sealed class Attendance
     public bool IsAnyGivingUp { get; init; }
 
     /// <summary>The expected processes that have neither entered nor ended.</summary>
-    public int[] Missing => [.. awaited, .. silent];
+    public int[] Missing => [.. awaited, .. lost];
 
-    /// <summary>Whether the generation before still trains. Newcomers then wait without a limit.</summary>
+    /// <summary>Whether the previous generation is still training. Newcomers then wait without a timeout.</summary>
     public bool IsTraining => hasOnlyNewcomers && awaited.Count > 0;
 
-    /// <summary>Returns the generation's ranks; none if it cannot form yet.</summary>
-    /// <param name="size">The job's.</param>
-    /// <param name="isLate">Whether the time for missing processes is up.</param>
+    /// <summary>Returns the generation's ranks, preferring survivors to newcomers; empty if it cannot form yet.</summary>
+    /// <param name="size">The job's allowed world sizes.</param>
+    /// <param name="isLate">Whether the wait for missing processes has timed out.</param>
     public Entrant[] ChooseRanks(ElasticSize size, bool isLate)
     {
         if (IsAnyGivingUp || (awaited.Count > 0 && !isLate)) return [];
-        // A silent process may come back with all that has been learned, and must not meet another job then.
+        // Newcomers must not start a second job by themselves: a silent survivor may return with the trained state.
         if (hasOnlyNewcomers && Missing.Length > 0) return [];
         int count = AcceptsFewer ? Math.Min(Present.Length, size.Most) : size.RanksOf(Present.Length);
 
-        // Copies of a sharded model have their parts in the same order: no part may be left out with all who have it.
+        // Rank r of a sharded model holds shard r % Multiple. Order the survivors so that one holder of every shard comes before any second
+        // holder. Then no shard loses all its holders when some survivors must be left out.
         IEnumerable<Entrant> survivors = Present.Where(IsSurvivor)
-            .GroupBy(survivor => previousRankOf[survivor.Id] % size.Multiple).SelectMany(static part => part.Index())
+            .GroupBy(survivor => previousRankOf[survivor.Id] % size.Multiple).SelectMany(static holdersOfShard => holdersOfShard.Index())
             .OrderBy(static holder => holder.Index).Select(static holder => holder.Item);
         IEnumerable<Entrant> newcomers = Present.Where(entrant => !IsSurvivor(entrant));
         return [.. survivors.Concat(newcomers).Take(count).OrderBy(static entrant => entrant.Process)];

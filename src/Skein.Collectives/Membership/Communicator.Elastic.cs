@@ -2,13 +2,13 @@ using Skein.Collectives.Rendezvous;
 
 namespace Skein.Collectives;
 
-/// <content>How ranks of an elastic job learn of those who are frozen or cut off, and of those who want to join.</content>
+/// <content>The parts for elastic jobs: joining the next generation, and watching for lost ranks and for new processes.</content>
 internal sealed partial class Communicator
 {
     private readonly CancellationTokenSource watchEnd = new();
     private GenerationWatch? watch;
 
-    /// <summary>True if others wait for the next generation, as rank 0 knows first.</summary>
+    /// <summary>Whether new processes wait to join the job. Only rank 0 checks this.</summary>
     public bool HasNewcomers => watch?.HasNewcomers == true;
 
     /// <summary>Tells the launchers whether this process holds the job's latest state.</summary>
@@ -20,8 +20,8 @@ internal sealed partial class Communicator
     public bool SpansHosts => membership.IsOnSeveralNodes || Addresses.DistinctBy(static address => address.HostId).Skip(1).Any();
 
     /// <summary>
-    /// Stops listening if ports are limited, because the next generation needs this rank's port before this one is disposed. Open
-    /// connections stay, so no peer takes the rank for lost.
+    /// Stops listening if the allowed ports are limited, because the next generation needs this rank's port before this communicator is
+    /// disposed. Open connections stay open, so no peer sees the rank as lost.
     /// </summary>
     public async Task ReleasePortAsync()
     {
@@ -30,30 +30,35 @@ internal sealed partial class Communicator
 
     private static async Task<Communicator> JoinElasticAsync(RankMembership membership, CancellationToken cancellationToken)
     {
-        (Generation generation, ElasticRendezvous rendezvous) = await membership.JoinGenerationAsync(cancellationToken).ConfigureAwait(false);
-        FailureDetector? detector = generation.Processes.Length == 1 ? null
-            : membership.Options.Rank == 0 ? FailureDetector.Host(membership.Listener!, generation.Processes.Length, membership.Options.Clock)
-            : await ConnectAsync().ConfigureAwait(false);
+        (Generation generation, ElasticRendezvous rendezvous) =
+            await membership.JoinGenerationAsync(cancellationToken).ConfigureAwait(false);
+        ProcessGroupOptions options = membership.Options;
+        FailureDetector? detector = null;
+        if (options.Rank > 0) detector = await ConnectUnlessRankZeroIsLostAsync().ConfigureAwait(false);
+        else if (options.WorldSize > 1) detector = FailureDetector.Host(membership.Listener!, options.WorldSize, options.Clock);
         var communicator = new Communicator(membership, generation, detector);
         _ = communicator.WatchAsync(rendezvous);
         return communicator;
 
-        // Rank 0 may have been lost since.
-        async Task<FailureDetector> ConnectAsync()
+        // Rank 0 may have died since the rendezvous, so its heartbeat is checked while this rank connects to it.
+        async Task<FailureDetector> ConnectUnlessRankZeroIsLostAsync()
         {
             using var limit = CancellationTokenSource.CreateLinkedTokenSource(cancellationToken);
             Task<FailureDetector> connecting = ConnectDetectorAsync(membership, generation, limit.Token);
-            while (await Task.WhenAny(connecting, Task.Delay(membership.Heartbeat!.Interval, limit.Token)).ConfigureAwait(false) != connecting)
+            TimeSpan interval = membership.Heartbeat!.Interval;
+            while (await Task.WhenAny(connecting, Task.Delay(interval, limit.Token)).ConfigureAwait(false) != connecting)
             {
-                if (await rendezvous.FindMissingAsync([0], limit.Token).ConfigureAwait(false) is []) continue;
+                int[] missing = await rendezvous.FindMissingAsync([0], limit.Token).ConfigureAwait(false);
+                if (missing.Length == 0) continue;
                 await limit.CancelAsync().ConfigureAwait(false);
-                throw new PeerLostException($"rank 0 was lost while rank {membership.Options.Rank} joined the job");
+                throw new PeerLostException($"rank 0 was lost while rank {options.Rank} joined the job");
             }
 
             return await connecting.ConfigureAwait(false);
         }
     }
 
+    /// <summary>Fails the job as soon as the heartbeats show that a rank is lost.</summary>
     private async Task WatchAsync(ElasticRendezvous rendezvous)
     {
         watch = new GenerationWatch(rendezvous, membership.Heartbeat!, Options.Clock);

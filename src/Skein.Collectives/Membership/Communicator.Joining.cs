@@ -4,9 +4,12 @@ using Skein.Collectives.Rendezvous;
 
 namespace Skein.Collectives;
 
-/// <content>How a process becomes a rank of a job's groups: it enters a generation, and ties its failure detector to rank 0.</content>
+/// <content>
+/// Joining a job: a process publishes its address, waits for the addresses of all other ranks, and connects its failure detector to rank 0.
+/// </content>
 internal sealed partial class Communicator
 {
+    /// <summary>Joins the job, and returns once all ranks have joined, like <c>torch.distributed.init_process_group</c>.</summary>
     public static async Task<Communicator> JoinAsync(ProcessGroupOptions options, CancellationToken cancellationToken)
     {
         if (options.Emulation is not null || InjectedFaults.OfThisProcess.CutsConnections)
@@ -22,7 +25,11 @@ internal sealed partial class Communicator
         }
 
         RankMembership membership = await RankMembership.OpenAsync(options, cancellationToken).ConfigureAwait(false);
-        if (options is { WorldSize: 1, Elastic: null }) return new Communicator(membership, new Generation(membership.JobName, 0, [membership.Address]), null);
+        if (options is { WorldSize: 1, Elastic: null })
+        {
+            return new Communicator(membership, new Generation(membership.JobName, Number: 0, [membership.Address]), detector: null);
+        }
+
         FailureDetector? detector = null;
         try
         {
@@ -57,7 +64,8 @@ internal sealed partial class Communicator
         }
     }
 
-    // The others wait for a rank that cannot reach rank 0; without a failure detector it can tell them only through the store.
+    // A rank that cannot reach rank 0 has no failure detector, so it reports its error through the store. Otherwise the other ranks would
+    // keep waiting for it.
     private static async Task<FailureDetector> ConnectDetectorAsync(
         RankMembership membership, Generation generation, CancellationToken cancellationToken)
     {
@@ -66,8 +74,8 @@ internal sealed partial class Communicator
         try
         {
             return await FailureDetector.ConnectAsync(
-                membership.Node.Route(hub.Host), hub.Port, options.Rank, options.WorldSize, options.Secret!, options.Timeout, cancellationToken)
-                    .ConfigureAwait(false);
+                membership.Node.Route(hub.Host), hub.Port, options.Rank, options.WorldSize, options.Secret!, options.Timeout,
+                cancellationToken).ConfigureAwait(false);
         }
         catch (RendezvousException error)
         {

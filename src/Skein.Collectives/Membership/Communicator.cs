@@ -7,8 +7,9 @@ using Skein.Collectives.Rendezvous;
 namespace Skein.Collectives;
 
 /// <summary>
-/// This process's membership in a job, shared by its process groups: the store, the listener that the other ranks
-/// connect to, the failure detector, and what is known of the other ranks. Thread-safe.
+/// The communication state that all process groups of one rank share: the rendezvous store, the addresses of the other ranks, the listener
+/// that they connect to, the failure detector and the flight recorder. It lasts for one generation (a period with one fixed set of ranks),
+/// so an elastic job creates a new one whenever its ranks change. Thread-safe.
 /// </summary>
 internal sealed partial class Communicator : IAsyncDisposable
 {
@@ -23,7 +24,10 @@ internal sealed partial class Communicator : IAsyncDisposable
     {
         this.membership = membership;
         this.detector = detector;
-        (Name, GenerationNumber, Addresses, Processes) = (generation.Name, generation.Number, generation.Addresses, generation.Processes);
+        Name = generation.Name;
+        GenerationNumber = generation.Number;
+        Addresses = generation.Addresses;
+        Processes = generation.Processes;
         TimeoutTicks = (long)(Options.Timeout.TotalSeconds * Stopwatch.Frequency);
         if (Options.Emulation is { } network) Link = new EmulatedLink(network);
         membership.Listener?.Serve(ConnectionPurpose.Link, acceptor.AcceptAsync);
@@ -33,7 +37,7 @@ internal sealed partial class Communicator : IAsyncDisposable
             CancelWhenFailed();
         }
 
-        // In an elastic job files, as logs, have the numbers that processes keep.
+        // Like the logs, the file is named after the process's number, which stays the same when an elastic job's ranks change.
         Recorder = RecorderFile.Open(
             Options.FlightRecorderDirectory, Processes[Rank], WorldSize, Environment.MachineName, Options.Restarts > 0, Options.Logger,
             Options.StagesFlightRecorder);
@@ -46,47 +50,50 @@ internal sealed partial class Communicator : IAsyncDisposable
 
     public ProcessGroupOptions Options => membership.Options;
 
-    /// <summary>Whether <see cref="ProcessGroup.KeepRings"/> has been called.</summary>
+    /// <summary>
+    /// Whether <see cref="ProcessGroup.KeepRings"/> has been called, which selects the algorithms of releases up to 0.3.0.
+    /// </summary>
     public bool KeepsRings { get; set; }
 
     /// <summary>The backend of the <see cref="Options"/>, unless all ranks have replaced it before their first tensor.</summary>
     public CollectiveBackend Backend { get => chosenBackend ?? Options.Backend; set => chosenBackend = value; }
 
-    /// <summary>Sets this membership's keys in the store apart from those of others.</summary>
+    /// <summary>The prefix of this generation's keys in the store.</summary>
     public string Name { get; }
 
-    /// <summary>The number of the generation that this is a membership in, from 0.</summary>
+    /// <summary>The zero-based number of this generation.</summary>
     public long GenerationNumber { get; }
 
-    /// <summary>The numbers that the ranks' processes were started with, by rank.</summary>
+    /// <summary>The launcher's number of each rank's process, by rank.</summary>
     public IReadOnlyList<int> Processes { get; }
 
     /// <summary>The job's store; null when the job has one rank.</summary>
     public Store? Store => membership.Store;
 
-    /// <summary>Keeps what this rank has done last.</summary>
+    /// <summary>The flight recorder, which holds this rank's most recent collectives.</summary>
     public RecorderFile Recorder { get; }
 
     /// <summary>The address of each rank, by rank.</summary>
     public RankAddress[] Addresses { get; }
 
-    /// <summary>The line by which this rank's bytes leave, where a slower network is emulated; else null.</summary>
+    /// <summary>The throttled link through which this rank sends if a slow network is emulated; otherwise null.</summary>
     public EmulatedLink? Link { get; }
 
     public int Rank => Options.Rank;
 
     public int WorldSize => Options.WorldSize;
 
+    /// <summary>The job's timeout in <see cref="Stopwatch"/> ticks.</summary>
     public long TimeoutTicks { get; }
 
     /// <summary>Cancelled when the job has failed.</summary>
     public CancellationToken Failed => failed.Token;
 
     /// <summary>Whether <see cref="ThrowIfFailed"/> would throw.</summary>
-    public bool HasFailed => (failure ?? detector?.Failure) is not null;
+    public bool HasFailed => KnownFailure is not null;
 
     /// <summary>Whether the job has failed because a rank is gone.</summary>
-    public bool HasLostRank => (failure ?? detector?.Failure) is { Kind: FailureKind.PeerLost };
+    public bool HasLostRank => KnownFailure is { Kind: FailureKind.PeerLost };
 
     /// <summary>Whether this rank is leaving after an error. <see cref="ReasonOf"/> shows that only once the hub has replied.</summary>
     public bool IsLeavingAfterError { get; private set; }
@@ -94,8 +101,10 @@ internal sealed partial class Communicator : IAsyncDisposable
     /// <inheritdoc cref="FailureDetector.HasDivergedRank"/>
     public bool HasDivergedRank => detector?.HasDivergedRank == true;
 
-    /// <summary>Waits for what another rank puts into the store; the error names that rank.</summary>
-    /// <exception cref="SkeinException">It did not come in time, or the job failed meanwhile.</exception>
+    private JobFailure? KnownFailure => failure ?? detector?.Failure;
+
+    /// <summary>Waits for a key that <paramref name="rank"/> writes to the store. A timeout's error names that rank.</summary>
+    /// <exception cref="SkeinException">The key was not written in time, or the job failed meanwhile.</exception>
     public async Task<byte[]> GetAsync(string key, int rank)
     {
         try
@@ -115,16 +124,16 @@ internal sealed partial class Communicator : IAsyncDisposable
 
     public PeerState StateOf(int rank) => detector?.StateOf(rank) ?? PeerState.Alive;
 
-    /// <exception cref="SkeinException">The job has failed, here or elsewhere.</exception>
+    /// <exception cref="SkeinException">The job has failed on this rank or another.</exception>
     public void ThrowIfFailed()
     {
-        if ((failure ?? detector?.Failure) is { } known) throw known.ToException();
+        if (KnownFailure is { } known) throw known.ToException();
     }
 
-    /// <summary>The error that a rank has said it leaves by, to end a message about it; empty for none.</summary>
+    /// <summary>Returns a message suffix with the error that a rank reported as its reason for leaving; empty for none.</summary>
     public string ReasonOf(int rank) => detector?.ReasonOf(rank) is { Length: > 0 } reason ? $", after an error: {reason}" : "";
 
-    /// <summary>Tells the other ranks why this one is about to leave; null when it is not.</summary>
+    /// <summary>Tells the other ranks why this rank is about to leave. Null withdraws an earlier reason.</summary>
     public void ReportLeaving(Exception? error)
     {
         string? reason = error is null ? null : LeavingReason.Of(error, Options.Secret);
@@ -136,11 +145,11 @@ internal sealed partial class Communicator : IAsyncDisposable
     public void ReportWaiting(uint group, in CallSignature signature, string description) => detector?.ReportWaiting(
         new WaitReport(Rank, (int)group, signature.Sequence, signature.Bytes.ToArray(), description));
 
-    /// <summary>Ends the job: every rank's next or waiting call fails, and the flight recorder says why.</summary>
-    /// <returns>The error to throw: what ended the job first, as far as is known here.</returns>
+    /// <summary>Fails the job: every rank's pending or next collective throws, and the flight recorder saves the reason.</summary>
+    /// <returns>The exception to throw, which describes the first failure that this rank knows of.</returns>
     public SkeinException Fail(Exception error)
     {
-        JobFailure? known = failure ?? detector?.Failure;
+        JobFailure? known = KnownFailure;
         if (known is null)
         {
             var kind = error switch
@@ -155,26 +164,28 @@ internal sealed partial class Communicator : IAsyncDisposable
             else detector?.ReportFailure(kind, error.Message);
         }
 
-        bool first = Interlocked.CompareExchange(ref failure, known, null) is null;
-        if (first)
+        bool isFirstFailure = Interlocked.CompareExchange(ref failure, known, null) is null;
+        if (isFirstFailure)
         {
             Recorder.Explain(LeavingReason.Clean(known.Message));
-            string? dump = SaveRecorder();
-            // Whoever catches the error shows it; this says where to look next.
-            Options.Logger.LogInformation("rank {Rank} failed: {Message}; its flight recorder is in {Path}", Rank, known.Message, dump);
+            string? path = SaveRecorder();
+            // The caller reports the error. This line only points to the flight recorder.
+            Options.Logger.LogInformation("rank {Rank} failed: {Message}; its flight recorder is in {Path}", Rank, known.Message, path);
         }
 
         return error is SkeinException skeinError && skeinError.Message == known.Message ? skeinError : known.ToException();
     }
 
-    /// <summary>Ends the job on every rank as the loss of a rank does. A rank that is alone continues.</summary>
+    /// <summary>Fails the job on every rank as if a rank were lost. A job with one rank continues.</summary>
     public void Abandon(string reason) => detector?.ReportFailure(FailureKind.PeerLost, reason);
 
     /// <inheritdoc cref="FailureDetector.PingPeers"/>
     public Action? PingPeers() => detector?.PingPeers();
 
-    /// <summary>Waits briefly for the failure detector to say why a rank was not reached, since it knows who died.</summary>
-    /// <returns>What has ended the job; null if nothing has.</returns>
+    /// <summary>
+    /// Waits up to half a second for the failure detector to explain why a rank is unreachable, because it knows which rank died first.
+    /// </summary>
+    /// <returns>The job's failure; null if it has not failed.</returns>
     public SkeinException? AwaitFailure(int rank)
     {
         if (detector is null) return null;
@@ -191,7 +202,7 @@ internal sealed partial class Communicator : IAsyncDisposable
         return detector.Failure?.ToException();
     }
 
-    /// <summary>The error for a stream that broke.</summary>
+    /// <summary>Returns the exception for a broken connection to a rank.</summary>
     public SkeinException Unreachable(int rank, string reason, string call)
     {
         if (AwaitFailure(rank) is { } known) return known;
@@ -199,7 +210,7 @@ internal sealed partial class Communicator : IAsyncDisposable
         return new PeerLostException($"rank {rank} {what} while rank {Rank} needed it in {call}{ReasonOf(rank)}");
     }
 
-    /// <summary>Connects to a rank's listener for a stream of a group.</summary>
+    /// <summary>Opens a connection to another rank, for a process group's collectives.</summary>
     public PeerStream OpenLink(string group, int from, int toGlobalRank, TimeSpan timeout) =>
         OpenLinkAsync(group, from, toGlobalRank, timeout).Block();
 
@@ -239,25 +250,28 @@ internal sealed partial class Communicator : IAsyncDisposable
             }
             catch (ObjectDisposedException)
             {
-                // The connection was made, or given up, while the event was under way.
+                // The attempt finished while this event was being raised.
             }
         }
     }
 
-    /// <summary>Hands the connections that other ranks open for this group to <paramref name="adopt"/> from now on.</summary>
+    /// <summary>Passes the connections that other ranks open for this group to <paramref name="adopt"/> from now on.</summary>
     public void AcceptLinks(string group, Action<int, PeerStream> adopt) => acceptor.Serve(QualifyGroupName(group), adopt);
 
-    /// <summary>Ends what was needed for joining. To be called once all ranks are connected: nobody can fail to join any more.</summary>
+    /// <summary>Stops the background work that lets other ranks join. Call it once all ranks are connected.</summary>
     public void EndJoining() => membership.EndJoining();
 
-    /// <summary>Says goodbye and closes. Waits, within limits, until all ranks have come this far, unless the job has failed.</summary>
+    /// <summary>
+    /// Leaves the job and closes all connections. Unless the job has failed, it waits up to the timeout for the other ranks to leave too.
+    /// </summary>
     public async ValueTask DisposeAsync()
     {
         await watchEnd.CancelAsync().ConfigureAwait(false);
         if (detector is not null)
         {
-            // Who leaves an elastic job by an error must not wait for the others, who wait for its end to form their next generation.
-            bool isCleanShutdown = failure is null && detector.Failure is null && (Options.Elastic is null || ReasonOf(Rank).Length == 0);
+            // A rank that leaves an elastic job after an error must not wait for the others: they wait for its exit to form their next
+            // generation.
+            bool isCleanShutdown = !HasFailed && (Options.Elastic is null || ReasonOf(Rank).Length == 0);
             try
             {
                 // An exception in a custom loop looks like a normal end, until the peers report that they still needed this rank.
@@ -266,7 +280,7 @@ internal sealed partial class Communicator : IAsyncDisposable
             }
             catch (SkeinException error)
             {
-                // Of a rank that is frozen or cut off, it is no news.
+                // After a failure, a missing shutdown is expected, and deserves no warning.
                 LogLevel level = isCleanShutdown ? LogLevel.Warning : LogLevel.Information;
                 Options.Logger.Log(level, "rank {Rank} left the job without a clean shutdown of its peers: {Message}", Rank, error.Message);
             }
@@ -276,22 +290,24 @@ internal sealed partial class Communicator : IAsyncDisposable
 
         AppDomain.CurrentDomain.UnhandledException -= RecordUnhandledException;
         Recorder.Leave();
-        // What an elastic job leaves there is still read by the remaining ranks, and a caller's store may serve other groups.
+        // The remaining ranks of an elastic job still read its keys, and a store that the caller supplied may serve other groups.
         if (Store is RedisStore redis && Options is { Elastic: null, Store: null }) await redis.RemoveOwnKeysAsync().ConfigureAwait(false);
         await membership.DisposeAsync().ConfigureAwait(false);
         acceptor.Dispose();
     }
 
+    /// <summary>On rank 0, fails the job if a rank reports through the store that it cannot join.</summary>
     private async Task ReportJoinFailureAsync()
     {
         try
         {
-            byte[] message = await Store!.GetAsync(Generation.CannotJoinKey(Name), Options.Timeout, membership.Joining).ConfigureAwait(false);
+            string key = Generation.CannotJoinKey(Name);
+            byte[] message = await Store!.GetAsync(key, Options.Timeout, membership.Joining).ConfigureAwait(false);
             detector!.ReportFailure(FailureKind.Aborted, Encoding.UTF8.GetString(message));
         }
         catch (Exception error) when (error is SkeinException or OperationCanceledException or ObjectDisposedException)
         {
-            // All have joined, or the job ended in another way.
+            // All ranks have joined, or the job ended in another way.
         }
     }
 

@@ -4,37 +4,45 @@ using System.Text;
 namespace Skein.Collectives.Rendezvous;
 
 /// <summary>
-/// The forming of an elastic job's generations: every process enters, and those present become its ranks once all survivors of the
-/// generation before are among them. The roster is decided once, by the first compare-and-set, so that there are never two jobs.
+/// The rendezvous of an elastic job, like torchrun's dynamic rendezvous. Whenever a rank is lost or a new process arrives, all live
+/// processes use it to form the next "generation": a period with one fixed list of ranks, its "roster".
 /// </summary>
 /// <remarks>
-/// Taking attendance reads keys of every process, so only the last few arrivals and the holder of the <see cref="DeciderLease"/> do it.
-/// The others wait for the roster. This is the shape of torchft's lighthouse, but with a rank as the decider, so any store will do.
+/// The processes communicate only through the rendezvous store, a key-value store that all of them reach:
+/// <list type="number">
+/// <item>Each process writes an entry with its address.</item>
+/// <item>One process, the "decider", reads all entries and heartbeats (the <see cref="Attendance"/>), until every surviving rank of the
+/// previous generation has entered. It then writes the roster. The first compare-and-set wins, so the job never splits in two.</item>
+/// <item>The other processes wait for the roster. A process that is not on it waits for the next generation.</item>
+/// </list>
+/// Reading the attendance costs several keys for each process, so only the last few arrivals and the holder of the
+/// <see cref="DeciderLease"/> do it. The decider has the role of torchft's lighthouse, but is a rank, so any store works.
 /// </remarks>
-/// <param name="store">The job's.</param>
-/// <param name="options">This process's place, as its launcher gave it.</param>
-/// <param name="address">Where this process listens.</param>
-/// <param name="heartbeat">Tells which others live.</param>
+/// <param name="store">The job's rendezvous store.</param>
+/// <param name="options">The launcher's settings. Their rank is this process's number, which stays the same in all generations.</param>
+/// <param name="address">The address of this process's listener.</param>
+/// <param name="heartbeat">Reads which other processes are alive.</param>
 internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options, RankAddress address, Heartbeat heartbeat)
 {
-    // After the loss of up to a host of eight ranks, the last survivor still decides at once.
+    // The last nine expected arrivals each try to decide once. So even if a host of eight ranks is lost, the last survivor decides without
+    // waiting for the lease.
     private const int LastArrivals = 9;
-    private const int MaxNamed = 16;
+    private const int MaxListedProcesses = 16;
 
-    // An entry's first character is the state of its process, so that the state ends with the process.
+    // An entry's first character is the state of its process. A restarted process overwrites the entry, and with it the state.
     private const char Waiting = '+', AcceptingFewer = '<', GivingUp = '-';
 
     private static readonly TimeSpan MinDeciderPause = TimeSpan.FromMilliseconds(50);
     private static readonly TimeSpan MinFollowerPause = TimeSpan.FromMilliseconds(250);
 
-    private readonly TimeSpan deciderPause = heartbeat.MinPollInterval / 2 > MinDeciderPause ? heartbeat.MinPollInterval / 2 : MinDeciderPause;
-    private readonly TimeSpan followerPause = heartbeat.MinPollInterval > MinFollowerPause ? heartbeat.MinPollInterval : MinFollowerPause;
+    private readonly TimeSpan deciderPause = new[] { MinDeciderPause, heartbeat.MinPollInterval / 2 }.Max();
+    private readonly TimeSpan followerPause = new[] { MinFollowerPause, heartbeat.MinPollInterval }.Max();
     private readonly TimeProvider clock = options.Clock;
     private readonly string jobName = options.JobId;
     private readonly ElasticSize size = options.Elastic!;
     private readonly Entrant self = new(options.Rank, options.Restarts, address);
 
-    // The latest generation that this process knows to be formed, and its ranks.
+    // The number and the roster of the latest generation that this process knows to be formed.
     private long formedNumber = -1;
     private Entrant[] ranks = [];
 
@@ -44,17 +52,20 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
     }
 
     /// <summary>Enters the next generation, and waits until it is formed.</summary>
-    /// <exception cref="CollectiveTimeoutException">Too few came in time.</exception>
+    /// <exception cref="CollectiveTimeoutException">Too few processes entered in time.</exception>
     /// <exception cref="RendezvousException">A launcher has reported this process as ended.</exception>
     public async Task<Generation> JoinAsync(CancellationToken cancellationToken)
     {
-        // As a launcher asks, before it has a rank dump.
-        await store.SetAsync(Generation.EnteredKey(jobName, self.Process), ReadOnlyMemory<byte>.Empty, cancellationToken).ConfigureAwait(false);
+        // A launcher checks this key before it signals a rank to dump its diagnostics.
+        string enteredKey = Generation.EnteredKey(jobName, self.Process);
+        await store.SetAsync(enteredKey, ReadOnlyMemory<byte>.Empty, cancellationToken).ConfigureAwait(false);
         while (true)
         {
             long number = await FindCurrentAsync(cancellationToken).ConfigureAwait(false);
-            if (!await TryReadRosterAsync(number, cancellationToken).ConfigureAwait(false))
+            bool isAlreadyFormed = await TryReadRosterAsync(number, cancellationToken).ConfigureAwait(false);
+            if (!isAlreadyFormed)
             {
+                // The previous roster says which processes to wait for.
                 if (formedNumber != number - 1) await TryReadRosterAsync(number - 1, cancellationToken).ConfigureAwait(false);
                 string roster = await AwaitRosterAsync(Generation.NameOf(jobName, number), cancellationToken).ConfigureAwait(false);
                 ranks = Entrant.ParseRoster(roster);
@@ -62,20 +73,22 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
                 if (ranks.Any(self.Matches)) return Generation.Create(jobName, number, ranks);
             }
 
-            // Who comes too late, or is one too many, waits in the next.
+            // This process came too late, or the generation was full, so it waits for the next generation.
             await Generation.OpenAsync(store, jobName, number + 1, cancellationToken).ConfigureAwait(false);
         }
     }
 
-    /// <summary>Returns those of some ranks of this generation that have ended, or whose heartbeat is overdue.</summary>
+    /// <summary>Returns those of the given ranks whose process has exited, or whose heartbeat is overdue.</summary>
     public async Task<int[]> FindMissingAsync(int[] candidates, CancellationToken cancellationToken)
     {
-        Liveness[] states = await heartbeat.ReadLivenessAsync([.. candidates.Select(rank => ranks[rank].Id)], cancellationToken).ConfigureAwait(false);
+        (int Process, int Restarts)[] ids = [.. candidates.Select(rank => ranks[rank].Id)];
+        Liveness[] states = await heartbeat.ReadLivenessAsync(ids, cancellationToken).ConfigureAwait(false);
         return [.. candidates.Where((_, i) => states[i] != Liveness.Alive)];
     }
 
     /// <summary>
-    /// Tells whether so many processes wait for the next generation that it would have more ranks, or another one is formed.
+    /// Returns whether the current ranks should rendezvous again: enough new processes wait to increase the world size, or a later
+    /// generation has already formed.
     /// </summary>
     public async Task<bool> HasNewcomersAsync(CancellationToken cancellationToken)
     {
@@ -88,15 +101,18 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
         return size.RanksOf(ranks.Length + attendance.Present.Length) > ranks.Length;
     }
 
+    /// <summary>Reads the number of the current generation, and checks that this process has not been replaced.</summary>
     private async Task<long> FindCurrentAsync(CancellationToken cancellationToken)
     {
         string[] keys = [Roster.EndedKey(jobName, self.Process), Generation.CurrentKey(jobName)];
         string?[] texts = await store.ReadAllAsync(keys, cancellationToken).ConfigureAwait(false);
-        if (!Roster.HasEnded(texts[0], self.Restarts)) return Store.ParseCounter(texts[1]);
-        // After a PeerLostException, every caller would try to join again.
+        string? lastEnded = texts[0], currentNumber = texts[1];
+        if (!Roster.HasEnded(lastEnded, self.Restarts)) return Store.ParseCounter(currentNumber);
+        // This is not a PeerLostException, because callers answer that by joining again.
         throw new RendezvousException($"process {self.Process} lost contact with its job, and another process has replaced it");
     }
 
+    /// <summary>Loads a generation's roster into <see cref="ranks"/>; returns false if the generation has not formed.</summary>
     private async Task<bool> TryReadRosterAsync(long number, CancellationToken cancellationToken)
     {
         string key = Generation.OutcomeKey(Generation.NameOf(jobName, number));
@@ -106,42 +122,48 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
         return true;
     }
 
-    /// <summary>Enters a generation and waits for its roster, which this process decides if nobody else does.</summary>
+    /// <summary>Enters a generation and waits for its roster, which this process decides if no other process does.</summary>
     private async Task<string> AwaitRosterAsync(string name, CancellationToken cancellationToken)
     {
+        // 1. Enter.
         char state = options.AcceptFewerRanks.IsCancellationRequested ? AcceptingFewer : Waiting;
         await WriteEntryAsync(name, state, cancellationToken).ConfigureAwait(false);
         (int Process, int Restarts)[] expected = ListExpected();
         long? arrivalNumber = null;
-        if (ranks.Length == 0 || expected.Contains(self.Id))
-        {
-            arrivalNumber = await store.AddAsync(Generation.ArrivalsKey(name), 1, cancellationToken).ConfigureAwait(false);
-        }
+        bool isExpected = ranks.Length == 0 || expected.Contains(self.Id);
+        if (isExpected) arrivalNumber = await store.AddAsync(Generation.ArrivalsKey(name), 1, cancellationToken).ConfigureAwait(false);
 
         var lease = new DeciderLease(store, name, self.Process, arrivalNumber);
         bool mayBeLast = arrivalNumber > expected.Length - LastArrivals || options.WorldSize <= LastArrivals;
-        for (long start = clock.GetTimestamp(); ; mayBeLast = false)
+        long start = clock.GetTimestamp();
+        while (true)
         {
+            // 2. Try to decide the roster, if it is this process's turn.
             bool isLate = clock.GetElapsedTime(start) > options.Timeout;
             Attendance? attendance = null;
             if (mayBeLast || lease.IsHeld || isLate)
             {
+                mayBeLast = false;
                 attendance = await ReadAttendanceAsync(name, expected, cancellationToken).ConfigureAwait(false);
-                Entrant[] chosen = attendance.ChooseRanks(size, isLate);
-                if (chosen.Length == 0) await lease.ClaimAsync(attendance.IsTraining, cancellationToken).ConfigureAwait(false);
-                else await Generation.TrySetOutcomeAsync(store, name, Entrant.FormatRoster(chosen), cancellationToken).ConfigureAwait(false);
+                await DecideOrClaimLeaseAsync(name, attendance, isLate, lease, cancellationToken).ConfigureAwait(false);
             }
 
+            // 3. Wait briefly for the roster, from whichever process decides it.
             TimeSpan pause = lease.IsHeld ? deciderPause : followerPause;
             string? roster = await store.TryWaitAsync(Generation.OutcomeKey(name), pause, cancellationToken).ConfigureAwait(false);
             if (roster is not null) return roster;
             if (isLate && attendance is { IsTraining: false })
             {
-                return await GiveUpAsync(name, cancellationToken).ConfigureAwait(false) ?? throw CreateTimeoutError(attendance);
+                roster = await GiveUpAsync(name, cancellationToken).ConfigureAwait(false);
+                return roster ?? throw CreateTimeoutError(attendance);
             }
 
+            // There is no roster yet. Become the decider if there is none, and restart the timeout while the previous generation trains.
             if (!lease.IsHeld) await lease.PollAsync(cancellationToken).ConfigureAwait(false);
-            if (attendance?.IsTraining ?? lease.IsTraining) start = clock.GetTimestamp();
+            bool isPreviousGenerationTraining = attendance?.IsTraining ?? lease.IsTraining;
+            if (isPreviousGenerationTraining) start = clock.GetTimestamp();
+
+            // The program may ask at any time to form a generation below the minimum world size, and the decider must see that.
             if (state == Waiting && options.AcceptFewerRanks.IsCancellationRequested)
             {
                 state = AcceptingFewer;
@@ -150,7 +172,16 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
         }
     }
 
-    /// <summary>Keeps this process's address out of later decisions, and returns the roster of any that was already under way.</summary>
+    /// <summary>Writes the roster if the generation can form. Otherwise claims the lease, so that this process keeps checking.</summary>
+    private Task DecideOrClaimLeaseAsync(
+        string name, Attendance attendance, bool isLate, DeciderLease lease, CancellationToken cancellationToken)
+    {
+        Entrant[] chosen = attendance.ChooseRanks(size, isLate);
+        if (chosen.Length == 0) return lease.ClaimAsync(attendance.IsTraining, cancellationToken);
+        return Generation.TrySetOutcomeAsync(store, name, Entrant.FormatRoster(chosen), cancellationToken);
+    }
+
+    /// <summary>Withdraws this process after a timeout. Returns the roster if a decider was already writing one; otherwise null.</summary>
     private async Task<string?> GiveUpAsync(string name, CancellationToken cancellationToken)
     {
         await WriteEntryAsync(name, GivingUp, cancellationToken).ConfigureAwait(false);
@@ -160,20 +191,21 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
     private Task WriteEntryAsync(string name, char state, CancellationToken cancellationToken) =>
         store.SetAsync(Generation.RankKey(name, self.Process), Encoding.UTF8.GetBytes(state + self.Format()), cancellationToken);
 
-    // Those who were started together begin together.
+    // The first generation waits for all processes that were launched together. A later one waits for the previous generation's ranks.
     private (int Process, int Restarts)[] ListExpected() => ranks.Length == 0
         ? [.. Enumerable.Range(0, options.WorldSize).Select(static process => (process, 0))]
         : Array.ConvertAll(ranks, static rank => rank.Id);
 
+    /// <summary>Reads which live processes have entered a generation, and the liveness of the expected ones that have not.</summary>
     private async Task<Attendance> ReadAttendanceAsync(
         string name, (int Process, int Restarts)[] expected, CancellationToken cancellationToken)
     {
         int maxProcesses = Math.Max(size.Most, options.WorldSize);
         string?[] entries = await Generation.ReadEntriesAsync(store, name, maxProcesses, cancellationToken).ConfigureAwait(false);
         Entrant[] entered = [.. entries.OfType<string>().SelectMany(static entry => Entrant.ParseRoster(entry.AsSpan(1)))];
-        (int Process, int Restarts)[] all = [.. entered.Select(static entrant => entrant.Id).Union(expected)];
-        Liveness[] liveness = await heartbeat.ReadLivenessAsync(all, cancellationToken).ConfigureAwait(false);
-        Dictionary<(int Process, int Restarts), Liveness> states = all.Zip(liveness).ToDictionary();
+        (int Process, int Restarts)[] ids = [.. entered.Select(static entrant => entrant.Id).Union(expected)];
+        Liveness[] liveness = await heartbeat.ReadLivenessAsync(ids, cancellationToken).ConfigureAwait(false);
+        Dictionary<(int Process, int Restarts), Liveness> states = ids.Zip(liveness).ToDictionary();
 
         Entrant[] present = Array.FindAll(entered, entrant => entrant.Process == self.Process || states[entrant.Id] == Liveness.Alive);
         // In the first generation, a restarted process stands for the one that was started first.
@@ -181,19 +213,21 @@ internal sealed class ElasticRendezvous(Store store, ProcessGroupOptions options
             expected.Except(present.Select(entrant => ranks.Length == 0 ? (entrant.Process, 0) : entrant.Id));
         return new Attendance(ranks, present, [.. absent.Select(id => (id.Process, states[id]))])
         {
-            AcceptsFewer = present.Any(entrant => entries[entrant.Process]![0] == AcceptingFewer),
-            IsAnyGivingUp = present.Any(entrant => entries[entrant.Process]![0] == GivingUp),
+            AcceptsFewer = present.Any(entrant => StateOf(entrant) == AcceptingFewer),
+            IsAnyGivingUp = present.Any(entrant => StateOf(entrant) == GivingUp),
         };
+
+        char StateOf(Entrant entrant) => entries[entrant.Process]![0];
     }
 
     private CollectiveTimeoutException CreateTimeoutError(Attendance attendance)
     {
         int[] missing = attendance.Missing;
-        string who = missing.Length > 0 ? $"; missing: process {string.Join(", ", missing.Take(MaxNamed))}" : "";
-        if (missing.Length > MaxNamed) who += $" and {missing.Length - MaxNamed} more";
+        string missingText = missing.Length > 0 ? $"; missing: process {string.Join(", ", missing.Take(MaxListedProcesses))}" : "";
+        if (missing.Length > MaxListedProcesses) missingText += $" and {missing.Length - MaxListedProcesses} more";
         return new CollectiveTimeoutException(string.Create(
             CultureInfo.InvariantCulture,
             $"process {self.Process} waited {options.Timeout.TotalSeconds:0.###} s for an elastic job of {size} ranks to form, but "
-            + $"only {attendance.Present.Length} joined{who}"));
+            + $"only {attendance.Present.Length} joined{missingText}"));
     }
 }

@@ -3,20 +3,24 @@ using System.Text;
 
 namespace Skein.Collectives.Rendezvous;
 
-/// <summary>A process that has entered a generation.</summary>
-/// <param name="Process">The number that its launcher gave it.</param>
-/// <param name="Restarts">How many processes had that number before, in an elastic job.</param>
-/// <param name="Address">Where it listens.</param>
+/// <summary>
+/// A process that has entered a rendezvous. A "roster" is the list of entrants that became ranks, in rank order, which the rendezvous store
+/// holds as text.
+/// </summary>
+/// <param name="Process">The process's number from its launcher. In an elastic job, its rank may differ.</param>
+/// <param name="Restarts">The number of earlier processes with the same number, in an elastic job.</param>
+/// <param name="Address">The address of the process's listener.</param>
 internal readonly record struct Entrant(int Process, int Restarts, RankAddress Address)
 {
-    // An empty host id and host. Launchers of earlier releases, which need only the two numbers, still parse such a line.
+    // An empty host id and host stand for the previous line's host. Launchers of earlier releases, which need only the two numbers, still
+    // parse such a line.
     private const string SameHost = "||";
 
-    /// <summary>Identifies the process, wherever it listens.</summary>
+    /// <summary>Identifies the process, regardless of its address.</summary>
     public (int Process, int Restarts) Id => (Process, Restarts);
 
     /// <summary>Parses a roster.</summary>
-    /// <exception cref="RendezvousException">It is malformed.</exception>
+    /// <exception cref="RendezvousException">The roster is malformed.</exception>
     public static Entrant[] ParseRoster(ReadOnlySpan<char> text)
     {
         var entrants = new Entrant[text.Count('\n') + 1];
@@ -35,8 +39,8 @@ internal readonly record struct Entrant(int Process, int Restarts, RankAddress A
     }
 
     /// <summary>
-    /// Formats a roster, one process a line. Every rank downloads it, so a line omits the host of the line before, and the long host ids,
-    /// which ranks only compare with each other, become numbers.
+    /// Formats a roster, one process a line. Every rank downloads it, so it is shortened in two ways. A line omits its host if the previous
+    /// line has the same. The long host ids, which ranks only compare with each other, become small numbers.
     /// </summary>
     public static string FormatRoster(IEnumerable<Entrant> entrants)
     {
@@ -60,7 +64,9 @@ internal readonly record struct Entrant(int Process, int Restarts, RankAddress A
     public string Format() =>
         string.Create(CultureInfo.InvariantCulture, $"{Process} {Restarts} {Encoding.UTF8.GetString(Address.Encode())}");
 
-    /// <summary>Tells whether a line of a roster is this process with this listener.</summary>
+    /// <summary>
+    /// Returns whether a roster's entry has this process's identity, host and port. The host id is ignored, because a roster shortens it.
+    /// </summary>
     public bool Matches(Entrant listed) => listed.Id == Id && listed.Address.Host == Address.Host && listed.Address.Port == Address.Port;
 
     private static ReadOnlySpan<char> ReadField(ref ReadOnlySpan<char> text, char separator)

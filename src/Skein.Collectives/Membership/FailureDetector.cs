@@ -4,18 +4,21 @@ using Skein.Core;
 namespace Skein.Collectives.Rendezvous;
 
 /// <summary>
-/// Liveness and failure propagation of one job: a star through rank 0. A connection that ends without a goodbye is a
-/// lost rank; a loss or a reported failure reaches every rank at once. Thread-safe.
+/// Detects lost ranks, and propagates a job's first failure to every rank at once, so that no rank hangs in a collective. Each rank keeps
+/// one connection to rank 0, which hosts the <see cref="FailureDetectorHub"/>. A rank whose connection closes without a <c>Goodbye</c>
+/// message is lost. Thread-safe.
 /// </summary>
 internal sealed class FailureDetector : IAsyncDisposable
 {
-    /// <summary>The reason for the loss of a rank that has missed a roll call.</summary>
+    /// <summary>The reason for the loss of a rank that has not answered a ping.</summary>
     public const string NoAnswerReason = "it does not answer (the process is frozen, or its host is gone)";
 
-    // The hub first asks every rank whether it runs, and may be slow itself.
+    // After a timeout, the hub first pings every rank, and may itself be slow.
     private static readonly TimeSpan HubReplyTimeout = 2 * FailureDetectorHub.PongTimeout;
 
     private readonly int rank;
+
+    // Rank 0 has the hub. Every other rank has the uplink, its connection to the hub.
     private readonly FailureDetectorHub? hub;
     private readonly FrameConnection? uplink;
     private readonly Lock gate = new();
@@ -37,16 +40,16 @@ internal sealed class FailureDetector : IAsyncDisposable
     private FailureDetector(int worldSize, TimeProvider clock)
         : this(rank: 0, worldSize, uplink: null) => hub = new FailureDetectorHub(worldSize, Apply, clock);
 
-    /// <summary>Raised on a thread of the pool when <see cref="Failure"/> or the state of a rank has changed.</summary>
+    /// <summary>Raised on a thread-pool thread when <see cref="Failure"/> or the state of a rank has changed.</summary>
     public event Action? Changed;
 
-    /// <summary>The first failure that is known here; null while there is none.</summary>
+    /// <summary>The first failure that this rank knows of; null while there is none.</summary>
     public JobFailure? Failure => failure;
 
-    /// <summary>The waits that each rank last reported, on rank 0. Empty on the others.</summary>
+    /// <summary>On rank 0, the collective in which each rank last reported waiting. Empty on the other ranks.</summary>
     public IReadOnlyList<(int Rank, WaitReport? Last)> LastReports => hub?.LastReports ?? [];
 
-    /// <summary>Rank 0's detector, which the others connect to through <paramref name="listener"/>.</summary>
+    /// <summary>Creates rank 0's detector, which accepts the other ranks through <paramref name="listener"/>.</summary>
     public static FailureDetector Host(AuthenticatedListener listener, int worldSize, TimeProvider clock)
     {
         var detector = new FailureDetector(worldSize, clock);
@@ -54,8 +57,8 @@ internal sealed class FailureDetector : IAsyncDisposable
         return detector;
     }
 
-    /// <summary>The failure detector of rank 1 and above.</summary>
-    /// <exception cref="RendezvousException">Rank 0 was not reached in time, or it has no place for this rank.</exception>
+    /// <summary>Creates the detector of any other rank, and connects it to rank 0.</summary>
+    /// <exception cref="RendezvousException">Rank 0 was not reached in time, or it rejected this rank.</exception>
     /// <exception cref="JobAuthenticationException">The secrets differ.</exception>
     public static async Task<FailureDetector> ConnectAsync(
         string host, int port, int rank, int worldSize, JobSecret secret, TimeSpan timeout, CancellationToken cancellationToken = default)
@@ -100,29 +103,29 @@ internal sealed class FailureDetector : IAsyncDisposable
         }
     }
 
-    /// <summary>Returns what is known here of <paramref name="peer"/>. <see cref="Failure"/> is set before a peer is lost.</summary>
+    /// <summary>Returns the last known state of <paramref name="peer"/>. <see cref="Failure"/> is set before a peer is lost.</summary>
     public PeerState StateOf(int peer)
     {
         lock (gate) return states[peer];
     }
 
-    /// <summary>Whether any rank has said that it leaves because its training has diverged.</summary>
+    /// <summary>Whether any rank has reported that it is leaving because its training has diverged.</summary>
     public bool HasDivergedRank { get; private set; }
 
-    /// <summary>The error that a rank has said it leaves by; empty for none.</summary>
+    /// <summary>Returns the error that a rank reported as its reason for leaving; empty for none.</summary>
     public string ReasonOf(int peer)
     {
         lock (gate) return reasons[peer];
     }
 
-    /// <summary>Tells all ranks why this one is about to leave; with an empty text, that it is not. Never blocks.</summary>
+    /// <summary>Tells all ranks why this rank is about to leave. An empty reason withdraws an earlier one. Never blocks.</summary>
     public void ReportLeaving(string reason, bool hasDiverged) => Send(new FailureDetectorMessage.Leaving(rank, reason, hasDiverged));
 
     /// <summary>
-    /// Ends the job on every rank with this timeout, unless it has failed already. Who waits may wait for one who waits
-    /// himself, so the hub first asks everybody and adds who does not answer; blocks for at most ten seconds.
+    /// Fails the job on every rank with this timeout, unless it has already failed. The awaited rank may itself be waiting for another, so
+    /// the hub first pings all ranks, and adds those that do not answer to the message. Blocks for at most ten seconds.
     /// </summary>
-    /// <returns>What ended the job.</returns>
+    /// <returns>The job's first failure.</returns>
     public JobFailure ReportTimeout(string message)
     {
         using var changed = new ManualResetEventSlim();
@@ -130,20 +133,23 @@ internal sealed class FailureDetector : IAsyncDisposable
         var localFailure = new JobFailure(FailureKind.Timeout, rank, message);
         Send(new FailureDetectorMessage.Failed(localFailure));
         long start = Stopwatch.GetTimestamp();
-        while (failure is null && HubReplyTimeout - Stopwatch.GetElapsedTime(start) is var rest && rest > TimeSpan.Zero)
+        while (failure is null)
         {
-            changed.Wait(rest);
+            TimeSpan remaining = HubReplyTimeout - Stopwatch.GetElapsedTime(start);
+            if (remaining <= TimeSpan.Zero) break;
+            changed.Wait(remaining);
             changed.Reset();
         }
 
+        // The first failure wins, so this one applies only if the hub has not replied.
         Changed -= changed.Set;
         Apply(new FailureDetectorMessage.Failed(
             localFailure with { Message = $"{message}; rank 0 does not answer: it is frozen, or its host is lost" }));
         return failure!;
     }
 
-    /// <summary>Asks whether the other processes run: rank 0 asks all, and any other rank asks rank 0. Never blocks.</summary>
-    /// <returns>The action that declares those lost that have not answered by then.</returns>
+    /// <summary>Checks that the other processes still run: rank 0 pings all ranks, and any other rank pings rank 0. Never blocks.</summary>
+    /// <returns>An action to call later, which declares the ranks lost that have not answered by then.</returns>
     public Action PingPeers()
     {
         if (hub is not null) return hub.PingPeers();
@@ -155,7 +161,7 @@ internal sealed class FailureDetector : IAsyncDisposable
         };
     }
 
-    /// <summary>Ends the job on every rank with this message, unless it has failed already. Never blocks.</summary>
+    /// <summary>Fails the job on every rank with this message, unless it has failed already. Never blocks.</summary>
     public void ReportFailure(FailureKind kind, string message)
     {
         var failed = new FailureDetectorMessage.Failed(new JobFailure(kind, rank, message));
@@ -164,8 +170,8 @@ internal sealed class FailureDetector : IAsyncDisposable
     }
 
     /// <summary>
-    /// Tells the hub where this rank waits. Two ranks that wait in the same call of the same group with different
-    /// signatures end the job with a mismatch that names both. Never blocks.
+    /// Tells the hub in which collective this rank waits. If two ranks wait in the same call of the same group with different signatures,
+    /// the job fails with a mismatch that names both. Never blocks.
     /// </summary>
     public void ReportWaiting(WaitReport report)
     {
@@ -174,10 +180,10 @@ internal sealed class FailureDetector : IAsyncDisposable
     }
 
     /// <summary>
-    /// Says goodbye, so that the end of this rank is no loss. Rank 0 then waits until every other rank has left or is
-    /// lost, since all of them depend on it; the others until rank 0 has heard them.
+    /// Sends <c>Goodbye</c>, so that this rank's exit is not treated as a failure. Rank 0 then waits until every other rank has left or is
+    /// lost, because all of them depend on it. The other ranks wait until rank 0 has acknowledged their message.
     /// </summary>
-    /// <exception cref="CollectiveTimeoutException">Names the ranks that did not say goodbye in time.</exception>
+    /// <exception cref="CollectiveTimeoutException">Names the ranks that did not leave in time.</exception>
     public async Task LeaveAsync(TimeSpan timeout, bool endsOnFailure = false)
     {
         Send(new FailureDetectorMessage.Goodbye());
@@ -189,9 +195,7 @@ internal sealed class FailureDetector : IAsyncDisposable
             lock (gate)
             {
                 next = change.Next;
-                awaited = hub is not null
-                    ? [.. Enumerable.Range(0, states.Length).Where(peer => states[peer] == PeerState.Alive)]
-                    : states[rank] == PeerState.Alive && states[0] != PeerState.Lost ? [0] : [];
+                awaited = FindRanksAwaitedAtShutdown();
             }
 
             if (awaited.Length == 0 || (endsOnFailure && failure is not null)) return;
@@ -210,8 +214,8 @@ internal sealed class FailureDetector : IAsyncDisposable
     }
 
     /// <summary>
-    /// Sends what was reported, for at most a second, and closes. Without <see cref="LeaveAsync"/> before, this rank is lost to
-    /// the others.
+    /// Flushes the queued messages for at most a second, and closes the connections. Unless <see cref="LeaveAsync"/> was called, the other
+    /// ranks see this rank as lost.
     /// </summary>
     public async ValueTask DisposeAsync()
     {
@@ -220,12 +224,20 @@ internal sealed class FailureDetector : IAsyncDisposable
         if (uplink is not null) await uplink.DisposeAsync().ConfigureAwait(false);
     }
 
+    private int[] FindRanksAwaitedAtShutdown()
+    {
+        if (hub is not null) return [.. Enumerable.Range(0, states.Length).Where(peer => states[peer] == PeerState.Alive)];
+        bool awaitsAcknowledgement = states[rank] == PeerState.Alive && states[0] != PeerState.Lost;
+        return awaitsAcknowledgement ? [0] : [];
+    }
+
     private void Send(FailureDetectorMessage message)
     {
         if (hub is not null) hub.Receive(rank, message);
         else _ = uplink!.SendAsync(message.Encode());
     }
 
+    /// <summary>Handles the hub's messages until the connection to rank 0 closes.</summary>
     private async Task ReceiveAsync()
     {
         string reason = "its connection closed (the process died or was killed)";
@@ -255,6 +267,7 @@ internal sealed class FailureDetector : IAsyncDisposable
         Apply(new FailureDetectorMessage.StateChanged(0, PeerState.Lost));
     }
 
+    /// <summary>Updates this rank's view of the job from a message, and raises <see cref="Changed"/>.</summary>
     private void Apply(FailureDetectorMessage message)
     {
         lock (gate)

@@ -2,14 +2,13 @@
 namespace Skein.Collectives.Rendezvous;
 
 /// <summary>
-/// The centre of the <see cref="FailureDetector"/>'s star, on rank 0: hears every rank, notices who is lost, compares what they
-/// wait in, and tells all of them. Rank 0's own detector hears it through <paramref name="deliver"/>. Thread-safe.
+/// The server on rank 0 to which every rank's <see cref="FailureDetector"/> connects. It notices lost ranks, detects ranks that wait in
+/// different collectives, and broadcasts failures and state changes to all ranks. Rank 0's own detector receives them through
+/// <paramref name="deliver"/>. Thread-safe.
 /// </summary>
 internal sealed class FailureDetectorHub(int worldSize, Action<FailureDetectorMessage> deliver, TimeProvider clock) : IAsyncDisposable
 {
-    /// <summary>
-    /// The time that a rank may take to say that it runs, before it is called frozen: seconds where a host has more to do than cores.
-    /// </summary>
+    /// <summary>The time within which a rank must answer a ping, or count as frozen. An oversubscribed host can need seconds.</summary>
     public static readonly TimeSpan PongTimeout = TimeSpan.FromSeconds(5);
 
     private readonly Lock gate = new();
@@ -24,7 +23,7 @@ internal sealed class FailureDetectorHub(int worldSize, Action<FailureDetectorMe
     private JobFailure? failure;
     private bool isPinging, disposed;
 
-    /// <summary>The wait that each rank last reported.</summary>
+    /// <summary>The collective in which each rank last reported waiting.</summary>
     public IReadOnlyList<(int Rank, WaitReport? Last)> LastReports
     {
         get
@@ -33,10 +32,10 @@ internal sealed class FailureDetectorHub(int worldSize, Action<FailureDetectorMe
         }
     }
 
-    /// <summary>Returns what a rank says when it connects.</summary>
+    /// <summary>Returns the handshake payload that a rank sends when it connects.</summary>
     public static byte[] Hello(int rank, int worldSize) => [.. BitConverter.GetBytes(rank), .. BitConverter.GetBytes(worldSize)];
 
-    /// <summary>The handler of a rank's connection: runs until it ends.</summary>
+    /// <summary>Serves one rank's connection until it closes. If the rank has not left by then, it is lost.</summary>
     public async Task ServeAsync(PeerStream stream, ReadOnlyMemory<byte> hello)
     {
         await using var link = new FrameConnection(stream, FailureDetectorMessage.MaximumLength);
@@ -64,7 +63,7 @@ internal sealed class FailureDetectorHub(int worldSize, Action<FailureDetectorMe
         }
     }
 
-    /// <summary>Takes a message of any rank, rank 0 included.</summary>
+    /// <summary>Handles a message from any rank, rank 0 included.</summary>
     public void Receive(int rank, FailureDetectorMessage message)
     {
         lock (gate)
@@ -110,7 +109,7 @@ internal sealed class FailureDetectorHub(int worldSize, Action<FailureDetectorMe
         }
     }
 
-    /// <summary>Tells the ranks what is queued for them, for at most a second, and closes their connections.</summary>
+    /// <summary>Flushes the queued messages for at most a second, and closes the ranks' connections.</summary>
     public async ValueTask DisposeAsync()
     {
         FrameConnection[] open;
@@ -123,7 +122,8 @@ internal sealed class FailureDetectorHub(int worldSize, Action<FailureDetectorMe
         await Task.WhenAll(open.Select(link => link.DisposeAsync().AsTask())).ConfigureAwait(false);
     }
 
-    /// <returns>The rank; null when it cannot be part of this job, which it has been told.</returns>
+    /// <summary>Validates a rank's handshake. An admitted rank is sent the state changes and the failure that it has missed.</summary>
+    /// <returns>The rank; null if it was rejected.</returns>
     private int? Admit(FrameConnection link, ReadOnlySpan<byte> hello)
     {
         var reader = new FrameReader(hello);
@@ -133,16 +133,7 @@ internal sealed class FailureDetectorHub(int worldSize, Action<FailureDetectorMe
         lock (gate)
         {
             if (disposed) return null;
-            string? rejection =
-                peerWorldSize != worldSize
-                    ? $"rank {rank} was started with WORLD_SIZE={peerWorldSize}, but rank 0 with WORLD_SIZE={worldSize}; "
-                        + "start all ranks with the same value"
-                : rank <= 0 || rank >= worldSize
-                    ? $"rank {rank} cannot join: the ranks of this job are 1 to {worldSize - 1}, besides rank 0 itself"
-                : links[rank] is not null
-                    ? $"rank {rank} is already connected; two processes were started with RANK={rank}"
-                : null;
-            if (rejection is not null)
+            if (FindRejection(rank, peerWorldSize) is { } rejection)
             {
                 _ = link.SendAsync(new FailureDetectorMessage.Rejected(rejection).Encode());
                 return null;
@@ -150,11 +141,11 @@ internal sealed class FailureDetectorHub(int worldSize, Action<FailureDetectorMe
 
             links[rank] = link;
             _ = link.SendAsync(new FailureDetectorMessage.Welcome().Encode());
-            for (int other = 0; other < worldSize; other++)
+            for (int peer = 0; peer < worldSize; peer++)
             {
-                if (states[other] != PeerState.Alive)
+                if (states[peer] != PeerState.Alive)
                 {
-                    _ = link.SendAsync(new FailureDetectorMessage.StateChanged(other, states[other]).Encode());
+                    _ = link.SendAsync(new FailureDetectorMessage.StateChanged(peer, states[peer]).Encode());
                 }
             }
 
@@ -163,18 +154,35 @@ internal sealed class FailureDetectorHub(int worldSize, Action<FailureDetectorMe
         }
     }
 
+    private string? FindRejection(int rank, int peerWorldSize)
+    {
+        if (peerWorldSize != worldSize)
+        {
+            return $"rank {rank} was started with WORLD_SIZE={peerWorldSize}, but rank 0 with WORLD_SIZE={worldSize}; "
+                + "start all ranks with the same value";
+        }
+
+        if (rank <= 0 || rank >= worldSize)
+        {
+            return $"rank {rank} cannot join: the ranks of this job are 1 to {worldSize - 1}, besides rank 0 itself";
+        }
+
+        return links[rank] is null ? null : $"rank {rank} is already connected; two processes were started with RANK={rank}";
+    }
+
+    /// <summary>Records a rank's wait, and fails the job if another rank waits in the same call with a different signature.</summary>
     private void CheckForMismatch(WaitReport report)
     {
         waits[(report.Rank, report.Group)] = report;
         lastReports[report.Rank] = report;
-        foreach (WaitReport other in waits.Values)
+        foreach (WaitReport peer in waits.Values)
         {
-            if (other.Group == report.Group && other.Sequence == report.Sequence
-                && !other.Signature.Span.SequenceEqual(report.Signature.Span))
+            if (peer.Group == report.Group && peer.Sequence == report.Sequence
+                && !peer.Signature.Span.SequenceEqual(report.Signature.Span))
             {
                 Fail(new JobFailure(
                     FailureKind.Mismatch, report.Rank,
-                    $"the ranks called different collectives: rank {other.Rank} called {other.Description}, "
+                    $"the ranks called different collectives: rank {peer.Rank} called {peer.Description}, "
                     + $"but rank {report.Rank} called {report.Description}; all ranks of a group must make the same calls in "
                     + "the same order"));
                 return;
@@ -182,7 +190,7 @@ internal sealed class FailureDetectorHub(int worldSize, Action<FailureDetectorMe
         }
     }
 
-    // A rank may have waited for one that waited as well, and only the first of them knows whom to name.
+    // The rank that timed out may have waited for a rank that was waiting too. Pinging all ranks finds the one that is really stuck.
     private async Task FailAfterPingingAsync(JobFailure timeout)
     {
         isPinging = true;
@@ -225,7 +233,7 @@ internal sealed class FailureDetectorHub(int worldSize, Action<FailureDetectorMe
         }
     }
 
-    // The first failure is the cause; what follows it are consequences.
+    // The first failure is the cause; later failures are its consequences.
     private void Fail(JobFailure next)
     {
         if (failure is not null) return;

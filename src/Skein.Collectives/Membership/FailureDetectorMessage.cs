@@ -3,7 +3,7 @@ namespace Skein.Collectives.Rendezvous;
 /// <summary>A message between a rank and the hub of the <see cref="FailureDetector"/>.</summary>
 internal abstract record FailureDetectorMessage(FailureDetectorMessage.Tag Kind)
 {
-    /// <summary>The longest text, in bytes of UTF-8; longer ones are cut.</summary>
+    /// <summary>The longest text, in bytes of UTF-8; longer texts are truncated.</summary>
     public const int MaximumTextLength = 8 * 1024;
 
     /// <summary>The longest message, in bytes: one text, one signature and the fixed part.</summary>
@@ -22,28 +22,28 @@ internal abstract record FailureDetectorMessage(FailureDetectorMessage.Tag Kind)
         Leaving = 9,
     }
 
-    /// <summary>Hub to rank: you are connected.</summary>
+    /// <summary>Hub to rank: the rank is admitted.</summary>
     internal sealed record Welcome() : FailureDetectorMessage(Tag.Welcome);
 
-    /// <summary>Hub to rank: you cannot be part of this job.</summary>
+    /// <summary>Hub to rank: the rank cannot join this job.</summary>
     internal sealed record Rejected(string Reason) : FailureDetectorMessage(Tag.Rejected);
 
-    /// <summary>Rank to hub, and hub to all ranks.</summary>
+    /// <summary>Rank to hub, and hub to all ranks: the job has failed.</summary>
     internal sealed record Failed(JobFailure Failure) : FailureDetectorMessage(Tag.Failed);
 
-    /// <summary>Rank to hub.</summary>
+    /// <summary>Rank to hub: the rank has been waiting in a collective.</summary>
     internal sealed record Waiting(WaitReport Report) : FailureDetectorMessage(Tag.Waiting);
 
-    /// <summary>Rank to hub: what follows is not a loss. Answered by the rank's own change of state.</summary>
+    /// <summary>Rank to hub: the rank is shutting down cleanly. The hub acknowledges with the rank's <see cref="StateChanged"/>.</summary>
     internal sealed record Goodbye() : FailureDetectorMessage(Tag.Goodbye);
 
-    /// <summary>Rank to hub, and hub to all ranks: the error that this rank may leave by; empty when it goes on after all.</summary>
+    /// <summary>Rank to hub, and hub to all ranks: the error for which the rank may leave; empty if it continues after all.</summary>
     internal sealed record Leaving(int Rank, string Reason, bool HasDiverged = false) : FailureDetectorMessage(Tag.Leaving);
 
-    /// <summary>Hub to all ranks.</summary>
+    /// <summary>Hub to all ranks: a rank has left or is lost.</summary>
     internal sealed record StateChanged(int Rank, PeerState State) : FailureDetectorMessage(Tag.StateChanged);
 
-    /// <summary>Hub to rank, or rank to hub: do you run? A frozen process does not answer.</summary>
+    /// <summary>In either direction: a liveness probe, which a frozen process does not answer.</summary>
     internal sealed record Ping() : FailureDetectorMessage(Tag.Ping);
 
     /// <summary>The answer to a <see cref="Ping"/>.</summary>
@@ -84,7 +84,7 @@ internal abstract record FailureDetectorMessage(FailureDetectorMessage.Tag Kind)
         return writer.ToFrame();
     }
 
-    /// <exception cref="InvalidDataException">It is not a well-formed message of a job of this size.</exception>
+    /// <exception cref="InvalidDataException">The message is malformed, or names a rank outside the world size.</exception>
     public static FailureDetectorMessage Decode(ReadOnlySpan<byte> content, int worldSize)
     {
         var reader = new FrameReader(content);

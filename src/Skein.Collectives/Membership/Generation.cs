@@ -5,21 +5,32 @@ using System.Text;
 namespace Skein.Collectives.Rendezvous;
 
 /// <summary>
-/// One forming of a job's group: every rank enters its address in the store, and the generation is formed when all have. A rank
-/// may find itself entered already, by an earlier membership or by a process that is gone. It then opens the next generation,
-/// to which whoever still waits in this one moves: so survivors of a loss and newcomers meet. How a generation ended is decided
-/// once, by the first compare-and-set, so that all its ranks see it alike. The last rank to enter publishes all addresses with that
-/// outcome, so that each of the others reads one key.
+/// A period of a job with one fixed set of ranks, and the rendezvous protocol that starts it (like a round of torchrun's rendezvous). Every
+/// rank enters its address in the rendezvous store, a key-value store that all ranks reach. The last rank to enter publishes all addresses
+/// as the generation's "outcome", so that each other rank reads only one key.
 /// </summary>
-/// <param name="Name">Sets its keys in the store apart from those of other generations.</param>
-/// <param name="Number">From 0; one more whenever a rank enters anew.</param>
-/// <param name="Addresses">Where the ranks are, in their order.</param>
+/// <remarks>
+/// A rank may find that it already has an entry, from an earlier communicator or from a process that has exited. It then marks the
+/// generation as superseded and opens the next one, and the waiting ranks move there too. That is how survivors and restarted processes
+/// find each other. The first compare-and-set decides the outcome, so all ranks see the same one. The keys in the store are:
+/// <code>
+/// JOB/generation      the number N of the current generation
+/// JOB/entered/RANK    exists once the rank has entered any generation
+/// JOB/N/rank/RANK     the rank's address, or "gone:" and a reason
+/// JOB/N/entered       the number of ranks that have entered
+/// JOB/N/outcome       "formed" and the addresses, "superseded by rank R", or why a rank will not come
+/// JOB/N/cannot-join   the error of a rank that cannot join
+/// </code>
+/// </remarks>
+/// <param name="Name">The prefix of the generation's keys in the store.</param>
+/// <param name="Number">The zero-based generation number, which grows whenever a rank enters again.</param>
+/// <param name="Addresses">The address of each rank, by rank.</param>
 internal sealed record Generation(string Name, long Number, RankAddress[] Addresses)
 {
-    /// <summary>The numbers that the ranks' processes were started with: the ranks themselves, but in an elastic job.</summary>
+    /// <summary>The launcher's number of each rank's process. It equals the rank, except in an elastic job.</summary>
     public int[] Processes { get; init; } = [.. Enumerable.Range(0, Addresses.Length)];
 
-    // In place of an address, before the reason: no process has that rank any more, or ever will.
+    // An entry that starts with this prefix holds a reason instead of an address: the rank's process has exited for good.
     private const string Gone = "gone:";
     private const string Formed = "formed\n";
     private const string Superseded = "superseded by rank ";
@@ -31,16 +42,16 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
             Processes = Array.ConvertAll(ranks, static rank => rank.Process),
         };
 
-    /// <summary>Enters a rank and waits until all are there.</summary>
-    /// <param name="store">The job's.</param>
-    /// <param name="jobName">The job's name, of its own in a store that outlives jobs.</param>
-    /// <param name="rank">This one.</param>
+    /// <summary>Enters a rank, and waits until all ranks have entered.</summary>
+    /// <param name="store">The job's rendezvous store.</param>
+    /// <param name="jobName">The job's name, which must be unique in a store that outlives jobs.</param>
+    /// <param name="rank">This rank.</param>
     /// <param name="worldSize">The number of ranks.</param>
-    /// <param name="address">Where this rank listens.</param>
+    /// <param name="address">The address of this rank's listener.</param>
     /// <param name="timeout">The longest wait.</param>
-    /// <param name="cancellationToken">Gives up.</param>
-    /// <exception cref="MissingRankException">A rank did not come in time.</exception>
-    /// <exception cref="PeerLostException">A rank will not come, as the launcher knows.</exception>
+    /// <param name="cancellationToken">Cancels the wait.</param>
+    /// <exception cref="MissingRankException">A rank did not enter in time.</exception>
+    /// <exception cref="PeerLostException">The launcher reported that a rank exited before it entered.</exception>
     /// <exception cref="RendezvousException">Another process has entered as this rank meanwhile.</exception>
     public static async Task<Generation> JoinAsync(
         Store store, string jobName, int rank, int worldSize, RankAddress address, TimeSpan timeout, CancellationToken cancellationToken)
@@ -61,7 +72,7 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
             }
             catch (Exception error) when (error is MissingRankException or OperationCanceledException)
             {
-                // Nobody is to form a group with a rank that has given up.
+                // End the generation, so that the other ranks do not form it with a rank that has given up.
                 await TrySetOutcomeAsync(store, name, $"{Superseded}{rank}", CancellationToken.None).ConfigureAwait(false);
                 throw;
             }
@@ -90,10 +101,10 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
         }
     }
 
-    /// <summary>
-    /// Enters a process as a rank, without waiting for the others: it takes the place of any earlier process of that rank.
-    /// </summary>
-    /// <returns>The number of the generation that it entered, by which it is told from the other processes of its rank.</returns>
+    /// <summary>Enters a process as a rank, without waiting for the other ranks. It replaces any earlier process of that rank.</summary>
+    /// <returns>
+    /// The number of the generation that the process entered, which distinguishes it from other processes of the same rank.
+    /// </returns>
     internal static async Task<long> EnterAsync(
         Store store, string jobName, int rank, RankAddress address, CancellationToken cancellationToken)
     {
@@ -101,12 +112,13 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
         {
             long number = await ReadCurrentNumberAsync(store, jobName, cancellationToken).ConfigureAwait(false);
             if (await TryEnterAsync(store, jobName, number, rank, address.Encode(), cancellationToken).ConfigureAwait(false)) return number;
+            // The rank already has an entry in this generation, so all ranks must move to the next.
             await TrySetOutcomeAsync(store, NameOf(jobName, number), $"{Superseded}{rank}", cancellationToken).ConfigureAwait(false);
             await OpenAsync(store, jobName, number + 1, cancellationToken).ConfigureAwait(false);
         }
     }
 
-    /// <summary>Enters a process as a rank of that generation, unless another one has entered, or it is known that none will.</summary>
+    /// <summary>Enters a process as a rank of the given generation. Returns false if the rank already has an entry.</summary>
     internal static async Task<bool> TryEnterAsync(
         Store store, string jobName, long number, int rank, ReadOnlyMemory<byte> entry, CancellationToken cancellationToken)
     {
@@ -116,9 +128,9 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
         return true;
     }
 
-    /// <summary>Finds the latest process that has entered as a rank, and waits for the first.</summary>
+    /// <summary>Finds the latest process that has entered as a rank. If none has, it waits for the first.</summary>
     /// <returns>The generation that it entered, and its address; null when the rank has ended for good.</returns>
-    /// <exception cref="CollectiveTimeoutException">None came in time.</exception>
+    /// <exception cref="CollectiveTimeoutException">No process entered in time.</exception>
     internal static async Task<(long Number, RankAddress Address)?> FindAsync(
         Store store, string jobName, int rank, TimeSpan timeout, CancellationToken cancellationToken)
     {
@@ -132,19 +144,21 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
         return null;
     }
 
-    /// <summary>Lets nobody look for a rank any more whose process has entered that generation.</summary>
+    /// <summary>Marks a rank as gone in the given generation, so that no other rank tries to connect to it.</summary>
     internal static Task LeaveAsync(Store store, string jobName, int rank, long number, CancellationToken cancellationToken) =>
         store.SetAsync(RankKey(NameOf(jobName, number), rank), Encoding.UTF8.GetBytes(Gone), cancellationToken);
 
-    /// <summary>Tells whether a process has entered as that rank, in whichever generation.</summary>
+    /// <summary>Returns whether a process has entered as that rank, in any generation.</summary>
     internal static async Task<bool> HasEnteredAsync(Store store, string jobName, int rank, CancellationToken cancellationToken) =>
         await store.TryReadAsync(EnteredKey(jobName, rank), cancellationToken).ConfigureAwait(false) is not null;
 
-    /// <summary>The generation that a rank would enter now.</summary>
+    /// <summary>Reads the number of the generation that a rank would enter now.</summary>
     internal static async Task<long> ReadCurrentNumberAsync(Store store, string jobName, CancellationToken cancellationToken) =>
         Store.ParseCounter(await store.TryReadAsync(CurrentKey(jobName), cancellationToken).ConfigureAwait(false));
 
-    /// <summary>Enters for a rank that it will never come, and ends the wait of those who are there, unless it has entered.</summary>
+    /// <summary>
+    /// Records that a rank exited before it entered, which fails the ranks that wait for it. Does nothing if the rank has entered.
+    /// </summary>
     internal static async Task ReportGoneAsync(Store store, string jobName, int rank, string reason, CancellationToken cancellationToken)
     {
         while (true)
@@ -153,7 +167,10 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
             string name = NameOf(jobName, number);
             bool isAbsent = await store.CompareAndSetAsync(
                 RankKey(name, rank), null, Encoding.UTF8.GetBytes(Gone + reason), cancellationToken).ConfigureAwait(false);
-            if (!isAbsent || await TrySetOutcomeAsync(store, name, $"rank {rank} {reason}", cancellationToken).ConfigureAwait(false)) return;
+            if (!isAbsent) return;
+            if (await TrySetOutcomeAsync(store, name, $"rank {rank} {reason}", cancellationToken).ConfigureAwait(false)) return;
+
+            // The generation has already ended. If it was superseded, the ranks wait in the next one.
             string? outcome = await store.TryReadAsync(OutcomeKey(name), cancellationToken).ConfigureAwait(false);
             if (outcome?.StartsWith(Superseded, StringComparison.Ordinal) != true) return;
             await OpenAsync(store, jobName, number + 1, cancellationToken).ConfigureAwait(false);
@@ -161,9 +178,10 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
     }
 
     /// <summary>Waits until a process has entered as that rank, or it is known that none will.</summary>
-    /// <returns>How the process ended that was to be that rank; null when one has entered.</returns>
+    /// <returns>Null if a process has entered; otherwise the reason why the rank's process exited.</returns>
     /// <exception cref="CollectiveTimeoutException">Neither was known in time.</exception>
-    internal static async Task<string?> AwaitEntryAsync(Store store, string jobName, int rank, TimeSpan timeout, CancellationToken cancellationToken)
+    internal static async Task<string?> AwaitEntryAsync(
+        Store store, string jobName, int rank, TimeSpan timeout, CancellationToken cancellationToken)
     {
         string name = NameOf(jobName, await ReadCurrentNumberAsync(store, jobName, cancellationToken).ConfigureAwait(false));
         string entry = Encoding.UTF8.GetString(
@@ -189,7 +207,8 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
         }
     }
 
-    private static async Task PublishRosterAsync(Store store, string name, int publisher, int worldSize, CancellationToken cancellationToken)
+    private static async Task PublishRosterAsync(
+        Store store, string name, int publisher, int worldSize, CancellationToken cancellationToken)
     {
         string?[] entries = await ReadEntriesAsync(store, name, worldSize, cancellationToken).ConfigureAwait(false);
         if (Array.IndexOf(entries, null) >= 0)
@@ -201,7 +220,9 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
         await TrySetOutcomeAsync(store, name, Formed + roster, cancellationToken).ConfigureAwait(false);
     }
 
-    /// <summary>Tells rank 0, so that the others do not wait for this rank, and returns this rank's error.</summary>
+    /// <summary>
+    /// Reports differing world sizes to rank 0, so that the other ranks do not wait for this one, and returns this rank's error.
+    /// </summary>
     private static async Task<RendezvousException> ReportWorldSizeAsync(
         Store store, string name, int rank, int worldSize, CancellationToken cancellationToken)
     {
@@ -216,6 +237,7 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
     internal static Task<bool> TrySetOutcomeAsync(Store store, string name, string outcome, CancellationToken cancellationToken) =>
         store.CompareAndSetAsync(OutcomeKey(name), null, Encoding.UTF8.GetBytes(outcome), cancellationToken);
 
+    /// <summary>Makes <paramref name="number"/> the current generation, if the current one is its predecessor.</summary>
     internal static Task<bool> OpenAsync(Store store, string jobName, long number, CancellationToken cancellationToken) =>
         store.CompareAndSetAsync(
             CurrentKey(jobName), number == 1 ? default(ReadOnlyMemory<byte>?) : Encode(number - 1), Encode(number), cancellationToken);
@@ -240,6 +262,6 @@ internal sealed record Generation(string Name, long Number, RankAddress[] Addres
 /// <summary>A rank did not enter in time.</summary>
 internal sealed class MissingRankException(int rank, Exception inner) : Exception($"rank {rank} did not join in time", inner)
 {
-    /// <summary>The first that is missing.</summary>
+    /// <summary>The lowest missing rank.</summary>
     public int Rank { get; } = rank;
 }

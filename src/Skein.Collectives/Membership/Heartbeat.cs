@@ -3,25 +3,26 @@ using System.Text;
 
 namespace Skein.Collectives.Rendezvous;
 
-/// <summary>The state of a process of an elastic job, as far as the store tells it.</summary>
+/// <summary>The state of a process of an elastic job, judged by its heartbeats in the rendezvous store.</summary>
 internal enum Liveness
 {
-    /// <summary>It gives signs of life, or nobody has listened for long enough.</summary>
+    /// <summary>The process sends heartbeats, or has not been observed for long enough to tell.</summary>
     Alive,
 
-    /// <summary>Its next sign is later than the last one has promised.</summary>
+    /// <summary>The process has missed the deadline that its last heartbeat announced.</summary>
     Overdue,
 
-    /// <summary>It has given none for <see cref="Heartbeat.SilenceTimeout"/>.</summary>
+    /// <summary>The process has sent no heartbeat for <see cref="Heartbeat.SilenceTimeout"/>.</summary>
     Silent,
 
-    /// <summary>Its launcher has seen it end.</summary>
+    /// <summary>The process's launcher has reported its exit.</summary>
     Ended,
 }
 
 /// <summary>
-/// The sign of life that each process of an elastic job gives in its store, several times a second: who gives none is frozen, or cut off
-/// from the others, and counts as lost until it is heard again. Each says when the next is overdue. Thread-safe.
+/// Writes this process's heartbeat to an elastic job's rendezvous store several times a second, and reads the heartbeats of other
+/// processes. A process without heartbeats is frozen or cut off, and counts as lost until they resume. Each heartbeat announces when the
+/// next one is overdue. Thread-safe.
 /// </summary>
 internal sealed class Heartbeat : IAsyncDisposable
 {
@@ -29,11 +30,11 @@ internal sealed class Heartbeat : IAsyncDisposable
     private static readonly TimeSpan LongestSilence = TimeSpan.FromSeconds(10);
     private static readonly TimeSpan ShortestInterval = TimeSpan.FromMilliseconds(100);
 
-    // Of all processes together, as long as each still beats several times before it would count as silent.
+    // The limit for all processes together. It is exceeded if a process would otherwise beat too rarely within the silence timeout.
     private const double BeatsPerSecond = 2000;
     private const int MinBeatsPerSilence = 4;
 
-    // Where a program blocks all threads of the pool, that makes a new one only every half second, and meanwhile nobody would be heard.
+    // If the user's program blocks all thread-pool threads, the pool adds only one every half second, and heartbeats stall meanwhile.
     private const int MinThreads = 64;
 
     private readonly Store store;
@@ -43,11 +44,11 @@ internal sealed class Heartbeat : IAsyncDisposable
     private readonly ConcurrentDictionary<int, Observation> observations = [];
     private readonly Task beating;
 
-    /// <summary>Begins to beat.</summary>
-    /// <param name="store">The job's.</param>
+    /// <summary>Starts sending heartbeats.</summary>
+    /// <param name="store">The job's rendezvous store.</param>
     /// <param name="jobName">The job's name.</param>
     /// <param name="process">This process's number.</param>
-    /// <param name="timeout">The job's, which all other times follow from.</param>
+    /// <param name="timeout">The job's timeout, from which all intervals are derived.</param>
     /// <param name="clock">Times the heartbeats and the silences.</param>
     /// <param name="processes">The number of processes that the job was launched with.</param>
     public Heartbeat(Store store, string jobName, int process, TimeSpan timeout, TimeProvider clock, int processes = 1)
@@ -64,21 +65,24 @@ internal sealed class Heartbeat : IAsyncDisposable
         beating = BeatAsync(process);
     }
 
-    /// <summary>The time for which a process may be silent.</summary>
+    /// <summary>The time without a heartbeat after which a process counts as lost.</summary>
     public TimeSpan SilenceTimeout { get; }
 
     /// <summary>The time between two beats.</summary>
     public TimeSpan Interval { get; }
 
-    /// <summary>The least time between two periodic requests of a process. It grows with the job, to spare the store.</summary>
+    /// <summary>
+    /// The minimum time between two periodic store requests of a process. It grows with the job's size, to limit the store's load.
+    /// </summary>
     public TimeSpan MinPollInterval { get; }
 
     private TimeSpan MaxCountedGap => 2.5 * Interval;
 
-    /// <summary>Tells of each process whether it lives, in the time of one answer of the store.</summary>
-    /// <param name="processes">Their numbers, and how many had each number before.</param>
-    /// <param name="cancellationToken">Gives up.</param>
-    public async Task<Liveness[]> ReadLivenessAsync(IReadOnlyList<(int Process, int Restarts)> processes, CancellationToken cancellationToken)
+    /// <summary>Returns the liveness of each process, from one batched read of the store.</summary>
+    /// <param name="processes">The number and the restart count of each process.</param>
+    /// <param name="cancellationToken">Cancels the read.</param>
+    public async Task<Liveness[]> ReadLivenessAsync(
+        IReadOnlyList<(int Process, int Restarts)> processes, CancellationToken cancellationToken)
     {
         var keys = new List<string>();
         foreach ((int process, _) in processes) keys.AddRange(Roster.EndedKey(jobName, process), HeartbeatRecord.KeyOf(jobName, process));
@@ -88,19 +92,21 @@ internal sealed class Heartbeat : IAsyncDisposable
         for (int i = 0; i < states.Length; i++)
         {
             (int process, int restarts) = processes[i];
-            if (Roster.HasEnded(texts[2 * i], restarts))
+            string? lastEnded = texts[2 * i], storedRecord = texts[(2 * i) + 1];
+            if (Roster.HasEnded(lastEnded, restarts))
             {
                 states[i] = Liveness.Ended;
                 continue;
             }
 
-            string? text = texts[(2 * i) + 1];
-            HeartbeatRecord? pulse = HeartbeatRecord.Parse(text);
-            TimeSpan silence = MeasureSilence(process, pulse);
-            states[i] = Classify(pulse, silence);
-            if (pulse is null || states[i] == Classify(pulse, pulse.KnownSilence)) continue;
-            HeartbeatRecord updated = pulse with { KnownSilence = silence };
-            updates.Add(store.TryReplaceAsync(HeartbeatRecord.KeyOf(jobName, process), text, updated.Format(), cancellationToken));
+            HeartbeatRecord? record = HeartbeatRecord.Parse(storedRecord);
+            TimeSpan silence = MeasureSilence(process, record);
+            states[i] = Classify(record, silence);
+
+            // If the observed silence has changed the process's state, write it back, so that other readers see that state at once.
+            if (record is null || states[i] == Classify(record, record.KnownSilence)) continue;
+            HeartbeatRecord updated = record with { KnownSilence = silence };
+            updates.Add(store.TryReplaceAsync(HeartbeatRecord.KeyOf(jobName, process), storedRecord, updated.Format(), cancellationToken));
         }
 
         await Task.WhenAll(updates).ConfigureAwait(false);
@@ -113,34 +119,35 @@ internal sealed class Heartbeat : IAsyncDisposable
         await beating.ConfigureAwait(false);
     }
 
-    private TimeSpan MeasureSilence(int process, HeartbeatRecord? pulse)
+    /// <summary>Returns for how long a process's heartbeat has been observed not to change.</summary>
+    private TimeSpan MeasureSilence(int process, HeartbeatRecord? record)
     {
         long now = clock.GetTimestamp();
         TimeSpan silence = TimeSpan.Zero;
-        if (observations.TryGetValue(process, out Observation? last) && last.Stamp == pulse?.Timestamp)
+        if (observations.TryGetValue(process, out Observation? last) && last.Stamp == record?.Timestamp)
         {
-            // Where nobody has looked for longer, this process or the store may have stood still, and not the other one.
+            // A long gap between two reads counts only in part, because this process or the store may have stalled instead of the peer.
             TimeSpan gap = clock.GetElapsedTime(last.ObservedAt, now);
             silence = last.Silence + (gap < MaxCountedGap ? gap : MaxCountedGap);
         }
 
-        // Nobody needs to wait again for what another has waited for in vain.
-        if (pulse is not null && pulse.KnownSilence > silence) silence = pulse.KnownSilence;
-        observations[process] = new Observation(pulse?.Timestamp, now, silence);
+        // Silence that another reader has already observed need not be waited out again.
+        if (record is not null && record.KnownSilence > silence) silence = record.KnownSilence;
+        observations[process] = new Observation(record?.Timestamp, now, silence);
         return silence;
     }
 
-    private Liveness Classify(HeartbeatRecord? pulse, TimeSpan silence)
+    private Liveness Classify(HeartbeatRecord? record, TimeSpan silence)
     {
         if (silence >= SilenceTimeout) return Liveness.Silent;
-        return silence >= pulse?.OverdueAfter ? Liveness.Overdue : Liveness.Alive;
+        return silence >= record?.OverdueAfter ? Liveness.Overdue : Liveness.Alive;
     }
 
     private async Task BeatAsync(int process)
     {
         for (long last = clock.GetTimestamp(); !ending.IsCancellationRequested;)
         {
-            // The first beat has no gap before it, but must not promise the next one sooner than that is sent.
+            // The first heartbeat has no gap before it, but must not announce a deadline shorter than the interval.
             TimeSpan gap = clock.GetElapsedTime(last);
             TimeSpan promised = AdaptiveTimeout.Of(clock).RecordHeartbeat(gap > Interval ? gap : Interval, SilenceTimeout);
             last = clock.GetTimestamp();
@@ -151,12 +158,13 @@ internal sealed class Heartbeat : IAsyncDisposable
             }
             catch (Exception error) when (error is OperationCanceledException or SkeinException or ObjectDisposedException)
             {
-                // This process ends, or it is cut off from the store, which may answer again.
+                // This process is shutting down, or cannot reach the store, which may recover.
             }
 
             await Task.Delay(Interval, clock, ending.Token).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
         }
     }
 
+    /// <summary>The last read of a process's heartbeat, and the silence observed up to that read.</summary>
     private sealed record Observation(long? Stamp, long ObservedAt, TimeSpan Silence);
 }

@@ -2,15 +2,17 @@ using System.Globalization;
 
 namespace Skein.Collectives.Rendezvous;
 
-/// <summary>A process's latest heartbeat in the store.</summary>
-/// <param name="Timestamp">Differs from that of the heartbeat before.</param>
+/// <summary>The value that a process of an elastic job writes to the rendezvous store with each <see cref="Heartbeat"/>.</summary>
+/// <param name="Timestamp">The sender's clock reading. Readers only test whether it has changed, so clocks need not agree.</param>
 /// <param name="OverdueAfter">The time after which the next heartbeat is overdue.</param>
-/// <param name="KnownSilence">How long a listener has waited for the next heartbeat, which it notes for later listeners.</param>
+/// <param name="KnownSilence">
+/// The time that a reader has already waited for the next heartbeat. The reader writes it back, so that later readers need not wait again.
+/// </param>
 internal sealed record HeartbeatRecord(long Timestamp, TimeSpan OverdueAfter, TimeSpan KnownSilence = default)
 {
     public static string KeyOf(string jobName, int process) => string.Create(CultureInfo.InvariantCulture, $"{jobName}/pulse/{process}");
 
-    /// <summary>Returns null for a process that has sent no heartbeat.</summary>
+    /// <summary>Parses a stored heartbeat. Returns null for a process that has sent none.</summary>
     public static HeartbeatRecord? Parse(string? text)
     {
         if (text is null) return null;

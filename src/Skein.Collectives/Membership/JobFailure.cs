@@ -1,18 +1,19 @@
 namespace Skein.Collectives.Rendezvous;
 
-/// <summary>The states in which a rank is known to be.</summary>
+/// <summary>A rank's state, as the failure detector knows it.</summary>
 internal enum PeerState : byte
 {
-    /// <summary>Connected, or not heard of yet.</summary>
+    /// <summary>The rank is connected, or has not connected yet.</summary>
     Alive = 0,
 
-    /// <summary>It said goodbye.</summary>
+    /// <summary>The rank has shut down cleanly.</summary>
     Left = 1,
 
-    /// <summary>Its connection ended without a goodbye.</summary>
+    /// <summary>The rank's connection closed without a clean shutdown.</summary>
     Lost = 2,
 }
 
+/// <summary>The kinds of failure, each of which maps to an exception type.</summary>
 internal enum FailureKind : byte
 {
     PeerLost = 1,
@@ -21,10 +22,10 @@ internal enum FailureKind : byte
     Aborted = 4,
 }
 
-/// <summary>The reason why the job cannot go on.</summary>
-/// <param name="Kind">Which error the ranks throw.</param>
-/// <param name="Rank">Who was lost, or who reported it.</param>
-/// <param name="Message">For people.</param>
+/// <summary>The failure that ends a job. It is sent to all ranks, so that they throw the same exception.</summary>
+/// <param name="Kind">The kind of exception that the ranks throw.</param>
+/// <param name="Rank">The rank that was lost, or that reported the failure.</param>
+/// <param name="Message">The exception's message.</param>
 internal sealed record JobFailure(FailureKind Kind, int Rank, string Message)
 {
     public SkeinException ToException() => Kind switch
@@ -36,12 +37,14 @@ internal sealed record JobFailure(FailureKind Kind, int Rank, string Message)
     };
 }
 
-/// <summary>"I have been waiting in this call of this group."</summary>
-/// <param name="Rank">Who waits.</param>
+/// <summary>A rank's report that it has been waiting in a collective. Rank 0 compares the reports to detect mismatched calls.</summary>
+/// <param name="Rank">The waiting rank.</param>
 /// <param name="Group">The group's number, the same on all its ranks.</param>
 /// <param name="Sequence">The call's number within the group.</param>
-/// <param name="Signature">What must be equal on all ranks: at most <see cref="MaximumSignatureLength"/> bytes.</param>
-/// <param name="Description">The call, for people.</param>
+/// <param name="Signature">
+/// The call's arguments that must be equal on all ranks: at most <see cref="MaximumSignatureLength"/> bytes.
+/// </param>
+/// <param name="Description">The call's description in error messages.</param>
 internal readonly record struct WaitReport(int Rank, int Group, long Sequence, ReadOnlyMemory<byte> Signature, string Description)
 {
     public const int MaximumSignatureLength = 1024;

@@ -4,8 +4,8 @@ using Skein.Collectives.Rendezvous;
 namespace Skein.Collectives;
 
 /// <summary>
-/// Hands connections that other ranks open to the group they are for. A connection may come before this rank has made
-/// that group; it is kept until then. Thread-safe.
+/// Routes each incoming connection from another rank to the process group that it is for. A connection may arrive before this rank has
+/// created that group, and is then queued. Thread-safe.
 /// </summary>
 internal sealed class LinkAcceptor : IDisposable
 {
@@ -13,8 +13,10 @@ internal sealed class LinkAcceptor : IDisposable
     private readonly Dictionary<string, Action<int, PeerStream>> handlers = [];
     private readonly List<(string Group, int From, PeerStream Stream)> pending = [];
 
+    /// <summary>Returns the handshake payload of a connection: the sender's rank in the group, and the group's name.</summary>
     public static byte[] Hello(string group, int from) => [.. BitConverter.GetBytes(from), .. Encoding.UTF8.GetBytes(group)];
 
+    /// <summary>Passes a new connection to its group's handler, or queues it.</summary>
     public Task AcceptAsync(PeerStream stream, ReadOnlyMemory<byte> hello)
     {
         if (hello.Length < 4)
@@ -34,6 +36,7 @@ internal sealed class LinkAcceptor : IDisposable
         return Task.CompletedTask;
     }
 
+    /// <summary>Registers a group's handler, and passes it the connections that are already queued.</summary>
     public void Serve(string group, Action<int, PeerStream> handler)
     {
         lock (gate)

@@ -6,22 +6,25 @@ using Skein.Collectives.Rendezvous;
 namespace Skein.Collectives.Transports.Mpi;
 
 /// <summary>
-/// Lets the ranks that mpirun started find each other when nothing else was arranged. Rank 0 starts the store on a free port
-/// and makes the job's secret, and MPI carries both to the other ranks.
+/// The rendezvous of ranks that mpirun started without a store address or a secret. Rank 0 starts the store on a free port and generates
+/// the job's secret, and an MPI broadcast carries both to the other ranks.
 /// </summary>
 internal static class MpiRendezvous
 {
     private const int HeaderBytes = 3;
     private const int MessageBytes = 512;
 
-    /// <summary>Tells whether the ranks meet this way. The same on all ranks of a job.</summary>
+    /// <summary>Returns whether the job uses this rendezvous. The result is the same on all ranks.</summary>
     public static bool Applies(ProcessGroupOptions options) =>
         options is { WorldSize: > 1, RedisStore: null, StoreHostedByLauncher: false }
         && (options.MasterPort == 0
             ? options.Transport == TransportKind.Mpi || IsSet("OMPI_COMM_WORLD_SIZE")
             : options.Secret is null && (IsSet("OMPI_COMM_WORLD_SIZE") || IsSet("PMIX_NAMESPACE")));
 
-    /// <summary>Blocks until all ranks are here. Where rank 0 cannot host the store, all learn why.</summary>
+    /// <summary>
+    /// Broadcasts the store's address, which blocks until all ranks call it. If rank 0 cannot host the store, every rank throws with the
+    /// reason.
+    /// </summary>
     /// <returns>The options with the rendezvous filled in, and on rank 0 the store that was started.</returns>
     public static async Task<(ProcessGroupOptions Options, TcpStoreServer? Server)> RendezvousAsync(
         ProcessGroupOptions options, NodeAddress node, CancellationToken cancellationToken)
@@ -52,6 +55,7 @@ internal static class MpiRendezvous
         if (failure is not null) throw failure;
         string text = Encoding.UTF8.GetString(message, HeaderBytes, BinaryPrimitives.ReadUInt16LittleEndian(message.AsSpan(1)));
         if (message[0] == 0) throw new RendezvousException($"rank 0 cannot host the job's store: {text}");
+        // The text is "ADDRESS PORT SECRET".
         string[] parts = text.Split(' ');
         return (options with
         {
@@ -62,8 +66,8 @@ internal static class MpiRendezvous
         }, server);
     }
 
-    /// <summary>The MPI world, whose ranks have to be those of the job.</summary>
-    /// <exception cref="RendezvousException">They are not.</exception>
+    /// <summary>Initializes MPI, and checks that this process has the same rank and world size in MPI as in the job.</summary>
+    /// <exception cref="RendezvousException">The rank or the world size differs.</exception>
     public static OpenMpi Join(ProcessGroupOptions options)
     {
         OpenMpi mpi = OpenMpi.Join(options.Timeout);
@@ -83,7 +87,7 @@ internal static class MpiRendezvous
 
     private static bool IsSet(string variable) => Environment.GetEnvironmentVariable(variable) is { Length: > 0 };
 
-    // One byte says whether rank 0 hosts the store, two how long the text is that follows.
+    // The message is one byte for whether rank 0 hosts the store, two bytes for the text's length, and the text.
     private static void Write(Span<byte> message, bool isHosting, string text)
     {
         message[0] = isHosting ? (byte)1 : (byte)0;
@@ -91,7 +95,7 @@ internal static class MpiRendezvous
         BinaryPrimitives.WriteUInt16LittleEndian(message[1..], (ushort)length);
     }
 
-    // Slurm, or who set MASTER_ADDR, has said where the master is; mpirun says nothing.
+    // Slurm or the user may have set MASTER_ADDR. mpirun does not, so rank 0 then looks for an address that other hosts can reach.
     private static async Task<IPAddress> FindLocalAddressAsync(ProcessGroupOptions options, CancellationToken cancellationToken)
     {
         if (options.LocalWorldSize == options.WorldSize) return IPAddress.Loopback;

@@ -4,7 +4,8 @@ using Skein.Core.Platform;
 namespace Skein.Collectives;
 
 /// <summary>
-/// SIGQUIT asks a rank for a dump and ends nothing, from before it meets the others until it has left. Thread-safe.
+/// Makes SIGQUIT dump a rank's diagnostics instead of ending its process. The handler is installed from before the rendezvous until the
+/// rank has left. Thread-safe.
 /// </summary>
 internal sealed class QuitSignal : IDisposable
 {
@@ -17,7 +18,7 @@ internal sealed class QuitSignal : IDisposable
         registration = SystemProcesses.Current.Handle(ProcessSignal.Quit, () => dump?.Invoke());
     }
 
-    /// <summary>Lets each signal call <paramref name="action"/> from now on, on a thread of the pool.</summary>
+    /// <summary>Sets the action that each signal runs from now on, on a thread-pool thread.</summary>
     public void Serve(Action action) => dump = action;
 
     public void Dispose() => registration?.Dispose();

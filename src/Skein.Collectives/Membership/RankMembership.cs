@@ -16,13 +16,13 @@ namespace Skein.Collectives.Rendezvous;
 /// The store records each rank's process, address and generation by compare-and-set (<c>Generation</c>, <c>Roster</c>). Process groups,
 /// gossip push, parameter servers and the launcher all read the membership there, and differ in how they handle a failure. A process group
 /// raises an error on all ranks (<c>FailureDetector</c>) or, in an elastic job, re-forms with the ranks that still send heartbeats to the
-/// store (<c>Heartbeat</c>). Gossip push keeps training without the failed worker, and lets a restarted one rejoin (<c>MeetingHost</c>).
-/// Parameter servers use <c>JobRoster</c>.
+/// store (<c>Heartbeat</c>). Gossip push keeps training without the failed worker, and lets a restarted one rejoin
+/// (<c>PeerExchangeServer</c>). Parameter servers use <c>JobRoster</c>.
 /// </remarks>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public sealed partial class RankMembership : IAsyncDisposable
 {
-    // For one attempt: where a rank listens may change, so that the store is asked before each.
+    // A restarted rank listens at a new address, so each connection attempt is short, and reads the address from the store again.
     private static readonly TimeSpan ConnectAttemptTimeout = TimeSpan.FromSeconds(10);
     private static readonly TimeSpan LeaveTimeout = TimeSpan.FromSeconds(1);
 
@@ -35,7 +35,7 @@ public sealed partial class RankMembership : IAsyncDisposable
         JobName = options.JobId;
         Address = new RankAddress(options.HostId ?? RankAddress.LocalHostId(), "127.0.0.1", 0);
         IsOnSeveralNodes = options.LocalWorldSize < options.WorldSize;
-        // A node may have SKEIN_ADVERTISE for all its jobs. One that cannot get peers elsewhere stays on loopback.
+        // A node may have SKEIN_ADVERTISE for all its jobs. A job that cannot have remote peers stays on loopback.
         bool mayHaveRemotePeers = IsOnSeveralNodes || options.Elastic is not null;
         Node = new NodeAddress(mayHaveRemotePeers ? options.AdvertisedHost : null, options.Ports);
     }
@@ -49,10 +49,10 @@ public sealed partial class RankMembership : IAsyncDisposable
     /// </summary>
     public long Number { get; private set; }
 
-    /// <summary>Whether the job was launched on several nodes. Containers may be that without having different host ids.</summary>
+    /// <summary>Whether the job was launched on several nodes. Containers may be separate nodes with the same host id.</summary>
     internal bool IsOnSeveralNodes { get; }
 
-    /// <summary>Sets the job's keys in the store apart from those of others, also of earlier jobs with the same id.</summary>
+    /// <summary>The prefix of the job's keys in the store. It also differs from that of earlier jobs with the same id.</summary>
     internal string JobName { get; private set; }
 
     /// <summary>The job's store; null when the job has one rank.</summary>
@@ -61,25 +61,26 @@ public sealed partial class RankMembership : IAsyncDisposable
     /// <summary>The listener that the other ranks connect to; null when the job has one rank.</summary>
     internal AuthenticatedListener? Listener { get; private set; }
 
-    /// <summary>The listener's address, as the other ranks are to know it.</summary>
+    /// <summary>The listener's address, as advertised to the other ranks.</summary>
     internal RankAddress Address { get; private set; }
 
-    /// <summary>How the other nodes reach this one.</summary>
+    /// <summary>The host name and ports by which the other nodes reach this node.</summary>
     internal NodeAddress Node { get; }
 
-    /// <summary>This process's sign of life in an elastic job; else null.</summary>
+    /// <summary>This process's heartbeat in an elastic job; otherwise null.</summary>
     internal Heartbeat? Heartbeat { get; private set; }
 
     /// <summary>Keeps SIGQUIT from ending this process.</summary>
     internal QuitSignal QuitSignal { get; } = new();
 
-    /// <summary>Is cancelled when nobody can join any more.</summary>
+    /// <summary>Cancelled when no more ranks can join.</summary>
     internal CancellationToken Joining => joining.Token;
 
     /// <summary>
-    /// Joins the job as a rank. It waits only for rank 0, and only if rank 0 hosts the store, or that is Redis or a custom one.
+    /// Joins the job as a rank. It waits for no rank except rank 0, and for that only if rank 0 hosts the store, or if the store is Redis
+    /// or a custom one.
     /// </summary>
-    /// <param name="options">This process's place in the job.</param>
+    /// <param name="options">This process's rank, world size and rendezvous settings.</param>
     /// <param name="cancellationToken">Cancels the operation.</param>
     /// <exception cref="SkeinException">The rendezvous store is unreachable, or this process cannot open a listening socket.</exception>
     public static async Task<RankMembership> JoinAsync(ProcessGroupOptions options, CancellationToken cancellationToken = default)
@@ -100,9 +101,9 @@ public sealed partial class RankMembership : IAsyncDisposable
         }
     }
 
-    /// <summary>Finds the job's store and begins to listen, without entering yet.</summary>
-    /// <param name="options">This process's place in the job.</param>
-    /// <param name="cancellationToken">Gives up.</param>
+    /// <summary>Connects to the job's store and starts the listener, without publishing this rank's address yet.</summary>
+    /// <param name="options">This process's rank, world size and rendezvous settings.</param>
+    /// <param name="cancellationToken">Cancels the operation.</param>
     internal static async Task<RankMembership> OpenAsync(ProcessGroupOptions options, CancellationToken cancellationToken)
     {
         var membership = new RankMembership(options);
@@ -125,7 +126,8 @@ public sealed partial class RankMembership : IAsyncDisposable
     public void Serve(byte purpose, Func<int, long, PeerStream, Task> handler) => Listener?.Serve(purpose, (stream, hello) =>
     {
         var reader = new FrameReader(hello.Span);
-        (int rank, long number) = (reader.ReadInt32(), reader.ReadInt64());
+        int rank = reader.ReadInt32();
+        long number = reader.ReadInt64();
         reader.End();
         return rank >= 0 && rank < Options.WorldSize && rank != Options.Rank
             ? handler(rank, number, stream)
@@ -149,9 +151,9 @@ public sealed partial class RankMembership : IAsyncDisposable
             TimeSpan remaining = timeout - Stopwatch.GetElapsedTime(start);
             try
             {
-                if (await Generation.FindAsync(
-                    Store!, JobName, rank, remaining > TimeSpan.Zero ? remaining : TimeSpan.Zero, cancellationToken).ConfigureAwait(false)
-                    is not (long number, RankAddress address)) return null;
+                TimeSpan findTimeout = remaining > TimeSpan.Zero ? remaining : TimeSpan.Zero;
+                var entry = await Generation.FindAsync(Store!, JobName, rank, findTimeout, cancellationToken).ConfigureAwait(false);
+                if (entry is not (long number, RankAddress address)) return null;
                 PeerStream stream = await AuthenticatedConnection.ConnectStreamAsync(
                     Node.Route(address.Host), address.Port, Options.Secret!, purpose, hello,
                     remaining < ConnectAttemptTimeout ? remaining : ConnectAttemptTimeout, cancellationToken).ConfigureAwait(false);
@@ -179,7 +181,7 @@ public sealed partial class RankMembership : IAsyncDisposable
         }
         catch (Exception error) when (error is SkeinException or OperationCanceledException)
         {
-            // With the store nobody can come any more either.
+            // If the store is gone, no rank can join and wait for this one.
         }
     }
 
@@ -196,14 +198,14 @@ public sealed partial class RankMembership : IAsyncDisposable
         return (generation, rendezvous);
     }
 
-    /// <summary>Ends what was needed for joining.</summary>
+    /// <summary>Stops the background work that lets other ranks join.</summary>
     internal void EndJoining()
     {
         joining.Cancel();
         if (Options.Rank == 0) AgentRendezvous.DeletePortFile(Options);
     }
 
-    /// <summary>The error of a rank that waited in vain for another one to join.</summary>
+    /// <summary>Returns the error for a timeout while waiting for another rank to join.</summary>
     internal CollectiveTimeoutException CreateJoinTimeoutError(int rank, Exception error)
     {
         string advice = Options switch
@@ -238,6 +240,7 @@ public sealed partial class RankMembership : IAsyncDisposable
             throw new RendezvousException(shortage);
         }
 
+        // 1. Under mpirun or torchrun, the ranks must first learn the store's address and the job's secret.
         if (Options.Store is null && MpiRendezvous.Applies(Options))
         {
             (Options, server) = await MpiRendezvous.RendezvousAsync(Options, Node, cancellationToken).ConfigureAwait(false);
@@ -263,6 +266,7 @@ public sealed partial class RankMembership : IAsyncDisposable
         }
 
         WarnOfForeignListeners();
+        // 2. Connect to the store.
         JobSecret secret = Options.Secret ?? throw new JobAuthenticationException(
             $"rank {Options.Rank} of {Options.WorldSize} has no job secret: start the job with 'skein launch', or set SKEIN_JOB_SECRET "
             + "(or SKEIN_JOB_SECRET_FILE) to the same value for every rank; make one with: openssl rand -hex 32");
@@ -273,8 +277,9 @@ public sealed partial class RankMembership : IAsyncDisposable
         Options = Options with { Secret = secret, MasterAddress = listenAddress.Master };
         Store = Options.Store ?? await FindStoreAsync(listenAddress.Address, secret, cancellationToken).ConfigureAwait(false);
         bool mayOutliveJobs = Store is not (TcpStore or InProcessStore);
-        // The processes of an elastic job come and go, so that its id has to be a new one.
+        // An elastic job's processes come and go, so its rank 0 cannot hand out a name. Its job id must be unique instead.
         if (mayOutliveJobs && Options.Elastic is null) await ChooseUniqueNameAsync(cancellationToken).ConfigureAwait(false);
+        // 3. Listen for the other ranks, and in an elastic job start sending heartbeats.
         var endpoint = new IPEndPoint(Node.ChooseInterface(listenAddress.Address), 0);
         Listener = AuthenticatedListener.StartWithin(Node.Ports, endpoint, secret, Options.Logger);
         Address = Address with { Host = Node.Advertise(listenAddress.Address), Port = Listener.Endpoint.Port };
@@ -314,7 +319,7 @@ public sealed partial class RankMembership : IAsyncDisposable
             Options.MasterAddress, Options.MasterPort, secret, Options.Timeout, Node, moved: null, cancellationToken).ConfigureAwait(false);
     }
 
-    // A store that outlives jobs holds what earlier ones left under the same id.
+    // A store that outlives jobs may still hold the keys of an earlier job with the same id.
     private async Task ChooseUniqueNameAsync(CancellationToken cancellationToken)
     {
         try

@@ -35,7 +35,7 @@ public static class Roster
     /// <param name="store">The job's store.</param>
     /// <param name="jobId">The job's name.</param>
     /// <param name="rank">The rank.</param>
-    /// <param name="process">The process, in words.</param>
+    /// <param name="process">A description of the process, for messages.</param>
     /// <param name="cancellationToken">Cancels the operation.</param>
     /// <returns>Null on success, or the exit reason if the launcher has already reported that rank as exited.</returns>
     public static async Task<string?> EnterAsync(
@@ -45,7 +45,8 @@ public static class Roster
         long number = await Generation.ReadCurrentNumberAsync(store, jobId, cancellationToken).ConfigureAwait(false);
         bool hasEntered = await Generation.TryEnterAsync(
             store, jobId, number, rank, Encoding.UTF8.GetBytes(process), cancellationToken).ConfigureAwait(false);
-        return hasEntered ? null : await Generation.AwaitEntryAsync(store, jobId, rank, TimeSpan.Zero, cancellationToken).ConfigureAwait(false);
+        if (hasEntered) return null;
+        return await Generation.AwaitEntryAsync(store, jobId, rank, TimeSpan.Zero, cancellationToken).ConfigureAwait(false);
     }
 
     /// <summary>Waits until a rank has joined or is reported to have exited without joining.</summary>
@@ -54,7 +55,7 @@ public static class Roster
     /// <param name="rank">The rank.</param>
     /// <param name="timeout">The longest wait.</param>
     /// <param name="cancellationToken">Cancels the operation.</param>
-    /// <returns>Null when it has joined; else how it ended.</returns>
+    /// <returns>Null if the rank has joined; otherwise the reason why its process exited.</returns>
     /// <exception cref="CollectiveTimeoutException">Neither was known in time.</exception>
     public static Task<string?> AwaitAsync(
         Store store, string jobId, int rank, TimeSpan timeout, CancellationToken cancellationToken = default)
@@ -66,7 +67,7 @@ public static class Roster
     /// <summary>Reports that a process of an elastic job has exited, so that no rank waits for it.</summary>
     /// <param name="store">The job's store.</param>
     /// <param name="jobId">The job's name.</param>
-    /// <param name="process">The number that it was started with.</param>
+    /// <param name="process">The process's number from its launcher.</param>
     /// <param name="restarts">The process's restart count.</param>
     /// <param name="cancellationToken">Cancels the operation.</param>
     public static Task ReportEndedAsync(
@@ -80,7 +81,7 @@ public static class Roster
     /// <summary>Registers a new start of an elastic job's process, by any launcher, and marks its previous incarnation as exited.</summary>
     /// <param name="store">The job's store.</param>
     /// <param name="jobId">The job's name.</param>
-    /// <param name="process">The number that it is started with.</param>
+    /// <param name="process">The process's number from its launcher.</param>
     /// <param name="cancellationToken">Cancels the operation.</param>
     /// <returns>The process's restart count.</returns>
     public static async Task<int> CountStartAsync(Store store, string jobId, int process, CancellationToken cancellationToken = default)
@@ -99,7 +100,8 @@ public static class Roster
         Store store, string jobId, CancellationToken cancellationToken = default)
     {
         ArgumentNullException.ThrowIfNull(store);
-        for (long number = await Generation.ReadCurrentNumberAsync(store, jobId, cancellationToken).ConfigureAwait(false); number >= 0; number--)
+        long current = await Generation.ReadCurrentNumberAsync(store, jobId, cancellationToken).ConfigureAwait(false);
+        for (long number = current; number >= 0; number--)
         {
             string key = Generation.OutcomeKey(Generation.NameOf(jobId, number));
             if (await store.TryReadAsync(key, cancellationToken).ConfigureAwait(false) is not { } ranks) continue;
@@ -109,7 +111,7 @@ public static class Roster
         return [];
     }
 
-    /// <summary>Tells by the text at <see cref="EndedKey"/> whether the process has ended that came after so many of its number.</summary>
+    /// <summary>Returns whether the process with this restart count has exited, given the value of its <see cref="EndedKey"/>.</summary>
     internal static bool HasEnded(string? text, int restarts) =>
         text is not null && long.Parse(text, CultureInfo.InvariantCulture) >= restarts;
 
@@ -124,7 +126,7 @@ public static class Roster
     internal static Task ReportStateAsync(Store store, string jobId, int process, bool isHeld) =>
         store.SetAsync(StateKey(jobId, process), Encoding.UTF8.GetBytes(isHeld ? HeldState : "lacking"));
 
-    /// <summary>Returns whether the job's state survives with one of these processes alone.</summary>
+    /// <summary>Returns whether any of these processes holds the job's latest state.</summary>
     internal static async Task<bool> AnyHoldsStateAsync(Store store, string jobId, int[] processes, CancellationToken cancellationToken)
     {
         string[] keys = Array.ConvertAll(processes, process => StateKey(jobId, process));

@@ -4,23 +4,25 @@ using System.Text;
 namespace Skein.Collectives.Rendezvous;
 
 /// <summary>
-/// Lets the ranks of one job agree on a name that no earlier job has used. The store outlives jobs, and ids are used again.
-/// Each rank posts a number of its own, and takes only an answer to that very number. Rank 0 answers all, and looks again,
-/// since what it finds first may be left from another job.
+/// Gives all ranks of a job a name that no earlier job has used. The name prefixes the job's keys in a store that outlives jobs, such as
+/// Redis, where job ids may be reused. Rank 0 generates the name. Every other rank posts a random nonce, and accepts only the answer to
+/// that nonce. Rank 0 keeps polling for new nonces, because the first that it finds may be left from an earlier job.
 /// </summary>
 internal static class UniqueJobName
 {
     private static readonly TimeSpan PollInterval = TimeSpan.FromMilliseconds(100);
 
-    // Once all have come, only those are left that are started again.
+    // Once every rank has been answered, only restarted ranks can still ask.
     private static readonly TimeSpan LatePollInterval = TimeSpan.FromSeconds(1);
 
     /// <summary>
-    /// A name that begins with <paramref name="jobId"/>: drawn by rank 0, which tells it to the others until nobody can join any more.
+    /// Returns the name, which begins with <paramref name="jobId"/>. Rank 0 serves it to the other ranks until <paramref name="joining"/>
+    /// is cancelled.
     /// </summary>
     /// <exception cref="CollectiveTimeoutException">Rank 0 did not answer in time.</exception>
     public static async Task<string> BroadcastAsync(
-        Store store, string jobId, int rank, int worldSize, TimeSpan timeout, CancellationToken joining, CancellationToken cancellationToken)
+        Store store, string jobId, int rank, int worldSize, TimeSpan timeout, CancellationToken joining,
+        CancellationToken cancellationToken)
     {
         if (rank > 0) return await RequestNameAsync(store, jobId, rank, timeout, cancellationToken).ConfigureAwait(false);
         string name = $"{jobId}-{CreateNonce()}";
@@ -28,15 +30,16 @@ internal static class UniqueJobName
         return name;
     }
 
-    private static async Task<string> RequestNameAsync(Store store, string jobId, int rank, TimeSpan timeout, CancellationToken cancellationToken)
+    private static async Task<string> RequestNameAsync(
+        Store store, string jobId, int rank, TimeSpan timeout, CancellationToken cancellationToken)
     {
         string nonce = CreateNonce();
         await store.SetAsync(RequestKey(jobId, rank), Encoding.UTF8.GetBytes(nonce), cancellationToken).ConfigureAwait(false);
-        string name = Encoding.UTF8.GetString(await store.GetAsync(AnswerKey(jobId, nonce), timeout, cancellationToken).ConfigureAwait(false));
-        // Now, and not when this membership ends: the rank may be about to join again by then, and to have asked once more.
+        byte[] answer = await store.GetAsync(AnswerKey(jobId, nonce), timeout, cancellationToken).ConfigureAwait(false);
+        // Delete the keys now instead of at shutdown, when this rank may already have posted a new request to rejoin.
         await store.DeleteAsync(RequestKey(jobId, rank), cancellationToken).ConfigureAwait(false);
         await store.DeleteAsync(AnswerKey(jobId, nonce), cancellationToken).ConfigureAwait(false);
-        return name;
+        return Encoding.UTF8.GetString(answer);
     }
 
     private static async Task ServeNameAsync(Store store, string jobId, int worldSize, string name, CancellationToken cancellationToken)
@@ -58,12 +61,13 @@ internal static class UniqueJobName
                 }
 
                 await Task.WhenAll(answers).ConfigureAwait(false);
-                await Task.Delay(Array.IndexOf(answered, null) >= 0 ? PollInterval : LatePollInterval, cancellationToken).ConfigureAwait(false);
+                bool areAllAnswered = Array.IndexOf(answered, null) < 0;
+                await Task.Delay(areAllAnswered ? LatePollInterval : PollInterval, cancellationToken).ConfigureAwait(false);
             }
         }
         catch (Exception error) when (error is SkeinException or OperationCanceledException or ObjectDisposedException)
         {
-            // All have joined; or the store is lost, which rank 0 notices where it waits for the others.
+            // All ranks have joined. Or the store is lost, which rank 0 notices while it waits for the other ranks.
         }
     }
 

@@ -11,7 +11,8 @@ internal static unsafe class SharedAllocation
 {
     private const int LocationBytes = 256;
 
-    public static SharedBuffer<T> Make<T>(ProcessGroup group, SharedRegions? regions, Communicator communicator, long bytes, int length) where T : unmanaged
+    public static SharedBuffer<T> Make<T>(ProcessGroup group, SharedRegions? regions, Communicator communicator, long bytes, int length)
+        where T : unmanaged
     {
         if (regions is null)
         {

@@ -29,13 +29,15 @@ internal sealed class GroupConnections : IDisposable
     private readonly SharedSegment? segment;
 
     private GroupConnections(
-        Communicator communicator, string context, int[] members, Transport transport, Transport messages, SharedSegment? segment, SharedLayout? layout)
+        Communicator communicator, string context, int[] members, Transport transport, Transport messages,
+        SharedSegment? segment, SharedLayout? layout)
     {
         Transport = transport;
         Messages = messages;
         this.segment = segment;
         // The job's other groups want the cores too.
-        IsCrowded = communicator.Addresses.Count(address => address.HostId == communicator.Addresses[communicator.Rank].HostId) > Environment.ProcessorCount;
+        string host = communicator.Addresses[communicator.Rank].HostId;
+        IsCrowded = communicator.Addresses.Count(address => address.HostId == host) > Environment.ProcessorCount;
         patience = new SpinWaiter(communicator, IdOf(context), context, members, transport) { Yields = IsCrowded ? CrowdedYields : 0 };
         Links = new Links(transport, patience, members, communicator.Options.Timeout);
         All = [.. Enumerable.Range(0, members.Length)];
@@ -92,7 +94,8 @@ internal sealed class GroupConnections : IDisposable
         if (kind == TransportKind.Tcp || (kind == TransportKind.Auto && locals == 1))
         {
             return new GroupConnections(
-                communicator, context, members, Tcp(communicator, context, members, rank), Tcp(communicator, $"{context}/messages", members, rank), null, null);
+                communicator, context, members, Tcp(communicator, context, members, rank),
+                Tcp(communicator, $"{context}/messages", members, rank), null, null);
         }
 
         if (kind == TransportKind.Mpi)
@@ -185,7 +188,8 @@ internal sealed class GroupConnections : IDisposable
     }
 
     /// <summary>The host's first rank makes the segment and publishes where it is; the others map it.</summary>
-    private static async Task<(SharedSegment Segment, SharedLayout Layout)> MapAsync(Communicator communicator, string context, int[] members, bool[] local)
+    private static async Task<(SharedSegment Segment, SharedLayout Layout)> MapAsync(
+        Communicator communicator, string context, int[] members, bool[] local)
     {
         int locals = local.Count(isLocal => isLocal);
         var layout = new SharedLayout(locals, StagingBytes);

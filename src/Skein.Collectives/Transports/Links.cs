@@ -128,7 +128,8 @@ internal sealed unsafe class Links(Transport transport, Waiting waiting, int[] m
     /// piece, so that the reduction overlaps with the transfer.
     /// </summary>
     public void ExchangeReduce(
-        int to, byte* send, nint sendBytes, int from, byte* accumulator, nint receiveBytes, CollectiveCall call, int localRanks, int arrivingRanks)
+        int to, byte* send, nint sendBytes, int from, byte* accumulator, nint receiveBytes, CollectiveCall call,
+        int localRanks, int arrivingRanks)
     {
         var outgoing = new Stream(to, send, sendBytes);
         var arriving = new Stream(from, Scratch, receiveBytes) { Wraps = true };

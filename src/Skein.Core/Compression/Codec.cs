@@ -98,7 +98,7 @@ public abstract class Codec
 
     private protected InvalidDataException InvalidPayload(string reason) => new($"invalid payload for codec {this}: it {reason}");
 
-    /// <summary>Reads a block's scale, from those that stand one after another at the payload's head.</summary>
+    /// <summary>Reads and validates a block's scale, from the array of scales at the start of the payload.</summary>
     private protected float ReadScale(ReadOnlySpan<byte> payload, int block)
     {
         float scale = MemoryMarshal.Read<float>(payload[(block * sizeof(float))..]);

@@ -3,8 +3,10 @@ using Skein.Training.Compression.Codecs;
 
 namespace Skein.Training.Compression;
 
-/// <summary>A compression method. The built-in ones are the rows of <see cref="All"/>.</summary>
-/// <param name="Name">Its name in <c>--compression</c>.</param>
+/// <summary>
+/// Describes a gradient compression method: its name, its parameter and its codec. The built-in ones are the rows of <see cref="All"/>.
+/// </summary>
+/// <param name="Name">The method's name in <c>--compression</c>.</param>
 internal sealed record CompressionMethod(string Name)
 {
     private static readonly MethodParameter Ratio = MethodParameter.Fraction("RATIO");
@@ -37,23 +39,23 @@ internal sealed record CompressionMethod(string Name)
         new("auto"),
     ];
 
-    /// <summary>The number that follows the name after a colon; null for none.</summary>
+    /// <summary>The numeric parameter that follows the name after a colon, as in <c>topk:0.01</c>; null for none.</summary>
     public MethodParameter? Parameter { get; init; }
 
-    /// <summary>Makes the codec from the parameter, a seed and the number of warm-up steps; null where the method has no codec.</summary>
+    /// <summary>Creates the codec from the parameter, a seed and the number of warm-up steps; null if the method has no codec.</summary>
     public Func<double, long, int, Codec>? Codec { get; init; }
 
     /// <summary>Whether the compression error is added to the next vector.</summary>
     public bool HasErrorFeedback { get; init; }
 
-    /// <summary>True when only some of the values are sent, each nearly as it is.</summary>
+    /// <summary>Whether the method sends only some of the values, each almost exactly.</summary>
     public bool IsSparse { get; init; }
 }
 
-/// <summary>The number in a method's text.</summary>
-/// <param name="Name">What stands for it in messages.</param>
-/// <param name="Range">The numbers that it may be, in words.</param>
-/// <param name="Read">Reads it; null for what is no such number.</param>
+/// <summary>The numeric parameter of a compression method.</summary>
+/// <param name="Name">The parameter's placeholder in help and messages, such as <c>RATIO</c>.</param>
+/// <param name="Range">A description of the valid values, for error messages.</param>
+/// <param name="Read">Parses the parameter; returns null if the text is not a valid value.</param>
 internal sealed record MethodParameter(string Name, string Range, Func<string?, double?> Read)
 {
     public static MethodParameter Integer(string name, int min, int max) => new(

@@ -57,7 +57,7 @@ public sealed partial record CompressionSpec
 
     private CompressionMethod Method { get; }
 
-    /// <summary>The method's number; 0 where it has none.</summary>
+    /// <summary>The method's parameter, such as top-k's ratio; 0 if it has none.</summary>
     [EditorBrowsable(EditorBrowsableState.Never)]
     public double Parameter { get; }
 
@@ -70,7 +70,8 @@ public sealed partial record CompressionSpec
     {
         ArgumentNullException.ThrowIfNull(text);
         string[] parts = text.Split(':', 2);
-        CompressionMethod method = CompressionMethod.All.FirstOrDefault(candidate => candidate.Name == (candidate.Parameter is null ? text : parts[0]))
+        // The name of a method without a parameter may itself contain a colon.
+        CompressionMethod method = CompressionMethod.All.FirstOrDefault(row => row.Name == (row.Parameter is null ? text : parts[0]))
             ?? throw new FormatException($"unknown compression '{text}'; choose one of: {Choices}");
         if (method.Parameter is not { } parameter) return new CompressionSpec(method, 0);
         double value = parameter.Read(parts.ElementAtOrDefault(1))

@@ -3,7 +3,10 @@ using Skein.Training.Compression.Codecs;
 
 namespace Skein.Training.Compression;
 
-/// <summary>The layout of the payloads that an all-reduce sums without decoding them.</summary>
+/// <summary>
+/// Exposes the layout of the fp16 and random-k payloads. An all-reduce sums the values inside these payloads directly, without decoding
+/// them.
+/// </summary>
 [EditorBrowsable(EditorBrowsableState.Never)]
 public static class PayloadLayout
 {

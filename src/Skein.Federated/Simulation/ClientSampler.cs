@@ -2,18 +2,20 @@ using Skein.Training;
 
 namespace Skein.Federated;
 
-/// <summary>Draws the clients of a round, each set of them equally likely, and which of them drop out.</summary>
+/// <summary>Samples a federated round's clients uniformly without replacement, and decides which of them drop out.</summary>
 internal static class ClientSampler
 {
     /// <summary>Returns the clients in ascending order, and for each whether it drops out.</summary>
-    /// <param name="seed">With the round it decides everything.</param>
-    /// <param name="round">The round.</param>
-    /// <param name="clients">How many there are.</param>
-    /// <param name="count">How many are drawn; memory grows with these only (Floyd's algorithm, in Bentley 1987).</param>
+    /// <param name="seed">The seed. The result depends only on the arguments.</param>
+    /// <param name="round">The round number.</param>
+    /// <param name="clients">The total number of clients.</param>
+    /// <param name="count">
+    /// The number of clients to sample. Memory grows only with this number (Floyd's algorithm, in Bentley 1987).
+    /// </param>
     /// <param name="dropout">The probability that a client drops out, from 0 to 1.</param>
     public static IReadOnlyList<(int Client, bool DropsOut)> Draw(long seed, int round, int clients, int count, double dropout)
     {
-        // Streams from 0 up are those of clients' own order of samples.
+        // Negative streams, because the streams from 0 up shuffle the clients' samples.
         var random = new SplitMix64(seed, -1L - round);
         var drawn = new SortedSet<int>();
         for (int last = clients - count; last < clients; last++)
@@ -24,7 +26,7 @@ internal static class ClientSampler
         return DropOut(ref random, drawn, dropout);
     }
 
-    /// <summary>Returns of clients that were drawn elsewhere which drop out.</summary>
+    /// <summary>Decides which clients drop out, for clients that the caller has sampled.</summary>
     public static IReadOnlyList<(int Client, bool DropsOut)> DropOut(long seed, int round, IReadOnlyCollection<int> drawn, double dropout)
     {
         var random = new SplitMix64(seed, -1L - round);

@@ -27,7 +27,10 @@ public sealed class DrawnClients : IReadOnlyList<IReadOnlyList<int>>
         ArgumentOutOfRangeException.ThrowIfLessThan(available, 1);
         ArgumentOutOfRangeException.ThrowIfLessThan(clients, 1);
         ArgumentOutOfRangeException.ThrowIfLessThan(samples, 1);
-        (this.available, Count, this.samples, this.seed) = (available, clients, samples, seed);
+        this.available = available;
+        this.samples = samples;
+        this.seed = seed;
+        Count = clients;
     }
 
     /// <inheritdoc/>
@@ -56,7 +59,7 @@ public sealed class DrawnClients : IReadOnlyList<IReadOnlyList<int>>
     {
         public int Count => clients.samples;
 
-        // Another stream than that of a client's order of samples.
+        // The seed is inverted, so that this stream differs from the one that shuffles the client's samples.
         public int this[int index] => new SplitMix64(~clients.seed, ((long)client << 32) + index).Next(clients.available);
 
         public IEnumerator<int> GetEnumerator()

@@ -44,7 +44,7 @@ public sealed record FederatedRound(
     public RoundPrivacy? Privacy { get; init; }
 
     /// <summary>Returns the round's entry for a <see cref="RoundLedger"/>.</summary>
-    /// <param name="model">The <see cref="Training.ParameterChecksum"/> of the global model after it.</param>
+    /// <param name="model">The <see cref="Training.ParameterChecksum"/> of the global model after the round.</param>
     /// <param name="isSecure">Whether updates went through secure aggregation.</param>
     public LedgerEntry ForLedger(string model, bool isSecure) =>
         new(Round, [.. Members.Select(Name)], Arrived, [.. Dropped.Select(Name)], IsApplied, isSecure, Privacy, model);

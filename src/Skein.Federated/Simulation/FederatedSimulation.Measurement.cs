@@ -10,8 +10,8 @@ namespace Skein.Federated;
 /// <summary>The evaluation methods of a federated simulation.</summary>
 public sealed partial class FederatedSimulation
 {
-    // The last measurement of the global model, so that measuring it for clients takes no second pass.
-    private (object? Test, int Round, bool[]? IsRight) lastEvaluation;
+    // The last evaluation of the global model is cached, so that the clients' accuracies need no second pass over the test data.
+    private (object? Test, int Round, bool[]? IsCorrect) lastEvaluation;
 
     /// <summary>The clients that <see cref="MeasureClientsAsync"/> measures, in the order of its results.</summary>
     public IReadOnlyList<int> MeasuredClients => [.. SpreadEvenly(clients.Count, personal is null ? 10_000 : 100)];
@@ -71,11 +71,12 @@ public sealed partial class FederatedSimulation
     {
         ArgumentNullException.ThrowIfNull(members);
         ArgumentNullException.ThrowIfNull(test);
-        int[] measured = [.. SpreadEvenly(members.Count, personal is null ? members.Count : 10).Select(place => members[place])];
+        int[] measured = [.. SpreadEvenly(members.Count, personal is null ? members.Count : 10).Select(index => members[index])];
         double[] accuracies = await AccuraciesOfAsync(measured, test, samples, cancellationToken).ConfigureAwait(false) ?? [];
-        IEnumerable<EvaluationReport> reports = measured.Zip(accuracies).Where(static one => !double.IsNaN(one.Second))
-            .Select(one => new EvaluationReport(0, one.Second, clients[one.First].Count));
-        return ClientEvaluation.Of([.. reports]) is { } all ? all with { Loss = null } : null;
+        IEnumerable<EvaluationReport> reports = measured.Zip(accuracies, static (client, accuracy) => (client, accuracy))
+            .Where(static result => !double.IsNaN(result.accuracy))
+            .Select(result => new EvaluationReport(0, result.accuracy, clients[result.client].Count));
+        return ClientEvaluation.Of([.. reports]) is { } combined ? combined with { Loss = null } : null;
     }
 
     /// <summary>Returns the global model's mean loss, or the mean of another loss, without recording it as a test result.</summary>
@@ -83,7 +84,7 @@ public sealed partial class FederatedSimulation
         InMemoryDataset rows, Func<Tensor, Tensor, Tensor>? otherLoss, CancellationToken cancellationToken) =>
         (await EvaluateGlobalModelAsync(rows, otherLoss, cancellationToken).ConfigureAwait(false)).Loss / rows.Count;
 
-    /// <summary>Replaces the global model's running statistics by those that the members of a round measure for it.</summary>
+    /// <summary>Recomputes the global model's running statistics (such as batch norm's) on the data of a round's clients.</summary>
     internal async Task MeasureStatisticsAsync(FederatedRound round, CancellationToken cancellationToken)
     {
         if (!round.IsApplied || SharedStatisticsLength == 0 || !StatisticsAveraging.AllowsMeasuring(Strategy, MaxClientWeight)) return;
@@ -103,7 +104,9 @@ public sealed partial class FederatedSimulation
     /// <summary>Returns a copy of the global parameters.</summary>
     internal float[] Snapshot() => [.. parameters];
 
-    /// <summary>Returns to a <see cref="Snapshot"/> after the last round. The strategy's state is not restored.</summary>
+    /// <summary>
+    /// Restores the global parameters from a <see cref="Snapshot"/>, after the last round. The strategy's state is not restored.
+    /// </summary>
     internal void Restore(float[] snapshot)
     {
         snapshot.CopyTo(parameters, 0);
@@ -114,26 +117,28 @@ public sealed partial class FederatedSimulation
     /// <summary>Returns whether any round has trained a client's personal parameters.</summary>
     internal bool HasPersonalModel(int client) => personalParameters.ContainsKey(client);
 
-    private float[] CombineWithPersonalParameters(int client) => PersonalTraining.Combine(parameters, personalParameters.GetValueOrDefault(client));
+    private float[] CombineWithPersonalParameters(int client) =>
+        PersonalTraining.Combine(parameters, personalParameters.GetValueOrDefault(client));
 
+    /// <summary>Returns a limited number of evenly spaced indices below <paramref name="count"/>.</summary>
     private static IEnumerable<int> SpreadEvenly(int count, int max) =>
         Enumerable.Range(0, Math.Min(count, max)).Select(index => (int)((long)index * count / Math.Min(count, max)));
 
     private async Task<Measurement> EvaluateGlobalModelAsync(
         Dataset<(Tensor Features, Tensor Labels)> test, Func<Tensor, Tensor, Tensor>? otherLoss, CancellationToken cancellationToken)
     {
-        // In pieces of one size, so that sums do not depend on the number of threads.
-        const int Piece = 500;
-        long[][] pieces = [.. Enumerable.Range(0, test.Count).Select(static sample => (long)sample).Chunk(Piece)];
+        // The pieces have a fixed size, so that the sums do not depend on the number of threads.
+        const int PieceSize = 500;
+        long[][] pieces = [.. Enumerable.Range(0, test.Count).Select(static sample => (long)sample).Chunk(PieceSize)];
         var measurements = new Measurement[pieces.Length];
         var isCorrect = new bool[test.Count];
-        await Threads.RunAsync(
-            pieces.Length,
-            (model, piece) => measurements[piece] = model.Measure(parameters, test, pieces[piece], isCorrect.AsSpan(piece * Piece), otherLoss),
-            cancellationToken).ConfigureAwait(false);
+        await Threads.RunAsync(pieces.Length, MeasurePiece, cancellationToken).ConfigureAwait(false);
         Measurement sum = measurements.Aggregate(static (left, right) => left + right);
         lastEvaluation = (test, Rounds, sum.Accuracy is null ? null : isCorrect);
         return sum;
+
+        void MeasurePiece(ClientModel model, int piece) =>
+            measurements[piece] = model.Measure(parameters, test, pieces[piece], isCorrect.AsSpan(piece * PieceSize), otherLoss);
     }
 
     private async Task<double[]?> AccuraciesOfAsync(
@@ -142,9 +147,10 @@ public sealed partial class FederatedSimulation
         if (test.Labels.dtype != ScalarType.Int64 || test.Labels.dim() != 1) return null;
         long[] all = [.. Enumerable.Range(0, test.Count).Select(static sample => (long)sample)];
         long[] classes = test.Labels.data<long>().ToArray();
-        if (lastEvaluation.Test != test || lastEvaluation.Round != Rounds) await EvaluateGlobalModelAsync(test, otherLoss: null, cancellationToken).ConfigureAwait(false);
-        if (lastEvaluation.IsRight is null) return null;
-        ClassificationResults? globalResults = personal is null ? new ClassificationResults(lastEvaluation.IsRight, classes) : null;
+        bool isCached = lastEvaluation.Test == test && lastEvaluation.Round == Rounds;
+        if (!isCached) await EvaluateGlobalModelAsync(test, otherLoss: null, cancellationToken).ConfigureAwait(false);
+        if (lastEvaluation.IsCorrect is null) return null;
+        ClassificationResults? globalResults = personal is null ? new ClassificationResults(lastEvaluation.IsCorrect, classes) : null;
         var accuracies = new double[measured.Length];
         await Threads.RunAsync(accuracies.Length, Measure, cancellationToken).ConfigureAwait(false);
         return accuracies;
@@ -153,7 +159,9 @@ public sealed partial class FederatedSimulation
         {
             int client = measured[index];
             ClassificationResults results = globalResults ?? EvaluatePersonalModel(model, CombineWithPersonalParameters(client));
-            accuracies[index] = samples?[client] is { Count: > 0 } clientSamples ? results.AccuracyOf(clientSamples) : results.AccuracyForClassMix(ClassesOf(client));
+            accuracies[index] = samples?[client] is { Count: > 0 } clientSamples
+                ? results.AccuracyOf(clientSamples)
+                : results.AccuracyForClassMix(ClassesOf(client));
         }
 
         ClassificationResults EvaluatePersonalModel(ClientModel model, float[] vector)
@@ -164,6 +172,7 @@ public sealed partial class FederatedSimulation
         }
     }
 
+    /// <summary>Returns the class of each of a client's training samples.</summary>
     private long[] ClassesOf(int client)
     {
         List<long> classes = [];

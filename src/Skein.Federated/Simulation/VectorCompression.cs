@@ -4,19 +4,26 @@ using Skein.Training.Compression;
 
 namespace Skein.Federated;
 
-/// <summary>Sends vectors in fewer bytes. Thread-safe for different senders.</summary>
-/// <param name="method">The method.</param>
-/// <param name="seed">Where its random choices come from.</param>
-/// <param name="hasErrorFeedback">Whether a sender adds what was lost to what it sends next. It then has a vector of its own.</param>
-/// <param name="statisticsLength">The number of running statistics that end a vector, and are sent as they are.</param>
+/// <summary>
+/// Simulates a compressed transfer of a model or an update: encodes the vector, and returns what the receiver would decode. Thread-safe for
+/// different senders.
+/// </summary>
+/// <param name="method">The compression method.</param>
+/// <param name="seed">The seed of randomized methods.</param>
+/// <param name="hasErrorFeedback">
+/// Whether a sender adds its compression error (the residual) to its next vector. That costs one vector of memory for each sender.
+/// </param>
+/// <param name="statisticsLength">
+/// The number of running statistics (such as batch norm's) at the end of a vector, which are sent uncompressed.
+/// </param>
 internal sealed class VectorCompression(CompressionSpec method, long seed, bool hasErrorFeedback, int statisticsLength = 0)
 {
     private readonly ConcurrentDictionary<int, float[]> residuals = [];
 
-    /// <summary>Returns what arrives, and how many bytes that has taken.</summary>
-    /// <param name="sender">A number for who sends.</param>
+    /// <summary>Returns the decoded vector, and the payload's size in bytes.</summary>
+    /// <param name="sender">The sender's index.</param>
     /// <param name="round">The round; a sender sends once in each.</param>
-    /// <param name="vector">What is sent.</param>
+    /// <param name="vector">The vector to send.</param>
     public (float[] Arrived, long Bytes) Send(int sender, int round, ReadOnlySpan<float> vector)
     {
         float[] values = [.. vector];

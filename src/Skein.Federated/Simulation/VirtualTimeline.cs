@@ -3,89 +3,97 @@ using Skein.Training;
 namespace Skein.Federated;
 
 /// <summary>
-/// Decides in virtual time whose updates make the next model. Depends on the seed and the clients' profiles alone, and not on how long
-/// anything takes here.
+/// Decides which simulated clients contribute to each federated round, by simulating how long each one trains. Its clock is virtual: the
+/// result depends only on the seed and the clients' profiles, not on the real time that the simulation takes. It trains nothing itself.
 /// </summary>
-/// <param name="seed">What clients are drawn by.</param>
-/// <param name="clients">How many there are.</param>
-/// <param name="perRound">How many train at once.</param>
-/// <param name="dropout">The probability that one sends no update.</param>
-/// <param name="profiles">What each is like; null: all are alike.</param>
-/// <param name="trainingSeconds">How long each trains.</param>
+/// <param name="seed">The seed of client sampling and dropout.</param>
+/// <param name="clients">The total number of clients.</param>
+/// <param name="perRound">The number of clients that train at once.</param>
+/// <param name="dropout">The probability that a selected client sends no update.</param>
+/// <param name="profiles">Returns a client's sampling weight and availability; null if all clients are alike.</param>
+/// <param name="trainingSeconds">Returns the virtual seconds for which a client trains.</param>
 internal sealed class VirtualTimeline(
     long seed, int clients, int perRound, double dropout, Func<int, ClientProfile>? profiles, Func<int, double> trainingSeconds)
 {
+    // Under buffered aggregation, the clients that are still training, ordered by the time at which they finish.
     private readonly PriorityQueue<RunningClient, (double End, int Client)> training = new();
     private readonly HashSet<int> busy = [];
     private double now;
 
-    /// <summary>Lets clients begin together, and waits for some of them: those who are done first.</summary>
-    /// <param name="drawn">Who begins, and which of them drop out.</param>
-    /// <param name="model">What they begin with.</param>
-    /// <param name="max">For how many it waits; it goes on with fewer when the others have dropped out.</param>
+    /// <summary>Simulates a synchronous round: the selected clients start together, and the first ones to finish count.</summary>
+    /// <param name="drawn">The selected clients, and whether each drops out.</param>
+    /// <param name="model">The global parameters from which they start.</param>
+    /// <param name="max">The number of updates to wait for. The round has fewer if too many clients drop out.</param>
     public RoundSelection RunSynchronous(IReadOnlyList<(int Client, bool DropsOut)> drawn, float[] model, int max)
     {
+        int[] responding = [.. drawn.Where(static entry => !entry.DropsOut).Select(static entry => entry.Client)];
         (int Client, double Seconds)[] finishers =
         [
-            .. drawn.Where(static entry => !entry.DropsOut).Select(entry => (entry.Client, Seconds: trainingSeconds(entry.Client)))
+            .. responding.Select(client => (Client: client, Seconds: trainingSeconds(client)))
                 .OrderBy(static entry => entry.Seconds).ThenBy(static entry => entry.Client).Take(max),
         ];
         if (finishers.Length > 0) now += finishers[^1].Seconds;
-        int[] selected = [.. drawn.Select(static entry => entry.Client)], arrived = [.. finishers.Select(static entry => entry.Client).Order()];
-        return new RoundSelection(selected, [.. selected.Except(arrived)], [.. arrived.Select(client => new Arrival(client, model, 0))], now)
-        {
-            Late = drawn.Count(static entry => !entry.DropsOut) - arrived.Length,
-        };
+
+        int[] selected = [.. drawn.Select(static entry => entry.Client)];
+        int[] arrived = [.. finishers.Select(static entry => entry.Client).Order()];
+        Arrival[] arrivals = [.. arrived.Select(client => new Arrival(client, model, Staleness: 0))];
+        return new RoundSelection(selected, [.. selected.Except(arrived)], arrivals, now) { Late = responding.Length - arrived.Length };
     }
 
-    /// <summary>Lets others begin as soon as a client is done, and waits for so many updates.</summary>
-    /// <param name="round">The round's number.</param>
-    /// <param name="model">What those begin with who begin now.</param>
-    /// <param name="updates">How many are waited for; fewer come when nobody trains any more.</param>
+    /// <summary>
+    /// Simulates a round of buffered asynchronous aggregation (FedBuff): whenever a client finishes, another one starts, and the round ends
+    /// when the buffer is full. Clients that are still training carry over to later rounds, where their updates are stale.
+    /// </summary>
+    /// <param name="round">The round number.</param>
+    /// <param name="model">The global parameters for the clients that start in this round.</param>
+    /// <param name="updates">The buffer size. The round has fewer updates if no client is left training.</param>
     public RoundSelection RunBuffered(int round, float[] model, int updates)
     {
-        // Whoever is not done with it when the round ends has to find it as it is.
-        float[] newest = [.. model];
+        // Copied, because a client may finish in a later round, after the global parameters have changed.
+        float[] snapshot = [.. model];
         (int Client, bool DropsOut)[] drawn = [.. Draw(round, perRound - training.Count + updates)];
         new SplitMix64(seed, long.MinValue + round).Shuffle<(int Client, bool DropsOut)>(drawn);
-        var next = new Queue<(int Client, bool DropsOut)>(drawn);
+        var waiting = new Queue<(int Client, bool DropsOut)>(drawn);
         var arrivals = new List<Arrival>();
         var dropped = new List<int>();
         while (arrivals.Count < updates)
         {
-            while (training.Count < perRound && next.TryDequeue(out (int Client, bool DropsOut) one))
+            // Start clients until perRound of them train.
+            while (training.Count < perRound && waiting.TryDequeue(out (int Client, bool DropsOut) next))
             {
-                busy.Add(one.Client);
-                training.Enqueue(new RunningClient(one.DropsOut, newest, round), (now + trainingSeconds(one.Client), one.Client));
+                busy.Add(next.Client);
+                training.Enqueue(new RunningClient(next.DropsOut, snapshot, round), (now + trainingSeconds(next.Client), next.Client));
             }
 
-            if (!training.TryDequeue(out RunningClient running, out (double End, int Client) done)) break;
-            now = done.End;
-            busy.Remove(done.Client);
-            if (running.DropsOut) dropped.Add(done.Client);
-            else arrivals.Add(new Arrival(done.Client, running.Model, round - running.Round));
+            // Advance the clock to the next client that finishes.
+            if (!training.TryDequeue(out RunningClient running, out (double End, int Client) finished)) break;
+            now = finished.End;
+            busy.Remove(finished.Client);
+            if (running.DropsOut) dropped.Add(finished.Client);
+            else arrivals.Add(new Arrival(finished.Client, running.Model, Staleness: round - running.Round));
         }
 
-        IEnumerable<int> selected = drawn[..^next.Count].Select(static entry => entry.Client).Order();
-        return new RoundSelection([.. selected], [.. dropped.Order()], [.. arrivals.OrderBy(static one => one.Client)], now);
+        IEnumerable<int> started = drawn[..^waiting.Count].Select(static entry => entry.Client).Order();
+        return new RoundSelection([.. started], [.. dropped.Order()], [.. arrivals.OrderBy(static arrival => arrival.Client)], now);
     }
 
     /// <summary>
-    /// Draws clients that can be reached and do not train, by their weights, and which of them drop out; in ascending order. Fewer when
-    /// there
-    /// are not as many.
+    /// Samples up to <paramref name="count"/> clients by weight, among those that are available and not still training. Returns them in
+    /// ascending order, and whether each drops out.
     /// </summary>
     public IReadOnlyList<(int Client, bool DropsOut)> Draw(int round, int count)
     {
         if (profiles is null && busy.Count == 0) return ClientSampler.Draw(seed, round, clients, Math.Min(count, clients), dropout);
         var random = new SplitMix64(seed, -1L - round);
-        // By Efraimidis and Spirakis 2006, "Weighted random sampling with a reservoir": memory grows with those that are drawn.
+        // Keep the clients with the largest random keys, so that memory grows only with the count (Efraimidis and Spirakis 2006,
+        // "Weighted random sampling with a reservoir").
         var drawn = new PriorityQueue<int, double>();
         for (int client = 0; client < clients; client++)
         {
             ClientProfile? profile = profiles?.Invoke(client);
-            double availabilityDraw = random.NextDouble(), key = Math.Log(1 - random.NextDouble()) / (profile?.Weight ?? 1);
-            if (busy.Contains(client) || availabilityDraw >= (profile?.Availability ?? 1)) continue;
+            bool isAvailable = random.NextDouble() < (profile?.Availability ?? 1);
+            double key = Math.Log(1 - random.NextDouble()) / (profile?.Weight ?? 1);
+            if (busy.Contains(client) || !isAvailable) continue;
             if (drawn.Count < count) drawn.Enqueue(client, key);
             else drawn.EnqueueDequeue(client, key);
         }
@@ -96,19 +104,20 @@ internal sealed class VirtualTimeline(
     private readonly record struct RunningClient(bool DropsOut, float[] Model, int Round);
 }
 
-/// <summary>The events until the server makes the next model.</summary>
-/// <param name="Selected">The clients that have got a model, in ascending order.</param>
-/// <param name="Dropped">Those whose updates have not come, or too late.</param>
-/// <param name="Arrivals">Whose updates have come, in the order of their numbers.</param>
-/// <param name="Seconds">The virtual time at its end.</param>
-internal sealed record RoundSelection(IReadOnlyList<int> Selected, IReadOnlyList<int> Dropped, IReadOnlyList<Arrival> Arrivals, double Seconds)
+/// <summary>The clients of one simulated round.</summary>
+/// <param name="Selected">The clients that were sent a model in this round, in ascending order.</param>
+/// <param name="Dropped">The clients whose updates did not arrive, or arrived too late.</param>
+/// <param name="Arrivals">The clients whose updates count, in ascending order.</param>
+/// <param name="Seconds">The virtual time at the end of the round.</param>
+internal sealed record RoundSelection(
+    IReadOnlyList<int> Selected, IReadOnlyList<int> Dropped, IReadOnlyList<Arrival> Arrivals, double Seconds)
 {
-    /// <summary>The number of the dropped whose updates come too late.</summary>
+    /// <summary>The number of dropped clients whose updates arrived too late.</summary>
     public int Late { get; init; }
 }
 
-/// <summary>An update that comes.</summary>
-/// <param name="Client">Whose.</param>
-/// <param name="Model">The model that it began with.</param>
-/// <param name="Staleness">How many models the server has made since.</param>
+/// <summary>A client whose update arrives in time for a round.</summary>
+/// <param name="Client">The client's index.</param>
+/// <param name="Model">The global parameters from which the client started.</param>
+/// <param name="Staleness">The number of rounds since the client started.</param>
 internal readonly record struct Arrival(int Client, float[] Model, int Staleness);

@@ -12,8 +12,8 @@ using Skein.Hosting.ParameterServers;
 namespace Skein.Hosting;
 
 /// <summary>
-/// Starts the processes of a job on this node and watches over them until all have ended. While it runs it handles
-/// this process's SIGINT, SIGTERM, SIGHUP and SIGQUIT, and passes them on to the workers.
+/// Starts a job's processes on this node and supervises them until all have exited, like <c>torchrun</c>. While it runs, it handles this
+/// process's SIGINT, SIGTERM, SIGHUP and SIGQUIT, and forwards them to the workers.
 /// </summary>
 public static partial class Launcher
 {
@@ -22,7 +22,7 @@ public static partial class Launcher
     /// within five seconds, or after <see cref="LaunchOptions.Grace"/> if it is saving. None is left behind, even when the launcher itself
     /// is killed.
     /// </summary>
-    /// <param name="options">What to launch.</param>
+    /// <param name="options">The program, and the nodes and processes to run it on.</param>
     /// <param name="cancellationToken">Ends the job as SIGTERM does.</param>
     /// <exception cref="ArgumentOutOfRangeException">A number in <paramref name="options"/> is out of its range.</exception>
     /// <exception cref="ArgumentException">The advertised host is malformed, or the node needs more ports than it is given.</exception>
@@ -31,32 +31,36 @@ public static partial class Launcher
     public static async Task<LaunchOutcome> RunAsync(LaunchOptions options, CancellationToken cancellationToken = default)
     {
         ArgumentNullException.ThrowIfNull(options);
-        Check(options);
+        ValidateOptions(options);
         options = NodePorts.Resolve(options) with { Program = ProgramPath.Find(options.Program) };
-        string jobId = JobId();
-        // Nodes may share the folder, with logs of their own.
+        string jobId = ChooseJobId();
+
+        // Nodes may share the run directory, so only node 0 writes the run's files.
         using RunWriter? run = options is { RunDirectory: { } directory, NodeRank: 0 } ? new RunWriter(directory) : null;
         if (run is not null) RunDirectoryLock.CheckAvailable(options.RunDirectory!);
 
+        // A job normally has one attempt. With WaitForNodes, it starts again whenever a scheduler has replaced a lost node.
         using var interruption = new Interruption(cancellationToken);
-        return await (options.WaitForNodes is null ? Attempt() : NodeReplacement.RepeatAsync(options, interruption, Attempt))
-            .ConfigureAwait(false);
+        if (options.WaitForNodes is null) return await StartAttempt().ConfigureAwait(false);
+        return await NodeReplacement.RepeatAsync(options, interruption, StartAttempt).ConfigureAwait(false);
 
-        Task<LaunchOutcome> Attempt()
+        Task<LaunchOutcome> StartAttempt()
         {
-            Task<LaunchOutcome> attempt = AttemptAsync(options, jobId, run, interruption);
+            Task<LaunchOutcome> attempt = RunAttemptAsync(options, jobId, run, interruption);
+            // Every later attempt resumes the run of the first.
             options = options with { Resumes = true };
             return attempt;
         }
     }
 
-    private static async Task<LaunchOutcome> AttemptAsync(LaunchOptions options, string jobId, RunWriter? run, Interruption interruption)
+    /// <summary>Runs the job once, and then collects the workers' last output and their traces.</summary>
+    private static async Task<LaunchOutcome> RunAttemptAsync(LaunchOptions options, string jobId, RunWriter? run, Interruption interruption)
     {
         string? stopFile = options.Preemptible ? Path.Combine(Path.GetTempPath(), $"skein-stop-{Guid.NewGuid():N}") : null;
         using var workers = new WorkerGroup(options.Clock) { StopFile = stopFile };
         try
         {
-            var outcome = await RunAsync(options, jobId, run, workers, interruption).ConfigureAwait(false);
+            LaunchOutcome outcome = await StartAndSuperviseAsync(options, jobId, run, workers, interruption).ConfigureAwait(false);
             await workers.DrainAsync().ConfigureAwait(false);
             if (options.Trace is not null) MergeTraces(options);
             return outcome with { LastLines = workers.LastLines(), Events = workers.ReadEvents() };
@@ -67,72 +71,91 @@ public static partial class Launcher
         }
     }
 
-    private static async Task<LaunchOutcome> RunAsync(
+    /// <summary>Joins the other nodes, starts this node's processes, and supervises them until they have exited.</summary>
+    private static async Task<LaunchOutcome> StartAndSuperviseAsync(
         LaunchOptions options, string jobId, RunWriter? run, WorkerGroup workers, Interruption interruption)
     {
-        var secret = options.Secret ?? JobSecret.Generate(LauncherEnvironment.ReadEncryption());
-        var replacement = options is { WaitForNodes: not null, Nodes: > 1 } ? new NodeReplacement(options, interruption) : null;
-        await using var nodes = await (replacement?.JoinAsync(secret, jobId)
-            ?? NodeRendezvous.JoinAsync(options, secret, jobId, interruption.Token)).ConfigureAwait(false);
+        // 1. Rendezvous with the launchers of the other nodes. If a scheduler replaces nodes, wait until enough of them are up.
+        JobSecret secret = options.Secret ?? JobSecret.Generate(LauncherEnvironment.ReadEncryption());
+        NodeReplacement? replacement = options is { WaitForNodes: not null, Nodes: > 1 } ? new(options, interruption) : null;
+        await using NodeRendezvous nodes = replacement is null
+            ? await NodeRendezvous.JoinAsync(options, secret, jobId, interruption.Token).ConfigureAwait(false)
+            : await replacement.JoinAsync(secret, jobId).ConfigureAwait(false);
         options.Joined?.Invoke(nodes.JobId);
-        if (replacement is not null && await replacement.GatherAsync(nodes).ConfigureAwait(false) is { } ended) return ended;
-        interruption.QuitAsked = () => _ = workers.AskForDumpsAsync(nodes);
-        interruption.SaveAsked = workers.AskToSave;
-        await using var servers = options.Servers is { } launch
-            ? await LaunchedServers.StartAsync(launch, options, nodes, secret, interruption.Token).ConfigureAwait(false)
-            : null;
-        if (servers is not null)
+        if (replacement is not null)
         {
-            options = options with
-            {
-                Companions = [.. servers.Processes, .. options.Companions],
-                Environment = new Dictionary<string, string>(options.Environment.Concat(servers.Variables)),
-            };
+            LaunchOutcome? earlyOutcome = await replacement.GatherAsync(nodes).ConfigureAwait(false);
+            if (earlyOutcome is not null) return earlyOutcome;
         }
 
-        // Only now, because a launch that is refused must change no file.
+        // 2. Forward the signals that ask the workers to dump their diagnostics, or to save a checkpoint.
+        interruption.QuitAsked = () => _ = workers.AskForDumpsAsync(nodes);
+        interruption.SaveAsked = workers.AskToSave;
+
+        // 3. If the job has parameter servers, add their processes to the companions: the processes that are not ranks.
+        await using LaunchedServers? servers = options.Servers is { } serverOptions
+            ? await LaunchedServers.StartAsync(serverOptions, options, nodes, secret, interruption.Token).ConfigureAwait(false)
+            : null;
+        if (servers is not null) options = AddServers(options, servers);
+
+        // 4. Start the companions, and then the ranks. Only now are the run's files written, because a refused launch must change none.
         run?.BeginLaunch(options.Nodes * options.ProcessesPerNode, logs: options.Nodes == 1, options.Resumes);
-        var launchId = Convert.ToHexStringLower(RandomNumberGenerator.GetBytes(16));
+        // Every process gets this id in its environment, by which the sweeper finds and kills it if the launcher itself dies.
+        string launchId = Convert.ToHexStringLower(RandomNumberGenerator.GetBytes(16));
         await using var sweeper = Sweeper.Start(launchId);
         using var memoryKills = new MemoryKills(options.Counters.FindMemoryKillCounter());
         foreach (var companion in options.Companions)
         {
             var environment = WorkerEnvironment.CreateForCompanion(options, secret, nodes.JobId);
             environment[Sweeper.Mark] = launchId;
-            Add(WorkerProcess.Start(companion, options, environment, memoryKills));
+            Track(WorkerProcess.Start(companion, options, environment, memoryKills));
         }
 
-        var first = options.NodeRank * options.ProcessesPerNode;
+        int firstRank = options.NodeRank * options.ProcessesPerNode;
+        // The times of injected faults count from the start of the ranks.
         options = options with { Faults = options.Faults?.FromNow() };
-        for (var rank = first; rank < first + options.ProcessesPerNode; rank++)
+        for (int rank = firstRank; rank < firstRank + options.ProcessesPerNode; rank++)
         {
-            Add(Start(rank, options.Elastic is null ? 0 : await nodes.CountStartAsync(rank).ConfigureAwait(false)));
+            int restarts = options.Elastic is null ? 0 : await nodes.CountStartAsync(rank).ConfigureAwait(false);
+            Track(StartRank(rank, restarts));
         }
 
+        // 5. Supervise until all processes have exited: inject any planned faults, detect hangs, and restart ranks where that is allowed.
         await using var faults = new ProcessFaults(options, workers);
-        await using var hangs = options.Hangs is null ? null : new HangWatch(options, workers.Processes, why => nodes.Fail(1, why));
-        var outcome = await workers.WatchAsync(nodes, servers, options, Start, interruption).ConfigureAwait(false);
+        await using var hangs = options.Hangs is null ? null : new HangWatch(options, workers.Processes, reason => nodes.Fail(1, reason));
+        LaunchOutcome outcome = await workers.WatchAsync(nodes, servers, options, StartRank, interruption).ConfigureAwait(false);
+
+        // 6. After a failure, find out whether a node is missing or the program failed, and whether the other nodes' job has ended too.
         if (replacement is not null) outcome = await replacement.JudgeAsync(nodes, outcome).ConfigureAwait(false);
         if (outcome.ExitCode is 0 or Signals.TryAgain) return outcome;
         return outcome with { EndsJob = await nodes.HasJobEndedAsync().ConfigureAwait(false) };
 
-        void Add(WorkerProcess process)
+        void Track(WorkerProcess process)
         {
             workers.Add(process);
             servers?.Watch(process);
         }
 
-        WorkerProcess Start(int rank, int restarts)
+        WorkerProcess StartRank(int rank, int restarts)
         {
+            int localRank = rank - firstRank;
             if (restarts == 0) options.RankStarting?.Invoke(rank);
-            var environment = WorkerEnvironment.Create(options, rank - first, restarts, nodes.Endpoint, secret, nodes.JobId);
+            var environment = WorkerEnvironment.Create(options, localRank, restarts, nodes.Endpoint, secret, nodes.JobId);
             environment[Sweeper.Mark] = launchId;
             if (workers.StopFile is { } stopFile) environment[StopPermit.Variable] = stopFile;
-            int[]? cores = options.Placement?.Cores?[rank - first];
+
+            // A child process inherits the CPU affinity of the thread that starts it.
+            int[]? cores = options.Placement?.Cores?[localRank];
             using IDisposable? pinning = cores is null ? null : Core.Platform.SystemMemory.Current.PinThread(cores);
             return WorkerProcess.Start(rank, restarts, options, environment, memoryKills);
         }
     }
+
+    private static LaunchOptions AddServers(LaunchOptions options, LaunchedServers servers) => options with
+    {
+        Companions = [.. servers.Processes, .. options.Companions],
+        Environment = new Dictionary<string, string>(options.Environment.Concat(servers.Variables)),
+    };
 
     private static void MergeTraces(LaunchOptions options)
     {
@@ -146,7 +169,7 @@ public static partial class Launcher
         }
     }
 
-    private static void Check(LaunchOptions options)
+    private static void ValidateOptions(LaunchOptions options)
     {
         ArgumentOutOfRangeException.ThrowIfLessThan(options.ProcessesPerNode, 1);
         ArgumentOutOfRangeException.ThrowIfLessThan(options.Nodes, 1);
@@ -168,7 +191,11 @@ public static partial class Launcher
         }
 
         if (options is { Preemptible: true, Elastic: null }) throw new LaunchException(NodeDeparture.NeedsElastic);
-        if (options.Nodes == 1) return;
+        if (options.Nodes > 1) ValidateMultiNodeOptions(options);
+    }
+
+    private static void ValidateMultiNodeOptions(LaunchOptions options)
+    {
         if (options.RendezvousHost is null || options.RendezvousPort == 0)
         {
             throw new LaunchException(
@@ -198,17 +225,17 @@ public static partial class Launcher
         static bool IsSet(string variable) => Environment.GetEnvironmentVariable(variable) is { Length: > 0 };
     }
 
-    // The job's name goes into names of files and of keys, so one from outside is checked.
-    private static string JobId()
+    // The job id becomes part of file names and store keys, so an id from the environment is validated.
+    private static string ChooseJobId()
     {
-        if (Environment.GetEnvironmentVariable("SKEIN_JOB_ID") is not { Length: > 0 } given)
+        if (Environment.GetEnvironmentVariable("SKEIN_JOB_ID") is not { Length: > 0 } jobId)
         {
             return Convert.ToHexStringLower(RandomNumberGenerator.GetBytes(6));
         }
 
-        return SafeName().IsMatch(given)
-            ? given
-            : throw new LaunchException($"SKEIN_JOB_ID is '{given}': use 1 to 64 letters, digits, dots, dashes or underscores");
+        return SafeName().IsMatch(jobId)
+            ? jobId
+            : throw new LaunchException($"SKEIN_JOB_ID is '{jobId}': use 1 to 64 letters, digits, dots, dashes or underscores");
     }
 
     [GeneratedRegex("^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$")]

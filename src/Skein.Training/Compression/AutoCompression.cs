@@ -5,8 +5,8 @@ using static TorchSharp.torch;
 namespace Skein.Training.Compression;
 
 /// <summary>
-/// The method that <c>auto</c> stands for: the quickest between these ranks, measured at the start, and again when exchanges take half or
-/// twice the time that they took after the last choice.
+/// Implements <c>--compression auto</c>: benchmarks several compression methods on these ranks, and selects the fastest. It benchmarks at
+/// the start, and again whenever the communication time of a step has halved or doubled since the last selection.
 /// </summary>
 /// <remarks>
 /// The candidates are <c>none</c>, <c>fp16</c>, <c>int8</c>, <c>qsgd:4</c>, <c>powersgd:4</c> and <c>topk:0.01</c>. A lossier method wins
@@ -15,68 +15,72 @@ namespace Skein.Training.Compression;
 /// </remarks>
 internal sealed class AutoCompression
 {
-    // From the most faithful on; benchmarks/README.md has the accuracy of each but powersgd:4.
+    // In order of increasing loss of information. benchmarks/README.md has the accuracy of each but powersgd:4.
     private static readonly CompressionSpec[] Candidates =
         [.. new[] { "none", "fp16", "int8", "qsgd:4", "powersgd:4", "topk:0.01" }.Select(CompressionSpec.Parse)];
 
     private const int Repetitions = 3;
-    private const int MaxValues = 1 << 20;
+    private const int MaxBenchmarkValues = 1 << 20;
 
-    // A less faithful method has to be worth it.
+    // The speedup that a lossier method needs in order to win.
     private const double WorthwhileGain = 1.2;
 
-    // The quickest of so many steps says what the line can do, whatever else held single ones up.
-    private const int Window = 16;
+    // The fastest of this many steps shows the network's speed, whatever else delayed single steps.
+    private const int WindowSteps = 16;
 
     private const double NetworkChangeFactor = 2;
 
-    // Whatever the line does, no more than a fiftieth of the time goes into choosing.
-    private const double MinPause = 50;
+    // The pause between two benchmarks, in multiples of a benchmark's duration. It limits them to 2% of the training time.
+    private const double MinPauseRatio = 50;
 
     private readonly ProcessGroup group;
     private readonly CompressionOptions options;
     private readonly List<ParameterSlot> slots = [];
-    private readonly int length;
+    private readonly int benchmarkLength;
     private readonly long largestParameter;
+
+    // The shortest time of each all-reduce in the current window, and the sum of those times in the first window after a selection.
     private double[] fastestSeconds = [];
     private double baselineSeconds;
     private int steps;
     private long chosenAt;
     private TimeSpan benchmarkTime;
 
-    /// <summary>Chooses. Collective.</summary>
-    /// <param name="group">The ranks, which always choose the same.</param>
-    /// <param name="options">With auto as the common method.</param>
-    /// <param name="model">Says which parameters are averaged.</param>
+    /// <summary>Runs the first benchmark. Collective.</summary>
+    /// <param name="group">The ranks, which always select the same method.</param>
+    /// <param name="options">The compression options, whose default method is <c>auto</c>.</param>
+    /// <param name="model">The model, whose parameter shapes the benchmark uses.</param>
     public AutoCompression(ProcessGroup group, CompressionOptions options, nn.Module model)
     {
-        (this.group, this.options) = (group, options);
+        this.group = group;
+        this.options = options;
         foreach ((string name, var parameter) in model.named_parameters())
         {
             if (!parameter.requires_grad || options.Rules.Of(name) != CompressionSpec.Auto) continue;
             largestParameter = Math.Max(largestParameter, parameter.numel());
-            if (length + parameter.numel() > MaxValues) continue;
-            slots.Add(ParameterSlot.Of("", length, parameter.shape));
-            length += (int)parameter.numel();
+            if (benchmarkLength + parameter.numel() > MaxBenchmarkValues) continue;
+            slots.Add(ParameterSlot.Of("", benchmarkLength, parameter.shape));
+            benchmarkLength += (int)parameter.numel();
         }
 
-        Method = Choose();
+        Method = SelectFastest();
     }
 
     /// <summary>The chosen method.</summary>
     public CompressionSpec Method { get; private set; }
 
-    /// <summary>Begins anew to learn how long exchanges take, which are others from now on.</summary>
-    /// <param name="exchanges">Their number in each step.</param>
+    /// <summary>Discards the measured communication times, because the buckets or the method have changed.</summary>
+    /// <param name="exchanges">The number of all-reduces in each step.</param>
     public void ResetTimings(int exchanges)
     {
         fastestSeconds = new double[exchanges];
-        (steps, baselineSeconds) = (0, 0);
+        steps = 0;
+        baselineSeconds = 0;
     }
 
-    /// <summary>Looks after each step whether the line is still the one that the method was chosen for. Collective.</summary>
-    /// <param name="exchanges">How long each exchange of the step took on this rank.</param>
-    /// <returns>Whether the method is another one now: after the same step on all ranks.</returns>
+    /// <summary>Call this after each step. It selects a method again if the network's speed has changed. Collective.</summary>
+    /// <param name="exchanges">The time that each all-reduce of the step took on this rank.</param>
+    /// <returns>Whether the method has changed, which happens after the same step on all ranks.</returns>
     public bool ReselectIfNetworkChanged(IEnumerable<TimeSpan> exchanges)
     {
         foreach ((int i, TimeSpan time) in exchanges.Index())
@@ -84,25 +88,30 @@ internal sealed class AutoCompression
             fastestSeconds[i] = steps == 0 ? time.TotalSeconds : Math.Min(fastestSeconds[i], time.TotalSeconds);
         }
 
-        if (++steps < Window) return false;
+        if (++steps < WindowSteps) return false;
         steps = 0;
-        // Of all ranks, the last to come to an exchange has waited for nothing but the line.
+
+        // Use the minimum over the ranks: the last rank to reach an all-reduce has waited only for the network.
+        // The pause since the last benchmark travels in the same all-reduce, so that all ranks decide alike.
         double[] minima = [.. fastestSeconds, options.Clock.GetElapsedTime(chosenAt) / benchmarkTime];
         group.AllReduce(minima.AsSpan(), ReduceOperation.Min);
-        double now = TensorPrimitives.Sum<double>(minima.AsSpan(0, fastestSeconds.Length));
-        if (baselineSeconds == 0) baselineSeconds = now;
-        if (minima[^1] < MinPause || (now <= baselineSeconds * NetworkChangeFactor && now * NetworkChangeFactor >= baselineSeconds)) return false;
-        CompressionSpec before = Method;
-        Method = Choose();
+        double seconds = TensorPrimitives.Sum<double>(minima.AsSpan(0, fastestSeconds.Length));
+        double pauseRatio = minima[^1];
+        if (baselineSeconds == 0) baselineSeconds = seconds;
+        bool isUnchanged = seconds <= baselineSeconds * NetworkChangeFactor && seconds * NetworkChangeFactor >= baselineSeconds;
+        if (pauseRatio < MinPauseRatio || isUnchanged) return false;
+
+        CompressionSpec previous = Method;
+        Method = SelectFastest();
         ResetTimings(fastestSeconds.Length);
-        return Method != before;
+        return Method != previous;
     }
 
-    private CompressionSpec Choose()
+    private CompressionSpec SelectFastest()
     {
         long start = options.Clock.GetTimestamp();
-        double[] seconds = [.. Candidates.Select(spec => FitsModel(spec) ? Measure(spec) : double.PositiveInfinity)];
-        // The slowest rank's count.
+        double[] seconds = [.. Candidates.Select(spec => FitsModel(spec) ? Benchmark(spec) : double.PositiveInfinity)];
+        // A method is as slow as its slowest rank.
         group.AllReduce(seconds.AsSpan(), ReduceOperation.Max);
         int best = 0;
         for (int i = 1; i < seconds.Length; i++)
@@ -118,12 +127,12 @@ internal sealed class AutoCompression
     private bool FitsModel(CompressionSpec spec) =>
         largestParameter <= VectorLimit.CountMaxValues(spec, options.WarmupSteps, group.WorldSize);
 
-    /// <summary>Returns the seconds of one average of a made-up gradient, the waiting for the network and the computing together.</summary>
-    private double Measure(CompressionSpec spec)
+    /// <summary>Returns the seconds that one average of a synthetic gradient takes, including both computation and communication.</summary>
+    private double Benchmark(CompressionSpec spec)
     {
-        var average = new CompressedAverage(group, spec, options, slots, length, index: 0);
+        var average = new CompressedAverage(group, spec, options, slots, benchmarkLength, index: 0);
         var random = new SplitMix64(options.Seed, group.Rank);
-        var values = new float[length];
+        var values = new float[benchmarkLength];
         double best = double.PositiveInfinity;
         for (int i = 0; i < Repetitions; i++)
         {
@@ -133,7 +142,7 @@ internal sealed class AutoCompression
             long start = options.Clock.GetTimestamp();
             average.Average(values);
             average.FinishStep(true);
-            // The first one compiles code and fills an emulated network's bucket.
+            // The first repetition is a warm-up: it runs the JIT compiler, and uses up an emulated network's burst allowance.
             if (i > 0) best = Math.Min(best, options.Clock.GetElapsedTime(start).TotalSeconds);
         }
 

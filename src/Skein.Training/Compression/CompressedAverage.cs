@@ -8,17 +8,17 @@ using Skein.Training.Compression.Codecs;
 namespace Skein.Training.Compression;
 
 /// <summary>
-/// Averages one bucket's gradients over the ranks, compressed, and remembers on each rank what has not been sent yet: error
-/// feedback (Karimireddy et al. 2019, algorithm 2) and, where wanted, momentum before compression (Lin et al. 2018,
-/// algorithm 1).
+/// Averages one gradient bucket over the ranks with compression, like a communication hook of PyTorch's DDP. It applies error feedback:
+/// each rank adds its compression error (the "residual") to its next gradient (Karimireddy et al. 2019, algorithm 2). It can also clip the
+/// gradient and apply momentum before compression (Lin et al. 2018, "Deep gradient compression", algorithm 1).
 /// </summary>
 /// <remarks>
-/// An average's effect on the state is settled apart, so that a step which turns out to be unusable on any rank leaves no
-/// trace on all of them. One thread at a time.
+/// <see cref="Average"/> writes only the next residual and velocity, and <see cref="FinishStep"/> commits them. A step that is skipped
+/// because any rank's gradient is not finite thus changes no rank's state. Not thread-safe.
 /// </remarks>
 internal sealed class CompressedAverage
 {
-    private const int ObservationInterval = 16;
+    private const int ErrorSampleInterval = 16;
 
     private readonly ProcessGroup group;
     private readonly CompressionOptions options;
@@ -30,19 +30,21 @@ internal sealed class CompressedAverage
     private float[] nextResidual;
     private float[] velocity;
     private float[] nextVelocity;
-    private long averages;
-    private long observations;
-    private long ticks;
+    private long averageCount;
+
+    // These serve only the statistics. The "earlier" ones are the totals of the methods before the last switch.
+    private long errorSamples;
+    private double relativeErrorSum;
+    private long totalTicks;
     private long earlierBytes;
     private TimeSpan earlierCommunicationTime;
-    private double relativeErrorSum;
 
-    /// <param name="group">The ranks.</param>
-    /// <param name="spec">The method; not auto.</param>
-    /// <param name="options">What else is to be done.</param>
-    /// <param name="slots">Where the parameters lie.</param>
-    /// <param name="length">The number of values, which are the parameters' and no others.</param>
-    /// <param name="index">Tells this rank's averages apart, for other random choices.</param>
+    /// <param name="group">The ranks to average over.</param>
+    /// <param name="spec">The compression method; not <c>auto</c>.</param>
+    /// <param name="options">The settings for clipping, momentum and warm-up.</param>
+    /// <param name="slots">The range of each parameter in the bucket.</param>
+    /// <param name="length">The bucket's length, which is the total of its parameters, without padding.</param>
+    /// <param name="index">The bucket's index, which gives each bucket its own random seed.</param>
     public CompressedAverage(
         ProcessGroup group, CompressionSpec spec, CompressionOptions options, IEnumerable<ParameterSlot> slots, int length, int index)
     {
@@ -61,7 +63,7 @@ internal sealed class CompressedAverage
 
     public CompressionSpec Spec { get; private set; }
 
-    /// <summary>The time that the last average has waited for other ranks.</summary>
+    /// <summary>The time that the last average spent in collectives.</summary>
     public TimeSpan LastCommunicationTime { get; private set; }
 
     /// <summary>The bytes that this rank sent for the last average; null until the first one after the warm-up.</summary>
@@ -70,17 +72,18 @@ internal sealed class CompressedAverage
     /// <summary>The bytes that this rank would send for one average without compression.</summary>
     public long PlainBytes => 2L * (group.WorldSize - 1) * length * sizeof(float) / group.WorldSize;
 
-    /// <summary>The part of the last average's values that was not sent, until it is settled.</summary>
+    /// <summary>This rank's compression error in the last average. Valid until <see cref="FinishStep"/>.</summary>
     public ReadOnlySpan<float> NextResidual => nextResidual;
 
     public CompressionStatistics Statistics => new(
-        earlierBytes + allReduce.BytesSent, averages * 2 * (group.WorldSize - 1) * length * sizeof(float) / group.WorldSize,
-        options.Clock.GetElapsedTime(0, ticks) - earlierCommunicationTime - allReduce.CommunicationTime,
-        observations == 0 ? 0 : relativeErrorSum / observations);
+        BytesSent: earlierBytes + allReduce.BytesSent,
+        UncompressedBytes: averageCount * 2 * (group.WorldSize - 1) * length * sizeof(float) / group.WorldSize,
+        ComputeTime: options.Clock.GetElapsedTime(0, totalTicks) - earlierCommunicationTime - allReduce.CommunicationTime,
+        RelativeError: errorSamples == 0 ? 0 : relativeErrorSum / errorSamples);
 
     private bool HasErrorFeedback => options.FeedsBackError(Spec);
 
-    /// <summary>Goes on with another method between two steps. What has not been sent yet comes with the next average.</summary>
+    /// <summary>Changes the compression method between two steps. The residual carries over to the next average.</summary>
     public void SwitchMethod(CompressionSpec spec)
     {
         if (spec == Spec) return;
@@ -92,28 +95,30 @@ internal sealed class CompressedAverage
         allReduce = CreateAllReduce();
     }
 
-    /// <summary>Adds up what several averages have done.</summary>
+    /// <summary>Combines the statistics of several buckets. Their relative errors are weighted by bucket length.</summary>
     public static CompressionStatistics Sum(IReadOnlyList<CompressedAverage> averages)
     {
-        CompressionStatistics[] all = [.. averages.Select(static average => average.Statistics)];
+        CompressionStatistics[] perBucket = [.. averages.Select(static average => average.Statistics)];
         double values = averages.Sum(static average => (double)average.length);
         return new CompressionStatistics(
-            all.Sum(static average => average.BytesSent),
-            all.Sum(static average => average.UncompressedBytes),
-            TimeSpan.FromTicks(all.Sum(static average => average.ComputeTime.Ticks)),
-            values > 0 ? averages.Zip(all, (average, statistics) => statistics.RelativeError * average.length / values).Sum() : 0);
+            perBucket.Sum(static bucket => bucket.BytesSent),
+            perBucket.Sum(static bucket => bucket.UncompressedBytes),
+            TimeSpan.FromTicks(perBucket.Sum(static bucket => bucket.ComputeTime.Ticks)),
+            values > 0 ? averages.Zip(perBucket, (average, statistics) => statistics.RelativeError * average.length / values).Sum() : 0);
     }
 
     /// <summary>
-    /// Replaces this rank's gradients by the ranks' average, as far as it got through. Call <see cref="FinishStep"/> after it.
+    /// Replaces this rank's gradients by the compressed average over all ranks. Call <see cref="FinishStep"/> afterwards.
     /// </summary>
-    /// <returns>False when this rank's gradients are not finite, or beyond what codecs take; it has then sent zeros for them.</returns>
+    /// <returns>False if this rank's gradients are not finite, or too large for a codec. The rank has then sent zeros instead.</returns>
     public bool Average(Span<float> gradients)
     {
         long start = options.Clock.GetTimestamp();
-        TimeSpan before = allReduce.CommunicationTime;
-        bool finite = Magnitude.FindLargest(gradients) <= Codec.LargestValue;
-        if (!finite) gradients.Clear();
+        TimeSpan communicationBefore = allReduce.CommunicationTime;
+        bool isFinite = Magnitude.FindLargest(gradients) <= Codec.LargestValue;
+        if (!isFinite) gradients.Clear();
+
+        // Clip, apply momentum, add the residual, and average.
         if (options.ClipNorm is { } norm) Clip(gradients, norm / Math.Sqrt(group.WorldSize));
         if (velocity.Length > 0)
         {
@@ -122,26 +127,15 @@ internal sealed class CompressedAverage
         }
 
         if (residual.Length > 0) TensorPrimitives.Add(gradients, residual, gradients);
-        // What is not needed later is looked at now and then only.
-        bool observed = HasErrorFeedback || averages % ObservationInterval == 0;
-        double inputNorm = observed ? TensorPrimitives.Norm<float>(gradients) : 0;
-        long sentBefore = allReduce.BytesSent;
-        allReduce.Average(gradients, observed ? nextResidual : default);
-        averages++;
-        if (averages > options.WarmupSteps) SteadyBytes = allReduce.BytesSent - sentBefore;
-        if (observed)
-        {
-            observations++;
-            if (inputNorm > 0) relativeErrorSum += TensorPrimitives.Norm<float>(nextResidual) / inputNorm;
-        }
-
+        AllReduceAndMeasure(gradients);
         if (velocity.Length > 0 && Spec.IsSparse) MaskVelocity();
-        LastCommunicationTime = allReduce.CommunicationTime - before;
-        ticks += options.Clock.GetTimestamp() - start;
-        return finite;
+
+        LastCommunicationTime = allReduce.CommunicationTime - communicationBefore;
+        totalTicks += options.Clock.GetTimestamp() - start;
+        return isFinite;
     }
 
-    /// <summary>Keeps the state that the last average has led to, or forgets it when the step is not to count on any rank.</summary>
+    /// <summary>Commits the residual and the velocity of the last average if the step is applied, and otherwise discards them.</summary>
     public void FinishStep(bool apply)
     {
         allReduce.FinishStep(apply);
@@ -152,8 +146,8 @@ internal sealed class CompressedAverage
     }
 
     /// <summary>
-    /// Returns the state between two averages, by the parameters' names. The ranks' mean of what they have kept is what has still to be
-    /// sent.
+    /// Returns the checkpoint state, by parameter name. Only the mean of the ranks' residuals matters, so a job can resume with another
+    /// world size.
     /// </summary>
     public IEnumerable<StateTensor> State()
     {
@@ -174,9 +168,26 @@ internal sealed class CompressedAverage
         foreach (StateTensor part in allReduce.State(slots)) yield return part;
     }
 
+    /// <summary>Averages the values, writes the next residual, and records the bytes sent and the relative compression error.</summary>
+    private void AllReduceAndMeasure(Span<float> values)
+    {
+        // Without error feedback, the residual serves only the statistics, so it is computed only in some steps.
+        bool computesResidual = HasErrorFeedback || averageCount % ErrorSampleInterval == 0;
+        double inputNorm = computesResidual ? TensorPrimitives.Norm<float>(values) : 0;
+        long sentBefore = allReduce.BytesSent;
+        allReduce.Average(values, computesResidual ? nextResidual : default);
+
+        averageCount++;
+        if (averageCount > options.WarmupSteps) SteadyBytes = allReduce.BytesSent - sentBefore;
+        if (!computesResidual) return;
+        errorSamples++;
+        if (inputNorm > 0) relativeErrorSum += TensorPrimitives.Norm<float>(nextResidual) / inputNorm;
+    }
+
     private CompressedAllReduce CreateAllReduce()
     {
-        // A shared codec makes the same random choices on all ranks.
+        // A shared codec makes the same random choices on all ranks, so that payloads can be summed. A local codec has a seed for each
+        // rank.
         long seed = unchecked((options.Seed * 1_000_003) + index);
         Codec CreateSharedCodec() => Spec.CreateCodec(seed, options.WarmupSteps);
         Codec CreateLocalCodec()
@@ -209,11 +220,12 @@ internal sealed class CompressedAverage
     }
 
     /// <summary>
-    /// Stops momentum where a value has been sent, or it would push stale values on (Lin et al. 2018, "momentum factor masking").
+    /// Zeroes the velocity of the values that were sent, so that stale momentum does not push them further (Lin et al. 2018, "momentum
+    /// factor masking").
     /// </summary>
     private void MaskVelocity()
     {
-        // A value of which nothing was sent is kept to the last bit.
+        // A value was not sent exactly if all of it (velocity plus old residual) is in the new residual, bit for bit.
         int i = 0;
         for (; i <= length - Vector<float>.Count; i += Vector<float>.Count)
         {

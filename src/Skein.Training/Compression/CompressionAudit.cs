@@ -4,16 +4,18 @@ using Skein.Collectives;
 namespace Skein.Training.Compression;
 
 /// <summary>
-/// Warns if compression sends more bytes than a plain all-reduce, as top-k does on many ranks. It counts one real exchange, because a
-/// payload's length can depend on the values, and of the whole model, because headers can outweigh a tiny bucket.
+/// Warns if compression sends more bytes than a plain all-reduce, as top-k does on many ranks. It counts the bytes of a real step, because
+/// a payload's length can depend on the values. It sums over the whole model, because headers can outweigh a tiny bucket.
 /// </summary>
-/// <param name="group">The ranks.</param>
-/// <param name="averages">Those of the whole model; empty without compression.</param>
+/// <param name="group">The ranks that average their gradients.</param>
+/// <param name="averages">The compressor of each gradient bucket; empty without compression.</param>
 internal sealed class CompressionAudit(ProcessGroup group, CompressedAverage[] averages)
 {
     private bool isDone = group.Members[group.Rank] != 0;
 
-    /// <summary>To be called after each exchange. Judges once, on the job's rank 0, when every average is past its warm-up.</summary>
+    /// <summary>
+    /// Call this after each step's averaging. It checks only once, on the job's rank 0, when every bucket is past its warm-up.
+    /// </summary>
     public void WarnIfCostly()
     {
         if (isDone || Array.Exists(averages, static average => average.SteadyBytes is null)) return;

@@ -46,7 +46,7 @@ public sealed record CompressionOptions
     /// </summary>
     internal bool CorrectsQsgd { get; init; }
 
-    /// <summary>Measures how long exchanges take.</summary>
+    /// <summary>The clock that times compression and communication.</summary>
     internal TimeProvider Clock { get; init; } = TimeProvider.System;
 
     /// <summary>

@@ -81,7 +81,7 @@ public sealed class CompressionRules
         return exceptions.Select(static rule => rule.Text).Where(text => !names.Any(name => name.Contains(text, StringComparison.Ordinal)));
     }
 
-    /// <summary>Returns the same exceptions with another method for all other parameters.</summary>
+    /// <summary>Returns rules with the same overrides and another default method.</summary>
     internal CompressionRules With(CompressionSpec common) => new(common, exceptions);
 
     /// <summary>Formats this value in the syntax that <see cref="Parse"/> accepts.</summary>

@@ -1,18 +1,23 @@
 namespace Skein.Training.Compression;
 
-/// <summary>The size limit of codecs, and of the strategies that keep many parameters in one array.</summary>
+/// <summary>
+/// The limit on model size that follows from .NET's maximum array length. It applies to compression, and to strategies that flatten many
+/// parameters into one array.
+/// </summary>
 internal static class VectorLimit
 {
-    /// <summary>The most elements of a vector, and bytes of a message. It leaves an array room for headers and padding.</summary>
+    /// <summary>
+    /// The maximum number of elements in a vector, and of bytes in a message. It leaves room in an array for headers and padding.
+    /// </summary>
     public const long MaxLength = 2_140_000_000;
 
-    // So long a payload's header does not count.
+    // The vector length at which a codec's bytes per value are computed. At this length, the header is negligible.
     private const int SampleValues = 1 << 24;
 
-    /// <summary>Returns the most values of which one payload fits an array.</summary>
+    /// <summary>Returns the maximum vector length whose payload fits an array.</summary>
     public static long CountMaxValues(CompressionSpec spec) => CountMaxValues(spec, warmupSteps: 0, ranks: 1);
 
-    /// <summary>Returns the most values that a <see cref="CompressedAverage"/> takes.</summary>
+    /// <summary>Returns the maximum vector length that a <see cref="CompressedAverage"/> accepts.</summary>
     public static long CountMaxValues(CompressionSpec spec, int warmupSteps, int ranks)
     {
         if (spec.IsCustom || spec.Name is "none" or "auto" or "powersgd") return MaxLength;
@@ -23,7 +28,7 @@ internal static class VectorLimit
     }
 
     /// <summary>Checks the number of a model's trainable parameters.</summary>
-    /// <exception cref="NotSupportedException">They exceed <paramref name="max"/>.</exception>
+    /// <exception cref="NotSupportedException">The number exceeds <paramref name="max"/>.</exception>
     public static void CheckTrainable(TorchSharp.torch.nn.Module model, string feature, long max = MaxLength)
     {
         long count = ModelParameters.Trainable(model).Sum(static parameter => parameter.numel());

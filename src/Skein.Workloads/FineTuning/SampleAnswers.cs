@@ -32,7 +32,8 @@ internal sealed class SampleAnswers(PretrainedModel model, PreparedSequences dat
         var options = new GenerationOptions { Tokens = BaseComparison.MaxTokens, StopTokens = [.. data.EndTokens] };
         // The greedy text of a small new model repeats a few tokens, so that one samples.
         if (!model.IsUntrained) options = options with { Temperature = 0 };
-        GeneratedSequence[] texts = [.. ReadExamples().Select(example => new GeneratedSequence(example.Prompt, options, model.Tokenizer, stream: 0))];
+        GeneratedSequence[] texts =
+            [.. ReadExamples().Select(example => new GeneratedSequence(example.Prompt, options, model.Tokenizer, stream: 0))];
         using var modes = TrainingModes.Evaluate(module);
         GenerationBatch.Complete(module, model.Context, texts, afterStep: null, CancellationToken.None);
         return Array.ConvertAll(texts, text => DecodeAnswer([.. text.Tokens], text.PromptTokens));

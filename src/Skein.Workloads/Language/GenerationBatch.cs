@@ -37,7 +37,8 @@ internal sealed class GenerationBatch(nn.Module<Tensor, Tensor> model, int conte
     /// <param name="afterStep">Called after each step, or null.</param>
     /// <param name="cancellationToken">Stops it before the next pass of the model.</param>
     public static void Complete(
-        nn.Module<Tensor, Tensor> model, int context, IEnumerable<GeneratedSequence> texts, Action? afterStep, CancellationToken cancellationToken)
+        nn.Module<Tensor, Tensor> model, int context, IEnumerable<GeneratedSequence> texts, Action? afterStep,
+        CancellationToken cancellationToken)
     {
         using var batch = new GenerationBatch(model, context);
         var waiting = new Queue<GeneratedSequence>(texts);

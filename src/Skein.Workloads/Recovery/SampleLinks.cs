@@ -93,7 +93,11 @@ internal sealed class SampleLinks : IDisposable
 
     private PeerStream Ask(int owner, long[] samples)
     {
-        if (!idle[owner].TryPop(out PeerStream? stream)) stream = Adopt(communicator.OpenLink(name, communicator.Rank, owner, communicator.Options.Timeout));
+        if (!idle[owner].TryPop(out PeerStream? stream))
+        {
+            stream = Adopt(communicator.OpenLink(name, communicator.Rank, owner, communicator.Options.Timeout));
+        }
+
         Guard(owner, () => Send(stream, MemoryMarshal.AsBytes(samples.AsSpan()), isError: false));
         return stream;
     }
@@ -121,7 +125,8 @@ internal sealed class SampleLinks : IDisposable
         }
 
         void GiveUp() => Abandon(
-            $"rank {communicator.Rank} waited {limit.TotalSeconds:0.###} s for samples from rank {owner}: if its storage is that slow, raise "
+            $"rank {communicator.Rank} waited {limit.TotalSeconds:0.###} s for samples from rank {owner}: "
+            + "if its storage is that slow, raise "
             + "SKEIN_TIMEOUT_SECONDS");
     }
 

@@ -17,7 +17,8 @@ public sealed class GroupConnectionsTests
         await using var store = new InProcessStore();
         var options = new ProcessGroupOptions { WorldSize = 2, LocalWorldSize = 2, JobId = "job", Secret = JobSecret.Generate() };
         Communicator[] jobs = await Task.WhenAll(
-            Enumerable.Range(0, 2).Select(rank => Communicator.JoinAsync(options with { Rank = rank, Store = store }, CancellationToken.None)));
+            Enumerable.Range(0, 2)
+                .Select(rank => Communicator.JoinAsync(options with { Rank = rank, Store = store }, CancellationToken.None)));
         await store.SetAsync($"{jobs[0].Name}/world/segment/0", "/proc/0/fd/0"u8.ToArray());
         jobs[1].Fail(new PeerLostException("rank 0 was lost"));
         await Assert.ThrowsAsync<PeerLostException>(() => GroupConnections.ConnectAsync(jobs[1], "world", [0, 1]));

@@ -13,7 +13,9 @@ internal ref struct BitWriter(Span<byte> target)
     /// <summary>The number of bytes written.</summary>
     public int Length { get; private set; }
 
-    /// <summary>Appends the lowest <paramref name="count"/> bits, 0 to 32, of <paramref name="bits"/>, whose others are 0.</summary>
+    /// <summary>
+    /// Appends the lowest <paramref name="count"/> bits, 0 to 32, of <paramref name="bits"/>, whose higher bits must be 0.
+    /// </summary>
     public void Write(uint bits, int count)
     {
         pending |= (ulong)bits << pendingBits;
@@ -26,7 +28,8 @@ internal ref struct BitWriter(Span<byte> target)
     }
 
     /// <summary>
-    /// Appends a number in Rice's code (1979): as many zeros as its high part says, a one, its <paramref name="lowBits"/> lowest bits, 0 to 31.
+    /// Appends a number in Rice's code (1979): its high part in unary (that many zeros, then a one), followed by its
+    /// <paramref name="lowBits"/> lowest bits, 0 to 31.
     /// </summary>
     public void WriteRice(uint number, int lowBits)
     {
@@ -42,14 +45,14 @@ internal ref struct BitWriter(Span<byte> target)
         Write(remainder, lowBits);
     }
 
-    /// <summary>Writes what is left of the last byte as zeros.</summary>
+    /// <summary>Flushes the pending bits, and pads the last byte with zeros.</summary>
     public void Complete()
     {
         for (; pendingBits > 0; pendingBits -= 8, pending >>= 8) target[Length++] = (byte)pending;
     }
 }
 
-/// <summary>Reads what <see cref="BitWriter"/> wrote.</summary>
+/// <summary>Reads the bits that <see cref="BitWriter"/> wrote.</summary>
 internal ref struct BitReader(ReadOnlySpan<byte> source)
 {
     private readonly ReadOnlySpan<byte> source = source;
@@ -58,7 +61,7 @@ internal ref struct BitReader(ReadOnlySpan<byte> source)
     private int position;
 
     /// <summary>Reads the next <paramref name="count"/> bits, 0 to 32.</summary>
-    /// <exception cref="InvalidDataException">There are not so many.</exception>
+    /// <exception cref="InvalidDataException">The source has too few bits left.</exception>
     public uint Read(int count)
     {
         Fill(count);
@@ -68,7 +71,7 @@ internal ref struct BitReader(ReadOnlySpan<byte> source)
     }
 
     /// <summary>Reads the next number in Rice's code.</summary>
-    /// <exception cref="InvalidDataException">The bytes end within it.</exception>
+    /// <exception cref="InvalidDataException">The source ends within the number.</exception>
     public long ReadRice(int lowBits) => ((long)ReadUnary() << lowBits) + Read(lowBits);
 
     private int ReadUnary()

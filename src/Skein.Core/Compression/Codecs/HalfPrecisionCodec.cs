@@ -6,8 +6,8 @@ using Skein.Collectives.Reduction;
 
 namespace Skein.Training.Compression.Codecs;
 
-/// <summary>Encodes every value in 16 bits: 2 times fewer bytes.</summary>
-/// <remarks>Blocks stay in the nearest cache between the look at their largest value and the conversion.</remarks>
+/// <summary>The base of the <c>fp16</c> and <c>bf16</c> codecs, which encode every value in 16 bits and so halve the bytes.</summary>
+/// <remarks>Values are processed in blocks that stay in the L1 cache between finding their largest magnitude and converting them.</remarks>
 internal abstract class HalfPrecisionCodec : Codec
 {
     private protected const int BlockSize = 2048;
@@ -40,7 +40,8 @@ internal abstract class HalfPrecisionCodec : Codec
     private protected abstract void AddBlock(ReadOnlySpan<byte> payload, int index, ReadOnlySpan<ushort> bits, Span<float> sum);
 
     /// <summary>
-    /// Returns the bits of the largest magnitude. Without their sign, both formats' bits have the order of the values, and NaN comes last.
+    /// Returns the bits of the largest magnitude. Without the sign bit, fp16 and bf16 values are ordered like their bits, and NaN is the
+    /// largest.
     /// </summary>
     private static ushort LargestMagnitude(ReadOnlySpan<ushort> bits)
     {
@@ -60,33 +61,36 @@ internal abstract class HalfPrecisionCodec : Codec
 }
 
 /// <summary>
-/// Encodes in IEEE 754 binary16 values divided by a power of two, one for every 2,048 of them, which comes first. Their largest becomes one
-/// from 2^14 to below 2^15: neither it nor an average over ranks overflows, and values down to 2^-28 of it keep all of binary16's
-/// precision.
+/// Encodes values as fp16, after dividing each block of 2,048 by a power-of-two scale. The payload holds the scales, then the values. The
+/// scale puts a block's largest magnitude in [2^14, 2^15), so neither that value nor an average over ranks overflows. Values down to 2^-28
+/// times the largest keep fp16's full precision.
 /// </summary>
 internal sealed class Float16Codec : HalfPrecisionCodec
 {
     private const int LargestExponent = 14;
 
-    // Its reciprocal, and 2^15 times the largest scale, are numbers that a single has.
+    // Within these bounds, float32 can represent both the reciprocal of a scale and 2^15 times a scale.
     private const int SmallestScaleExponent = -126, LargestScaleExponent = 98;
 
     private protected override ushort LargestBits => BitConverter.HalfToUInt16Bits(Half.MaxValue);
 
     /// <summary>Returns the scales at the head of a payload for <paramref name="count"/> values.</summary>
-    public static Span<float> Scales(Span<byte> payload, int count) => MemoryMarshal.Cast<byte, float>(payload)[..CountBlocks(count, BlockSize)];
+    public static Span<float> Scales(Span<byte> payload, int count) =>
+        MemoryMarshal.Cast<byte, float>(payload)[..CountBlocks(count, BlockSize)];
 
     /// <summary>Returns the values in a payload for <paramref name="count"/> of them.</summary>
     public static Span<Half> Values(Span<byte> payload, int count) =>
         MemoryMarshal.Cast<byte, Half>(payload[(CountBlocks(count, BlockSize) * sizeof(float))..]);
 
-    /// <summary>Writes the smallest scales with which these values can be encoded. Larger ones lose some of the small ones.</summary>
+    /// <summary>
+    /// Computes the smallest scale of each block that avoids overflow. A larger scale also works, but loses precision in small values.
+    /// </summary>
     public static void Measure(ReadOnlySpan<float> values, Span<float> scales)
     {
         for (int index = 0; index < scales.Length; index++) scales[index] = ScaleFor(Block(values, index));
     }
 
-    /// <summary>Encodes values with given scales.</summary>
+    /// <summary>Divides each block by its given scale, and converts it to fp16.</summary>
     public static void Narrow(ReadOnlySpan<float> values, ReadOnlySpan<float> scales, Span<Half> narrow)
     {
         for (int index = 0; index < scales.Length; index++) NarrowBlock(values, index, scales[index], narrow);
@@ -112,8 +116,11 @@ internal sealed class Float16Codec : HalfPrecisionCodec
     private protected override void AddBlock(ReadOnlySpan<byte> payload, int index, ReadOnlySpan<ushort> bits, Span<float> sum)
     {
         float scale = MemoryMarshal.Read<float>(payload[(index * sizeof(float))..]);
-        bool isValid = scale > 0 && scale <= PowerOfTwo(LargestScaleExponent);
-        if (!isValid) throw InvalidPayload($"has scale {scale} for block {index}; a scale must be positive and at most 2^{LargestScaleExponent}");
+        if (!(scale > 0 && scale <= PowerOfTwo(LargestScaleExponent)))
+        {
+            throw InvalidPayload($"has scale {scale} for block {index}; a scale must be positive and at most 2^{LargestScaleExponent}");
+        }
+
         ReducedPrecision.Add(MemoryMarshal.Cast<ushort, Half>(bits), sum, scale);
     }
 
@@ -132,10 +139,10 @@ internal sealed class Float16Codec : HalfPrecisionCodec
     private static float PowerOfTwo(int exponent) => BitConverter.Int32BitsToSingle((exponent + 127) << 23);
 }
 
-/// <summary>Encodes the upper half of a single: its range, with 8 bits of precision.</summary>
+/// <summary>Encodes values as bfloat16, which has float32's range and 8 bits of precision.</summary>
 internal sealed class BFloat16Codec : HalfPrecisionCodec
 {
-    // Rounded, as the largest value itself is when it is encoded.
+    // The limit is rounded to bfloat16, just as a value at the limit is when it is encoded.
     private protected override ushort LargestBits => ((BFloat16)LargestValue).Bits;
 
     public override string ToString() => "bf16";

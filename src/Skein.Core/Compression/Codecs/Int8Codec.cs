@@ -5,8 +5,8 @@ using System.Runtime.Intrinsics;
 namespace Skein.Training.Compression.Codecs;
 
 /// <summary>
-/// Encodes every value as the nearest of 255 multiples of its block's scale, which makes the block's largest magnitude 127 (Dettmers 2016,
-/// "8-bit approximations for parallelism in deep learning", with linear levels): 4 times fewer bytes.
+/// Symmetric 8-bit quantization with one scale for each block: every value is rounded to an integer from -127 to 127 times the scale
+/// (Dettmers 2016, "8-bit approximations for parallelism in deep learning", with linear levels). It sends a quarter of the bytes.
 /// </summary>
 internal sealed class Int8Codec : LevelCodec
 {
@@ -35,6 +35,7 @@ internal sealed class Int8Codec : LevelCodec
         return payload.Length;
     }
 
+    /// <summary>Rounds a block's values to the nearest levels, and returns the block's scale.</summary>
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     private static float Quantize(ReadOnlySpan<float> values, Span<sbyte> levels)
     {

@@ -3,16 +3,21 @@ using System.Runtime.Intrinsics;
 
 namespace Skein.Training.Compression.Codecs;
 
-/// <summary>Encodes every value as a signed whole number, its level, which is multiplied by a scale for every 512 values.</summary>
+/// <summary>
+/// The base of the quantizing codecs, <c>int8</c> and <c>qsgd</c>. Every value becomes a small signed integer, its "level". Each block of
+/// 512 values has one scale, and a value decodes as its level times that scale.
+/// </summary>
 /// <remarks>
-/// This is the base of <c>int8</c> and <c>qsgd</c>. Their loops bypass tiered compilation, whose first code is several times as slow, and
-/// would last for seconds on a busy host.
+/// The inner loops bypass the JIT's tiered compilation, whose unoptimized first tier is several times as slow, and can last for seconds on
+/// a busy host.
 /// </remarks>
 internal abstract class LevelCodec : Codec
 {
     private protected const int BlockSize = 512;
 
-    /// <summary>The magnitude below which all values of a block are taken as zero: the reciprocal of their scale would overflow.</summary>
+    /// <summary>
+    /// A block whose largest magnitude is below this is encoded as zeros, because the reciprocal of its scale would overflow.
+    /// </summary>
     public const float MinMagnitude = 1e-35f;
 
     /// <summary>Returns the number of bytes that the scales of <paramref name="count"/> values take.</summary>

@@ -4,7 +4,7 @@ using System.Runtime.InteropServices;
 
 namespace Skein.Training.Compression.Codecs;
 
-/// <summary>Finds the scale of a block of values.</summary>
+/// <summary>Computes the largest absolute value of a vector with SIMD. Quantizing codecs derive their scales from it.</summary>
 internal static class Magnitude
 {
     /// <summary>Returns the largest absolute value: 0 for no values, and NaN if any is NaN.</summary>

@@ -5,7 +5,10 @@ using System.Runtime.Intrinsics.X86;
 
 namespace Skein.Training.Compression.Codecs;
 
-/// <summary>Writes small signed numbers in a fixed number of bits, eight at a time.</summary>
+/// <summary>
+/// Bit-packs QSGD's quantization levels, which are small signed integers, at a fixed width. An offset makes each number nonnegative. Eight
+/// numbers of b bits fill exactly b bytes, so they are packed in groups of eight.
+/// </summary>
 internal static class PackedBits
 {
     private const int Group = 8;
@@ -13,7 +16,7 @@ internal static class PackedBits
     /// <summary>Returns the number of bytes that <paramref name="count"/> numbers of <paramref name="bits"/> bits, 1 to 8, take.</summary>
     public static int Length(int count, int bits) => checked((int)(((long)count + Group - 1) / Group * bits));
 
-    /// <summary>Writes numbers from -<paramref name="offset"/> on.</summary>
+    /// <summary>Packs numbers that are at least -<paramref name="offset"/>.</summary>
     /// <returns>The bytes used.</returns>
     public static int Write(ReadOnlySpan<sbyte> numbers, int bits, int offset, Span<byte> target)
     {
@@ -36,7 +39,9 @@ internal static class PackedBits
         return length;
     }
 
-    /// <summary>Reads what <see cref="Write"/> wrote. Any other bytes give some numbers too.</summary>
+    /// <summary>
+    /// Unpacks the output of <see cref="Write"/>. Any bytes decode to some numbers, so the caller must validate their range.
+    /// </summary>
     public static void Read(ReadOnlySpan<byte> source, int bits, int offset, Span<sbyte> numbers)
     {
         int position = 0, i = 0;
@@ -56,6 +61,7 @@ internal static class PackedBits
         }
     }
 
+    /// <summary>Returns a mask of the lowest <paramref name="bits"/> bits of each of eight bytes.</summary>
     private static ulong Mask(int bits) => 0x0101_0101_0101_0101UL * ((1UL << bits) - 1);
 
     private static ulong Pack(ReadOnlySpan<sbyte> numbers, int bits, int offset)
@@ -72,6 +78,7 @@ internal static class PackedBits
         MemoryMarshal.AsBytes(numbers),
         (Vector128.CreateScalar(Spread(packed, bits)).AsSByte() - Vector128.Create((sbyte)offset)).AsUInt64().ToScalar());
 
+    /// <summary>Moves each of eight packed numbers into a byte of its own.</summary>
     private static ulong Spread(ulong packed, int bits)
     {
         if (Bmi2.X64.IsSupported) return Bmi2.X64.ParallelBitDeposit(packed, Mask(bits));

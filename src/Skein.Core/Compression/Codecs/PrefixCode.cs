@@ -7,21 +7,24 @@ using System.Runtime.Intrinsics;
 namespace Skein.Training.Compression.Codecs;
 
 /// <summary>
-/// Writes small signed numbers with the shortest codes for those near zero. The ordinals 0, 1, 2, 3, … stand for 0, -1, 1, -2, …, and form
-/// groups. A code has as many zeros as there are groups before its own, then a one, and then its place in that group in binary digits.
+/// A variable-length code for QSGD's quantization levels, which gives the shortest codes to numbers near zero. A number first becomes its
+/// zigzag "ordinal": 0, -1, 1, -2, … become 0, 1, 2, 3, …. Consecutive ordinals form groups whose sizes are powers of two. A code is the
+/// group's index in unary (that many zeros, then a one), followed by the ordinal's position in the group in binary.
 /// </summary>
 internal sealed class PrefixCode
 {
     private const int LengthShift = 16;
     private const int TableBits = 12;
     private const int TableSize = 1 << TableBits;
-    private const int MaxAtOnce = 6;
-    private const int UsedShift = 8 * MaxAtOnce, CountShift = UsedShift + 8;
+    private const int MaxNumbersPerEntry = 6;
+    private const int UsedShift = 8 * MaxNumbersPerEntry, CountShift = UsedShift + 8;
 
     private readonly Group[] groups;
 
-    // The code of each number, taken as a byte, and above the code its length.
+    // The encoding table, indexed by a number's byte. An entry has the code in its low 16 bits, and the code's length above them.
     private readonly uint[] codeOfNumber = new uint[256];
+
+    // The decoding table, indexed by the next 12 bits of the input. See TabulateWindows.
     private readonly ulong[] numbersOfWindow;
 
     private PrefixCode(int[] digitsOfGroups)
@@ -61,7 +64,8 @@ internal sealed class PrefixCode
         {
             var block = Vector512.Create(numbers[i..]);
             Vector512<byte> ordinals = ((block + block) ^ Vector512.LessThan(block, Vector512<sbyte>.Zero)).AsByte();
-            // Each group that an ordinal reaches makes its code longer than that of the group before.
+            // For each group, count the ordinals in it or beyond it, and add the bits by which its codes are longer than the previous
+            // group's.
             int shorter = 0;
             foreach (Group group in groups)
             {
@@ -76,6 +80,7 @@ internal sealed class PrefixCode
         return bits;
     }
 
+    /// <summary>Encodes the numbers.</summary>
     /// <returns>The bytes used.</returns>
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     public int Write(ReadOnlySpan<sbyte> numbers, Span<byte> target)
@@ -83,7 +88,7 @@ internal sealed class PrefixCode
         uint[] codes = codeOfNumber;
         ulong pending = 0;
         int pendingBits = 0, written = 0, i = 0;
-        // Three codes and the rest of a byte fit; writing them whole each time spares a branch that none can predict.
+        // Three codes and the pending bits fit in 64 bits. Storing all 64 every time avoids an unpredictable branch.
         for (; i <= numbers.Length - 3 && written <= target.Length - sizeof(ulong); i += 3)
         {
             uint a = codes[(byte)numbers[i]], b = codes[(byte)numbers[i + 1]], c = codes[(byte)numbers[i + 2]];
@@ -109,7 +114,8 @@ internal sealed class PrefixCode
         return written;
     }
 
-    /// <exception cref="InvalidDataException">The bytes end too early, go on for too long, or hold a number that is too large.</exception>
+    /// <summary>Decodes as many numbers as <paramref name="numbers"/> holds.</summary>
+    /// <exception cref="InvalidDataException">The source is truncated, has trailing bytes, or holds a number that is too large.</exception>
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     public void Read(ReadOnlySpan<byte> source, Span<sbyte> numbers)
     {
@@ -134,7 +140,7 @@ internal sealed class PrefixCode
             int bits = (byte)(entry >> UsedShift);
             if (bits > 0 && bits <= windowBits && i <= numbers.Length - sizeof(ulong))
             {
-                // The bytes beyond its numbers are overwritten by the next ones.
+                // Store the whole entry. The bytes beyond its numbers are overwritten by the following numbers.
                 MemoryMarshal.Write(MemoryMarshal.AsBytes(numbers[i..]), entry);
                 i += (int)(entry >> CountShift);
                 window >>= bits;
@@ -158,7 +164,7 @@ internal sealed class PrefixCode
 
     private static sbyte ToNumber(int ordinal) => (sbyte)(ordinal % 2 == 0 ? ordinal / 2 : -((ordinal + 1) / 2));
 
-    /// <summary>Reads the code at the start of a window; returns false if its bits hold no whole code.</summary>
+    /// <summary>Decodes the code in the lowest bits of a window of input; returns false if the window holds no complete code.</summary>
     private bool TryReadOne(ulong window, int windowBits, out sbyte number, out int bits)
     {
         (number, bits) = (0, 0);
@@ -171,7 +177,8 @@ internal sealed class PrefixCode
     }
 
     /// <summary>
-    /// Makes the table of what the lowest bits of a window begin with: up to six numbers, the bits they take together, and their count.
+    /// Builds the decoding table. For each 12-bit window, an entry holds the numbers that the window starts with (up to six, one a byte),
+    /// then the bits that they use, then their count.
     /// </summary>
     private ulong[] TabulateWindows()
     {
@@ -180,7 +187,7 @@ internal sealed class PrefixCode
         {
             int used = 0, count = 0;
             ulong numbers = 0;
-            while (count < MaxAtOnce && TryReadOne(window >> used, TableBits - used, out sbyte number, out int bits))
+            while (count < MaxNumbersPerEntry && TryReadOne(window >> used, TableBits - used, out sbyte number, out int bits))
             {
                 numbers |= (ulong)(byte)number << (8 * count++);
                 used += bits;
@@ -192,7 +199,10 @@ internal sealed class PrefixCode
         return table;
     }
 
-    /// <summary>The ordinals from <paramref name="First"/> on whose codes have the same zeros.</summary>
+    /// <summary>
+    /// A range of ordinals, starting at <paramref name="First"/>, whose codes have the same unary prefix and the same number of binary
+    /// digits.
+    /// </summary>
     private readonly record struct Group(int Zeros, int Digits, int First)
     {
         public int Bits => Zeros + 1 + Digits;

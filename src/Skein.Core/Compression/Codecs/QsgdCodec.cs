@@ -7,11 +7,14 @@ using System.Runtime.Intrinsics;
 namespace Skein.Training.Compression.Codecs;
 
 /// <summary>
-/// Encodes as QSGD does (Alistarh et al. 2017): every value becomes one of the two nearest multiples of its block's scale, at random so
-/// that the expected value is the value itself. The scale makes the block's largest magnitude 2^(bits-1) - 1, as in the paper's
-/// experiments. Levels are written in a fixed number of bits, or in a <see cref="PrefixCode"/> where that is shorter.
+/// QSGD (Alistarh et al. 2017): unbiased stochastic quantization. Every value is rounded up or down to a multiple of its block's scale, at
+/// random, so that its expectation is the value itself. The scale maps the block's largest magnitude to the level 2^(bits-1) - 1, as in the
+/// paper's experiments.
 /// </summary>
-/// <remarks>Makes a codec with 2 to 8 bits for each value, its sign included.</remarks>
+/// <remarks>
+/// A level has 2 to 8 bits, including its sign. The payload is one byte that names the levels' encoding, the scales, and the levels. The
+/// levels are bit-packed, or in a <see cref="PrefixCode"/> if that is shorter.
+/// </remarks>
 internal sealed class QsgdCodec(int bits, long seed) : LevelCodec
 {
     private const byte Fixed = 0;
@@ -38,7 +41,11 @@ internal sealed class QsgdCodec(int bits, long seed) : LevelCodec
     public override void Add(ReadOnlySpan<byte> payload, Span<float> sum)
     {
         int headerLength = 1 + ScaleBytes(sum.Length);
-        if (payload.Length < headerLength) throw InvalidPayload($"has {payload.Length} bytes, but {sum.Length} values need at least {headerLength}");
+        if (payload.Length < headerLength)
+        {
+            throw InvalidPayload($"has {payload.Length} bytes, but {sum.Length} values need at least {headerLength}");
+        }
+
         byte[] rented = ArrayPool<byte>.Shared.Rent(sum.Length);
         try
         {
@@ -76,6 +83,7 @@ internal sealed class QsgdCodec(int bits, long seed) : LevelCodec
         }
     }
 
+    /// <summary>Rounds a block's values stochastically to levels, and returns the block's scale.</summary>
     [MethodImpl(MethodImplOptions.AggressiveOptimization)]
     private float Quantize(ReadOnlySpan<float> values, Span<sbyte> levels, ref VectorRandom random)
     {
@@ -90,8 +98,9 @@ internal sealed class QsgdCodec(int bits, long seed) : LevelCodec
         int i = 0;
         for (; i <= values.Length - Vector512<sbyte>.Count; i += Vector512<sbyte>.Count)
         {
-            Vector512<short> low = Vector512.Narrow(RoundStochastically(values[i..], ref random), RoundStochastically(values[(i + 16)..], ref random));
-            Vector512<short> high = Vector512.Narrow(RoundStochastically(values[(i + 32)..], ref random), RoundStochastically(values[(i + 48)..], ref random));
+            Vector512<short> low = Vector512.Narrow(DrawLevels(values[i..], ref random), DrawLevels(values[(i + 16)..], ref random));
+            Vector512<short> high =
+                Vector512.Narrow(DrawLevels(values[(i + 32)..], ref random), DrawLevels(values[(i + 48)..], ref random));
             Vector512.Narrow(low, high).CopyTo(levels[i..]);
         }
 
@@ -101,21 +110,22 @@ internal sealed class QsgdCodec(int bits, long seed) : LevelCodec
             int count = Math.Min(tail.Length, values.Length - i);
             tail.Clear();
             values.Slice(i, count).CopyTo(tail);
-            Vector512<int> drawn = RoundStochastically(tail, ref random);
+            Vector512<int> drawn = DrawLevels(tail, ref random);
             for (int lane = 0; lane < count; lane++) levels[i + lane] = (sbyte)drawn[lane];
         }
 
         return largest / largestLevel;
 
         [MethodImpl(MethodImplOptions.AggressiveInlining)]
-        Vector512<int> RoundStochastically(ReadOnlySpan<float> from, ref VectorRandom source)
+        Vector512<int> DrawLevels(ReadOnlySpan<float> from, ref VectorRandom source)
         {
             Vector512<int> level = Vector512.ConvertToInt32Native(Vector512.Floor((Vector512.Create(from) * toLevel) + source.Next()));
-            // Rounding may have made the sum the next whole number.
+            // Floating-point rounding can push the sum one level beyond the range.
             return Vector512.Clamp(level, Vector512.Create(-largestLevel), Vector512.Create(largestLevel));
         }
     }
 
+    /// <summary>Returns the encoding in which these levels are shortest.</summary>
     private byte ChooseCode(ReadOnlySpan<sbyte> levels)
     {
         long fixedBits = 8L * PackedBits.Length(levels.Length, bits);
@@ -156,7 +166,7 @@ internal sealed class QsgdCodec(int bits, long seed) : LevelCodec
         }
 
         if (levels.IsEmpty) return;
-        (sbyte min, sbyte max) = (TensorPrimitives.Min<sbyte>(levels), TensorPrimitives.Max<sbyte>(levels));
+        sbyte min = TensorPrimitives.Min<sbyte>(levels), max = TensorPrimitives.Max<sbyte>(levels);
         if (min < -largestLevel || max > largestLevel)
         {
             throw InvalidPayload($"has levels from {min} to {max}, but the maximum magnitude is {largestLevel}");

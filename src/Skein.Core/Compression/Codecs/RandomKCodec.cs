@@ -4,14 +4,15 @@ using System.Runtime.InteropServices;
 namespace Skein.Training.Compression.Codecs;
 
 /// <summary>
-/// Sends values at random places (Stich et al. 2018, "Sparsified SGD with memory"), one in each of as many equal stretches. Ranks with the
-/// same seed and position choose the same places, so that their values can be summed as they are.
+/// Random-k sparsification (Stich et al. 2018, "Sparsified SGD with memory"): splits the vector into k equal ranges ("strata"), and sends
+/// one random value from each. Ranks with the same seed and position draw the same indices, so an all-reduce can sum their payloads
+/// directly.
 /// </summary>
-/// <param name="ratio">What part of the values is kept, above 0 to 1; at least one value is.</param>
-/// <param name="seed">Chooses the places.</param>
+/// <param name="ratio">The fraction of the values to send, in (0, 1]. At least one value is sent.</param>
+/// <param name="seed">The seed from which the indices are drawn.</param>
 internal sealed class RandomKCodec(double ratio, long seed) : Codec
 {
-    /// <summary>The number of bytes before the values, which say from where in the sequence of random numbers the places come.</summary>
+    /// <summary>The length of the payload's header: the seed and the position, from which the receiver draws the same indices.</summary>
     public const int HeaderLength = 2 * sizeof(long);
 
     public override int MaxEncodedLength(int count) => checked(HeaderLength + (TopKCodec.CountSelected(count, ratio) * sizeof(float)));

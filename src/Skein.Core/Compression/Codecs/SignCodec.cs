@@ -5,8 +5,8 @@ using System.Runtime.Intrinsics;
 namespace Skein.Training.Compression.Codecs;
 
 /// <summary>
-/// Encodes the sign of each value, in one bit. It stands for the mean magnitude of the block (Karimireddy et al. 2019, "Error feedback
-/// fixes signSGD", algorithm 1), or without a scale for +1 and -1 (Bernstein et al. 2018, "signSGD").
+/// signSGD: sends one bit for each value, its sign. A sign decodes as ± the mean magnitude of its block (Karimireddy et al. 2019, "Error
+/// feedback fixes signSGD", algorithm 1), or without a scale as ±1 (Bernstein et al. 2018, "signSGD").
 /// </summary>
 /// <remarks>A block has 1,024 values. The unscaled form is <c>signsgd:majority</c> (Bernstein et al. 2019).</remarks>
 /// <param name="scaled">Whether blocks have a scale.</param>
@@ -63,7 +63,8 @@ internal sealed class SignCodec(bool scaled) : Codec
             Vector512<float> value = Vector512.Create<float>(padded);
             ulong negative = Vector512.LessThan(value, Vector512<float>.Zero).ExtractMostSignificantBits();
             ulong zero = Vector512.Equals(value, Vector512<float>.Zero).ExtractMostSignificantBits();
-            // A tied vote has no sign: it alternates from value to value and from payload to payload.
+            // A zero, such as a tied vote, has no sign. To avoid a bias, its bit alternates from value to value and from payload to
+            // payload.
             ulong ties = (Position & 1) == 0 ? 0x5555u : 0xAAAAu;
             BinaryPrimitives.WriteUInt16LittleEndian(signs[(i / 8)..], (ushort)(negative | (zero & ties)));
         }

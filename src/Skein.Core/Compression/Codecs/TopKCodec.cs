@@ -6,13 +6,14 @@ using Skein.Collectives.Reduction;
 namespace Skein.Training.Compression.Codecs;
 
 /// <summary>
-/// Sends the values of largest magnitude (Aji and Heafield 2017), in binary16 beside a common scale, and the gaps between them in a
-/// Golomb-Rice code (Rice 1979): about 3 bytes for each at one in a hundred.
+/// Top-k sparsification (Aji and Heafield 2017): sends only the values of largest magnitude. The payload holds their count, one scale, the
+/// scaled values in fp16, and the gaps between their indices in a Golomb-Rice code (Rice 1979). At a ratio of 0.01, each selected value
+/// costs about 3 bytes.
 /// </summary>
-/// <param name="ratio">What part of the values is kept, above 0 to 1; at least one value is.</param>
+/// <param name="ratio">The fraction of the values to send, in (0, 1]. At least one value is sent.</param>
 /// <param name="warmupSteps">
-/// Over so many payloads the ratio falls exponentially from a quarter (Lin et al. 2018, "Deep gradient compression",
-/// section 3.3). 0 or more.
+/// The number of payloads over which the fraction decays exponentially from 0.25 to the ratio (Lin et al. 2018, "Deep gradient
+/// compression", section 3.3). 0 or more.
 /// </param>
 internal sealed class TopKCodec(double ratio, int warmupSteps = 0) : Codec
 {
@@ -63,7 +64,7 @@ internal sealed class TopKCodec(double ratio, int warmupSteps = 0) : Codec
         float scale = selected.IsEmpty ? 0 : MathF.Abs(TensorPrimitives.MaxMagnitude<float>(selected));
         if (scale < LevelCodec.MinMagnitude)
         {
-            // So small a scale has no reciprocal; what it would carry stays behind.
+            // The scale's reciprocal would overflow, so send nothing. Error feedback keeps the values in the residual.
             indices = [];
             selected = [];
             scale = 0;
@@ -88,6 +89,7 @@ internal sealed class TopKCodec(double ratio, int warmupSteps = 0) : Codec
         return HeaderLength + halves.Length + gaps.Length;
     }
 
+    /// <summary>Returns k, the number of values to send.</summary>
     public static int CountSelected(int count, double ratio) => count == 0 ? 0 : Math.Clamp((int)Math.Round(count * ratio), 1, count);
 
     /// <summary>Returns Rice's parameter for gaps that are geometrically distributed.</summary>
@@ -95,12 +97,13 @@ internal sealed class TopKCodec(double ratio, int warmupSteps = 0) : Codec
         selected == 0 ? 0 : Math.Max(0, (int)Math.Ceiling(Math.Log2(Math.Log(2) * count / selected)));
 
     /// <summary>
-    /// Returns the most bits of the gaps. They add up to at most the count, and so do their high parts to at most its high part.
+    /// Returns an upper bound on the bits of the encoded gaps. The gaps add up to at most <paramref name="count"/>, so their unary high
+    /// parts add up to at most the high part of <paramref name="count"/>.
     /// </summary>
     private static long MaxGapBits(int count, int selected)
     {
         int lowBits = LowBits(count, selected);
-        // Fewer values than may be kept have more low bits each, but then not more in all.
+        // The bound also holds if fewer values are selected: each then has more low bits, but their total is no larger.
         return (selected * (lowBits + 2L)) + (count >> lowBits) + 32;
     }
 }

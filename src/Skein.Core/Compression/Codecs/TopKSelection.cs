@@ -6,11 +6,14 @@ using System.Runtime.Intrinsics.X86;
 
 namespace Skein.Training.Compression.Codecs;
 
-/// <summary>Finds the values of largest magnitude in one pass over memory and a little more. Valid until it is disposed.</summary>
+/// <summary>
+/// Selects the k values of largest magnitude, like <c>torch.topk</c> on absolute values, in little more than one pass over memory. The
+/// result lives in pooled arrays, and is valid until it is disposed.
+/// </summary>
 /// <remarks>
-/// Two quantiles of a sample enclose the border with near certainty (Floyd and Rivest 1975, "Expected time bounds for
-/// selection"): what reaches the lower one is collected, and the exact border sought among the few between both. Where the
-/// sample misled, more is searched.
+/// The "threshold" is the k-th largest magnitude. (1) Two quantiles of a small sample bound it with near certainty (Floyd and Rivest 1975,
+/// "Expected time bounds for selection"). (2) One pass collects the values that reach the lower bound; if those are too few, a second pass
+/// collects all nonzero values. (3) Quickselect finds the exact threshold among the few candidates between the bounds.
 /// </remarks>
 internal readonly ref struct TopKSelection : IDisposable
 {
@@ -23,16 +26,17 @@ internal readonly ref struct TopKSelection : IDisposable
     private readonly int count;
 
     /// <summary>
-    /// Finds the <paramref name="wanted"/> values of largest magnitude; of equal ones at the border the first. Zeros are left out.
+    /// Selects the <paramref name="wanted"/> values of largest magnitude. Ties at the threshold go to the lowest indices. Zeros are never
+    /// selected.
     /// </summary>
     public TopKSelection(ReadOnlySpan<float> values, int wanted)
     {
-        // A vector is stored whole, whatever part of it was wanted.
+        // The arrays are padded, because a SIMD store writes a full vector however few of its lanes are selected.
         indices = ArrayPool<int>.Shared.Rent(values.Length + Vector512<uint>.Count);
         bits = ArrayPool<uint>.Shared.Rent(values.Length + Vector512<uint>.Count);
         if (wanted == 0) return;
         uint[] scratch = ArrayPool<uint>.Shared.Rent(Math.Max(values.Length, LargestSample));
-        // As integers, magnitudes of finite values have the same order.
+        // The magnitudes of finite floats are ordered like their bits, so they are compared as integers.
         ReadOnlySpan<uint> valueBits = MemoryMarshal.Cast<float, uint>(values);
         (uint lower, uint upper) = EstimateThresholdBounds(valueBits, wanted, scratch);
         count = Collect(valueBits, lower);
@@ -46,10 +50,10 @@ internal readonly ref struct TopKSelection : IDisposable
         ArrayPool<uint>.Shared.Return(scratch);
     }
 
-    /// <summary>The places of the values, in rising order.</summary>
+    /// <summary>The indices of the selected values, in ascending order.</summary>
     public ReadOnlySpan<int> Indices => indices.AsSpan(0, count);
 
-    /// <summary>The values; the caller may overwrite them.</summary>
+    /// <summary>The selected values; the caller may overwrite them.</summary>
     public Span<float> Values => MemoryMarshal.Cast<uint, float>(bits.AsSpan(0, count));
 
     public void Dispose()
@@ -58,7 +62,7 @@ internal readonly ref struct TopKSelection : IDisposable
         ArrayPool<uint>.Shared.Return(bits);
     }
 
-    /// <summary>Returns bounds, from 1 up, between which the border is likely.</summary>
+    /// <summary>Returns bounds that very likely enclose the threshold. The lower bound is at least 1, which excludes zeros.</summary>
     private static (uint Lower, uint Upper) EstimateThresholdBounds(ReadOnlySpan<uint> valueBits, int wanted, Span<uint> scratch)
     {
         Span<uint> sample = scratch[..Math.Min(valueBits.Length / ValuesPerSample, LargestSample)];
@@ -66,7 +70,8 @@ internal readonly ref struct TopKSelection : IDisposable
         int stride = valueBits.Length / sample.Length;
         for (int i = 0; i < sample.Length; i++) sample[i] = valueBits[(int)(((long)i * stride) + (i * 7919L % stride))] & MagnitudeMask;
 
-        // The rank in the sample is nearly Poisson distributed: four deviations, and a little for small numbers.
+        // The threshold's position in the sorted sample is nearly Poisson distributed. Allow four standard deviations, plus a constant for
+        // small counts.
         double rank = (double)wanted / valueBits.Length * sample.Length;
         double margin = (4 * Math.Sqrt(rank)) + 8;
         int low = (int)(rank + margin), high = (int)(rank - margin);
@@ -76,8 +81,8 @@ internal readonly ref struct TopKSelection : IDisposable
         return (Math.Max(1, lower), upper);
     }
 
-    /// <summary>Takes the values whose magnitude is at least <paramref name="bound"/>.</summary>
-    /// <returns>How many there are.</returns>
+    /// <summary>Collects the values whose magnitude is at least <paramref name="bound"/>.</summary>
+    /// <returns>The number of collected values.</returns>
     private int Collect(ReadOnlySpan<uint> valueBits, uint bound)
     {
         int collected = 0, i = 0;
@@ -96,7 +101,7 @@ internal readonly ref struct TopKSelection : IDisposable
         }
 #endif
 
-        // No branch depends on the values: it could not be predicted.
+        // Branch-free, because a branch on the values could not be predicted.
         for (; i < valueBits.Length; i++)
         {
             bits[collected] = valueBits[i];
@@ -107,9 +112,10 @@ internal readonly ref struct TopKSelection : IDisposable
         return collected;
     }
 
-    /// <summary>Leaves of the collected values, which are too many, the wanted ones.</summary>
+    /// <summary>Keeps the <paramref name="wanted"/> largest of the collected values, in index order, and returns their number.</summary>
     private int TrimToLargest(int wanted, uint upper, Span<uint> scratch)
     {
+        // Search for the threshold only on the side of the upper bound where it lies.
         int collected = count, above = 0;
         for (int i = 0; i < collected; i++) above += (bits[i] & MagnitudeMask) > upper ? 1 : 0;
         bool isAbove = above >= wanted;
@@ -122,6 +128,7 @@ internal readonly ref struct TopKSelection : IDisposable
         }
 
         uint threshold = NthLargest(scratch[..between], isAbove ? wanted : wanted - above);
+        // Select every value above the threshold, and as many at the threshold as are still needed.
         int tiesToSelect = wanted;
         for (int i = 0; i < collected; i++) tiesToSelect -= (bits[i] & MagnitudeMask) > threshold ? 1 : 0;
         int selected = 0;
@@ -138,7 +145,8 @@ internal readonly ref struct TopKSelection : IDisposable
     }
 
     /// <summary>
-    /// Returns the n-th largest number, n from 1 (Hoare 1961, "Find"), and reorders <paramref name="numbers"/>, the n largest to the front.
+    /// Returns the n-th largest number, counting from 1, by quickselect (Hoare 1961, "Find"). It moves the n largest of
+    /// <paramref name="numbers"/> to the front.
     /// </summary>
     private static uint NthLargest(Span<uint> numbers, int n)
     {

@@ -3,14 +3,16 @@ using System.Runtime.Intrinsics;
 
 namespace Skein.Training.Compression.Codecs;
 
-/// <summary>Draws random numbers from sixteen streams of Marsaglia's xorshift32 (2003) side by side.</summary>
+/// <summary>
+/// A SIMD random number generator for stochastic rounding: sixteen streams of Marsaglia's xorshift32 (2003), one in each lane.
+/// </summary>
 internal struct VectorRandom
 {
     private const float Unit = 1f / (1 << 24);
 
     private Vector512<uint> state;
 
-    /// <summary>Makes a generator for each pair of numbers; neighbouring pairs give unrelated ones.</summary>
+    /// <summary>Creates a generator. Neighbouring seeds or streams give unrelated sequences.</summary>
     public VectorRandom(long seed, long stream)
     {
         var seeds = new SplitMix64(seed, stream);

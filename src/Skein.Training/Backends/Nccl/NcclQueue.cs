@@ -55,7 +55,9 @@ internal sealed class NcclQueue : IDisposable
 
     private TimeSpan Timeout => trialTimeout ?? hostCommunicator.Options.Timeout;
 
-    private bool EndsWell => !hostCommunicator.Failed.IsCancellationRequested && !hostCommunicator.IsLeavingAfterError && Volatile.Read(ref trialFailure) is null;
+    private bool EndsWell =>
+        !hostCommunicator.Failed.IsCancellationRequested && !hostCommunicator.IsLeavingAfterError
+        && Volatile.Read(ref trialFailure) is null;
 
     /// <summary>Returns the queue of a job, which lives until every caller has disposed it.</summary>
     public static NcclQueue Acquire(Communicator hostCommunicator, int device)
@@ -66,7 +68,8 @@ internal sealed class NcclQueue : IDisposable
     }
 
     /// <summary>Creates the queue of an <see cref="NcclTrial"/>, whose failures do not fail the job.</summary>
-    public static NcclQueue CreateForTrial(Communicator hostCommunicator, int device, TimeSpan timeout) => new(hostCommunicator, device, timeout) { users = 1 };
+    public static NcclQueue CreateForTrial(Communicator hostCommunicator, int device, TimeSpan timeout) =>
+        new(hostCommunicator, device, timeout) { users = 1 };
 
     /// <summary>Fails the job, or only the trial, which aborts all calls. Returns the first failure. Thread-safe.</summary>
     public SkeinException Fail(Exception error)
@@ -184,7 +187,8 @@ internal sealed class NcclQueue : IDisposable
             calling.Exit();
         }
 
-        throw Fail(new JobAbortedException($"rank {hostCommunicator.Rank} has aborted its NCCL communicators{hostCommunicator.ReasonOf(hostCommunicator.Rank)}"));
+        throw Fail(new JobAbortedException(
+            $"rank {hostCommunicator.Rank} has aborted its NCCL communicators{hostCommunicator.ReasonOf(hostCommunicator.Rank)}"));
     }
 
     private int State() => communicators.Select(Nccl.CommState).FirstOrDefault(static state => state != Nccl.Success);
@@ -214,7 +218,8 @@ internal sealed class NcclQueue : IDisposable
     {
         string error = Nccl.Describe(result);
         return hostCommunicator.AwaitFailure(hostCommunicator.Rank) ?? Departure(transfer) ?? (SkeinException)new JobAbortedException(
-            $"{transfer} failed on rank {hostCommunicator.Rank} (cuda:{Device}) with {error}; {NcclAdvice.ForError(error, RankDevice.IsIsolated)}");
+            $"{transfer} failed on rank {hostCommunicator.Rank} (cuda:{Device}) with {error}; "
+            + $"{NcclAdvice.ForError(error, RankDevice.IsIsolated)}");
     }
 
     private PeerLostException? Departure(NcclTransfer transfer) => transfer.Peers

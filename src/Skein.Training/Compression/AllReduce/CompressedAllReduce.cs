@@ -5,8 +5,8 @@ using Skein.Training.Checkpointing;
 namespace Skein.Training.Compression.AllReduce;
 
 /// <summary>
-/// Averages a vector over the ranks while less than all of it is sent. Every rank makes the same one and calls it at the
-/// same time; results are bitwise equal on all ranks. Values have to be finite.
+/// The base of the all-reduces that average a compressed vector over the ranks, like PyTorch DDP's communication hooks. Every rank must
+/// create the same subclass and call it at the same time. The values must be finite, and the results are bitwise equal on all ranks.
 /// </summary>
 /// <remarks>
 /// <c>fp16</c>, <c>bf16</c> and <c>randomk</c> use one all-reduce, <c>powersgd</c> two, and <c>topk</c> an all-gather. <c>int8</c>,
@@ -14,37 +14,42 @@ namespace Skein.Training.Compression.AllReduce;
 /// </remarks>
 internal abstract class CompressedAllReduce(ProcessGroup group)
 {
-    /// <summary>Measures <see cref="CommunicationTime"/>.</summary>
+    /// <summary>The clock that measures <see cref="CommunicationTime"/>.</summary>
     public TimeProvider Clock { get; set; } = TimeProvider.System;
 
-    /// <summary>The time for which calls have waited for other ranks.</summary>
+    /// <summary>The total time spent in collectives.</summary>
     public TimeSpan CommunicationTime { get; private set; }
 
     /// <summary>
-    /// The bytes that this rank has sent, as rings and pairwise exchanges send them: shared memory moves fewer, since there
-    /// every rank reads what another wrote once.
+    /// The total bytes that this rank has sent, counted as for ring and pairwise exchanges. Shared memory moves fewer, because every rank
+    /// reads what another rank wrote once.
     /// </summary>
     public long BytesSent { get; private set; }
 
     protected ProcessGroup Group => group;
 
-    /// <summary>Replaces <paramref name="values"/> by the average over the ranks of what each of them sends.</summary>
+    /// <summary>Replaces <paramref name="values"/> by the average of all ranks' compressed values.</summary>
     /// <param name="values">This rank's values.</param>
-    /// <param name="residual">As long: becomes what of them this rank did not send. Empty: not wanted.</param>
+    /// <param name="residual">
+    /// Receives this rank's compression error: its values minus their compressed form. Empty if the caller does not need it.
+    /// </param>
     public abstract void Average(Span<float> values, Span<float> residual);
 
-    /// <summary>Keeps the state that the last average has led to, or goes back to the one before.</summary>
+    /// <summary>Commits the state from the last <see cref="Average"/> if the step is applied, and otherwise discards it.</summary>
     public virtual void FinishStep(bool apply) { }
 
-    /// <summary>Adds what is kept of averages, and so has still to reach all ranks, to what this rank has not sent itself.</summary>
+    /// <summary>
+    /// Adds the error from compressing the average itself, if this method has one, to this rank's residual. The error then survives a
+    /// change of method.
+    /// </summary>
     public virtual void AddAverageResidual(Span<float> residual) { }
 
-    /// <summary>Returns the state between two averages besides what ranks have not sent, by the parameters' names.</summary>
+    /// <summary>Returns the method's checkpoint state, by parameter name. The caller saves this rank's residual itself.</summary>
     public virtual IEnumerable<StateTensor> State(IReadOnlyList<ParameterSlot> slots) => [];
 
     /// <summary>
-    /// Returns a codec's position, which ranks have in common. It stands under each parameter's name, since other ranks may put other
-    /// parameters together.
+    /// Returns the checkpoint state of a codec's position, which is equal on all ranks. It is stored under each parameter's name, because a
+    /// resumed job may group the parameters into other buckets.
     /// </summary>
     protected static IEnumerable<StateTensor> CodecPositionState(Codec codec, IReadOnlyList<ParameterSlot> slots)
     {
@@ -56,7 +61,9 @@ internal abstract class CompressedAllReduce(ProcessGroup group)
 
     protected long Now() => Clock.GetTimestamp();
 
-    /// <summary>Notes a call that began at a given time, and in which this rank sent a number of bytes.</summary>
+    /// <summary>
+    /// Records a collective that began at the timestamp <paramref name="start"/>, and the bytes that this rank sent in it.
+    /// </summary>
     protected void RecordCommunication(long start, long bytes)
     {
         CommunicationTime += Clock.GetElapsedTime(start);
@@ -66,7 +73,7 @@ internal abstract class CompressedAllReduce(ProcessGroup group)
     /// <summary>Returns the bytes that a rank sends in a ring all-reduce of a buffer.</summary>
     protected long RingBytes(long bytes) => 2 * (Group.WorldSize - 1) * bytes / Group.WorldSize;
 
-    /// <summary>Sets <paramref name="residual"/> to the values less what the payload stands for.</summary>
+    /// <summary>Sets <paramref name="residual"/> to the values minus the decoded payload, unless it is empty.</summary>
     protected static void ComputeResidual(Codec codec, ReadOnlySpan<byte> payload, ReadOnlySpan<float> values, Span<float> residual)
     {
         if (residual.IsEmpty) return;

@@ -2,7 +2,10 @@ using Skein.Collectives;
 
 namespace Skein.Training.Compression.AllReduce;
 
-/// <summary>Averages by one ordinary all-reduce of binary16, once the ranks have agreed on the scales.</summary>
+/// <summary>
+/// Averages in fp16, like PyTorch's <c>fp16_compress_hook</c>, but with a scale for each block so that no value overflows. A small
+/// all-reduce first gives all ranks the same scales, and a second one averages the fp16 values.
+/// </summary>
 internal sealed class Float16AllReduce(ProcessGroup group, Codec codec, int length) : CompressedAllReduce(group)
 {
     private readonly byte[] payload = AllocatePinned(codec.MaxEncodedLength(length));

@@ -3,7 +3,10 @@ using Skein.Training.Checkpointing;
 
 namespace Skein.Training.Compression.AllReduce;
 
-/// <summary>Sends every rank's payload to every other, for payloads so small that their number does not matter.</summary>
+/// <summary>
+/// Averages by all-gathering the ranks' compressed payloads, which every rank then decodes. Top-k uses it: each rank selects other indices,
+/// so the payloads cannot be summed, but they are small enough to send to all ranks.
+/// </summary>
 internal sealed class GatheredAllReduce(ProcessGroup group, Codec codec, int length) : CompressedAllReduce(group)
 {
     private readonly byte[] payload = AllocatePinned(codec.MaxEncodedLength(length));
@@ -15,6 +18,7 @@ internal sealed class GatheredAllReduce(ProcessGroup group, Codec codec, int len
         int length = codec.Encode(values, payload);
         ComputeResidual(codec, payload.AsSpan(0, length), values, residual);
         long start = Now();
+        // Payloads vary in length, so the ranks exchange the lengths first.
         Group.AllGather([length], lengths.AsSpan());
         int total = PayloadLengths.CheckAndSum(lengths, payload.Length);
         if (received.Length < total) received = AllocatePinned(total);

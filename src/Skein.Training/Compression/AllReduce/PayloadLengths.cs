@@ -1,10 +1,10 @@
 namespace Skein.Training.Compression.AllReduce;
 
-/// <summary>Checks the payload lengths that other ranks announce.</summary>
+/// <summary>Validates the lengths of compressed payloads that other ranks announce, before a buffer is allocated for them.</summary>
 internal static class PayloadLengths
 {
     /// <summary>Returns the sum of the lengths.</summary>
-    /// <exception cref="InvalidDataException">One is out of range; names the rank.</exception>
+    /// <exception cref="InvalidDataException">A rank's length is out of range, or the sum does not fit an array.</exception>
     public static int CheckAndSum(ReadOnlySpan<int> lengths, int max)
     {
         for (int rank = 0; rank < lengths.Length; rank++)

@@ -2,7 +2,7 @@ using Skein.Collectives;
 
 namespace Skein.Training.Compression.AllReduce;
 
-/// <summary>Sends every value as it is.</summary>
+/// <summary>The method <c>none</c>: an ordinary all-reduce in float32, which leaves no residual.</summary>
 internal sealed class PlainAllReduce(ProcessGroup group) : CompressedAllReduce(group)
 {
     public override void Average(Span<float> values, Span<float> residual)

@@ -5,8 +5,9 @@ using Skein.Training.Checkpointing;
 namespace Skein.Training.Compression.AllReduce;
 
 /// <summary>
-/// Averages as PowerSGD does (Vogels et al. 2019, algorithm 1). Each matrix M of gradients becomes P·Qᵀ of low rank by one step of subspace
-/// iteration from the last Q; ordinary all-reduces average P and Q. Vectors, and matrices that would not shrink, are sent as they are.
+/// PowerSGD (Vogels et al. 2019, algorithm 1), like PyTorch's <c>powerSGD_hook</c>. Each gradient matrix M [rows, columns] is approximated
+/// as P·Qᵀ, with P [rows, rank] and Q [columns, rank], by one step of power iteration from the previous step's Q. Only P and Q are
+/// all-reduced. Vectors, and matrices that would not shrink, are sent uncompressed.
 /// </summary>
 internal sealed class PowerSgdAllReduce : CompressedAllReduce
 {
@@ -14,27 +15,30 @@ internal sealed class PowerSgdAllReduce : CompressedAllReduce
 
     private readonly List<Factors> matrices = [];
     private readonly List<(int Offset, int Length)> uncompressed = [];
+
+    // The buffers of the two all-reduces: all Ps followed by the uncompressed parameters, and all Qs.
     private readonly float[] pBuffer;
     private readonly float[] qBuffer;
     private readonly int uncompressedStart;
     private SplitMix64 random;
 
-    /// <param name="group">The ranks.</param>
-    /// <param name="slots">The parameters' places in the vector.</param>
-    /// <param name="rank">Columns of P and Q.</param>
-    /// <param name="seed">Where the first Q comes from; the same on all ranks.</param>
+    /// <param name="group">The ranks to average over.</param>
+    /// <param name="slots">The range of each parameter in the vector.</param>
+    /// <param name="rank">The rank of the approximation: the number of columns of P and Q.</param>
+    /// <param name="seed">The seed of the initial Q, which must be the same on all ranks.</param>
     public PowerSgdAllReduce(ProcessGroup group, IEnumerable<ParameterSlot> slots, int rank, long seed) : base(group)
     {
         random = new SplitMix64(seed, 0);
         int pLength = 0, qLength = 0;
         foreach (ParameterSlot slot in slots)
         {
-            int columns = Math.Min(rank, Math.Min(slot.Rows, slot.Columns));
-            if ((long)columns * (slot.Rows + slot.Columns) < (long)slot.Rows * slot.Columns)
+            int matrixRank = Math.Min(rank, Math.Min(slot.Rows, slot.Columns));
+            bool areFactorsSmaller = (long)matrixRank * (slot.Rows + slot.Columns) < (long)slot.Rows * slot.Columns;
+            if (areFactorsSmaller)
             {
-                matrices.Add(new Factors(slot, columns, pLength, qLength));
-                pLength += columns * slot.Rows;
-                qLength += columns * slot.Columns;
+                matrices.Add(new Factors(slot, matrixRank, pLength, qLength));
+                pLength += matrixRank * slot.Rows;
+                qLength += matrixRank * slot.Columns;
             }
             else
             {
@@ -45,11 +49,12 @@ internal sealed class PowerSgdAllReduce : CompressedAllReduce
         uncompressedStart = pLength;
         pBuffer = GC.AllocateArray<float>(pLength + uncompressed.Sum(static part => part.Length), pinned: true);
         qBuffer = GC.AllocateArray<float>(qLength, pinned: true);
-        foreach (ref float value in qBuffer.AsSpan()) value = Draw();
+        foreach (ref float value in qBuffer.AsSpan()) value = DrawUniform();
     }
 
     public override void Average(Span<float> values, Span<float> residual)
     {
+        // 1. P = M·Q. Average P, together with the uncompressed parameters.
         foreach (Factors matrix in matrices) matrix.ComputeP(values, qBuffer, pBuffer);
         int offset = uncompressedStart;
         foreach ((int start, int length) in uncompressed)
@@ -59,12 +64,15 @@ internal sealed class PowerSgdAllReduce : CompressedAllReduce
         }
 
         AllReduce(pBuffer);
+
+        // 2. Orthonormalize P, and compute this rank's Q = Mᵀ·P.
         foreach (Factors matrix in matrices)
         {
             matrix.Orthogonalize(pBuffer);
             matrix.ComputeQ(values, pBuffer, qBuffer);
         }
 
+        // 3. The residual is M - P·Qᵀ, with this rank's Q.
         if (!residual.IsEmpty)
         {
             residual.Clear();
@@ -76,6 +84,7 @@ internal sealed class PowerSgdAllReduce : CompressedAllReduce
             }
         }
 
+        // 4. Average Q. The averaged gradient is then P·Qᵀ.
         AllReduce(qBuffer);
         values.Clear();
         foreach (Factors matrix in matrices) matrix.AddProduct(pBuffer, qBuffer, values);
@@ -93,7 +102,7 @@ internal sealed class PowerSgdAllReduce : CompressedAllReduce
     {
         foreach (Factors matrix in matrices)
         {
-            Placement placement = Placement.Whole(matrix.Columns, matrix.Slot.Columns);
+            Placement placement = Placement.Whole(matrix.Rank, matrix.Slot.Columns);
             yield return StateTensor.OfArray("compression.q", matrix.Slot.Name, qBuffer, matrix.QStart, placement) with
             {
                 FollowsParameter = false,
@@ -110,21 +119,24 @@ internal sealed class PowerSgdAllReduce : CompressedAllReduce
         RecordCommunication(start, RingBytes(factors.Length * sizeof(float)));
     }
 
-    // A column of zeros would stay one for ever.
+    // A zero column of Q would stay zero in all later steps.
     private void ReinitializeZeroColumns(Factors matrix)
     {
-        for (int column = 0; column < matrix.Columns; column++)
+        for (int column = 0; column < matrix.Rank; column++)
         {
             Span<float> q = matrix.Q(qBuffer, column);
             if (MathF.Abs(TensorPrimitives.MaxMagnitude<float>(q)) > Negligible) continue;
-            foreach (ref float value in q) value = Draw();
+            foreach (ref float value in q) value = DrawUniform();
         }
     }
 
-    private float Draw() => (float)((2 * random.NextDouble()) - 1);
+    private float DrawUniform() => (float)((2 * random.NextDouble()) - 1);
 
-    /// <summary>One matrix and the places of its factors. P and Q are transposed, so that their columns are contiguous.</summary>
-    private sealed record Factors(ParameterSlot Slot, int Columns, int PStart, int QStart)
+    /// <summary>
+    /// One gradient matrix, and the offsets of its factors in the P and Q buffers. P and Q are stored transposed, so that their columns are
+    /// contiguous.
+    /// </summary>
+    private sealed record Factors(ParameterSlot Slot, int Rank, int PStart, int QStart)
     {
         public Span<float> P(Span<float> factors, int column) => factors.Slice(PStart + (column * Slot.Rows), Slot.Rows);
 
@@ -135,17 +147,17 @@ internal sealed class PowerSgdAllReduce : CompressedAllReduce
             for (int row = 0; row < Slot.Rows; row++)
             {
                 ReadOnlySpan<float> m = Row(values, row);
-                for (int column = 0; column < Columns; column++) P(pBuffer, column)[row] = TensorPrimitives.Dot(m, Q(qBuffer, column));
+                for (int column = 0; column < Rank; column++) P(pBuffer, column)[row] = TensorPrimitives.Dot(m, Q(qBuffer, column));
             }
         }
 
         public void ComputeQ(ReadOnlySpan<float> values, Span<float> pBuffer, Span<float> qBuffer)
         {
-            qBuffer.Slice(QStart, Columns * Slot.Columns).Clear();
+            qBuffer.Slice(QStart, Rank * Slot.Columns).Clear();
             for (int row = 0; row < Slot.Rows; row++)
             {
                 ReadOnlySpan<float> m = Row(values, row);
-                for (int column = 0; column < Columns; column++)
+                for (int column = 0; column < Rank; column++)
                 {
                     Span<float> q = Q(qBuffer, column);
                     TensorPrimitives.MultiplyAdd(m, P(pBuffer, column)[row], q, q);
@@ -153,13 +165,13 @@ internal sealed class PowerSgdAllReduce : CompressedAllReduce
             }
         }
 
-        /// <summary>Adds P·Qᵀ to the matrix' place.</summary>
+        /// <summary>Adds P·Qᵀ to the matrix's range of <paramref name="values"/>.</summary>
         public void AddProduct(Span<float> pBuffer, Span<float> qBuffer, Span<float> values)
         {
             for (int row = 0; row < Slot.Rows; row++)
             {
                 Span<float> m = values.Slice(Slot.Offset + (row * Slot.Columns), Slot.Columns);
-                for (int column = 0; column < Columns; column++)
+                for (int column = 0; column < Rank; column++)
                 {
                     TensorPrimitives.MultiplyAdd(Q(qBuffer, column), P(pBuffer, column)[row], m, m);
                 }
@@ -167,22 +179,22 @@ internal sealed class PowerSgdAllReduce : CompressedAllReduce
         }
 
         /// <summary>
-        /// Makes the columns of P orthogonal by the modified Gram-Schmidt method; a column that depends on those before it becomes zero.
+        /// Makes the columns of P orthonormal by the modified Gram-Schmidt method; a column that depends on those before it becomes zero.
         /// </summary>
         public void Orthogonalize(Span<float> pBuffer)
         {
-            for (int column = 0; column < Columns; column++)
+            for (int column = 0; column < Rank; column++)
             {
                 Span<float> p = P(pBuffer, column);
-                float before = TensorPrimitives.Norm<float>(p);
-                for (int other = 0; other < column; other++)
+                float normBefore = TensorPrimitives.Norm<float>(p);
+                for (int previous = 0; previous < column; previous++)
                 {
-                    Span<float> q = P(pBuffer, other);
-                    TensorPrimitives.MultiplyAdd(q, -TensorPrimitives.Dot<float>(p, q), p, p);
+                    Span<float> basis = P(pBuffer, previous);
+                    TensorPrimitives.MultiplyAdd(basis, -TensorPrimitives.Dot<float>(p, basis), p, p);
                 }
 
                 float norm = TensorPrimitives.Norm<float>(p);
-                if (norm > Negligible && norm > 1e-6f * before)
+                if (norm > Negligible && norm > 1e-6f * normBefore)
                 {
                     TensorPrimitives.Divide(p, norm, p);
                 }

@@ -5,13 +5,14 @@ using Skein.Training.Checkpointing;
 namespace Skein.Training.Compression.AllReduce;
 
 /// <summary>
-/// Averages by one ordinary all-reduce of the payload, for codecs whose payloads are numbers that can be summed as they are.
+/// Averages by one ordinary all-reduce of the compressed payload. It serves <c>bf16</c> and <c>randomk</c>, whose payloads are arrays of
+/// numbers that can be summed without decoding.
 /// </summary>
-/// <typeparam name="T">The payload's numbers.</typeparam>
-/// <param name="group">The ranks.</param>
+/// <typeparam name="T">The element type of the payload.</typeparam>
+/// <param name="group">The ranks to average over.</param>
 /// <param name="codec">The codec, the same on all ranks.</param>
-/// <param name="headerLength">The bytes of a payload before its numbers, which are the same on all ranks.</param>
-/// <param name="length">The number of values.</param>
+/// <param name="headerLength">The length in bytes of the payload's header, which is equal on all ranks and is not sent.</param>
+/// <param name="length">The length of the uncompressed vector.</param>
 internal sealed class ReducedAllReduce<T>(ProcessGroup group, Codec codec, int headerLength, int length)
     : CompressedAllReduce(group) where T : unmanaged
 {

@@ -5,50 +5,55 @@ using Skein.Training.Checkpointing;
 namespace Skein.Training.Compression.AllReduce;
 
 /// <summary>
-/// Averages in two passes, with one part of the vector for each rank: it gets the other ranks' payloads of its part, and sends them all a
-/// payload of the average (Tang et al. 2019, "DoubleSqueeze", algorithm 1, with the server's work divided among the ranks as in 1-bit Adam,
-/// Tang et al. 2021). Each rank sends as many values as in an ordinary all-reduce, all of them compressed.
+/// A compressed reduce-scatter followed by a compressed all-gather, for codecs whose payloads cannot be summed, such as int8 and QSGD. The
+/// vector has one chunk for each rank. (1) Every rank compresses each chunk, and sends it to the chunk's owner. (2) The owner decodes and
+/// averages them, and compresses the average. (3) The ranks all-gather the compressed averages. This is DoubleSqueeze (Tang et al. 2019,
+/// algorithm 1), with the server's work sharded over the ranks as in 1-bit Adam (Tang et al. 2021). Each rank sends as many values as in a
+/// ring all-reduce, all of them compressed.
 /// </summary>
 internal sealed class TwoPassAllReduce : CompressedAllReduce
 {
     private readonly Codec codec;
     private readonly bool hasErrorFeedback;
-    private readonly int[] starts;
-    private readonly int[] max;
+    private readonly int[] chunkStarts;
+    private readonly int[] maxPayloadLengths;
     private readonly int[] sendLengths;
     private readonly int[] receiveLengths;
     private readonly byte[] send;
     private readonly byte[] receive;
-    private readonly float[] part;
+    private readonly float[] localAverage;
+
+    // The error from compressing this rank's chunk of the average: that of the last applied step, and that of the current step.
     private float[] averageResidual;
     private float[] nextAverageResidual;
 
-    /// <param name="group">The ranks.</param>
-    /// <param name="codec">The codec; random choices should be other ones on each rank.</param>
-    /// <param name="length">The number of values.</param>
-    /// <param name="hasErrorFeedback">Whether ranks keep what is not sent, of their values and of the average of their part.</param>
+    /// <param name="group">The ranks to average over.</param>
+    /// <param name="codec">The codec. A randomized codec should have a different seed on each rank.</param>
+    /// <param name="length">The length of the uncompressed vector.</param>
+    /// <param name="hasErrorFeedback">Whether the error from compressing the average is added to the next step's average.</param>
     public TwoPassAllReduce(ProcessGroup group, Codec codec, int length, bool hasErrorFeedback) : base(group)
     {
         this.codec = codec;
         this.hasErrorFeedback = hasErrorFeedback;
         int size = group.WorldSize;
-        starts = [.. Enumerable.Range(0, size + 1).Select(rank => (int)((long)length * rank / size))];
-        max = [.. Enumerable.Range(0, size).Select(rank => codec.MaxEncodedLength(starts[rank + 1] - starts[rank]))];
+        chunkStarts = [.. Enumerable.Range(0, size + 1).Select(rank => (int)((long)length * rank / size))];
+        maxPayloadLengths =
+            [.. Enumerable.Range(0, size).Select(rank => codec.MaxEncodedLength(chunkStarts[rank + 1] - chunkStarts[rank]))];
         sendLengths = new int[size];
         receiveLengths = new int[size];
-        int mine = starts[group.Rank + 1] - starts[group.Rank];
-        send = AllocatePinned(max.Sum());
-        receive = AllocatePinned(Math.Max(send.Length, checked(max[group.Rank] * size)));
-        part = new float[mine];
-        averageResidual = hasErrorFeedback ? new float[mine] : [];
-        nextAverageResidual = hasErrorFeedback ? new float[mine] : [];
+        int chunkLength = chunkStarts[group.Rank + 1] - chunkStarts[group.Rank];
+        send = AllocatePinned(maxPayloadLengths.Sum());
+        receive = AllocatePinned(Math.Max(send.Length, checked(maxPayloadLengths[group.Rank] * size)));
+        localAverage = new float[chunkLength];
+        averageResidual = hasErrorFeedback ? new float[chunkLength] : [];
+        nextAverageResidual = hasErrorFeedback ? new float[chunkLength] : [];
     }
 
-    public override void Average(Span<float> values, Span<float> kept)
+    public override void Average(Span<float> values, Span<float> residual)
     {
-        Scatter(values, kept);
-        int mine = AveragePart();
-        Gather(mine, values);
+        AllToAllChunks(values, residual);
+        int payloadLength = AverageLocalChunk();
+        AllGatherAverages(payloadLength, values);
     }
 
     public override void FinishStep(bool apply)
@@ -56,98 +61,89 @@ internal sealed class TwoPassAllReduce : CompressedAllReduce
         if (apply) (averageResidual, nextAverageResidual) = (nextAverageResidual, averageResidual);
     }
 
-    public override void AddAverageResidual(Span<float> kept)
+    public override void AddAverageResidual(Span<float> residual)
     {
         if (!hasErrorFeedback) return;
-        // One rank's values count for one part of the average.
-        Span<float> mine = kept.Slice(starts[Group.Rank], averageResidual.Length);
-        TensorPrimitives.MultiplyAdd(averageResidual, Group.WorldSize, mine, mine);
+        // A rank's residual is divided by the world size when it is averaged, so scale this one up.
+        Span<float> localChunk = residual.Slice(chunkStarts[Group.Rank], averageResidual.Length);
+        TensorPrimitives.MultiplyAdd(averageResidual, Group.WorldSize, localChunk, localChunk);
     }
 
     public override IEnumerable<StateTensor> State(IReadOnlyList<ParameterSlot> slots)
     {
         foreach (StateTensor position in CodecPositionState(codec, slots)) yield return position;
-        (int start, int end) = (starts[Group.Rank], starts[Group.Rank + 1]);
+        int start = chunkStarts[Group.Rank], end = chunkStarts[Group.Rank + 1];
         foreach (ParameterSlot slot in slots)
         {
+            // The range in which the parameter overlaps this rank's chunk.
             int from = Math.Max(slot.Offset, start), to = Math.Min(slot.Offset + slot.Length, end);
             if (!hasErrorFeedback || from >= to) continue;
             var placement = new Placement(TensorSlice.Whole(slot.Shape).Range(from - slot.Offset, to - from));
-            StateTensor rest = StateTensor.OfArray("compression.average-residual", slot.Name, averageResidual, from - start, placement);
-            // It is the rounding error of one average, and no other rank has it.
-            yield return rest with { IsExpendable = true };
+            StateTensor state = StateTensor.OfArray("compression.average-residual", slot.Name, averageResidual, from - start, placement);
+            // Only this rank has this state, but losing it costs only the rounding error of one average.
+            yield return state with { IsExpendable = true };
         }
     }
 
-    private int LengthBytes => codec.HasFixedLength ? 0 : (Group.WorldSize - 1) * sizeof(int);
+    // If payloads vary in length, each pass first sends their lengths.
+    private int LengthExchangeBytes => codec.HasFixedLength ? 0 : (Group.WorldSize - 1) * sizeof(int);
 
-    private void Scatter(ReadOnlySpan<float> values, Span<float> kept)
+    private void AllToAllChunks(ReadOnlySpan<float> values, Span<float> residual)
     {
         int offset = 0;
-        for (int rank = 0; rank < max.Length; rank++)
+        for (int rank = 0; rank < maxPayloadLengths.Length; rank++)
         {
-            ReadOnlySpan<float> those = values[starts[rank]..starts[rank + 1]];
-            int length = codec.Encode(those, send.AsSpan(offset, max[rank]));
-            ComputeResidual(codec, send.AsSpan(offset, length), those, kept.IsEmpty ? default : kept[starts[rank]..starts[rank + 1]]);
+            Range chunk = chunkStarts[rank]..chunkStarts[rank + 1];
+            int length = codec.Encode(values[chunk], send.AsSpan(offset, maxPayloadLengths[rank]));
+            if (!residual.IsEmpty) ComputeResidual(codec, send.AsSpan(offset, length), values[chunk], residual[chunk]);
             sendLengths[rank] = length;
             offset += length;
         }
 
         long start = Now();
-        int mine = max[Group.Rank];
-        if (codec.HasFixedLength)
-        {
-            Array.Fill(receiveLengths, mine);
-        }
-        else
-        {
-            Group.AllToAll(sendLengths, receiveLengths.AsSpan());
-        }
+        int maxLength = maxPayloadLengths[Group.Rank];
+        if (codec.HasFixedLength) Array.Fill(receiveLengths, maxLength);
+        else Group.AllToAll(sendLengths, receiveLengths.AsSpan());
 
-        int total = PayloadLengths.CheckAndSum(receiveLengths, mine);
+        int total = PayloadLengths.CheckAndSum(receiveLengths, maxLength);
         Group.AllToAll(send.AsSpan(0, offset), receive.AsSpan(0, total), sendLengths, receiveLengths);
-        RecordCommunication(start, (long)(Group.AllToAllHops * (offset - sendLengths[Group.Rank] + LengthBytes)));
+        RecordCommunication(start, (long)(Group.AllToAllHops * (offset - sendLengths[Group.Rank] + LengthExchangeBytes)));
     }
 
-    /// <returns>The bytes that the average takes.</returns>
-    private int AveragePart()
+    /// <summary>Averages the received payloads of this rank's chunk, and compresses the result.</summary>
+    /// <returns>The length of the payload, which is in the send buffer.</returns>
+    private int AverageLocalChunk()
     {
-        DecodeMean(codec, receive, receiveLengths, part);
-        if (hasErrorFeedback) TensorPrimitives.Add(part, averageResidual, part);
-        int mine = codec.Encode(part, send);
-        if (hasErrorFeedback) ComputeResidual(codec, send.AsSpan(0, mine), part, nextAverageResidual);
-        return mine;
+        DecodeMean(codec, receive, receiveLengths, localAverage);
+        if (hasErrorFeedback) TensorPrimitives.Add(localAverage, averageResidual, localAverage);
+        int payloadLength = codec.Encode(localAverage, send);
+        if (hasErrorFeedback) ComputeResidual(codec, send.AsSpan(0, payloadLength), localAverage, nextAverageResidual);
+        return payloadLength;
     }
 
-    private void Gather(int mine, Span<float> values)
+    private void AllGatherAverages(int payloadLength, Span<float> values)
     {
         long start = Now();
-        if (codec.HasFixedLength)
-        {
-            max.CopyTo(receiveLengths, 0);
-        }
-        else
-        {
-            Group.AllGather([mine], receiveLengths.AsSpan());
-        }
+        if (codec.HasFixedLength) maxPayloadLengths.CopyTo(receiveLengths, 0);
+        else Group.AllGather([payloadLength], receiveLengths.AsSpan());
 
-        for (int rank = 0; rank < max.Length; rank++)
+        for (int rank = 0; rank < maxPayloadLengths.Length; rank++)
         {
-            if (receiveLengths[rank] > max[rank])
+            if (receiveLengths[rank] > maxPayloadLengths[rank])
             {
                 throw new InvalidDataException(
                     $"rank {rank} announced a compressed average of {receiveLengths[rank]} bytes, which exceeds the maximum of "
-                    + $"{max[rank]}");
+                    + $"{maxPayloadLengths[rank]}");
             }
         }
 
         int total = PayloadLengths.CheckAndSum(receiveLengths, receive.Length);
-        Group.AllGather(send.AsSpan(0, mine), receive.AsSpan(0, total), receiveLengths);
-        RecordCommunication(start, ((Group.WorldSize - 1L) * total / Group.WorldSize) + LengthBytes);
+        Group.AllGather(send.AsSpan(0, payloadLength), receive.AsSpan(0, total), receiveLengths);
+        RecordCommunication(start, ((Group.WorldSize - 1L) * total / Group.WorldSize) + LengthExchangeBytes);
         int offset = 0;
-        for (int rank = 0; rank < max.Length; rank++)
+        for (int rank = 0; rank < maxPayloadLengths.Length; rank++)
         {
-            codec.Decode(receive.AsSpan(offset, receiveLengths[rank]), values[starts[rank]..starts[rank + 1]]);
+            codec.Decode(receive.AsSpan(offset, receiveLengths[rank]), values[chunkStarts[rank]..chunkStarts[rank + 1]]);
             offset += receiveLengths[rank];
         }
     }

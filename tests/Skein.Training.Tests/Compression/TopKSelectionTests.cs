@@ -3,7 +3,7 @@ using Skein.Training.Compression.Codecs;
 namespace Skein.Training.Tests.Compression;
 
 [Trait("Kind", "Numeric")]
-public class LargestTests
+public class TopKSelectionTests
 {
     private const int Count = 40_000;
 

@@ -1,7 +1,7 @@
 namespace Skein.Federated.Tests;
 
 /// <summary>Whose updates count, in virtual time.</summary>
-public sealed class TimelineTests
+public sealed class VirtualTimelineTests
 {
     private static readonly float[] Model = [1];
 
@@ -61,5 +61,6 @@ public sealed class TimelineTests
         int Sum(Func<int, bool> which) => Enumerable.Range(0, Clients).Where(which).Sum(client => times[client]);
     }
 
-    private static VirtualTimeline Create(int clients, int perRound, Func<int, double> seconds) => new(1, clients, perRound, 0, null, seconds);
+    private static VirtualTimeline Create(int clients, int perRound, Func<int, double> seconds) =>
+        new(1, clients, perRound, 0, null, seconds);
 }
