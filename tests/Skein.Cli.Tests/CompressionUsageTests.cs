@@ -4,8 +4,7 @@ namespace Skein.Cli.Tests;
 public sealed class CompressionUsageTests
 {
     [Theory]
-    [InlineData("unknown compression 'zip'; choose one of: none, fp16, bf16, int8, qsgd:BITS, topk:RATIO, randomk:RATIO, powersgd:RANK, " +
-        "signsgd, signsgd:majority, auto", "--compression", "zip")]
+    [InlineData("unknown compression 'zip'; choose one of: none, fp16…topk:RATIO…powersgd:RANK…auto", "--compression", "zip")]
     [InlineData("compression 'topk:2': RATIO …0, 1…", "--compression", "topk:2")]
     [InlineData("compression 'qsgd:1': BITS … 2 … 8", "--compression", "qsgd:1")]
     [InlineData("compression 'powersgd:0': RANK … 1 … 1024", "--compression", "powersgd:0")]

@@ -12,7 +12,7 @@ public sealed class GossipUsageTests
     [InlineData(
         "unknown partition 'even': … iid, dirichlet:ALPHA…quantity:ALPHA…shards:K…", "--partition", "even")]
     [InlineData(
-        "… powersgd:2…none, fp16, bf16, int8, qsgd:BITS, topk:RATIO, randomk:RATIO or signsgd",
+        "… powersgd:2…none, fp16…topk:RATIO…signsgd",
         "--compression", "powersgd:2")]
     public Task What_does_not_fit_an_average(string message, params string[] options) =>
         InProcess.RefusesAsync(message, ["train", "digits", "--strategy", "gossip", "--workers", "5", "--batch-size", "50", .. options]);

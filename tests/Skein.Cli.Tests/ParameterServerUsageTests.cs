@@ -35,7 +35,7 @@ public sealed class ParameterServerUsageTests
         "--straggler", "9:2", "--workers", "2")]
     [InlineData("… both set the weight decay: keep one", "--server-optimizer", "sgd,weight-decay=1", "--weight-decay", "2")]
     [InlineData(
-        "--compression is powersgd:2: parameter servers take fp16, bf16, int8, qsgd:BITS, topk:RATIO, randomk:RATIO or signsgd, " +
+        "--compression is powersgd:2: parameter servers take fp16…topk:RATIO…signsgd…, " +
         "for all parameters alike",
         "--compression", "powersgd:2")]
     [InlineData("--compression is topk:0.1;bias=none: parameter servers take …", "--compression", "topk:0.1;bias=none")]

@@ -11,7 +11,9 @@ internal sealed record CompressionMethod(string Name)
 {
     private static readonly MethodParameter Ratio = MethodParameter.Fraction("RATIO");
 
-    /// <summary>The methods of <c>--compression</c>.</summary>
+    /// <summary>
+    /// The methods of <c>--compression</c>. The help, the error messages and the common tests are derived from this list.
+    /// </summary>
     public static IReadOnlyList<CompressionMethod> All { get; } =
     [
         new("none"),
@@ -33,11 +35,20 @@ internal sealed record CompressionMethod(string Name)
             HasErrorFeedback = true,
             IsSparse = true,
         },
-        new("powersgd") { Parameter = MethodParameter.Integer("RANK", 1, 1024), HasErrorFeedback = true },
+        new("powersgd") { Parameter = MethodParameter.Integer("RANK", 1, 1024), HasErrorFeedback = true, NeedsAllReduce = true },
         new("signsgd") { Codec = static (_, _, _) => new SignCodec(scaled: true), HasErrorFeedback = true },
-        new("signsgd:majority") { Codec = static (_, _, _) => new SignCodec(scaled: false) },
-        new("auto"),
+        new("signsgd:majority") { Codec = static (_, _, _) => new SignCodec(scaled: false), NeedsAllReduce = true },
+        new("auto") { NeedsAllReduce = true },
     ];
+
+    /// <summary>All methods, as a phrase for help and messages: "none, fp16, … or auto".</summary>
+    public static string Choices { get; } = ListChoices(All);
+
+    /// <summary>The methods that compress a message to a single peer or server, as a phrase for help and messages.</summary>
+    public static string PointToPointChoices { get; } = ListChoices(All.Where(static row => row.Codec is not null && !row.NeedsAllReduce));
+
+    /// <summary>The method as a user writes it, with a placeholder for its parameter, such as <c>topk:RATIO</c>.</summary>
+    public string Syntax => Parameter is null ? Name : $"{Name}:{Parameter.Name}";
 
     /// <summary>The numeric parameter that follows the name after a colon, as in <c>topk:0.01</c>; null for none.</summary>
     public MethodParameter? Parameter { get; init; }
@@ -50,6 +61,15 @@ internal sealed record CompressionMethod(string Name)
 
     /// <summary>Whether the method sends only some of the values, each almost exactly.</summary>
     public bool IsSparse { get; init; }
+
+    /// <summary>Whether the method is defined only for an all-reduce, so that gossip and parameter servers refuse it.</summary>
+    public bool NeedsAllReduce { get; init; }
+
+    private static string ListChoices(IEnumerable<CompressionMethod> methods)
+    {
+        string[] choices = [.. methods.Select(static method => method.Syntax)];
+        return $"{string.Join(", ", choices[..^1])} or {choices[^1]}";
+    }
 }
 
 /// <summary>The numeric parameter of a compression method.</summary>

@@ -8,8 +8,7 @@ namespace Skein.Training.Compression;
 /// </summary>
 public sealed partial record CompressionSpec
 {
-    private static readonly string Choices = string.Join(", ", CompressionMethod.All.Select(
-        static method => method.Parameter is { } parameter ? $"{method.Name}:{parameter.Name}" : method.Name));
+    private static readonly string Choices = string.Join(", ", CompressionMethod.All.Select(static method => method.Syntax));
 
     /// <summary>Creates a compression method from a custom codec.</summary>
     /// <param name="name">The codec's name in messages and reports.</param>
@@ -55,6 +54,9 @@ public sealed partial record CompressionSpec
     [EditorBrowsable(EditorBrowsableState.Never)]
     public bool IsCustom => !CompressionMethod.All.Contains(Method);
 
+    /// <inheritdoc cref="CompressionMethod.NeedsAllReduce"/>
+    internal bool NeedsAllReduce => Method.NeedsAllReduce;
+
     private CompressionMethod Method { get; }
 
     /// <summary>The method's parameter, such as top-k's ratio; 0 if it has none.</summary>
@@ -62,8 +64,8 @@ public sealed partial record CompressionSpec
     public double Parameter { get; }
 
     /// <summary>
-    /// Parses a compression method: <c>none</c>, <c>fp16</c>, <c>bf16</c>, <c>int8</c>, <c>qsgd:BITS</c>, <c>topk:RATIO</c>,
-    /// <c>randomk:RATIO</c>, <c>powersgd:RANK</c>, <c>signsgd</c>, <c>signsgd:majority</c> or <c>auto</c>.
+    /// Parses a compression method as in <c>--compression</c>, such as <c>fp16</c>, <c>int8</c>, <c>topk:0.01</c> or <c>auto</c>. <c>skein
+    /// train --help</c> lists all methods, and so does the error for an unknown one.
     /// </summary>
     /// <exception cref="FormatException">The method is unknown, or its parameter is out of range.</exception>
     public static CompressionSpec Parse(string text)
@@ -94,5 +96,5 @@ public sealed partial record CompressionSpec
     [EditorBrowsable(EditorBrowsableState.Never)]
     public Codec CreateCodec(long seed, int warmupSteps) => Method.Codec?.Invoke(Parameter, seed, warmupSteps)
         ?? throw new NotSupportedException(
-            $"compression {this} cannot encode individual messages: choose fp16, bf16, int8, qsgd, topk, randomk or signsgd");
+            $"compression {this} cannot encode individual messages: choose {CompressionMethod.PointToPointChoices}");
 }

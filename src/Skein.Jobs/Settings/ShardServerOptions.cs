@@ -173,10 +173,9 @@ public sealed record ShardServerOptions
     private string ReadCompression()
     {
         var rules = CompressionRules.Parse(Compression);
-        return rules.Specs.Count() == 1 && rules.Common.Name is not ("powersgd" or "signsgd:majority" or "auto")
+        return rules.Specs.Count() == 1 && !rules.Common.NeedsAllReduce
             ? rules.ToString()
             : throw new UsageException(
-                $"--compression is {rules}: parameter servers take fp16, bf16, int8, qsgd:BITS, topk:RATIO, randomk:RATIO or signsgd, "
-                + "for all parameters alike");
+                $"--compression is {rules}: parameter servers take {CompressionMethod.PointToPointChoices}, for all parameters alike");
     }
 }

@@ -1,3 +1,5 @@
+using Skein.Training.Compression;
+
 namespace Skein.Jobs;
 
 /// <summary>Declares a property of <see cref="JobSpec"/> as a flag of <c>skein train</c> and a key of <c>job.json</c>.</summary>
@@ -11,6 +13,12 @@ internal sealed class JobOptionAttribute(HelpGroup group, Effect effect, string 
     /// <summary>The value name of a string option whose values a file may write as booleans.</summary>
     public const string TrueOrFalse = "true|false";
 
+    /// <summary>Stands for <see cref="CompressionMethod.Choices"/> in a description, which must be a constant.</summary>
+    public const string CompressionChoices = "{compression choices}";
+
+    /// <summary>Stands for <see cref="CompressionMethod.PointToPointChoices"/> in a description.</summary>
+    public const string PointToPointChoices = "{point-to-point compression choices}";
+
     /// <summary>Declares a flag that takes no value.</summary>
     public JobOptionAttribute(HelpGroup group, Effect effect, string name, string description)
         : this(group, effect, name, null, description) { }
@@ -23,10 +31,10 @@ internal sealed class JobOptionAttribute(HelpGroup group, Effect effect, string 
 
     public string? ValueName => valueName;
 
-    public string Description => description;
+    public string Description { get; } = FillInChoices(description);
 
     /// <summary>The description in <c>skein federated</c>, where the option means something else there.</summary>
-    public string? FederatedHelp { get; set; }
+    public string? FederatedHelp { get; set => field = value is null ? null : FillInChoices(value); }
 
     public double AtLeast { get; set; } = double.NegativeInfinity;
 
@@ -71,4 +79,8 @@ internal sealed class JobOptionAttribute(HelpGroup group, Effect effect, string 
 
     /// <summary>Whether the flag may be written without a value, which is stored as an empty string.</summary>
     public bool ValueIsOptional { get; set; }
+
+    private static string FillInChoices(string text) => text
+        .Replace(CompressionChoices, CompressionMethod.Choices, StringComparison.Ordinal)
+        .Replace(PointToPointChoices, CompressionMethod.PointToPointChoices, StringComparison.Ordinal);
 }

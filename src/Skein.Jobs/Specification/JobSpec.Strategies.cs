@@ -66,15 +66,14 @@ public sealed partial record JobSpec
     public int? BackupWorkers { get; init; }
 
     /// <summary>
-    /// Gradient compression: none, fp16, bf16, int8, qsgd:BITS, topk:RATIO, randomk:RATIO, powersgd:RANK, signsgd, signsgd:majority or
-    /// auto.
+    /// The gradient compression method, such as fp16, int8, topk:0.01 or auto. <c>skein train --help</c> lists all methods.
     /// </summary>
     [JobOption(
         HelpGroup.Communication, Effect.Training, "--compression", "C",
-        "Gradient compression: none, fp16, bf16, int8, qsgd:BITS, topk:RATIO, randomk:RATIO, powersgd:RANK, signsgd, signsgd:majority or "
-        + "auto; not with --zero. Append per-parameter overrides as in topk:0.01;bias,norm=none [default: none]", Neutral = "none",
+        $"Gradient compression: {JobOptionAttribute.CompressionChoices}; not with --zero. Append per-parameter overrides as in "
+        + "topk:0.01;bias,norm=none [default: none]", Neutral = "none",
         For = Strategies.Compressing | Strategies.ParameterServer | Strategies.Federated,
-        FederatedHelp = "Compression of client updates: fp16, bf16, int8, qsgd:BITS, topk:RATIO, randomk:RATIO or signsgd [default: none]",
+        FederatedHelp = $"Compression of client updates: {JobOptionAttribute.PointToPointChoices} [default: none]",
         IsAdjustable = true)]
     public string? Compression { get; init; }
 

@@ -6,9 +6,7 @@ namespace Skein.Training.Tests.Compression;
 public class CodecTests
 {
     public static TheoryData<string> All =>
-        [
-            "fp16", "bf16", "int8", "qsgd:2", "qsgd:3",
-            "qsgd:4", "qsgd:5", "qsgd:8", "topk:0.01", "topk:0.3", "topk:1", "randomk:0.01", "randomk:1", "signsgd", "signsgd:majority"];
+        [.. CompressionMethod.All.Where(static method => method.Codec is not null).SelectMany(MethodSamples.Of)];
 
     private static readonly int[] Lengths = [0, 1, 2, 3, 15, 16, 17, 63, 64, 65, 511, 512, 513, 1023, 1025, 5000, 70_001];
 
@@ -56,8 +54,10 @@ public class CodecTests
                     // What stands for a value has its sign.
                     "signsgd" => Math.Abs(Math.Abs(values[i]) - meanOf1024[i / 1024]) + (largestOfAll * 1e-6),
                     "signsgd:majority" => Math.Abs(Math.Abs(values[i]) - 1) + 1e-6,
-                    // Kept, or nothing.
-                    _ => decoded[i] == 0 ? Math.Abs(values[i]) : (largestOfAll * 1e-7) + (Math.Abs(values[i]) / 2048),
+                    // A value is either sent, or decoded as zero.
+                    "topk:0.01" or "topk:0.3" or "randomk:0.01" or "randomk:0.3" =>
+                        decoded[i] == 0 ? Math.Abs(values[i]) : (largestOfAll * 1e-7) + (Math.Abs(values[i]) / 2048),
+                    _ => throw new InvalidOperationException($"add the error bound of {name} to this test"),
                 };
                 if (Math.Abs(decoded[i] - values[i]) <= allowed) continue;
                 Assert.Fail($"{name}, length {length}, element {i}: {decoded[i]} for {values[i]}, allowed {allowed}");

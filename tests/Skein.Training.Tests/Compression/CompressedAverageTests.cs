@@ -21,11 +21,11 @@ public class CompressedAverageTests
         get
         {
             var data = new TheoryData<string, int>();
-            string[] methods =
-                ["none", "fp16", "bf16", "int8", "qsgd:4", "topk:0.05", "randomk:0.05", "powersgd:2", "signsgd", "signsgd:majority"];
-            foreach (string method in methods)
+            string[] typical = ["qsgd:4", "topk:0.05", "randomk:0.05", "powersgd:2"];
+            foreach (CompressionMethod method in CompressionMethod.All.Where(static method => method.Name != "auto"))
             {
-                foreach (int ranks in new[] { 1, 2, 3, 4 }) data.Add(method, ranks);
+                string sample = Array.Find(typical, text => text.Split(':')[0] == method.Name) ?? MethodSamples.Of(method)[0];
+                foreach (int ranks in new[] { 1, 2, 3, 4 }) data.Add(sample, ranks);
             }
 
             return data;

@@ -69,11 +69,10 @@ public sealed record GossipOptions
             throw new ArgumentException($"the consensus step is {ConsensusStep}: it must be greater than 0 and at most 1");
         }
 
-        if (Compression.Name is "powersgd" or "auto" or "signsgd:majority")
+        if (Compression.NeedsAllReduce)
         {
             throw new ArgumentException(
-                $"gossip does not support the compression {Compression}: use none, fp16, bf16, int8, qsgd:BITS, topk:RATIO, randomk:RATIO "
-                + "or signsgd");
+                $"gossip does not support the compression {Compression}: use none, {CompressionMethod.PointToPointChoices}");
         }
     }
 }
